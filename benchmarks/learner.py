@@ -85,12 +85,15 @@ def settings(steps: int, rank: int = 0) -> TrainSettings:
 
 
 def plain_step(
-    network: Qwen2ForCausalLM, optimizer: torch.optim.Optimizer, rows: Sequence[TrainRow]
+    network: Qwen2ForCausalLM,
+    optimizer: torch.optim.Optimizer,
+    rows: Sequence[TrainRow],
+    budget: int = BUDGET,
 ) -> None:
     """Take one step as one would without any trainer."""
     totals = Totals(float(sum(row.mask.sum() for row in rows)), float(len(rows)))
     groups = group_numbers(rows)
-    for part in micro_batches([len(row.ids) for row in rows], BUDGET):
+    for part in micro_batches([len(row.ids) for row in rows], budget):
         batch = micro_batch(rows, part, groups)
         log_probs, _ = log_probs_of(network, batch, 1.0)
         tokens = Tokens(log_probs, batch.log_probs, batch.advantages, batch.mask, totals)

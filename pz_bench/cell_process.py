@@ -256,6 +256,7 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
         from pz_agents.algorithms import load_trainer
         from pz_agents.runtime import Resources
         from pz_agents.training.fleet import engine_model
+        from pz_agents.training.player import take_precision
 
         source = folder if spec.trains else store.cell_folder(folder.parent, spec.source.id)
         policy = _checked_policy(source, best=spec.best)
@@ -267,7 +268,10 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
             engine = load_model(engine_model(settings.model_copy(update=_ALONE), str(policy), gpus))
             return load_agent("zeroshot", model=engine, kwargs=spec.agent_kwargs), engine
         agent = load_trainer(spec.algorithm).player(policy, **spec.agent_kwargs)
-        return agent, getattr(agent, "model", None)
+        trained = getattr(agent, "model", None)
+        if spec.model is not None:
+            take_precision(trained, settings)
+        return agent, trained
     model = None if spec.model is None else load_model(spec.model)
     if "torch" in sys.modules:
         sys.modules["torch"].set_num_threads(1)

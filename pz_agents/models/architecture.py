@@ -151,6 +151,7 @@ def _first_logits(network: Any, ids: Tensor, mask: Tensor) -> tuple[Tensor, Tens
         input_ids=ids,
         attention_mask=mask,
         do_sample=False,
+        num_beams=1,
         max_new_tokens=3,
         min_new_tokens=3,
         output_logits=True,

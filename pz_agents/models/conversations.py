@@ -29,8 +29,8 @@ class Prefix:
     """What was computed for the ids [L] of a prompt's beginning.
 
     layers: keys and values, [heads, L, width] each.
-    buffer: [layers, 2, heads, L or more, width], where these are views of it; one who goes on from
-        here may write behind them.
+    buffer: [layers, 2, heads, L or more, width], in their place where rows are packed; one who
+        goes on from here may write behind the first L.
     """
 
     ids: Ids

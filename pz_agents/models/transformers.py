@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import os
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -66,6 +66,8 @@ _TAKES = "Use a causal language model: one that save_pretrained wrote as AutoMod
 _MARGIN = 8
 """Tokens without text of their own that may be among those of a stop text."""
 
+_CACHED = 2**16
+"""Logits that a CPU samples from at once; the noise of more would not fit into its cache."""
 
 HOST = "host"
 """In place of a device: the host's memory, with the type that the default device would take."""
@@ -314,13 +316,14 @@ class TransformersModel(ChatModel):
         """Sample without padding; a row that has ended leaves the batch."""
         prompts = [request.prompt_ids for request in requests]
         kept = [self._conversations.find(ids, self.version) for ids in prompts]
-        batch = Packed(self.network, prompts, kept, max(each.max_new_tokens for each in requests))
+        batch = Packed(self.network, prompts, kept)
         sampler = _Sampler(requests, self._device)
         stop = _Stop(requests, self._ends, 0, self._device, self.decode)
         tokens = torch.empty(len(requests), 0, dtype=torch.int64)
         live = list(range(len(requests)))
         while live:
-            tokens = torch.cat([tokens, sampler(tokens, batch.logits).argmax(-1, keepdim=True)], 1)
+            chosen = sampler.choose((row, batch.logits[row][None]) for row in live)
+            tokens = torch.cat([tokens, chosen], 1)
             ended = stop(tokens, None).tolist()
             if live := [row for row in live if not ended[row]]:
                 batch.read({row: tokens[row, -1:].numpy() for row in live})
@@ -418,17 +421,30 @@ class _Sampler(LogitsProcessor):  # type: ignore[misc]  # transformers is untype
         self.log_probs: list[torch.Tensor] = []
 
     def __call__(self, input_ids: torch.Tensor, scores: torch.Tensor) -> torch.Tensor:
-        log_probs = torch.log_softmax(scores.float() / self._divisors, -1)
-        kept = log_probs
-        if self._top_k is not None:
-            kept = mask_top_k(kept, self._top_k)
-        if self._top_p is not None:
-            kept = mask_top_p(kept, self._top_p)
-        noise = gumbel_noise(self._seeds, len(self.log_probs), scores.shape[-1])
-        keys = torch.where(self._greedy, kept, kept + noise)
-        chosen = keys.argmax(-1, keepdim=True)
-        self.log_probs.append(log_probs.gather(-1, chosen)[:, 0])
-        return keys
+        size = max(_CACHED // scores.shape[1], 1) if scores.is_cpu else len(scores)
+        chosen = self.choose((row, scores[row : row + size]) for row in range(0, len(scores), size))
+        return torch.zeros_like(scores).scatter_(-1, chosen, 1.0)
+
+    def choose(self, parts: Iterable[tuple[int, Tensor]]) -> Tensor:
+        """Return the next tokens [B, 1] for logits [R, V], each given with its first row.
+
+        Rows without logits get token 0.
+        """
+        chosen = torch.zeros_like(self._seeds)[:, None]
+        picked = torch.zeros_like(self._divisors)
+        for first, scores in parts:
+            rows = slice(first, first + len(scores))
+            kept = log_probs = torch.log_softmax(scores.float() / self._divisors[rows], -1)
+            if self._top_k is not None:
+                kept = mask_top_k(kept, self._top_k[rows])
+            if self._top_p is not None:
+                kept = mask_top_p(kept, self._top_p[rows])
+            noise = gumbel_noise(self._seeds[rows], len(self.log_probs), scores.shape[-1])
+            keys = torch.where(self._greedy[rows], kept, kept + noise)
+            chosen[rows] = keys.argmax(-1, keepdim=True)
+            picked[rows] = log_probs.gather(-1, chosen[rows])
+        self.log_probs.append(picked[:, 0])
+        return chosen
 
 
 class _Stop(StoppingCriteria):  # type: ignore[misc]  # transformers is untyped

@@ -180,7 +180,6 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         updater, self.critic = policy_and_critic(
             settings, self.policy, lambda observation: user_text(template, observation, None)
         )
-        self.policy.autocast = updater.autocast
         self._connect(updater, self.policy.chat.tokenizer, folder, args, callbacks)
 
     def _connect(

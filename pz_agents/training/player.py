@@ -98,6 +98,7 @@ class Player:
             model = load_model(source, device=HOST if idle else None)
             if not isinstance(model, TransformersModel):
                 raise WrongModelError(f"{untrainable(settings.model)}.")
+        take_precision(model, settings)
         self.policy = model
         self.agent = self._agent(settings.temperature)
 
@@ -223,6 +224,14 @@ class Player:
     def score(self, figures: Mapping[str, float]) -> float:
         """Return the figure of ``evaluate`` that the environment's tables show, else the reward."""
         return figures.get(env_row(self.settings.env).metric, figures["reward"])
+
+
+def take_precision(model: Any, settings: TrainSettings) -> None:
+    """Let a model in this process compute in the run's ``precision``; an engine keeps its own."""
+    if hasattr(model, "network"):
+        from pz_agents.training.update import autocast_type
+
+        model.autocast = autocast_type(settings.precision, model.network.device)
 
 
 def _task_seed(settings: TrainSettings, number: int, place: int) -> int:

@@ -4,6 +4,7 @@ The algorithm's loss is a pure function of each token's log-probs (``algorithms/
 is done around it is here: log-probs of the network and of its reference, corrections where another
 engine or older weights sampled, and the KL that comes off the rewards. Rows are padded on the
 right, so that a causal network needs no attention mask: nothing that is trained comes after it.
+On a CPU they are packed instead, and what they share is computed once (``models/packed.py``).
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ from pz_agents.algorithms.losses import (
 from pz_agents.algorithms.rows import TrainRow, rows_of
 from pz_agents.models.adapters import without_adapter
 from pz_agents.models.architecture import head_is_plain, logits_at, states_at
+from pz_agents.models.packed import packed_batches, packed_size, packed_states, packs
 from pz_agents.training.memory import LOGITS, advice, longest_row
 from pz_agents.training.schedules import Schedule
 from pz_agents.training.settings import RankSettings, TrainSettings, algorithm_options
@@ -53,8 +55,9 @@ if TYPE_CHECKING:
 _FIELDS = {"ids": np.int32, "mask": np.bool_, "log_probs": np.float32, "advantages": np.float32}
 """What networks and losses need of a row."""
 
-ENGINE_GAP = {None: 1e-3, torch.bfloat16: 0.3}
-"""Log-probs of a sampler with the learner's weights should agree to this, in nats."""
+ENGINE_GAP = {None: 1e-3, torch.bfloat16: 1.0}
+"""Log-probs of a sampler with the learner's weights should agree to this, in nats. Rounding to
+bfloat16 alone parts those of smollm2 by up to 0.5."""
 
 LossFunction = Callable[..., Loss]
 
@@ -162,6 +165,7 @@ def log_probs_of(
     *,
     autocast: torch.dtype | None = None,
     entropy_gradient: bool = False,
+    packed: bool = False,
 ) -> tuple[Tensor, Tensor]:
     """Return log-probs [B, L] of the sampled tokens (0 off the mask) and their entropies [N].
 
@@ -174,11 +178,13 @@ def log_probs_of(
         autocast: the type of matrix products; None: that of the weights. The log-softmax is
             float32 whatever it is.
         entropy_gradient: the entropies keep their graph.
+        packed: compute by ``packed_states``.
     """
     ids = batch.ids[batch.mask]
     pick = partial(token_log_probs, temperature=temperature, entropy_gradient=entropy_gradient)
     size = max(LOGITS // module.get_input_embeddings().weight.shape[0], 1)
-    if len(ids) <= size or not head_is_plain(module):
+    packed = packed and len(ids) > 0
+    if (len(ids) <= size and not packed) or not head_is_plain(module):
         logits = logits_at(module, batch.predicting, autocast, input_ids=batch.ids)
         chosen, entropy = pick(logits, ids)
     else:
@@ -187,11 +193,11 @@ def log_probs_of(
             return pick(module.get_output_embeddings()(states), ids)
 
         with torch.autocast(ids.device.type, autocast, enabled=autocast is not None):
-            states = states_at(module, batch.predicting, input_ids=batch.ids)
-            chunks = [
-                checkpoint(of_chunk, *chunk, use_reentrant=False)
-                for chunk in zip(torch.split(states, size), torch.split(ids, size), strict=True)
-            ]
+            read = packed_states if packed else states_at
+            states = read(module, batch.predicting, input_ids=batch.ids)
+            again = partial(checkpoint, of_chunk, use_reentrant=False)
+            parts = torch.split(states, size), torch.split(ids, size)
+            chunks = [*map(again if len(ids) > size else of_chunk, *parts)]
         chosen, entropy = map(torch.cat, zip(*chunks, strict=True))
     return at_mask(chosen, batch.mask), entropy
 
@@ -230,7 +236,9 @@ class RowUpdater(Updater):
         cut_rows: the numbers of the last step's rows that did not fit into memory whole.
     """
 
-    def __init__(self, module: Any, settings: TrainSettings, shards: Shards | None = None) -> None:
+    def __init__(
+        self, module: Any, settings: TrainSettings, shards: Shards | None = None, **adamw: Any
+    ) -> None:
         self.cut_rows: set[int] = set()
         self.settings = settings
         super().__init__(
@@ -250,6 +258,7 @@ class RowUpdater(Updater):
             ranks=settings,
             shards=shards,
             weight_decay=0.0,
+            **adamw,
         )
         if self.device.type == "cuda" and shards is None:
             self.longest = longest_row(settings)
@@ -406,12 +415,26 @@ class PolicyUpdater(RowUpdater):
             if getattr(options, "beta", 0.0) or settings.kl_reward:
                 reference = reference_of(module, bool(settings.lora_rank), settings, shards)
         # Whatever is random in training mode would part the learner from what sampled.
-        super().__init__(module.eval(), settings, shards)
+        module.eval()
+        plain = shards is None and not settings.sharded and not settings.gradient_checkpointing
+        self._packs = plain and packs(module) and (reference is None or packs(reference))
+        # Beside so few tokens, AdamW tensor by tensor would be a good part of the update.
+        super().__init__(module, settings, shards, fused=self._packs or None)
         self.place_reference(reference)
         self.loss = loss
         self.reference: Any = reference
         self.kl_weight = settings.kl_reward
         self.kl_figures: dict[str, float] = {}
+
+    def together(self, rows: Sequence[TrainRow]) -> list[NDArray[np.intp]]:
+        """Return which rows make a micro-batch: where they are packed, those that begin alike."""
+        if self._packs:
+            return packed_batches([row.ids for row in rows], self.budget)
+        return super().together(rows)
+
+    def size(self, rows: Sequence[TrainRow]) -> int:
+        """Return the tokens that a micro-batch of ``rows`` takes."""
+        return packed_size([row.ids for row in rows]) if self._packs else super().size(rows)
 
     def prepare(self, step: StepRows) -> StepRows:
         """Return ``step`` with room for what is worked out in the first pass."""
@@ -581,6 +604,7 @@ class PolicyUpdater(RowUpdater):
             self.settings.temperature,
             autocast=self.autocast,
             entropy_gradient=entropy_gradient,
+            packed=self._packs,
         )
         return self.run(network, compute)
 

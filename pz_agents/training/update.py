@@ -220,6 +220,14 @@ class Updater:
         """Return how much a row takes of the budget of a micro-batch."""
         return 1
 
+    def together(self, rows: Sequence[Any]) -> list[Numbers]:
+        """Return which of ``rows`` make a micro-batch; none of several rows exceeds the budget."""
+        return micro_batches([*map(self.length, rows)], self.budget, cost_on(self.device))
+
+    def size(self, rows: Sequence[Any]) -> int:
+        """Return how much a micro-batch of ``rows`` takes of the budget, padding included."""
+        return len(rows) * max(map(self.length, rows))
+
     def cut(self, step: Any, tokens: int) -> None:
         """Leave no row of ``step`` longer than ``tokens``.
 
@@ -303,17 +311,16 @@ class Updater:
         return cast(Result, self.shards.run(network, compute)) if self.shards else compute()
 
     def _deal(self, rows: Sequence[Any], numbers: Numbers) -> list[list[Numbers]]:
-        """Return the micro-batches of every rank, each with its longest row first."""
+        """Return the micro-batches of every rank."""
         ranks = self.shards or self.team
         lengths = [self.length(rows[number]) for number in numbers]
-        dealt = []
-        for share in balance_rows(lengths, ranks.size if ranks else 1):
-            parts = micro_batches([lengths[n] for n in share], self.budget, cost_on(self.device))
-            dealt.append([numbers[share[part]] for part in parts])
-        return dealt
+        return [
+            [numbers[share[part]] for part in self.together([rows[n] for n in numbers[share]])]
+            for share in balance_rows(lengths, ranks.size if ranks else 1)
+        ]
 
     def _padded(self, step: Step, part: Numbers) -> int:
-        return len(part) * self.length(step.rows[part[0]])
+        return self.size([step.rows[number] for number in part])
 
     def _fits(self, step: Step, backward: Backward | None) -> bool:
         """Add up the gradients and figures of an update; return False when memory ran out."""
@@ -339,7 +346,7 @@ class Updater:
         used = sum(self.length(step.rows[n]) for part, counts in parts if counts for n in part)
         self._sums["tokens"] = step.totals.tokens
         self._sums["micro_batches"] = float(len(parts))
-        self._sums["padding"] = 1.0 - used / padded if padded else 0.0
+        self._sums["padding"] = 1.0 - used / padded if padded > used else 0.0
         return True
 
     def _make_room(self, step: Step) -> None:
@@ -418,7 +425,10 @@ class Updater:
     def load_state(self, state: Mapping[str, Any], optimizer: Mapping[str, Any]) -> None:
         """Go on from ``state()`` and the optimizer's ``state_dict()``."""
         self.load_counters(state)
-        self.optimizer.load_state_dict(dict(optimizer))
+        # How AdamW computes belongs to this device, and the checkpoint may be from another.
+        own = {"fused": self.optimizer.defaults["fused"]}
+        groups = [group | own for group in optimizer["param_groups"]]
+        self.optimizer.load_state_dict({**optimizer, "param_groups": groups})
 
     def load_counters(self, state: Mapping[str, Any]) -> None:
         """Go on from ``state()`` alone; earlier versions did not save all of it."""

@@ -144,3 +144,36 @@ def test_the_spare_room_of_a_buffer_counts_as_memory():
     buffer = torch.zeros(1, 2, 1, 100, 1)
     prefix = Prefix(np.zeros(3, np.int32), [tuple(buffer[0, :, :, :3])], buffer)
     assert prefix.size == 800
+
+
+def test_a_row_that_ends_early_does_not_write_over_its_twin(model):
+    (long,) = requests_for(model, ["you are in a long dark hall"])
+    requests = [replace(long, max_new_tokens=1), long]
+    for request, said in zip(requests, model.generate(requests), strict=True):
+        ids = np.concatenate([request.prompt_ids, said.token_ids, model.encode("go on")])
+        again = replace(request, prompt_ids=ids)
+        assert_same(model.generate([again]), model.generate([replace(again, goes_on=False)]))
+
+
+@pytest.mark.parametrize("model", ["llama"], indirect=True)
+def test_packed_rows_read_their_common_opening_once_and_twins_as_one(model):
+    prompts = [[5, 6, 7, 8], [5, 6, 7], [5, 6, 7, 9, 9], [5, 6, 7, 8]]
+    requests = [GenerateRequest(np.array(ids, np.int32), 2, seed=0) for ids in prompts]
+    expected, read = model.generate(requests), []
+    model.network.get_input_embeddings().register_forward_hook(
+        lambda module, inputs, output: read.append(inputs[0].numel())
+    )
+    assert_same(model.generate([replace(r, goes_on=True) for r in requests]), expected)
+    assert read == [3, 1 + 2, 3]
+
+
+@pytest.mark.parametrize("model", ["llama"], indirect=True)
+def test_packed_rows_go_on_in_bfloat16(model):
+    (request,) = requests_for(model, ["you are in a long dark hall"])
+    model.autocast = torch.bfloat16
+    (first,) = model.generate([request])
+    ids = np.concatenate([request.prompt_ids, first.token_ids, model.encode("go on")])
+    (second,) = model.generate([replace(request, prompt_ids=ids)])
+    model.autocast = None
+    (exact,) = model.score(ids, [second.token_ids])
+    assert 1e-4 < np.abs(second.log_probs - exact).max() < 0.05

@@ -26,7 +26,9 @@ from pz_agents.errors import ModelError
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.adapters import add_adapter, has_adapter, merged_state, without_adapter
 from pz_agents.models.transformers import TransformersModel
+from pz_agents.training.player import Player
 from pz_agents.training.policy import PolicyUpdater
+from pz_agents.training.settings import TrainSettings
 from pz_agents.training.update import autocast_type
 from pz_envs.errors import ConfigError
 
@@ -224,6 +226,12 @@ def test_weights_in_bfloat16_are_trained_in_float32_and_an_adapters_base_stays()
     value = one.accumulate(one.step_rows(random_rows()))
     assert torch.isfinite(value)
     assert torch.isfinite(gradients(adapted)).all()
+
+
+@pytest.mark.parametrize(("precision", "dtype"), [("bfloat16", torch.bfloat16), ("float32", None)])
+def test_a_player_without_a_learner_samples_in_the_runs_precision(precision, dtype):
+    settings = TrainSettings(env="pz/Countdown-v0", steps=1, precision=precision)
+    assert Player(settings).policy.autocast is dtype
 
 
 def test_precision_auto_is_float32_without_cuda_and_bfloat16_is_refused_where_there_is_none():

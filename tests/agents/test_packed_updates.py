@@ -1,0 +1,165 @@
+"""Rows that are packed for an update, with what they share read once, change no gradient."""
+
+import numpy as np
+import pytest
+import torch
+from transformers import AutoConfig, AutoModelForCausalLM
+
+from pz_agents.algorithms.rows import TrainRow
+from pz_agents.models import packed
+from pz_agents.models.packed import (
+    ARCHITECTURES,
+    LEAST_WIDTH,
+    packed_batches,
+    packed_size,
+    packed_states,
+)
+from pz_agents.training import policy
+from pz_agents.training.policy import PolicyUpdater
+from pz_agents.training.settings import TrainSettings
+
+# Capitals were sampled: forks, twins, a row within another, and one with nothing in common.
+TEXTS = ["abcDEfG", "abdAA", "abcDEfHI", "kLmN", "abcDE", "abcDF", "abcDEfG", "abcdefGab", "aB"]
+
+
+def network_of(architecture="llama"):
+    config = AutoConfig.for_model(
+        architecture,
+        vocab_size=32,
+        hidden_size=LEAST_WIDTH,
+        intermediate_size=32,
+        num_hidden_layers=2,
+        num_attention_heads=4,
+        num_key_value_heads=2,
+        initializer_range=0.05,
+        eos_token_id=None,
+    )
+    torch.manual_seed(0)
+    return AutoModelForCausalLM.from_config(config).eval()
+
+
+def row_of(number, text):
+    ids = np.array([ord(letter) - ord("a") for letter in text.lower()], np.int32)
+    mask = np.array([letter.isupper() for letter in text])
+    ones = mask.astype(np.float32)
+    return TrainRow(ids, mask, -3.5 * ones, ids, ids, (number - 3.5) * ones, text, "group")
+
+
+def updater_of(architecture="llama", **changes):
+    settings = TrainSettings(env="pz/Countdown-v0", steps=1, **changes)
+    return PolicyUpdater(network_of(architecture), settings)
+
+
+def gradients_of(updater, texts=TEXTS):
+    loss = updater.accumulate(updater.step_rows([*map(row_of, range(len(texts)), texts)]))
+    return loss, [p.grad for p in updater.module.parameters() if p.requires_grad]
+
+
+def on_reading(updater, hook):
+    policy.head_is_plain(updater.module)  # a trial, which reads too
+    embeddings = updater.module.get_input_embeddings()
+    embeddings.register_forward_pre_hook(lambda module, inputs: hook(inputs[0].numel()))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        *({"architecture": name} for name in ARCHITECTURES),
+        {"max_tokens_per_microbatch": 10},
+        {"options": {"beta": 0.1, "entropy_coef": 0.1}, "correction": "token_truncate"},
+        {"options": {"beta": 0.1}, "lora_rank": 2},
+        {"gradient_checkpointing": True},
+    ],
+    ids=str,
+)
+def test_the_gradients_are_those_of_padded_rows(changes, monkeypatch):
+    found = gradients_of(updater_of(**changes))
+    monkeypatch.setattr(policy, "packs", lambda network: False)
+    assert any(gradient.abs().max() > 0.01 for gradient in found[1])
+    torch.testing.assert_close(found, gradients_of(updater_of(**changes)))
+
+
+@pytest.mark.parametrize(("block", "most_keys"), [(2, 100), (128, 100), (2, 4), (2, 0)])
+@pytest.mark.parametrize("architecture", ARCHITECTURES)
+def test_bfloat16_only_rounds_the_gradients(architecture, block, most_keys, monkeypatch):
+    monkeypatch.setattr(packed, "_BLOCK", block)
+    monkeypatch.setattr(packed, "_MOST_KEYS", most_keys)
+    _, exact = gradients_of(updater_of(architecture))
+    _, rounded = gradients_of(updater_of(architecture, precision="bfloat16"))
+    for found, expected in zip(rounded, exact, strict=True):
+        assert 0 < (found - expected).norm() < 0.05 * expected.norm()
+
+
+def test_logits_in_chunks_change_nothing(monkeypatch):
+    whole = gradients_of(updater_of())
+    monkeypatch.setattr(policy, "LOGITS", 3 * 32)
+    torch.testing.assert_close(gradients_of(updater_of()), whole)
+
+
+def test_what_rows_share_is_read_once():
+    updater, read = updater_of(), []
+    on_reading(updater, read.append)
+    gradients_of(updater, ["abcDEF", "abdAA", "abcDGH", "abcDEF"])
+    assert read == [len("abcde" + "g" + "da")]  # a last token predicts nothing
+
+
+def test_fewer_rows_go_together_when_memory_runs_out():
+    def run_out(tokens):
+        if tokens > 8:
+            raise torch.OutOfMemoryError("out of memory")
+
+    updater = updater_of()
+    on_reading(updater, run_out)
+    torch.testing.assert_close(gradients_of(updater), gradients_of(updater_of()))
+    assert updater.out_of_memory
+    assert not updater.cut_rows
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_rows_in_any_order_have_the_states_of_a_plain_pass(seed):
+    network, random = network_of(), np.random.default_rng(seed)
+    ids = torch.from_numpy(random.random((12, 7)) < 0.2).long()
+    where = torch.from_numpy(random.random((12, 7)) < 0.25)
+    expected = network.base_model(ids).last_hidden_state[where]
+    torch.testing.assert_close(packed_states(network, where, ids), expected)
+
+
+@pytest.mark.parametrize("budget", [1, 30, 100])
+def test_every_row_is_in_one_batch_within_the_budget(budget):
+    random = np.random.default_rng(0)
+    rows = [(random.random(length) < 0.05).astype(np.int32) for length in range(1, 40)]
+    batches = packed_batches(rows, budget)
+    assert sorted(np.concatenate(batches)) == [*range(len(rows))]
+    for batch in batches:
+        assert len(batch) == 1 or packed_size([rows[number] for number in batch]) <= budget
+
+
+def test_long_rows_keep_one_mask_for_all_layers():
+    masks = {}
+
+    def note(tensor):
+        if tensor.isneginf().any():
+            masks[tensor.untyped_storage().data_ptr()] = tensor
+        return tensor
+
+    updater = updater_of()
+    with torch.autograd.graph.saved_tensors_hooks(note, lambda tensor: tensor):
+        gradients_of(updater, ["a" + "B" * 50, "a" + "C" * 50])
+    assert len(masks) == 1
+
+
+def test_a_reference_that_cannot_be_packed_is_read_as_it_is():
+    reference, row = network_of("mistral"), row_of(0, "abcdefG")
+    reference.config.sliding_window = 2
+    settings = TrainSettings(env="pz/Countdown-v0", steps=1)
+    (found,) = PolicyUpdater(network_of(), settings, reference=reference).divergences([row])
+    logits = reference(torch.from_numpy(row.ids[None]).long()).logits[0, -2]
+    expected = row.log_probs[-1] - logits.log_softmax(-1)[row.ids[-1]].item()
+    assert found[-1] == pytest.approx(expected, abs=1e-5)
+
+
+def test_a_checkpoint_does_not_decide_how_adamw_computes(tmp_path):
+    packed, other = updater_of(), updater_of(gradient_checkpointing=True)
+    other.resume(packed.checkpoint(tmp_path), tmp_path)
+    assert packed.optimizer.param_groups[0]["fused"]
+    assert not other.optimizer.param_groups[0]["fused"]
