@@ -47,7 +47,7 @@ from pz_envs.catalog import engine_module, find, rows
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import short_name
 from pz_envs.files import sha256_file
-from pz_envs.seeding import evaluation_seed
+from pz_envs.seeding import derive_seed, evaluation_seed
 
 Identity = Mapping[str, Any]
 
@@ -258,7 +258,7 @@ def identity(spec: CellSpec) -> dict[str, Any]:
     settings["env_kwargs"] = data_contents(spec.env, settings["env_kwargs"])
     settings["agent_kwargs"] = _map_read(spec, settings["agent_kwargs"], content)
     if spec.sft:
-        settings["sft"] = spec.start.id
+        settings |= {"sft": spec.start.id, "training_seed": _decided(spec.source)["seed"]}
     envs = [spec.env]
     if spec.trained_on is not None:
         settings["train"], settings["trained_on"], envs = {}, spec.source.id, []
@@ -346,7 +346,9 @@ def training_settings(spec: CellSpec) -> Any:
 
 def _decided(spec: CellSpec) -> dict[str, Any]:
     """Return the training settings that the cell itself decides."""
-    decided: dict[str, Any] = {"algorithm": spec.algorithm, "env": spec.env, "seed": spec.seed}
+    # With the seed of its sft, a run would be given the very tasks whose solutions it was shown.
+    seed = derive_seed(spec.seed, "after sft") % 2**31 if spec.sft else spec.seed
+    decided: dict[str, Any] = {"algorithm": spec.algorithm, "env": spec.env, "seed": seed}
     return decided | ({"model": spec.model} if uses_model(spec.algorithm) else {})
 
 

@@ -51,8 +51,10 @@ ALGORITHMS: Mapping[str, str] = {
     "rloo": "pz_agents.algorithms.grpo:RLOO",
     "gspo": "pz_agents.algorithms.grpo:GSPO",
     "cispo": "pz_agents.algorithms.grpo:CISPO",
+    "grpo-shuffled": "pz_agents.algorithms.grpo:GRPO_SHUFFLED",
     "ppo": "pz_agents.algorithms.ppo:PPO",
     "sft": "pz_agents.algorithms.sft:SFT",
+    "more-sft": "pz_agents.algorithms.sft:SFT",
     "dagger": "pz_agents.algorithms.sft:DAGGER",
 }
 """Name of each algorithm and where its ``Algorithm`` is."""

@@ -49,6 +49,10 @@ class Options(grpo.ClipOptions):
     scale: Literal["group", "none"] = "group"
     """Divide both advantages by the deviation of what is compared, or by none."""
 
+    invalid_penalty: float = pydantic.Field(default=0.0, ge=0)
+    """Taken off the return R_t of a turn whose action was refused or unreadable, and off no other
+    turn's; so there is something to learn from a task that no rollout solves."""
+
 
 class StateRecorder:
     """Plays as ``agent`` does and notes the state that each of its turns began in."""
@@ -84,6 +88,8 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     rewards = [step.reward if item.status == "ok" else np.nan for item, step in turns]
     # With values of 0 and lambda 1, generalised advantages are discounted returns.
     returns, _ = gae(rewards, np.zeros(len(turns)), lengths, gamma=options.gamma, lam=1.0)
+    refused = np.array([step.format_error or not step.valid for _, step in turns], np.bool_)
+    returns = returns - options.invalid_penalty * refused
     states = [f"{item.group_id} {_state_of(step)}" for item, step in turns]
     compared = group_advantages(returns, states, scale=options.scale)
     rows, usable, first = [], set(), 0

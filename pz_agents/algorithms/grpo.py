@@ -29,18 +29,22 @@ s = exp(mean_t(log pi - log pi_old)) of the row, clipped to 1 - 3e-4 and 1 + 4e-
 
 ``cispo`` (MiniMax-M1, 2025): L = -1/N sum_t stop_gradient(min(r_t, 5)) A log pi, so that rare
 tokens with large ratios keep their gradient.
+
+``grpo-shuffled`` is a negative control: the rewards of each group are dealt anew among its
+rollouts. It takes updates as GRPO does, and what it gains is not due to the reward.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Literal, Self
 
 import pydantic
 
 from pz_agents.algorithms import Algorithm, Credit
-from pz_agents.algorithms.credit import Scale, group_advantages
+from pz_agents.algorithms.credit import Scale, group_advantages, members_of
 from pz_agents.algorithms.losses import (
     Loss,
     LossOptions,
@@ -58,6 +62,7 @@ from pz_agents.algorithms.losses import (
 from pz_agents.algorithms.rows import rewards_of, rows_with
 from pz_agents.rollout.programs import single
 from pz_agents.types import Trajectory
+from pz_envs.seeding import generator
 
 
 class ClipOptions(LossOptions):
@@ -115,6 +120,17 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     )
 
 
+def shuffled_credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
+    """Give ``credit`` with each group's rewards in a random order, which its task decides."""
+    dealt = list(trajectories)
+    for members in members_of(rewards_of(dealt), [item.group_id for item in dealt]):
+        first = dealt[members[0]]
+        order = generator(first.env_seed, "shuffled", first.group_id).permutation(members)
+        for member, other in zip(members, order, strict=True):
+            dealt[member] = replace(dealt[member], reward=trajectories[other].reward)
+    return credit(dealt, options)
+
+
 def loss(tokens: Tokens, options: ClipOptions) -> Loss:
     """Return the policy loss, plus ``beta`` times the KL estimate, less the entropy bonus."""
     now, old, mask = tokens.log_probs, tokens.old_log_probs, tokens.mask
@@ -149,6 +165,8 @@ def loss(tokens: Tokens, options: ClipOptions) -> Loss:
 
 
 GRPO = Algorithm(program=single, credit=credit, loss=loss, defaults=Options())
+
+GRPO_SHUFFLED = GRPO._replace(credit=shuffled_credit)
 
 DR_GRPO = GRPO._replace(defaults=Options(scale="none", aggregation="const"))
 

@@ -50,6 +50,17 @@ def advantages_by_key(rows) -> dict[str, float]:
     return {row.trajectory_id: float(row.advantages[-1]) for row in rows}
 
 
+def test_the_control_deals_each_groups_advantages_anew_within_that_group():
+    played = [rollout(float(n * size), f"g{size}/{n}") for size in (1, 10) for n in range(8)]
+    options = grpo.Options(scale="none")
+    true = advantages_by_key(grpo.credit(played, options).rows)
+    dealt = advantages_by_key(grpo.shuffled_credit(played, options).rows)
+    assert dealt == advantages_by_key(grpo.shuffled_credit(played, options).rows)
+    for group in ("g1", "g10"):
+        before, after = ([values[f"{group}/{n}"] for n in range(8)] for values in (true, dealt))
+        assert sorted(after) == before != after
+
+
 def test_dapo_punishes_sampled_tokens_and_not_the_environments_words():
     options = dapo.Options(scale="none", overlong_limit=10, overlong_cache=4)
     played = [rollout(1.0, "g/0", tokens=6), rollout(1.0, "g/1", tokens=9), rollout(0.0, "g/2")]

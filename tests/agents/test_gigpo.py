@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 
@@ -105,6 +107,15 @@ def test_quick_wins_are_told_from_slow_ones_and_states_of_other_tasks_do_not_mix
     found = credit(won + lost, Options(scale="none"))
     assert by_turn(found.rows) == {"w/0": [pytest.approx(0.025)], "w/1": [pytest.approx(-0.025), 0]}
     assert found.stats == {"groups": 2, "usable_groups": 1, "compared_turns": pytest.approx(1 / 3)}
+
+
+@pytest.mark.parametrize("fault", [{"valid": False}, {"format_error": True}], ids=str)
+def test_a_penalty_tells_refused_turns_from_others_where_no_rollout_wins(fault):
+    lost, other = (rollout(f"l/{n}", ("s", 0.0), ("t", 0.0)) for n in range(2))
+    played = [replace(lost, steps=(lost.steps[0], replace(lost.steps[1], **fault))), other]
+    assert not credit(played, Options(scale="none")).rows
+    found = credit(played, Options(scale="none", invalid_penalty=0.5))
+    assert by_turn(found.rows) == {"l/0": [0, -0.25], "l/1": [0, 0.25]}
 
 
 def test_a_failed_rollout_is_compared_with_nothing():

@@ -15,7 +15,7 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
-from pz_agents.algorithms import ALGORITHMS, Algorithm, load_algorithm
+from pz_agents.algorithms import ALGORITHMS, Algorithm, imitates, load_algorithm
 from pz_agents.algorithms.grpo import GRPO
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.prompting.agents import ZeroShot
@@ -112,12 +112,14 @@ def with_inverted_masks(algorithm, played, step):
     return rows
 
 
+CONTROL = "grpo-shuffled"
+
 NAMES = [
     name
     for name in ALGORITHMS
-    if not name.startswith("r3l-") and name not in ("ppo", "sft", "dagger")
+    if not name.startswith("r3l-") and not imitates(name) and name not in ("ppo", CONTROL)
 ]
-"""All but presets of `r3l`, which only change its options; PPO and SFT have their own files."""
+"""All that should learn, but presets of `r3l`; PPO and imitation have their own files."""
 
 QUICK = {"dapo": {"max_rounds": 2}, "r3l": {"reflection_tokens": 16}}
 """A solved bandit has no group that teaches, so DAPO soon gives up; nobody reads a reflection."""
@@ -149,6 +151,11 @@ def test_three_turns_are_learned_from_the_return_of_the_episode(tmp_path):
 def test_shuffled_rewards_do_not_learn(tmp_path, name):
     algorithm = quick(name)
     success = learn(Bandit, tmp_path, steps=60, algorithm=algorithm, change=with_shuffled_rewards)
+    assert np.mean(success[-10:]) < 0.7
+
+
+def test_the_negative_control_of_the_tables_does_not_learn(tmp_path):
+    success = learn(Bandit, tmp_path, steps=60, algorithm=quick(CONTROL))
     assert np.mean(success[-10:]) < 0.7
 
 

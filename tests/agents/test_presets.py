@@ -21,7 +21,7 @@ EVERY = [(layer, name) for layer, presets in layers().items() for name in preset
 @pytest.mark.parametrize(("layer", "name"), EVERY, ids=lambda value: value)
 def test_every_preset_has_only_settings_that_exist_and_composes_with_the_rest(layer, name):
     given = {} if layer == "env" else {"env": "pz/Countdown-v0"}
-    if name in ("sft", "dagger"):
+    if name in ("sft", "more-sft", "dagger"):
         given["model"] = "smollm2"  # the preset of `tiny` has a rate of its own, which wins
     values = resolve({"preset": name, **given})
     chosen = TrainSettings.model_validate(values)

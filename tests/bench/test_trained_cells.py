@@ -10,6 +10,7 @@ from pz_agents.training import checkpoint
 from pz_agents.training.memory import Machine
 from pz_agents.training.metrics import read_metrics
 from pz_bench import cell_process, cli, report, runner, store
+from pz_bench.cell import training_settings
 from pz_bench.matrix import expand, load_matrix, parse_matrix, select
 from pz_bench.node import Node, Schedule
 
@@ -119,7 +120,7 @@ def laptop(runs, *changes):
 def test_algorithms_share_one_sft_cell_and_wait_for_it(tmp_path):
     sft, grpo, raft = jobs = laptop(tmp_path)
     assert [job.spec.player for job in jobs] == ["sft", "sft+grpo", "sft+raft"]
-    assert [job.id for job in laptop(tmp_path, "algorithms=[grpo,raft]")] == [
+    assert [job.id for job in laptop(tmp_path, "rows.0.algorithms=[zeroshot]")] == [
         job.id for job in jobs
     ]
     assert laptop(tmp_path, "sft.steps=3")[1].id != grpo.id
@@ -130,6 +131,12 @@ def test_algorithms_share_one_sft_cell_and_wait_for_it(tmp_path):
     assert [schedule.take(), schedule.take()] == [grpo, raft]
     runner.renew(jobs, [sft.id])
     assert all(job.fresh for job in jobs)
+
+
+def test_what_goes_on_from_sft_gets_other_tasks_than_sft_had(tmp_path):
+    sft, grpo, raft = (training_settings(job.spec).seed for job in laptop(tmp_path))
+    assert sft == 0 != grpo == raft
+    assert training_settings(laptop(tmp_path, "seeds=[1]")[1].spec).seed not in (1, grpo)
 
 
 @pytest.mark.parametrize("rank", [0, 2])
