@@ -460,12 +460,14 @@ def test_what_plays_plays_with_the_new_weights(folder):
 
 
 def taught(folder: Path, *, shuffled: bool) -> float:
-    """KL(visits || prior) on a fixed little set after 90 updates; the control shuffles targets."""
+    """KL(visits || prior) on a fixed little set after 120 updates; the control shuffles them."""
     model = fresh(folder)
     one = learner(model, rft_weight=0.0, sft_weight=1.0, learning_rate=1e-2, max_grad_norm=1.0)
     lessons = decisions(model, count=8)
     random = np.random.default_rng(3)
-    for _ in range(90):
+    for update in range(120):
+        # At a constant rate the KL swings, and the CPU's rounding decides where it ends.
+        one.learning_rate = 1e-2 * min(1.0, (120 - update) / 60)
         shown = [
             replace(each, visits=random.permutation(each.visits)) if shuffled else each
             for each in lessons

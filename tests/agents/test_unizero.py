@@ -54,7 +54,7 @@ def settings(**changes):
 
 
 LEARNING = {
-    "steps": 35,
+    "steps": 45,
     "slots": 16,
     "episodes_per_step": 16,
     "replay_ratio": 1.0,
