@@ -34,6 +34,9 @@ _ALT = {
     "training": "Learning curves by steps, tokens and hours",
 }
 
+_MOVED_PIXELS = 1e-4
+"""Share of the pixels in which one plot may differ between two machines."""
+
 
 def load(runs: Path, name: str) -> Leaderboard:
     """Return a suite's leaderboard from the store alone.
@@ -64,9 +67,27 @@ def differences(runs: Path, names: Sequence[str], out: Path) -> list[str]:
             path = out / name
             if not path.is_file():
                 problems.append(f"{path} is not there. {again}")
-            elif path.read_bytes() != content:
+            elif not _is_same(path, content):
                 problems.append(f"{path} is not what the store gives. {again}")
     return problems
+
+
+def _is_same(path: Path, content: bytes) -> bool:
+    """Return whether a file has this content; a PNG may differ in a few pixels.
+
+    numpy rounds differently with and without AVX-512, which shades some pixels differently. The SVG
+    of the same plot must be equal byte for byte.
+    """
+    written = path.read_bytes()
+    if written == content or path.suffix != ".png":
+        return written == content
+    from matplotlib.image import imread
+
+    try:
+        old, new = (imread(io.BytesIO(data)) for data in (written, content))
+    except (OSError, SyntaxError):  # Pillow raises both for what is no whole PNG
+        return False
+    return old.shape == new.shape and bool((old != new).any(-1).mean() < _MOVED_PIXELS)
 
 
 def files(board: Leaderboard) -> dict[str, bytes]:
