@@ -274,7 +274,7 @@ def _attend_in_blocks(
     keys, values = keys[0].to(masks[0].dtype), values[0].to(masks[0].dtype)
     grouped = torch.unflatten(queries[0], 0, (len(keys), -1)).transpose(1, 2)
     results = []
-    for block, mask in zip(grouped.split(_BLOCK, 1), masks, strict=True):
+    for block, mask in zip(torch.split(grouped, _BLOCK, 1), masks, strict=True):
         seen = mask.shape[1]
         scores = torch.baddbmm(mask, block.flatten(1, 2), keys[:, :seen].mT, alpha=scale)
         results.append(torch.bmm(scores.softmax(-1), values[:, :seen]).view(block.shape))
