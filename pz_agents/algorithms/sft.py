@@ -13,7 +13,7 @@ Where a run has ``datasets`` in place of an environment, their chats are what it
 word. ``pz-envs demos`` writes such files.
 
 ``more-sft`` is the same under another name, for a benchmark row that begins with ``sft``: it shows
-what imitation gains from the tokens that the row's other algorithms spend on RL.
+what imitation gains from further episodes, where the row's other algorithms spend them on RL.
 
 ``dagger`` (Ross et al., 2011, algorithm 3.1) shows the model how to get out of its own mistakes: by
 chance, the model takes some turns and the expert the others. Only the expert's are learned from,

@@ -246,9 +246,9 @@ def _attend(
 
 def _attention_of(row: range, network: Any) -> Callable[..., Tensor]:
     """Return the quickest attention for tokens at the positions ``row``, to all up to them."""
-    dtype, config = _product_type(network), network.config
     if len(row) == 1:
         return _attend_once
+    dtype, config = _product_type(network), network.config
     if torch.is_grad_enabled() and dtype is torch.bfloat16 and row.stop <= _MOST_KEYS:
         heads = config.num_attention_heads // config.num_key_value_heads
         blocks = [row[first : first + _BLOCK] for first in range(0, len(row), _BLOCK)]

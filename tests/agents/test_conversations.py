@@ -5,11 +5,11 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from transformers import AutoConfig, AutoModelForCausalLM
+from learner_cases import wide_network
 
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.conversations import Conversations, Prefix
-from pz_agents.models.packed import ARCHITECTURES, LEAST_WIDTH, packs
+from pz_agents.models.packed import ARCHITECTURES, packs
 
 
 @pytest.fixture(params=["padded", *ARCHITECTURES])
@@ -17,19 +17,7 @@ def model(request):
     """The tiny model, whose batches are padded, or a network that packs them."""
     model = load_model("tiny")
     if request.param != "padded":
-        config = AutoConfig.for_model(
-            request.param,
-            vocab_size=model.vocabulary,
-            hidden_size=LEAST_WIDTH,
-            intermediate_size=32,
-            num_hidden_layers=2,
-            num_attention_heads=4,
-            num_key_value_heads=2,
-            initializer_range=0.05,
-            eos_token_id=None,
-        )
-        torch.manual_seed(0)
-        model.network = AutoModelForCausalLM.from_config(config).eval()
+        model.network = wide_network(request.param, model.vocabulary)
     assert packs(model.network) == (request.param != "padded")
     return model
 

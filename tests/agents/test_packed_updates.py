@@ -3,13 +3,12 @@
 import numpy as np
 import pytest
 import torch
-from transformers import AutoConfig, AutoModelForCausalLM
+from learner_cases import wide_network
 
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.models import packed
 from pz_agents.models.packed import (
     ARCHITECTURES,
-    LEAST_WIDTH,
     packed_batches,
     packed_size,
     packed_states,
@@ -22,22 +21,6 @@ from pz_agents.training.settings import TrainSettings
 TEXTS = ["abcDEfG", "abdAA", "abcDEfHI", "kLmN", "abcDE", "abcDF", "abcDEfG", "abcdefGab", "aB"]
 
 
-def network_of(architecture="llama"):
-    config = AutoConfig.for_model(
-        architecture,
-        vocab_size=32,
-        hidden_size=LEAST_WIDTH,
-        intermediate_size=32,
-        num_hidden_layers=2,
-        num_attention_heads=4,
-        num_key_value_heads=2,
-        initializer_range=0.05,
-        eos_token_id=None,
-    )
-    torch.manual_seed(0)
-    return AutoModelForCausalLM.from_config(config).eval()
-
-
 def row_of(number, text):
     ids = np.array([ord(letter) - ord("a") for letter in text.lower()], np.int32)
     mask = np.array([letter.isupper() for letter in text])
@@ -47,7 +30,7 @@ def row_of(number, text):
 
 def updater_of(architecture="llama", **changes):
     settings = TrainSettings(env="pz/Countdown-v0", steps=1, **changes)
-    return PolicyUpdater(network_of(architecture), settings)
+    return PolicyUpdater(wide_network(architecture), settings)
 
 
 def gradients_of(updater, texts=TEXTS):
@@ -117,7 +100,7 @@ def test_fewer_rows_go_together_when_memory_runs_out():
 
 @pytest.mark.parametrize("seed", range(5))
 def test_rows_in_any_order_have_the_states_of_a_plain_pass(seed):
-    network, random = network_of(), np.random.default_rng(seed)
+    network, random = wide_network(), np.random.default_rng(seed)
     ids = torch.from_numpy(random.random((12, 7)) < 0.2).long()
     where = torch.from_numpy(random.random((12, 7)) < 0.25)
     expected = network.base_model(ids).last_hidden_state[where]
@@ -149,10 +132,10 @@ def test_long_rows_keep_one_mask_for_all_layers():
 
 
 def test_a_reference_that_cannot_be_packed_is_read_as_it_is():
-    reference, row = network_of("mistral"), row_of(0, "abcdefG")
+    reference, row = wide_network("mistral"), row_of(0, "abcdefG")
     reference.config.sliding_window = 2
     settings = TrainSettings(env="pz/Countdown-v0", steps=1)
-    (found,) = PolicyUpdater(network_of(), settings, reference=reference).divergences([row])
+    (found,) = PolicyUpdater(wide_network(), settings, reference=reference).divergences([row])
     logits = reference(torch.from_numpy(row.ids[None]).long()).logits[0, -2]
     expected = row.log_probs[-1] - logits.log_softmax(-1)[row.ids[-1]].item()
     assert found[-1] == pytest.approx(expected, abs=1e-5)

@@ -8,10 +8,11 @@ from functools import partial
 import numpy as np
 import torch
 from tiny_recipe import Recipe, tiny_config
-from transformers import Qwen2ForCausalLM
+from transformers import AutoConfig, AutoModelForCausalLM, Qwen2ForCausalLM
 
 from pz_agents.algorithms import grpo
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.models.packed import LEAST_WIDTH
 from pz_agents.training.policy import PolicyUpdater
 from pz_agents.training.settings import TrainSettings
 
@@ -21,6 +22,23 @@ RECIPE = Recipe(layers=2, hidden=32, key_value_heads=1, feed_forward=32, context
 def network(seed: int = 0) -> Qwen2ForCausalLM:
     torch.manual_seed(seed)
     return Qwen2ForCausalLM(tiny_config(RECIPE)).eval()
+
+
+def wide_network(architecture="llama", vocabulary=32):
+    """Return a random network that is just wide enough for its rows to be packed."""
+    config = AutoConfig.for_model(
+        architecture,
+        vocab_size=vocabulary,
+        hidden_size=LEAST_WIDTH,
+        intermediate_size=32,
+        num_hidden_layers=2,
+        num_attention_heads=4,
+        num_key_value_heads=2,
+        initializer_range=0.05,
+        eos_token_id=None,
+    )
+    torch.manual_seed(0)
+    return AutoModelForCausalLM.from_config(config).eval()
 
 
 def random_rows(lengths=(9, 5, 12, 7, 6, 12), seed=0) -> list[TrainRow]:
