@@ -260,8 +260,8 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
 
         source = folder if spec.trains else store.cell_folder(folder.parent, spec.source.id)
         policy = _checked_policy(source, best=spec.best)
-        torch.set_num_threads(1)
         settings = training_settings(spec)
+        torch.set_num_threads(1 if spec.model is None else settings.threads)
         if spec.model is not None and settings.engines:
             # What sampled in training samples here: vLLM where it can.
             gpus = Resources(gpus=torch.cuda.device_count())

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
+import torch
 from safetensors.numpy import load_file
 
 from pz_agents.models import merge_adapter, tiny_folder
@@ -137,6 +140,24 @@ def test_what_goes_on_from_sft_gets_other_tasks_than_sft_had(tmp_path):
     sft, grpo, raft = (training_settings(job.spec).seed for job in laptop(tmp_path))
     assert sft == 0 != grpo == raft
     assert training_settings(laptop(tmp_path, "seeds=[1]")[1].spec).seed not in (1, grpo)
+
+
+def test_a_cell_is_evaluated_with_the_threads_of_its_training_and_keeps_its_id(
+    tmp_path, monkeypatch, request
+):
+    monkeypatch.setattr("pz_agents.training.run.plot_metrics", lambda *given: [])
+    request.addfinalizer(partial(torch.set_num_threads, torch.get_num_threads()))
+    seen, evaluate = [], cell_process._evaluate
+
+    def noting(*given):
+        seen.append(torch.get_num_threads())
+        evaluate(*given)
+
+    monkeypatch.setattr(cell_process, "_evaluate", noting)
+    jobs = laptop(tmp_path, "sft.threads=2")
+    assert [job.id for job in jobs] == [job.id for job in laptop(tmp_path)]
+    cell_process.measure(store.create_cell(tmp_path, jobs[0].spec, jobs[0].parts))
+    assert seen == [2]
 
 
 @pytest.mark.parametrize("rank", [0, 2])
