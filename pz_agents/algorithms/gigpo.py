@@ -24,6 +24,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import zip_longest
 from typing import Literal
 
 import numpy as np
@@ -52,6 +53,11 @@ class Options(grpo.ClipOptions):
     invalid_penalty: float = pydantic.Field(default=0.0, ge=0)
     """Taken off the return R_t of a turn whose action was refused or unreadable, and off no other
     turn's; so there is something to learn from a task that no rollout solves."""
+
+    revisit_penalty: float = pydantic.Field(default=0.0, ge=0)
+    """Taken off in the same way where a turn leads to a state that its rollout has been in, as a
+    refused one does: under `invalid_penalty` alone, walking in circles is safe. Not in the paper;
+    it is the episodic discovery bonus of Yuan et al. (arXiv 1806.11525) as a cost."""
 
 
 class StateRecorder:
@@ -89,7 +95,9 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     # With values of 0 and lambda 1, generalised advantages are discounted returns.
     returns, _ = gae(rewards, np.zeros(len(turns)), lengths, gamma=options.gamma, lam=1.0)
     refused = np.array([step.format_error or not step.valid for _, step in turns], np.bool_)
+    back = np.array([again for item in trajectories for again in _revisits(item.steps)], np.bool_)
     returns = returns - options.invalid_penalty * refused
+    returns = returns - options.revisit_penalty * (refused | back)
     states = [f"{item.group_id} {_state_of(step)}" for item, step in turns]
     compared = group_advantages(returns, states, scale=options.scale)
     rows, usable, first = [], set(), 0
@@ -105,6 +113,18 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
         "compared_turns": float(compared.used.sum()) / max(len(turns), 1),
     }
     return Credit(rows, stats)
+
+
+def _revisits(steps: Sequence[Step]) -> Iterator[bool]:
+    """Yield for each turn whether it leads to a state that the rollout has been in.
+
+    Where the last turn leads is not recorded: it counts if it repeats a turn in the same state.
+    """
+    taken: dict[str, set[str]] = {}
+    for step, following in zip_longest(steps, steps[1:]):
+        actions = taken.setdefault(_state_of(step), set())
+        yield step.action in actions if following is None else _state_of(following) in taken
+        actions.add(step.action)
 
 
 def _with_state(action: Action, turn: Turn) -> Action:

@@ -118,6 +118,20 @@ def test_a_penalty_tells_refused_turns_from_others_where_no_rollout_wins(fault):
     assert by_turn(found.rows) == {"l/0": [0, -0.25], "l/1": [0, 0.25]}
 
 
+def test_a_penalty_tells_circles_from_new_ground_where_no_rollout_wins():
+    circle = rollout("l/0", *((state, 0.0) for state in "sts"))
+    onward = rollout("l/1", *((state, 0.0) for state in "stu"))
+    assert not credit([circle, onward], Options(scale="none", invalid_penalty=0.6)).rows
+    options = Options(scale="none", revisit_penalty=0.6)
+    # Returns from s are 0, -.6 (the last turn repeats the first) and 0; from t -.6 and 0.
+    found = by_turn(credit([circle, onward], options).rows)
+    assert found == {"l/0": pytest.approx([0.2, -0.3, -0.4]), "l/1": pytest.approx([0.2, 0.3, 0])}
+    untried = replace(circle.steps[2], action="b")
+    for last, expected in [(untried, 0.0), (replace(untried, valid=False), -0.4)]:
+        played = [replace(circle, steps=(*circle.steps[:2], last)), onward]
+        assert by_turn(credit(played, options).rows)["l/0"][2] == pytest.approx(expected)
+
+
 def test_a_failed_rollout_is_compared_with_nothing():
     failed = rollout("g/9", ("s", 0.0), ("u", 5.0), status="failed")
     found = credit([failed, *PLAYED], Options())
