@@ -51,6 +51,7 @@ ANCHORS = ("random", "expert")
 STARTING_POINT = "zeroshot"
 
 Metric = Literal["success", "score_norm"]
+ComparisonKind = Literal["trained", "controls", "anchors", "asked"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,15 +210,16 @@ COLUMNS = (
 class Comparison:
     """``row`` minus ``against`` on the instances both played, in units of the metric (0..1).
 
-    ``kind`` ``trained``: against zero-shot play of its own starting model; ``anchors``: expert
-    minus random, the room there is; ``asked``: any other two. ``p`` is the two-sided sign-flip
-    permutation p-value, ``p_holm`` the same corrected over all comparisons of its kind in the
-    leaderboard. ``improvement`` is P(row > against) + half P(equal), ``detectable`` the smallest
-    true difference that this many seeds and instances would find four times in five. ``low``,
-    ``high`` and ``detectable`` are None where nothing varied.
+    ``kind`` ``trained``: against what it started from, zero-shot play or ``sft``; ``controls``:
+    against more imitation in its place, or the same algorithm on shuffled rewards; ``anchors``:
+    expert minus random, the room there is; ``asked``: any other two. ``p`` is the two-sided
+    sign-flip permutation p-value, ``p_holm`` the same corrected over all comparisons of its kind in
+    the leaderboard. ``improvement`` is P(row > against) + half P(equal), ``detectable`` the
+    smallest true difference that this many seeds and instances would find four times in five.
+    ``low``, ``high`` and ``detectable`` are None where nothing varied.
     """
 
-    kind: Literal["trained", "anchors", "asked"]
+    kind: ComparisonKind
     environment: str
     row: str
     against: str
@@ -352,7 +354,7 @@ def compare(
     right: Sequence[CellResult],
     metric: Metric,
     *,
-    kind: Literal["trained", "anchors", "asked"] = "asked",
+    kind: ComparisonKind = "asked",
     environment: str = "",
     row: str = "",
     against: str = "",

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import itertools
 import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -595,44 +596,47 @@ def _rank_rows(rows: Sequence[Row], matrices: Mapping[str, Matrices]) -> tuple[R
 def _comparisons(
     rows: Sequence[Row], lines: Mapping[str, Line], environments: Sequence[Environment]
 ) -> list[Comparison]:
-    """Return trained rows against their starting models, then the anchors, column by column."""
+    """Return trained rows against their starting models, then their controls, then the anchors."""
     models = {label: next(iter(line.values()))[0].spec.model for label, line in lines.items()}
-    trained = [
-        (row, start)
-        for row in rows
-        if row.trained
-        for start in rows
-        if start.algorithm == ("sft" if row.algorithm.startswith("sft+") else scores.STARTING_POINT)
-        and models[start.label] == models[row.label]
-    ]
-    anchors = [
-        (expert, random)
-        for expert in rows
-        if expert.algorithm == "expert"
-        for random in rows
-        if random.algorithm == "random"
-    ]
-    comparisons = []
-    for column in environments:
-        for row, against in (*trained, *anchors):
-            pair = (row.score(column.name), against.score(column.name))
-            if any(score is None or score.status != "ranked" for score in pair):
-                continue
-            comparison = scores.compare(
-                lines[row.label][column.name],
-                lines[against.label][column.name],
-                column.metric,
-                kind="trained" if row.trained else "anchors",
-                environment=column.name,
-                row=row.label,
-                against=against.label,
-            )
-            comparisons += [] if comparison is None else [comparison]
-    return [
-        comparison
-        for kind in ("trained", "anchors")
-        for comparison in scores.correct([c for c in comparisons if c.kind == kind])
-    ]
+    found: dict[scores.ComparisonKind, list[Comparison]] = {
+        "trained": [],
+        "controls": [],
+        "anchors": [],
+    }
+    for column, row, against in itertools.product(environments, rows, rows):
+        kind = _comparison_kind(row, against)
+        pair = (row.score(column.name), against.score(column.name))
+        if kind is None or models[row.label] != models[against.label]:
+            continue
+        if any(score is None or score.status != "ranked" for score in pair):
+            continue
+        comparison = scores.compare(
+            lines[row.label][column.name],
+            lines[against.label][column.name],
+            column.metric,
+            kind=kind,
+            environment=column.name,
+            row=row.label,
+            against=against.label,
+        )
+        found[kind] += [] if comparison is None else [comparison]
+    return [comparison for alike in found.values() for comparison in scores.correct(alike)]
+
+
+def _comparison_kind(row: Row, against: Row) -> scores.ComparisonKind | None:
+    """Return why a table compares one row with another of the same model; None: it does not."""
+    name, other = row.algorithm, against.algorithm
+    if (name, other) == ("expert", "random"):
+        return "anchors"
+    if not row.trained:
+        return None
+    after_sft = name.startswith("sft+")
+    if other == ("sft" if after_sft else scores.STARTING_POINT):
+        return "trained"
+    is_control = name.endswith(("+more-sft", "-shuffled"))
+    if other == f"{name}-shuffled" or (other == "sft+more-sft" and after_sft and not is_control):
+        return "controls"
+    return None
 
 
 def _versions(cells: Sequence[CellResult]) -> dict[str, tuple[str, ...]]:

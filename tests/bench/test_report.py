@@ -133,6 +133,23 @@ def test_trained_rows_are_compared_with_their_own_starting_model(cells, make_cel
     assert [each.environment for each in found if each.kind == "anchors"] == [COUNTDOWN, DETECTIVE]
 
 
+def test_what_goes_on_from_sft_is_compared_with_its_controls_too(make_cell):
+    def cell(algorithm, wins, model="tiny"):
+        made = make_cell(algorithm, COUNTDOWN, [1] * wins + [0] * (8 - wins), model=model)
+        start = None if algorithm == "sft" else {"steps": 1}
+        return replace(made, spec=made.spec.model_copy(update={"sft": start}))
+
+    wins = {"sft": 1, "grpo-shuffled": 2, "more-sft": 3, "raft": 5, "grpo": 8}
+    made = [*(cell(*item) for item in wins.items()), cell("dapo", 8, model="big")]
+    found = [each for each in report.build(made, "small").comparisons if each.kind == "controls"]
+    assert [(each.row, each.against, each.difference * 8) for each in found] == [
+        ("sft+grpo · tiny", "sft+grpo-shuffled · tiny", 6),
+        ("sft+grpo · tiny", "sft+more-sft · tiny", 5),
+        ("sft+raft · tiny", "sft+more-sft · tiny", 2),
+    ]
+    assert found[0].p_holm == pytest.approx(3 * 2 / 2**6, abs=1e-4)
+
+
 def test_unranked_rows_are_not_compared(played):
     partial = [
         replace(cell, status="partial", episodes=cell.episodes[:3])
