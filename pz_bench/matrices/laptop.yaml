@@ -1,6 +1,7 @@
 # A real chat model as it is, after imitating the expert, and after RL on top of that.
 # docs/bench.md says which cells have been run; the budgets of the others are first guesses.
 # First: pz-agents models get smollm2. With `--models tiny` it checks the machinery.
+# On a CPU without instructions for bfloat16, add: --set train.precision=float32
 name: laptop
 title: A small chat model, imitation, then RL
 seeds: [0, 1, 2]
@@ -21,6 +22,7 @@ rows:
       - pz/Countdown-v0
       - pz/Detective-v0
       - pz/EZPoints-v0
+      - pz/NumberLine-v0
       - pz/Math-v0
       - pz/Sokoban-v0
   - algorithms: [grpo, dapo, opmd, opmd-reweight, raft, r3l, gigpo, grpo-shuffled]
@@ -28,13 +30,16 @@ rows:
     environments: *environments
     train: &rl {steps: 18, groups_per_step: 4, group_size: 4, learning_rate: 5.0e-5,
                 schedule: linear, warmup_updates: 2, max_turns: 20, save_every: 6}
-  # As many episodes as RL plays, all of them the expert's.
+  # The expert's episodes in place of RL, with about as many tokens of replies.
   - algorithms: [more-sft]
     models: [smollm2]
     environments: [pz/ALFWorld-v0, pz/Countdown-v0]
     train: {<<: *rl, groups_per_step: 16, group_size: 1, learning_rate: 1.0e-4}
 adjust:
-  - {env: pz/ALFWorld-v0, episodes: 140}
+  - env: pz/ALFWorld-v0
+    episodes: 140
+    train: {steps: 32, groups_per_step: 6, group_size: 3, max_turns: 16, learning_rate: 8.0e-5,
+            save_every: 8, precision: bfloat16}
   - {env: pz/WebShop-v0, max_turns: 15, sft: {max_turns: 15}, train: {max_turns: 15}}
   - {env: pz/Detective-v0, episodes: 8, max_turns: 60, sft: {steps: 10}, train: {max_turns: 60}}
   - env: pz/Countdown-v0
@@ -60,6 +65,21 @@ adjust:
     sft: {steps: 16, groups_per_step: 3, max_turns: 6}
     train: {steps: 20, groups_per_step: 6, group_size: 8, max_turns: 6, max_new_tokens: 4,
             learning_rate: 3.0e-5, save_every: 20}
+  - env: pz/NumberLine-v0
+    env_kwargs: {max_position: 9}
+    episodes: 180
+    max_turns: 9
+    agent_kwargs: {max_new_tokens: 4}
+    sft: {steps: 8, groups_per_step: 8, max_turns: 2, learning_rate: 1.0e-4, warmup_updates: 2}
+    train: {steps: 40, groups_per_step: 16, group_size: 8, max_turns: 1, max_new_tokens: 4,
+            learning_rate: 3.0e-5, warmup_updates: 4, save_every: 40, precision: bfloat16}
+  - env: pz/TextWorldCoin-v0
+    env_kwargs: {level: [2, 4]}
+    max_turns: 6
+    agent_kwargs: {max_new_tokens: 8}
+    sft: {steps: 8, groups_per_step: 3, max_turns: 6, learning_rate: 1.0e-4, warmup_updates: 2}
+    train: {steps: 20, groups_per_step: 3, group_size: 4, max_turns: 5, max_new_tokens: 8,
+            learning_rate: 3.0e-5, warmup_updates: 4, save_every: 20, precision: bfloat16}
   - env: pz/Sokoban-v0
     env_kwargs: {size: 5, boxes: 1, min_pushes: 1}
     episodes: 200
@@ -71,8 +91,14 @@ adjust:
   - algorithm: dagger
     train: {preset: sft, steps: 32, groups_per_step: 3, group_size: 1, learning_rate: 1.0e-4,
             save_every: 20, options: {own_share: 0.5}}
+  - {algorithm: dagger, env: pz/ALFWorld-v0, train: {max_turns: 30, precision: auto}}
   - {algorithm: more-sft, env: pz/Countdown-v0, train: {groups_per_step: 96, group_size: 1}}
-  - {algorithm: gigpo, train: {options: {invalid_penalty: 0.1}}}
+  - algorithm: more-sft
+    env: pz/ALFWorld-v0
+    train: {groups_per_step: 23, group_size: 1, max_turns: 50, learning_rate: 1.0e-4}
+  - {algorithm: gigpo, env: pz/ALFWorld-v0, train: {steps: 26, learning_rate: 6.0e-5}}
+  - {algorithm: gigpo, env: pz/TextWorldCoin-v0, train: {steps: 26, learning_rate: 6.0e-5}}
+  - {algorithm: gigpo, train: {options: {revisit_penalty: 0.5, scale: none}}}
   # Imitation teaches commands and no reports, so the expert says where to retry.
   - {algorithm: r3l, train: {options: {reflector: expert}}}
   - model: tiny
