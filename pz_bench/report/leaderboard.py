@@ -603,11 +603,13 @@ def _comparisons(
         "controls": [],
         "anchors": [],
     }
-    for column, row, against in itertools.product(environments, rows, rows):
-        kind = _comparison_kind(row, against)
+    compared = [
+        (kind, row, against)
+        for row, against in itertools.product(rows, rows)
+        if models[row.label] == models[against.label] and (kind := _comparison_kind(row, against))
+    ]
+    for column, (kind, row, against) in itertools.product(environments, compared):
         pair = (row.score(column.name), against.score(column.name))
-        if kind is None or models[row.label] != models[against.label]:
-            continue
         if any(score is None or score.status != "ranked" for score in pair):
             continue
         comparison = scores.compare(
