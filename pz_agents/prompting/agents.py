@@ -519,7 +519,7 @@ def _play_expert(env: TextEnv, seed: int, turns: int) -> Example | None:
     observation, info = env.reset(seed=seed, options={"expert": True})
     seen: list[ExampleTurn] = []
     while len(seen) < turns:
-        command = env.expert_action()
+        command = env.teacher_action()
         if command is None:
             break
         # An expert may answer in the family's tag already.

@@ -45,7 +45,7 @@ class RetryOptions(Settings):
 
     reflector: Literal["model", "expert"] = "model"
     """Who reflects: the policy itself, or a script that names the first step at which the
-    environment's expert would have done otherwise."""
+    environment's expert, knowing only what the player has seen, would have done otherwise."""
 
     reflection_tokens: int = pydantic.Field(default=1024, ge=16)
     """Most tokens of a reflection; never more than half of the model's context."""
@@ -332,7 +332,7 @@ class Recorder:
         if env is None:
             return Moment(turn, None, None)
         snapshot = env.snapshot() if env.can_snapshot else None
-        return Moment(turn, snapshot, env.expert_action() if self._expert else None)
+        return Moment(turn, snapshot, env.teacher_action() if self._expert else None)
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -285,6 +285,14 @@ def test_the_examples_of_an_environment_are_always_the_same() -> None:
     assert len({item.task_id for item in _pool(LINE, 3)}) == 3
 
 
+def test_an_example_searches_for_what_was_asked_and_not_for_the_hidden_product() -> None:
+    for example in _pool("pz/WebShop-v0", 3):
+        first = example.turns[0]
+        assert set(re.findall(r"\w+", first.command)) <= set(
+            re.findall(r"\w+", first.observation.lower())
+        )
+
+
 def test_what_the_expert_did_solves_its_example() -> None:
     (example, *_) = _pool(COUNTDOWN, 1)
     env = make_env(COUNTDOWN, purpose="train")

@@ -312,6 +312,18 @@ def test_the_expert_names_the_first_step_it_would_have_taken_otherwise():
     assert retry.success
 
 
+def test_a_player_is_not_blamed_for_what_it_could_not_know():
+    class WithSecretDoor(SavedDoors):
+        def expert_action(self):
+            return "through the wall"
+
+        def teacher_action(self):
+            return self._way()
+
+    found = play(mind(wrong_at=1), WithSecretDoor, options={"reflector": "expert"})
+    assert pivot_of(found["step1/task1/retry-0"]) == 1
+
+
 def test_an_expert_without_a_better_idea_reports_nothing(played):
     base = played["step1/task1/0"]
     assert expert_report(base, [None] * 4) is None
