@@ -556,7 +556,7 @@ app.add_typer(models_app, name="models", invoke_without_command=True)
 
 @models_app.command("get")
 def get_model(name: Annotated[str, typer.Argument(help="smollm2 (270 MB, Apache-2.0).")]) -> None:
-    """Fetch a model from the Hugging Face hub, once; without the hub, a 4-bit copy from PyPI."""
+    """Fetch a model from the Hugging Face hub, once."""
     from pz_agents.models.gguf import SMOLLM2, get_smollm2
     from pz_envs.errors import ConfigError
 
