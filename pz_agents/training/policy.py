@@ -497,16 +497,19 @@ class PolicyUpdater(RowUpdater):
         return Loss(loss, {**figures, **stats})
 
     def step_metrics(self, updates: Sequence[Mapping[str, float]]) -> dict[str, float]:
-        """Return the means of a step's updates; how far the sampler was is the first one's."""
-        metrics = {"entropy": 0.0, **super().step_metrics(updates), "cut_rows": len(self.cut_rows)}
+        """Return the means of a step's updates; how far the sampler was is the first one's.
+
+        A step without rows has no entropy and no distance from the sampler.
+        """
+        metrics = {**super().step_metrics(updates), "cut_rows": len(self.cut_rows)}
         first = updates[0]
-        gap = first.get("engine_gap", 0.0)
-        metrics["engine_gap"] = gap
-        metrics["mismatch_kl"] = first.get("mismatch_kl", 0.0)
-        for name in ("mismatch_ratio", "mismatch_square"):
-            metrics.pop(name, None)
+        if "mismatch_kl" not in first:
+            return metrics
+        gap = first["engine_gap"]
+        metrics |= {"engine_gap": gap, "mismatch_kl": first["mismatch_kl"]}
+        del metrics["mismatch_ratio"], metrics["mismatch_square"]
         metrics["effective_sample_size"] = effective_share(
-            first.get("mismatch_ratio", 0.0), first.get("mismatch_square", 0.0)
+            first["mismatch_ratio"], first["mismatch_square"]
         )
         metrics["mismatch_max_ratio"] = math.exp(min(gap, MAX_LOG_RATIO)) if gap == gap else gap
         expected = self._warned_of_gap or self.settings.correction != "none"

@@ -380,6 +380,8 @@ def test_a_step_without_rows_takes_no_update(tmp_path):
     learner, metrics = learn(model, [[], []], tmp_path)
     assert (learner.updates, learner.skipped) == (0, 2)
     assert metrics[0]["tokens"] == 0.0
+    # Zeros would read as a collapse of the policy.
+    assert not {"entropy", "effective_sample_size", "engine_gap"} & metrics[0].keys()
     assert_same(before, weights(model))
 
 
