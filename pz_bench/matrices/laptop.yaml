@@ -40,8 +40,21 @@ adjust:
     episodes: 140
     train: {steps: 32, groups_per_step: 6, group_size: 3, max_turns: 16, learning_rate: 8.0e-5,
             save_every: 8, precision: bfloat16}
-  - {env: pz/WebShop-v0, max_turns: 15, sft: {max_turns: 15}, train: {max_turns: 15}}
-  - {env: pz/Detective-v0, episodes: 8, max_turns: 60, sft: {steps: 10}, train: {max_turns: 60}}
+  # A search repeats the instruction, which takes more tokens than other commands.
+  - env: pz/WebShop-v0
+    max_turns: 6
+    agent_kwargs: {max_new_tokens: 64}
+    sft: {steps: 24, max_turns: 6, learning_rate: 2.0e-4}
+    train: {steps: 16, groups_per_step: 3, group_size: 4, max_turns: 6, max_new_tokens: 64,
+            learning_rate: 3.0e-5, save_every: 8, precision: bfloat16}
+  # There is one game, so imitation sees only its opening: the whole walkthrough would be the test.
+  - env: pz/Detective-v0
+    episodes: 40
+    max_turns: 24
+    agent_kwargs: {max_new_tokens: 8}
+    sft: {steps: 12, groups_per_step: 1, max_turns: 12, learning_rate: 1.0e-4, warmup_updates: 2}
+    train: {steps: 20, groups_per_step: 1, group_size: 8, max_turns: 24, max_new_tokens: 8,
+            learning_rate: 3.0e-5, save_every: 20, precision: bfloat16}
   - env: pz/Countdown-v0
     env_kwargs: {numbers: 3, max_number: 20, operators: "+-*"}
     episodes: 600
@@ -101,6 +114,9 @@ adjust:
   - {algorithm: gigpo, train: {options: {revisit_penalty: 0.5, scale: none}}}
   # Imitation teaches commands and no reports, so the expert says where to retry.
   - {algorithm: r3l, train: {options: {reflector: expert}}}
+  - algorithm: r3l
+    env: pz/ALFWorld-v0
+    train: {steps: 24, groups_per_step: 5, group_size: 4, learning_rate: 6.0e-5}
   - model: tiny
     episodes: 8
     max_turns: 4

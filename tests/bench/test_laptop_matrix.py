@@ -1,0 +1,33 @@
+"""The matrix ``laptop`` lets smollm2 say what it is taught."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+from huggingface_hub import hf_hub_download
+from tokenizers import Tokenizer
+
+from pz_bench.cell import training_settings
+from pz_bench.matrix import expand, load_matrix
+from pz_envs import catalog
+from pz_envs.demos import play_demo
+
+CELLS = [cell for cell in expand(load_matrix("laptop", ["seeds=[0]"])) if cell.algorithm == "grpo"]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("cell", CELLS, ids=lambda cell: cell.env)
+def test_the_teachers_commands_fit_into_a_reply(cell):
+    if reason := catalog.missing(catalog.find(cell.env)):
+        pytest.skip(reason)
+    file = hf_hub_download("HuggingFaceTB/SmolLM2-135M-Instruct", "tokenizer.json")
+    tokenizer = Tokenizer.from_file(file)
+    room = min(cell.agent_kwargs["max_new_tokens"], training_settings(cell).max_new_tokens)
+    with closing(catalog.make_env(cell.env, purpose="train", **cell.env_kwargs)) as env:
+        chats = [play_demo(env, seed, cell.max_turns)["messages"] for seed in range(3)]
+    commands = [turn["content"] for chat in chats for turn in chat if turn["role"] == "assistant"]
+    assert commands
+    # One token more ends the reply.
+    assert [command for command in commands if len(tokenizer.encode(command)) >= room] == []
