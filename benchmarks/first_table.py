@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import argparse
 import os
-import resource
 import subprocess
 import tempfile
 import time
 from pathlib import Path
+
+from two_builds import children_seconds
 
 REPOSITORY = Path(__file__).parents[1]
 
@@ -26,15 +27,13 @@ def measure(revision: str) -> tuple[float, float]:
         subprocess.run(["git", "clone", "-q", REPOSITORY, clone], check=True)
         subprocess.run(["git", "-C", clone, "checkout", "-q", revision], check=True)
         caches = {name: f"{place}/{name}" for name in ("PZ_CACHE", "PIP_CACHE_DIR", "UV_CACHE_DIR")}
-        used, began = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]), time.monotonic()
+        used, began = children_seconds(), time.monotonic()
         made = subprocess.run(
             ["make", "-C", clone, "bench"], env=os.environ | caches, capture_output=True, text=True
         )
         if made.returncode:
             raise SystemExit(f"`make bench` failed in {revision}:\n{made.stderr[-2000:]}")
-        return sum(
-            resource.getrusage(resource.RUSAGE_CHILDREN)[:2]
-        ) - used, time.monotonic() - began
+        return children_seconds() - used, time.monotonic() - began
 
 
 def main() -> None:
