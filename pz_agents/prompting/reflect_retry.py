@@ -45,7 +45,7 @@ class RetryOptions(Settings):
 
     reflector: Literal["model", "expert"] = "model"
     """Who reflects: the policy itself, or a script that names the first step at which the
-    environment's expert, knowing only what the player has seen, would have done otherwise."""
+    environment's expert (``TextEnv.teacher_action``) would have done otherwise."""
 
     reflection_tokens: int = pydantic.Field(default=1024, ge=16)
     """Most tokens of a reflection; never more than half of the model's context."""
