@@ -12,6 +12,8 @@ INSTALLED := .venv/.installed
 FOR_BENCH := $(if $(wildcard $(INSTALLED)),$(INSTALLED),.venv/.installed-bench)
 export OMP_NUM_THREADS ?= 1
 export TOKENIZERS_PARALLELISM ?= false
+# Else every cell's process would compile again what the install left as source.
+unexport PYTHONDONTWRITEBYTECODE
 ifneq ($(wildcard ../shared/data),)
 export PZ_DATA ?= $(abspath ../shared/data)
 endif

@@ -44,9 +44,9 @@ sys.exit(sys.version_info < (3, 11))
 CHECK
 
 [ -x .venv/bin/python ] || { say "creating .venv with $("$python" --version)"; "$python" -m venv .venv; }
-pip=(.venv/bin/python -m pip --disable-pip-version-check install --quiet -c constraints.txt)
+pip=(.venv/bin/python -m pip --disable-pip-version-check install --quiet --no-compile -c constraints.txt)
 "${pip[@]}" uv
-uv=(.venv/bin/uv pip install --quiet --compile-bytecode --python .venv/bin/python -c constraints.txt)
+uv=(.venv/bin/uv pip install --quiet --python .venv/bin/python -c constraints.txt)
 
 torch_index=()
 if ! nvidia-smi -L >/dev/null 2>&1; then
@@ -74,5 +74,8 @@ else
   say "compiling Fast Downward (minutes)"
   PATH="$PWD/.venv/bin:$PATH" "${uv[@]}" --no-deps fast-downward-textworld ||
     say "no Fast Downward: ALFWorld's reference engine is left out"
+  # The first table does without: it imports little of this. Some packages ship files that do not compile.
+  say "compiling Python's bytecode"
+  .venv/bin/python -W ignore -m compileall -qq -j 0 .venv/lib || true
 fi
 say "done: $(du -sh .venv | cut -f1) in .venv"
