@@ -17,7 +17,7 @@ rows:
     environments: &environments
       - pz/ALFWorld-v0
       - pz/TextWorldCoin-v0
-      - pz/ScienceWorld-v0
+      - pz/ScienceWorld-FindNonLivingThing-v0
       - pz/WebShop-v0
       - pz/Countdown-v0
       - pz/Detective-v0
@@ -45,7 +45,15 @@ adjust:
     max_turns: 6
     agent_kwargs: {max_new_tokens: 64}
     sft: {steps: 24, max_turns: 6, learning_rate: 2.0e-4}
-    train: {steps: 16, groups_per_step: 3, group_size: 4, max_turns: 6, max_new_tokens: 64,
+    train: {steps: 12, groups_per_step: 3, group_size: 4, max_turns: 4, max_new_tokens: 64,
+            temperature: 0.7, learning_rate: 5.0e-5, save_every: 6, precision: bfloat16}
+  # One of the thirty tasks: many of the others take the expert more than 50 turns.
+  - env: pz/ScienceWorld-FindNonLivingThing-v0
+    episodes: 75
+    max_turns: 12
+    agent_kwargs: {max_new_tokens: 12}
+    sft: {steps: 14, groups_per_step: 3, max_turns: 12, learning_rate: 2.0e-4, warmup_updates: 2}
+    train: {steps: 16, groups_per_step: 3, group_size: 4, max_turns: 10, max_new_tokens: 12,
             learning_rate: 3.0e-5, save_every: 8, precision: bfloat16}
   # There is one game, so imitation sees only its opening: the whole walkthrough would be the test.
   - env: pz/Detective-v0
