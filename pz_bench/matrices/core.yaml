@@ -1,6 +1,7 @@
 # One id of every family and every player that needs no training, in one table; the prompted players
 # beside them where an episode is short. With the tiny model it shows that the machinery works: tiny
-# has learned nothing of these tasks.
+# has learned nothing of these tasks. smollm2 is a real chat model, as it comes from its makers.
+# First: pz-agents models get smollm2. Or leave it out: --models tiny
 name: core
 title: Every family, every player
 seeds: [0, 1, 2]
@@ -17,7 +18,7 @@ rows:
       - pz/Math-v0
       - pz/Detective-v0
     algorithms: [random, expert, zeroshot]
-    models: [tiny]
+    models: [tiny, smollm2]
   - environments: [pz/Countdown-v0, pz/Sokoban-v0, pz/Points24-v0, pz/Math-v0]
     algorithms: [few-shot, react, reflexion, best-of-n, self-consistency]
     models: [tiny]
