@@ -81,6 +81,7 @@ class LanguageModelTrainer(Trainer):
             self.team = stack.enter_context(_team(settings, fleet, folder))
             self.loop = loop or EpisodeTrainer.of_settings(settings, folder)
             self.actor, self.policy = self.loop.player, self.loop.policy
+            stack.callback(self.actor.close)
             self.critic, self.learner = self.loop.critic, self.loop.updater
             self.updaters: list[RowUpdater] = [self.learner]
             if self.critic is not None:
@@ -220,7 +221,7 @@ class LanguageModelTrainer(Trainer):
         return True
 
     def close(self) -> None:
-        """End the learner ranks and close the store."""
+        """Close the environments, end the learner ranks and close the store."""
         self._opened.close()
 
     def _give_credit(

@@ -15,12 +15,13 @@ from typing import TYPE_CHECKING, Any, Literal
 from pz_agents.algorithms import Algorithm, imitates, load_algorithm
 from pz_agents.errors import WrongModelError
 from pz_agents.rollout import Limits, RolloutContext, Task
+from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluate import play_held_out, summarize
 from pz_agents.training.mixture import DATA_ENV, ORDERED, DataEnv, Mixture, env_row, load_mixture
 from pz_agents.training.schedules import check_metric
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Trajectory, drop_untold, share_cut
-from pz_envs.catalog import count_tasks
+from pz_envs.catalog import count_tasks, families
 from pz_envs.errors import require
 from pz_envs.seeding import derive_seed
 
@@ -79,6 +80,9 @@ class Player:
 
     An ``idle`` model neither samples nor learns here, and takes no room on a GPU.
 
+    The environments of a family stay open from batch to batch, until ``close`` or an evaluation.
+    Others are closed after each batch: they may hold sessions of a server that others wait for.
+
     Raises:
         ModelError: the model's weights cannot be held in this process.
     """
@@ -101,6 +105,12 @@ class Player:
         take_precision(model, settings)
         self.policy = model
         self.agent = self._agent(settings.temperature)
+        self._kept = KeptSlots() if env_row(settings.env).family in families() else None
+
+    def close(self) -> None:
+        """Close the environments; the next batch makes them anew."""
+        if self._kept is not None:
+            self._kept.close()
 
     def _agent(self, temperature: float) -> Any:
         from pz_agents.sdk.loading import load_agent
@@ -145,6 +155,7 @@ class Player:
             concurrency=settings.concurrency,
             group_size=settings.group_size,
             options=self.options,
+            kept=self._kept,
             together=self._together,
         )
         played = self.algorithm.program(context, tasks)
@@ -179,6 +190,7 @@ class Player:
 
     def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play the held-out episodes with these numbers greedily, in any order."""
+        self.close()  # so that no more than `concurrency` environments are open
         settings = self.settings
         own_data = settings.env == DATA_ENV
         return list(

@@ -524,8 +524,10 @@ def explore(
     limit = (settings.batches_ahead + 1) * settings.groups_per_step
     played = number = step = 0
     budget = FailureBudget()
-    with ExperienceStore(folder / "experience.db", "explorer") as store:
-        player = Player(settings)
+    with (
+        ExperienceStore(folder / "experience.db", "explorer") as store,
+        contextlib.closing(Player(settings)) as player,
+    ):
         batch = store.batches
         while goes_on():
             # In this order: what makes room is told only after its weights were published.

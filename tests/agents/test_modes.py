@@ -10,6 +10,8 @@ import sqlite3
 import subprocess
 import sys
 from collections import Counter
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,11 +22,13 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 
 from pz_agents.rollout import ExperienceStore
+from pz_agents.rollout.store import encode
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.player import Player
 from pz_agents.training.run import explore, read_settings, train, train_both
 from pz_agents.training.settings import TrainSettings
+from pz_envs import catalog
 from pz_envs.errors import ConfigError
 from pz_envs.textenv import Outcome, TextEnv
 
@@ -336,3 +340,43 @@ def test_both_plays_ahead_in_another_process_that_ends_with_the_run(micro, tmp_p
     assert all(len(steps) == 1 for steps in uses_of(tmp_path).values())
     # Nobody holds the store any more.
     ExperienceStore(tmp_path / "experience.db").close()
+
+
+@pytest.fixture
+def opened(monkeypatch):
+    """The environments that are open, and the purpose of each that was made."""
+    make, envs, purposes = catalog.make_env, set(), []
+
+    def watched(name, *, purpose, **kwargs):
+        env = make(name, purpose=purpose, **kwargs)
+        env.close = lambda: envs.discard(env)
+        envs.add(env)
+        purposes.append(purpose)
+        return env
+
+    monkeypatch.setattr(catalog, "make_env", watched)
+    return envs, purposes
+
+
+@pytest.mark.parametrize(("env", "kept"), [("pz/Countdown-v0", 2), (f"{__name__}:ParityEnv", 0)])
+def test_only_the_environments_of_a_family_stay_open_between_batches(micro, opened, env, kept):
+    envs, purposes = opened
+    player = Player(settings(micro, env=env, concurrency=2))
+    first = player.play(1)
+    assert len(envs) == kept
+    player.play(2)
+    again = player.play(1)
+    assert purposes == ["train"] * (2 if kept else 6)
+    assert [encode(replace(item, seconds=0)) for item in again] == [
+        encode(replace(item, seconds=0)) for item in first
+    ]
+    player.evaluate(1)
+    assert not envs
+
+
+@pytest.mark.parametrize("mode", [train_both, partial(explore, goes_on=a_few_times(2))])
+def test_a_run_leaves_no_environment_open(micro, opened, tmp_path, mode):
+    envs, purposes = opened
+    mode(settings(micro, env="pz/Countdown-v0", steps=2, eval_episodes=0), tmp_path)
+    assert len(purposes) > 1
+    assert not envs
