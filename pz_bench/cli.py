@@ -235,14 +235,19 @@ def plan(
 
     chosen, specs, _ = _choose(matrix, agent, env, episodes, model, seeds, set_, suite, price)
     cells = _plan(specs, runs, retry_failed, fresh)
-    node = Node.of(Machine.parse(gpus)) if gpus else find_node(cells)
-    node = node if node.devices else Node.of(USUAL)
+    found = Node.of(Machine.parse(gpus)) if gpus else find_node(cells)
+    node = found if found.devices else Node.of(USUAL)
     fit_jobs(cells, node.machine)
     lines = planning.lines(cells, node, chosen.prices)
     if as_json:
         _print_json(planning.as_data(lines, gpu_price))
     else:
         typer.echo(planning.to_text(lines, gpu_price, node, runs))
+        if not found.devices and any(cell.need.gpus for cell in cells):
+            typer.echo(
+                f"this machine has no GPU, so the estimates are for {USUAL}. Here those cells run "
+                "on the CPU and take far longer: run one seed, and the plan has its time"
+            )
         _explain(cells)
 
 

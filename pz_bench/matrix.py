@@ -165,7 +165,8 @@ def apply_override(values: Mapping[str, Any], override: str) -> dict[str, Any]:
 
     A path that begins with a key of the matrix (``seeds``, ``defaults.episodes``,
     ``rows.0.models``) is set there; any other (``episodes``, ``train.steps``) is set in every row,
-    and in every entry of ``adjust`` that would replace it. The value is read as YAML.
+    and in every entry of ``adjust`` that would replace it. ``seeds`` replaces those of rows and of
+    ``adjust`` too. The value is read as YAML.
 
     Raises:
         ConfigError: no ``=``, or the path leads nowhere.
@@ -181,6 +182,10 @@ def apply_override(values: Mapping[str, Any], override: str) -> dict[str, Any]:
     result = copy.deepcopy(dict(values))
     if keys[0] in Matrix.model_fields:
         _put(result, keys, value, override)
+        if keys == ["seeds"]:
+            for part in (*(result.get("rows") or ()), *(result.get("adjust") or ())):
+                if isinstance(part, dict):
+                    part.pop("seeds", None)
         return result
     if keys[0] not in Row.model_fields:
         known = (*Matrix.model_fields, *Row.model_fields)

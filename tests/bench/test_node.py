@@ -94,8 +94,9 @@ def test_a_test_set_brings_the_cell_that_trains_for_it(plan):
 
 
 def test_the_command_line_wins_over_adjustments():
-    cells = expand(load_matrix("r3l", ["models=[tiny]", "train.steps=3", "episodes=2"]))
-    assert {(cell.train["steps"], cell.episodes) for cell in cells} == {(3, 2)}
+    changes = ["models=[tiny]", "train.steps=3", "episodes=2", "rows.0.seeds=[4]", "seeds=[7]"]
+    cells = expand(load_matrix("r3l", changes))
+    assert {(cell.train["steps"], cell.episodes, cell.seed) for cell in cells} == {(3, 2, 7)}
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from pz_agents.algorithms import ALGORITHMS
+from pz_agents.training.memory import Machine
 from pz_bench import cli, plan
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import BUILT_IN, expand, load_matrix
@@ -178,6 +179,17 @@ def test_the_command_prints_every_cell_with_id_gpus_tokens_and_hours(tmp_path, a
     assert all(cell["id"] in text for cell in found["cells"] if cell["model"] == "tiny")
     assert big["id"] not in text
     assert not (tmp_path / "runs").exists()
+
+
+@pytest.mark.parametrize(
+    ("options", "told"),
+    [("--models Qwen/*", True), ("--models Qwen/* --gpus 8x80", False), ("--models tiny", False)],
+)
+def test_a_plan_for_gpus_that_are_not_there_says_so(options, told, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(Machine, "here", Machine)
+    words = ["plan", "--matrix", "r3l", "-a", "grpo", "-e", "pz/Countdown-v0", *options.split()]
+    assert cli.main([*words, "--runs", str(tmp_path)]) == 0
+    assert ("this machine has no GPU" in capsys.readouterr().out) == told
 
 
 def test_a_matrix_without_models_is_expanded_without_torch():
