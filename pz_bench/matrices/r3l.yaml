@@ -4,11 +4,7 @@
 name: r3l
 title: R3L and its baselines
 defaults:
-  train:
-    steps: 740
-    groups_per_step: 96
-    group_size: 8
-    learning_rate: 1.0e-6
+  train: {steps: 740, groups_per_step: 96, group_size: 8, learning_rate: 1.0e-6}
 rows:
   - environments: [pz/ALFWorld-v0]
     algorithms: &five [grpo, opmd, raft, opmd-reweight, r3l]
@@ -59,14 +55,24 @@ adjust:
     episodes: 8
     max_turns: 4
     agent_kwargs: {max_new_tokens: 24}
-    train:
-      {steps: 2, groups_per_step: 2, group_size: 4, learning_rate: 1.5e-4, max_turns: 4,
-       max_new_tokens: 24}
+    train: {steps: 2, groups_per_step: 2, group_size: 4, learning_rate: 1.5e-4, max_turns: 4,
+            max_new_tokens: 24}
   - model: tiny
     env: pz/Countdown-v0
     episodes: 64
     max_turns: 3
-    env_kwargs: {numbers: 3, max_number: 20, operators: "+-*"}
+    env_kwargs: &small {numbers: 3, max_number: 20, operators: "+-*"}
     train: {steps: 8, groups_per_step: 8, group_size: 8, max_turns: 3}
-  # It writes no readable report: the expert says where to retry, which the metrics tell apart.
-  - {model: tiny, algorithm: r3l, train: {options: {reflector: expert}}}
+  # A real model on a CPU. Untrained, it chats where an answer is wanted, so it imitates first.
+  - model: smollm2
+    env: pz/Countdown-v0
+    seeds: [0, 1, 2]
+    episodes: 128
+    env_kwargs: *small
+    agent_kwargs: {max_new_tokens: 16, temperature: 0.4}
+    sft: {preset: sft, steps: 40, groups_per_step: 8, max_tokens_per_microbatch: 2048}
+    train: {steps: 10, groups_per_step: 6, group_size: 6, learning_rate: 5.0e-5, schedule: linear,
+            warmup_updates: 2, max_new_tokens: 16, max_tokens_per_microbatch: 2048}
+  # These write no readable report: the expert says where to retry, which the metrics tell apart.
+  - {model: tiny, algorithm: r3l, train: &advised {options: {reflector: expert}}}
+  - {model: smollm2, algorithm: r3l, train: *advised}
