@@ -58,3 +58,8 @@ def require(module: str, install: str) -> ModuleType:
             raise
         message = f"`{module}` is not installed. Install it: pip install '{install}'"
         raise ConfigError(message) from error
+
+
+def install_command(requirement: str) -> str:
+    """Return the pip command that installs ``requirement``."""
+    return f"pip install '{requirement}'"
