@@ -1,0 +1,1 @@
+"""Keeps the programs and files of earlier releases of ``pz_agents`` working."""
