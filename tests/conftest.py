@@ -25,6 +25,7 @@ _STARTUP = str(_REPOSITORY / "tests" / "support" / "startup")
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_STARTUP, os.environ.get("PYTHONPATH"))))
 if _BESIDE.is_dir():
     os.environ.setdefault("PZ_DATA", str(_BESIDE))
+os.environ["PZ_OFFLINE"] = "1"
 
 # A shell starts background jobs with Ctrl-C ignored, and children inherit that; tests that
 # interrupt a child need it to be as a terminal would have it.
@@ -51,6 +52,24 @@ def pytest_collection_finish() -> None:
     gc.collect()
     gc.freeze()
     gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item):
+    """Hide ``PZ_DATA`` from every test, and its fixtures, that is not marked ``data``.
+
+    A test that needs data without saying so then fails everywhere, not only on a fresh machine.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        if item.get_closest_marker("data") is None:
+            patch.delenv("PZ_DATA", raising=False)
+        return (yield)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Skip the tests marked ``data`` on a machine without the data sets."""
+    if item.get_closest_marker("data") is not None and not os.environ.get("PZ_DATA"):
+        pytest.skip("needs the real data sets; set PZ_DATA")
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import itertools
-import json
-import os
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 import torch
+from golden_losses import golden_cases
 from torch import Tensor
 
 from pz_agents.algorithms import grpo, load_algorithm, losses, opmd, raft
@@ -32,14 +30,12 @@ from pz_agents.algorithms.losses import (
 )
 from pz_envs.errors import ConfigError
 
-GOLDEN = Path(os.environ.get("PZ_DATA", "/nonexistent")).parent / "golden" / "trainer_losses.json"
-needs_golden = pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
 pytestmark = pytest.mark.timeout(120)
 
 
 @pytest.fixture(scope="module")
 def golden() -> dict[str, dict[str, Any]]:
-    return {case["id"]: case for case in json.loads(GOLDEN.read_text())["cases"]}
+    return golden_cases()
 
 
 @pytest.fixture
@@ -84,7 +80,6 @@ def loss_of(name: str, tokens: Tokens, **options: Any) -> Tensor:
 # Golden cases.
 
 
-@needs_golden
 def test_dapo_matches_the_golden_case(golden, batch):
     expected = golden["dapo_clip_higher"]["expected_f64"]
     value = loss_of("dapo", tokens_of(batch))
@@ -93,7 +88,6 @@ def test_dapo_matches_the_golden_case(golden, batch):
     close(batch["logp"].grad, expected["grad_wrt_logp_token_mean"])
 
 
-@needs_golden
 def test_dual_clip_matches_the_golden_case(golden, batch):
     expected = golden["dual_clip"]["expected_f64"]
     batch["logp_old"][1, 1] = -4.0
@@ -102,7 +96,6 @@ def test_dual_clip_matches_the_golden_case(golden, batch):
     close(loss_of("grpo", tokens, clip_high=0.28, dual_clip=3.0), expected["token_mean_dual_c3"])
 
 
-@needs_golden
 def test_gspo_matches_the_golden_case(golden, batch):
     expected = golden["gspo"]["expected_f64"]
     ratios = sequence_ratio(batch["logp"], batch["logp_old"], batch["mask"])
@@ -121,12 +114,10 @@ def test_only_a_clip_that_stops_a_gradient_is_reported(surrogate, stopped):
     assert float(found.stats["clip_low"]) == stopped
 
 
-@needs_golden
 def test_cispo_matches_the_golden_case(golden, batch):
     close(loss_of("cispo", tokens_of(batch)), golden["cispo"]["expected_f64"]["token_mean"])
 
 
-@needs_golden
 @pytest.mark.parametrize(
     ("scale", "epsilon", "name"),
     [("leave_one_out", 1e-4, "rloo"), ("group", 1e-6, "grpo_verl_ddof1_eps1e6")],
@@ -140,7 +131,6 @@ def test_other_group_advantages_match_the_golden_case(golden, scale, epsilon, na
     close(result.values, np.ravel(case["expected_f64"][name]))
 
 
-@needs_golden
 def test_the_overlong_punishment_matches_the_golden_case(golden):
     case = golden["dapo_overlong"]
     params = case["params"]
@@ -150,7 +140,6 @@ def test_the_overlong_punishment_matches_the_golden_case(golden):
     )
 
 
-@needs_golden
 def test_groups_kept_by_dynamic_sampling_match_the_golden_case(golden):
     case = golden["dapo_dynamic_sampling"]
     accuracy = np.array(case["inputs"]["acc"])
@@ -159,7 +148,6 @@ def test_groups_kept_by_dynamic_sampling_match_the_golden_case(golden):
     assert keep.all(1).tolist() == keep.any(1).tolist() == case["expected_f64"]["keep"]
 
 
-@needs_golden
 def test_reinforce_with_a_mean_baseline_matches_the_golden_case(golden, batch):
     case = golden["reinforce_mean_baseline"]
     values = group_advantages(case["inputs"]["rewards"], ["g"] * 3, scale="none").values
@@ -171,7 +159,6 @@ def test_reinforce_with_a_mean_baseline_matches_the_golden_case(golden, batch):
     close(batch["logp"].grad, case["expected_f64"]["grad_token_mean"])
 
 
-@needs_golden
 @pytest.mark.parametrize(("name", "id"), [("raft", "raft"), ("raft-pp", "raft_pp")])
 def test_raft_matches_the_golden_cases(golden, batch, name, id):
     case = golden[id]
@@ -189,7 +176,6 @@ def test_raft_matches_the_golden_cases(golden, batch, name, id):
     assert best.nonzero()[0].tolist() == [golden["raft"]["expected_f64"]["best_of_group_index"]]
 
 
-@needs_golden
 def test_raft_that_accepts_nothing_matches_the_golden_case(golden, batch):
     case = golden["raft_empty"]
     assert not raft.accept(case["inputs"]["rewards"], ["g"] * 3, raft.Options()).any()
@@ -200,7 +186,6 @@ def test_raft_that_accepts_nothing_matches_the_golden_case(golden, batch):
     assert torch.count_nonzero(batch["logp"].grad) == 0
 
 
-@needs_golden
 def test_simple_opmd_matches_the_golden_case(golden, batch):
     case = golden["opmd_simple"]
     rewards, tau = case["inputs"]["group_rewards"], case["params"]["tau"]
@@ -215,7 +200,6 @@ def test_simple_opmd_matches_the_golden_case(golden, batch):
     close(0.7 - alone.values, [expected["single_rollout_baseline"]])
 
 
-@needs_golden
 def test_squared_opmd_matches_the_golden_case(golden, batch):
     case = golden["opmd_squared"]
     rewards, tau = case["inputs"]["group_rewards"], case["params"]["tau"]
@@ -229,7 +213,6 @@ def test_squared_opmd_matches_the_golden_case(golden, batch):
     close(value, case["expected_f64"]["loss"])
 
 
-@needs_golden
 def test_pairwise_opmd_matches_the_golden_case(golden, batch):
     case = golden["opmd_pairwise"]
     tau = case["params"]["tau"]
@@ -239,7 +222,6 @@ def test_pairwise_opmd_matches_the_golden_case(golden, batch):
     close(value, case["expected_f64"]["loss"])
 
 
-@needs_golden
 def test_opmd_with_k2_matches_the_golden_case(golden, batch):
     case = golden["opmd_k2_reg"]
     values = group_advantages(case["inputs"]["group_rewards"], ["g"] * 3, scale="none").values
@@ -247,7 +229,6 @@ def test_opmd_with_k2_matches_the_golden_case(golden, batch):
     close(loss_of("opmd", tokens, **case["params"]), case["expected_f64"]["total"])
 
 
-@needs_golden
 def test_reweighted_advantages_match_the_golden_case(golden):
     case = golden["r3l_advantage"]
     rewards = case["inputs"]["base"] + case["inputs"]["retry"]
@@ -262,7 +243,6 @@ def test_reweighted_advantages_match_the_golden_case(golden):
     close(meta.values, [expected["meta_adv"]])
 
 
-@needs_golden
 def test_r3ls_loss_on_attempts_is_opmds_without_tau_as_in_the_golden_case(golden, batch):
     inputs = golden["r3l_loss"]["inputs"]
     mask = torch.tensor(inputs["pivot_mask"]).bool()
@@ -270,7 +250,6 @@ def test_r3ls_loss_on_attempts_is_opmds_without_tau_as_in_the_golden_case(golden
     close(loss_of("opmd", tokens, tau=0.0), golden["r3l_loss"]["expected_f64"]["explore"])
 
 
-@needs_golden
 def test_rollout_corrections_match_the_golden_case(golden, batch):
     case = golden["rollout_correction"]
     params, expected = case["params"], case["expected_f64"]
@@ -301,7 +280,6 @@ def test_rollout_corrections_match_the_golden_case(golden, batch):
     close(torch.tensor(effective), expected["ess_token"])
 
 
-@needs_golden
 def test_rows_left_out_for_being_off_policy_match_the_golden_case(golden, batch):
     case = golden["offpolicy_seq_mask"]
     advantages = torch.tensor(case["inputs"]["adv_seq_override"])[:, None].expand(3, 6)
@@ -311,7 +289,6 @@ def test_rows_left_out_for_being_off_policy_match_the_golden_case(golden, batch)
     close(kept.double(), case["expected_f64"]["keep"])
 
 
-@needs_golden
 def test_truncated_sampling_biases_every_ratio_as_in_the_golden_case(golden):
     case = golden["truncated_sampling_bias"]
     kept = case["inputs"]["kept"]

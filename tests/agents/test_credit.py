@@ -1,20 +1,14 @@
 from __future__ import annotations
 
-import json
-import os
-from pathlib import Path
-
 import numpy as np
 import pytest
+from golden_losses import golden_cases
 
 from pz_agents.algorithms.credit import group_advantages
 
-GOLDEN = Path(os.environ.get("PZ_DATA", "/nonexistent")).parent / "golden" / "trainer_losses.json"
-needs_golden = pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
-
 
 def case(name):
-    return next(c for c in json.loads(GOLDEN.read_text())["cases"] if c["id"] == name)
+    return golden_cases()[name]
 
 
 def flatten(rewards):
@@ -22,7 +16,6 @@ def flatten(rewards):
     return values, [f"g{number}" for number, row in enumerate(rewards) for _ in row]
 
 
-@needs_golden
 @pytest.mark.parametrize(
     ("scale", "name"),
     [
@@ -42,7 +35,6 @@ def test_group_advantages_match_the_golden_case(scale, name):
     assert (result.groups, result.usable) == (3, 2)
 
 
-@needs_golden
 def test_a_missing_reward_is_left_out_as_in_the_golden_case():
     golden = case("group_advantage_unscorable")
     rewards, groups = flatten(golden["inputs"]["rewards"])

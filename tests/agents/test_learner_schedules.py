@@ -2,25 +2,18 @@
 
 from __future__ import annotations
 
-import json
-import os
-from pathlib import Path
-
 import numpy as np
 import pytest
+from golden_losses import golden_cases
 
 from pz_agents.training.schedules import Schedule, fraction
-
-GOLDEN = Path(os.environ.get("PZ_DATA", "/nonexistent")).parent / "golden" / "trainer_losses.json"
-needs_golden = pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
 
 
 @pytest.fixture(scope="module")
 def golden():
-    return {case["id"]: case for case in json.loads(GOLDEN.read_text())["cases"]}
+    return golden_cases()
 
 
-@needs_golden
 def test_the_cosine_schedule_matches_the_golden_case(golden):
     case = golden["lr_cosine_warmup"]
     params = case["params"]
@@ -31,7 +24,6 @@ def test_the_cosine_schedule_matches_the_golden_case(golden):
     np.testing.assert_allclose(found, case["expected_f64"]["lr_over_1e6"], atol=1e-6)
 
 
-@needs_golden
 def test_a_plateau_ends_where_the_golden_case_says(golden):
     case = golden["early_stopping"]
     schedule = Schedule(case["params"]["patience"], 0, 100)

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import itertools
-import json
-import os
 from dataclasses import replace
-from pathlib import Path
 from typing import get_args, get_type_hints
 
 import numpy as np
 import pytest
 import torch
+from golden_losses import golden_cases
 from hypothesis import given
 from hypothesis import strategies as st
 from learner_cases import gradients, loss_of, network, own_log_probs, random_rows, settings, updater
@@ -39,8 +37,6 @@ from pz_agents.training.update import micro_batches
 from pz_agents.types import Sample, Step, Trajectory
 from pz_envs.errors import ConfigError
 
-GOLDEN = Path(os.environ.get("PZ_DATA", "/nonexistent")).parent / "golden" / "trainer_losses.json"
-needs_golden = pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
 pytestmark = pytest.mark.timeout(120)
 
 
@@ -54,7 +50,7 @@ def _one_thread():
 
 @pytest.fixture(scope="module")
 def golden():
-    return {case["id"]: case for case in json.loads(GOLDEN.read_text())["cases"]}
+    return golden_cases()
 
 
 def whole(rows):
@@ -434,7 +430,6 @@ def test_later_passes_are_compared_with_the_weights_of_the_first():
     assert abs(ratios[1] - 1.0) > 1e-3
 
 
-@needs_golden
 def test_the_decoupled_objective_matches_the_golden_case(golden):
     inputs = golden["common_batch"]["inputs"]
     tensors = {key: torch.tensor(value, dtype=torch.float64) for key, value in inputs.items()}

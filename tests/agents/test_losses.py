@@ -1,14 +1,12 @@
 from __future__ import annotations
 
 import itertools
-import json
-import os
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 import torch
+from golden_losses import golden_cases
 from torch import Tensor
 
 from pz_agents.algorithms.losses import (
@@ -22,8 +20,6 @@ from pz_agents.algorithms.losses import (
     token_log_probs,
 )
 
-GOLDEN = Path(os.environ.get("PZ_DATA", "/nonexistent")).parent / "golden" / "trainer_losses.json"
-needs_golden = pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
 pytestmark = pytest.mark.timeout(120)
 
 AGGREGATIONS = ("token_mean", "seq_mean_token_mean", "seq_mean_token_sum", "const")
@@ -31,8 +27,7 @@ AGGREGATIONS = ("token_mean", "seq_mean_token_mean", "seq_mean_token_sum", "cons
 
 @pytest.fixture(scope="module")
 def golden() -> dict[str, dict[str, Any]]:
-    cases = json.loads(GOLDEN.read_text())["cases"]
-    return {case["id"]: case for case in cases}
+    return golden_cases()
 
 
 @pytest.fixture
@@ -59,7 +54,6 @@ def policy_loss(batch: dict[str, Tensor], logp: Tensor, high: float) -> Tensor:
     return clipped_policy_loss(ratios, batch["adv"], batch["mask"], 0.2, high)
 
 
-@needs_golden
 def test_token_log_probs_and_entropy_match_the_golden_case(golden):
     case = golden["token_logprob_entropy"]
     chosen, entropy = token_log_probs(
@@ -71,7 +65,6 @@ def test_token_log_probs_and_entropy_match_the_golden_case(golden):
     close(entropy, case["expected_f64"]["entropy"])
 
 
-@needs_golden
 def test_kl_estimators_match_the_golden_case(golden, batch):
     expected = golden["kl_estimators"]["expected_f64"]
     totals = totals_of(batch["mask"])
@@ -86,7 +79,6 @@ def test_kl_estimators_match_the_golden_case(golden, batch):
     close(logp.grad, expected["grad_k3_wrt_logp_token_mean"])
 
 
-@needs_golden
 def test_symmetric_clip_and_all_aggregations_match_the_golden_case(golden, batch):
     expected = golden["ppo_clip_sym_aggregations"]["expected_f64"]
     mask, totals = batch["mask"], totals_of(batch["mask"])
@@ -107,7 +99,6 @@ def test_symmetric_clip_and_all_aggregations_match_the_golden_case(golden, batch
     close(stats["approx_kl"], expected["approx_kl_k1"])
 
 
-@needs_golden
 def test_asymmetric_clip_matches_the_golden_case(golden, batch):
     expected = golden["dapo_clip_higher"]["expected_f64"]
     logp = batch["logp"].requires_grad_()
@@ -119,7 +110,6 @@ def test_asymmetric_clip_matches_the_golden_case(golden, batch):
     close(logp.grad, expected["grad_wrt_logp_token_mean"])
 
 
-@needs_golden
 def test_micro_batch_shares_match_the_golden_case(golden, batch):
     expected = golden["microbatch_invariance"]["expected_f64"]
     per_token, mask = policy_loss(batch, batch["logp"], 0.28), batch["mask"]
@@ -132,7 +122,6 @@ def test_micro_batch_shares_match_the_golden_case(golden, batch):
     assert abs(float(sum(parts)) - expected["wrong_mean_of_means"]) > 0.05
 
 
-@needs_golden
 def test_kl_in_the_loss_matches_the_golden_case(golden, batch):
     case = golden["grpo_full_kl_in_loss"]
     mask, totals = batch["mask"], totals_of(batch["mask"])
@@ -149,7 +138,6 @@ def test_kl_in_the_loss_matches_the_golden_case(golden, batch):
     )
 
 
-@needs_golden
 def test_negative_log_likelihood_over_accepted_rows_matches_the_golden_case(golden, batch):
     case = golden["raft"]["expected_f64"]
     mask = batch["mask"] & torch.tensor(case["accepted"]).bool()[:, None]
@@ -157,7 +145,6 @@ def test_negative_log_likelihood_over_accepted_rows_matches_the_golden_case(gold
         close(aggregate(-batch["logp"], mask, how, totals_of(mask)), case[how])
 
 
-@needs_golden
 def test_gradient_clipping_is_torchs_and_matches_the_golden_case(golden):
     case = golden["max_grad_norm"]
     weight = torch.zeros(3, dtype=torch.float64, requires_grad=True)
@@ -167,7 +154,6 @@ def test_gradient_clipping_is_torchs_and_matches_the_golden_case(golden):
     close(weight.grad, case["expected_f64"]["clipped"])
 
 
-@needs_golden
 def test_two_updates_end_to_end_match_the_golden_case(golden):
     case = golden["e2e_bigram_two_epochs"]
     params, inputs, expected = case["params"], case["inputs"], case["expected_f64"]

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import json
-import os
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 import torch
+from golden_losses import golden_cases
 from torch import Tensor
 
 from pz_agents.algorithms import ppo
@@ -21,14 +19,12 @@ from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Sample, Step, Trajectory
 from pz_envs.errors import ConfigError
 
-GOLDEN = Path(os.environ.get("PZ_DATA", "/nonexistent")).parent / "golden" / "trainer_losses.json"
-needs_golden = pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
 pytestmark = pytest.mark.timeout(120)
 
 
 @pytest.fixture(scope="module")
 def golden() -> dict[str, dict[str, Any]]:
-    return {case["id"]: case for case in json.loads(GOLDEN.read_text())["cases"]}
+    return golden_cases()
 
 
 def close(actual: Any, expected: Any, atol: float = 1e-6) -> None:
@@ -75,7 +71,6 @@ def by_definition(rewards, values, mask, *, gamma, lam, bootstrap):
 # Golden cases.
 
 
-@needs_golden
 @pytest.mark.parametrize("name", ["gae_multiturn", "gae_discounted"])
 def test_gae_over_turns_matches_the_golden_cases(golden, name):
     inputs, case = golden["gae_multiturn"]["inputs"], golden[name]
@@ -88,7 +83,6 @@ def test_gae_over_turns_matches_the_golden_cases(golden, name):
         close(flat, np.asarray(case["expected_f64"]["whitened"])[mask])
 
 
-@needs_golden
 def test_an_episode_cut_short_matches_the_golden_case(golden):
     case = golden["gae_truncated_bootstrap"]
     inputs = dict(case["inputs"])
@@ -99,7 +93,6 @@ def test_an_episode_cut_short_matches_the_golden_case(golden):
     close(returns[0], case["expected_f64"]["returns"])
 
 
-@needs_golden
 def test_packed_rows_match_the_golden_case_and_padded_ones(golden):
     case = golden["gae_packed_equals_padded"]
     packed, _ = gae(**case["inputs"], **case["params"])
@@ -109,14 +102,12 @@ def test_packed_rows_match_the_golden_case_and_padded_ones(golden):
     close(advantages[np.asarray(padded["mask"], bool)], packed, atol=1e-12)
 
 
-@needs_golden
 def test_gae_by_turns_matches_the_golden_case(golden):
     case = golden["gae_turn_level"]
     advantages, _ = gae(**case["inputs"], lengths=[2], **case["params"])
     close(advantages, case["expected_f64"]["turn_advantages"])
 
 
-@needs_golden
 def test_the_value_loss_matches_the_golden_case(golden):
     case = golden["value_loss"]
     inputs = {name: doubles(value) for name, value in case["inputs"].items()}
@@ -132,7 +123,6 @@ def test_the_value_loss_matches_the_golden_case(golden):
             close(found.stats["value_clip"], case["expected_f64"]["clipfrac"])
 
 
-@needs_golden
 def test_the_whole_of_ppo_matches_the_golden_case(golden):
     case, batch = golden["ppo_full"], golden["common_batch"]["inputs"]
     given, params, expected = case["inputs"], case["params"], case["expected_f64"]
@@ -177,7 +167,6 @@ def test_the_whole_of_ppo_matches_the_golden_case(golden):
     close(policy + params["vf_coef"] * value, expected["total"])
 
 
-@needs_golden
 def test_whitened_rewards_keep_their_mean_as_in_the_golden_case(golden):
     case = golden["reward_whiten_noshift"]
     mask = np.asarray(case["inputs"]["mask"], bool)
@@ -187,7 +176,6 @@ def test_whitened_rewards_keep_their_mean_as_in_the_golden_case(golden):
     assert found.mean() == pytest.approx(rewards.mean())
 
 
-@needs_golden
 def test_the_adaptive_weight_of_the_kl_matches_the_golden_case(golden):
     case = golden["adaptive_kl"]
     params, weight, found = case["params"], case["params"]["init"], []
@@ -197,7 +185,6 @@ def test_the_adaptive_weight_of_the_kl_matches_the_golden_case(golden):
     close(found, case["expected_f64"]["coef"], atol=1e-12)
 
 
-@needs_golden
 def test_kl_estimators_match_the_golden_case(golden):
     batch, expected = golden["common_batch"]["inputs"], golden["kl_estimators"]["expected_f64"]
     mask = doubles(batch["mask"]).bool()
@@ -208,7 +195,6 @@ def test_kl_estimators_match_the_golden_case(golden):
         close(aggregate(estimate, mask, "token_mean", totals), expected[kind])
 
 
-@needs_golden
 def test_the_clipped_loss_matches_the_golden_case_in_every_aggregation(golden):
     batch, case = golden["common_batch"]["inputs"], golden["ppo_clip_sym_aggregations"]
     mask = doubles(batch["mask"]).bool()

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import json
 import math
-import os
 from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
 import torch
+from golden_losses import golden_cases
 from prior_warmup import Lesson, WarmupRecipe, lessons_of, ranks, warm_up
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
@@ -40,8 +39,6 @@ from pz_envs.datasets import find_file
 
 pytestmark = pytest.mark.timeout(240)
 
-GOLDEN = Path(os.environ.get("PZ_DATA", "/nonexistent")).parent / "golden" / "trainer_losses.json"
-needs_golden = pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
 
 STATES = (
     ("A dark hall. A lamp lies here.", ("go", "go north", "take lamp")),
@@ -135,10 +132,9 @@ def close(left: torch.Tensor, right: torch.Tensor, tolerance: float = 1e-5) -> b
 
 @pytest.fixture(scope="module")
 def golden() -> dict[str, dict]:
-    return {case["id"]: case for case in json.loads(GOLDEN.read_text())["cases"]}
+    return golden_cases()
 
 
-@needs_golden
 @pytest.mark.parametrize("variant", ["sum", "mean", "alpha0.5", "mean_T2"])
 def test_soft_cross_entropy_matches_the_golden_case(golden, variant):
     case = golden["soft_ce_visits"]
@@ -152,7 +148,6 @@ def test_soft_cross_entropy_matches_the_golden_case(golden, variant):
     assert scores.grad[0].tolist() == pytest.approx(expected["grad_wrt_scores"], abs=1e-6)
 
 
-@needs_golden
 def test_commands_that_may_not_be_played_take_no_part(golden):
     case = golden["soft_ce_illegal"]
     values = [-math.inf if value is None else value for value in case["inputs"]["scores"]]

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import json
-import os
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 import torch
+from golden_losses import golden_cases
 
 from pz_agents.algorithms import load_algorithm, r3l
 from pz_agents.algorithms.credit import separate_means
@@ -20,8 +18,6 @@ from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Sample, Step, Trajectory
 from pz_envs.errors import ConfigError
 
-GOLDEN = Path(os.environ.get("PZ_DATA", "/nonexistent")).parent / "golden" / "trainer_losses.json"
-needs_golden = pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
 pytestmark = pytest.mark.timeout(120)
 
 
@@ -58,7 +54,7 @@ TOKEN_MEAN = options_of(aggregation="token_mean")
 
 @pytest.fixture(scope="module")
 def golden() -> dict[str, dict[str, Any]]:
-    return {case["id"]: case for case in json.loads(GOLDEN.read_text())["cases"]}
+    return golden_cases()
 
 
 def episode(
@@ -150,7 +146,6 @@ def loss_of(rows: list[TrainRow], options: r3l.Options, log_prob=-1.0) -> float:
 # Golden cases.
 
 
-@needs_golden
 def test_advantages_match_the_golden_case(golden):
     case = golden["r3l_advantage"]
     bases = [episode(f"g/{n}", value) for n, value in enumerate(case["inputs"]["base"])]
@@ -171,7 +166,6 @@ def test_advantages_match_the_golden_case(golden):
     )
 
 
-@needs_golden
 def test_the_loss_matches_the_golden_case(golden):
     case, batch = golden["r3l_loss"], golden["common_batch"]["inputs"]
     inputs, expected = case["inputs"], case["expected_f64"]

@@ -1,16 +1,11 @@
 from __future__ import annotations
 
-import json
-import os
-from pathlib import Path
-
 import numpy as np
 import pytest
+from golden_losses import golden_cases
 
 from pz_agents.algorithms.rows import rows_of, shared_turns
 from pz_agents.types import Sample, Step, Trajectory
-
-GOLDEN = Path(os.environ.get("PZ_DATA", "/nonexistent")).parent / "golden" / "trainer_losses.json"
 
 
 def sample(prompt, tokens, version=0, log_probs=None):
@@ -147,10 +142,8 @@ def test_a_sample_without_one_log_prob_a_token_is_refused_by_name():
         rows_of(trajectory(sample([], [2])), 1.0)
 
 
-@pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
 def test_the_mask_of_a_multi_turn_row_matches_the_golden_case():
-    cases = json.loads(GOLDEN.read_text())["cases"]
-    golden = next(item for item in cases if item["id"] == "multiturn_mask")
+    golden = golden_cases()["multiturn_mask"]
     history: list[int] = []
     samples = []
     for number, (role, length) in enumerate(golden["inputs"]["segments"]):
@@ -164,10 +157,8 @@ def test_the_mask_of_a_multi_turn_row_matches_the_golden_case():
     assert row.prompt_length == golden["expected"]["prompt_len"]
 
 
-@pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
 def test_the_mask_from_a_pivot_on_matches_the_golden_case():
-    cases = json.loads(GOLDEN.read_text())["cases"]
-    golden = next(item for item in cases if item["id"] == "r3l_pivot_mask")
+    golden = golden_cases()["r3l_pivot_mask"]
     history: list[int] = []
     samples = []
     for number, (role, length) in enumerate(golden["inputs"]["segments"]):

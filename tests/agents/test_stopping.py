@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import json
 import logging
-import os
 import shutil
 import signal
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any
 
 import pytest
 import torch
+from golden_losses import golden_cases
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -39,14 +39,11 @@ from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
 from pz_envs.textenv import Outcome, TextEnv
 
-GOLDEN = Path(os.environ.get("PZ_DATA", "/nonexistent")).parent / "golden" / "trainer_losses.json"
-needs_golden = pytest.mark.skipif(not GOLDEN.is_file(), reason="needs the golden cases by PZ_DATA")
 pytestmark = pytest.mark.timeout(280)
 
 
-@needs_golden
 def test_stopping_matches_the_golden_case():
-    cases = {case["id"]: case for case in json.loads(GOLDEN.read_text())["cases"]}
+    cases = golden_cases()
     case = cases["early_stopping"]
     stopper = Stopper(EarlyStopping(metric="loss", mode="min", **case["params"]))
     stopped = [stopper.observe({"loss": value}) for value in case["inputs"]["metric"]]
