@@ -75,6 +75,25 @@ class Dataset(NamedTuple):
     files: tuple[DataFile, ...]
 
 
+class _Edition(NamedTuple):
+    """Something that is played under a benchmark's id and is not that benchmark.
+
+    name: a short name that replaces the environment's name in tables.
+    note: one line that says what was played.
+    remedy: how to play the benchmark itself; empty where there is no simple way.
+    """
+
+    name: str
+    note: str
+    remedy: str = ""
+
+    @classmethod
+    def own_data(cls, title: str, path: object) -> _Edition:
+        """Return the edition for a user's own file or folder, played by the engine of ``title``."""
+        name = Path(str(path)).name
+        return cls(f"{title} ({name})", f"Tasks from your own {name}, not a published set.")
+
+
 class Prompt(NamedTuple):
     """How a chat model is told of a family's turns.
 
@@ -138,3 +157,5 @@ class Family:
     prompt: Prompt = field(default_factory=Prompt)
     missing: Callable[[EnvRow], str | None] | None = None
     files: Callable[[Kwargs], Mapping[str, Path | str]] | None = None
+    # From the arguments and the played files: what stands in for the benchmark (``_editions``).
+    _edition: Callable[[Kwargs, Mapping[str, Path | str]], _Edition | None] | None = None

@@ -5,7 +5,13 @@ from pathlib import Path
 from typing import get_args
 
 from pz_envs.datasets import named_file
-from pz_envs.families import EnvRow, Family, Kwargs, Prompt
+from pz_envs.families import EnvRow, Family, Kwargs, Prompt, _Edition
+
+_GENERATED = _Edition(
+    "Generated households",
+    "Households that pz generates, not ALFWorld's games. Published figures do not apply.",
+    "Get ALFWorld's games: pz-envs data get alfworld",
+)
 
 
 def _missing(row: EnvRow) -> str | None:
@@ -20,6 +26,14 @@ def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
     archives = (published(split) for split in get_args(Split))
     files = {path.name: path for path in archives if path is not None}
     return files | named_file(kwargs.get("source"))
+
+
+def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None:
+    source = kwargs.get("source")
+    if source is None:
+        # Files that only training played are listed as "train NAME".
+        return None if any(not name.startswith("train ") for name in files) else _GENERATED
+    return _GENERATED if source == "generated" else _Edition.own_data("Households", source)
 
 
 FAMILY = Family(
@@ -51,4 +65,5 @@ FAMILY = Family(
     ),
     missing=_missing,
     files=_played_files,
+    _edition=_edition,
 )

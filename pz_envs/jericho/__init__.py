@@ -6,9 +6,17 @@ Importing this package loads no engine; ``pz_envs.jericho.env`` does when an env
 from collections.abc import Mapping
 from pathlib import Path
 
-from pz_envs.datasets import find_story, named_file
-from pz_envs.families import EnvRow, Family, Kwargs, Prompt
-from pz_envs.jericho.games import GAMES, MIT_ZORK1, STORIES, Game, find_game, how_to_get
+from pz_envs.datasets import find_story, hash_file, named_file
+from pz_envs.families import EnvRow, Family, Kwargs, Prompt, _Edition
+from pz_envs.jericho.games import (
+    GAMES,
+    MIT_ZORK1,
+    MIT_ZORK1_MD5,
+    STORIES,
+    Game,
+    find_game,
+    how_to_get,
+)
 
 __all__ = ["FAMILY", "GAMES", "Game", "find_game"]
 
@@ -26,6 +34,18 @@ def _played_files(kwargs: Kwargs) -> Mapping[str, Path | str]:
     for path in named_file(kwargs.get("story")).values():
         files["given story"] = path
     return files
+
+
+def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None:
+    story = files.get("given story", files.get("story"))
+    if isinstance(story, Path):
+        story = hash_file(story) if story.is_file() else None
+    if story not in (MIT_ZORK1.files[0].sha256, MIT_ZORK1_MD5):
+        return None
+    return _Edition(
+        "Zork1 r119",
+        "Zork I release 119 (MIT licence). Published figures are for release 88.",
+    )
 
 
 FAMILY = Family(
@@ -58,4 +78,5 @@ FAMILY = Family(
     ),
     missing=_missing,
     files=_played_files,
+    _edition=_edition,
 )

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from pz_envs.datasets import find_files, named_file
-from pz_envs.families import EnvRow, Family, Kwargs, Prompt
+from pz_envs.families import EnvRow, Family, Kwargs, Prompt, _Edition
 
 
 def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
@@ -14,6 +14,22 @@ def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
     if source == PUBLISHED:
         return find_files("webshop", (*PUBLISHED_FILES, "title_nouns.json"))
     return {} if source == BUILT_IN else named_file(source)
+
+
+def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None:
+    from pz_envs.webshop.sources import BUILT_IN, PUBLISHED, _is_full_shop
+
+    source = str(kwargs.get("source", BUILT_IN))
+    not_full = "not WebShop's full shop of 1.18 million products. Published figures do not apply."
+    remedy = "Import WebShop's own files: pz-envs data import-webshop SOURCE TARGET"
+    if source == BUILT_IN:
+        return _Edition("Built-in shop", f"A shop that pz generates, {not_full}", remedy)
+    if source == PUBLISHED:
+        return _Edition("WebShop-1000", f"WebShop's shop of 1,000 products, {not_full}", remedy)
+    if kwargs.get("num_products") is None and _is_full_shop(Path(source).expanduser()):
+        return None
+    name = Path(source).name
+    return _Edition(f"Shop ({name})", f"Your own shop {name}, {not_full}")
 
 
 FAMILY = Family(
@@ -46,4 +62,5 @@ FAMILY = Family(
         separator="\n",
     ),
     files=_played_files,
+    _edition=_edition,
 )

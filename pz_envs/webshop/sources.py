@@ -42,6 +42,9 @@ PUBLISHED_FILES = ("products_1000.jsonl.gz", "items_ins_v2_1000.json")
 OnImport = Callable[[int, float], None]
 """Called with the number of products done and the share of the items file read, 0 to 1."""
 
+# Lower bounds: the full shop has 1.18 million products, in a file of several gigabytes.
+_FULL_SHOP_PRODUCTS = 1_100_000
+_FULL_SHOP_BYTES = 1 << 30
 _CHUNK = 1 << 20
 _LONGEST_MEMBER = 1 << 26
 _SIGN = re.compile(r"[^ \t\r\n]")
@@ -94,6 +97,16 @@ def open_shop(source: str, num_products: int | None) -> Shop:
     name = folder.resolve().name
     build = functools.partial(_build_original, files, name=name, num_products=num_products)
     return _cached_shop(name, (*_versions(files), num_products), build)
+
+
+def _is_full_shop(folder: Path) -> bool:
+    """Return whether a folder holds WebShop's full shop, imported or as the original's files."""
+    try:
+        if is_folder(folder):
+            return bool(open_folder(folder, "").facts["products"] >= _FULL_SHOP_PRODUCTS)
+        return _find_original(folder)[0].stat().st_size >= _FULL_SHOP_BYTES
+    except DataError:
+        return False
 
 
 def _cached_shop(name: str, version: tuple[object, ...], build: Callable[[Path], None]) -> Shop:

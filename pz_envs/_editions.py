@@ -1,0 +1,61 @@
+"""Says when something other than the published benchmark is played under a benchmark's id.
+
+Examples are ALFWorld's generated households, WebShop's built-in shop, another release of a story
+and a user's own file. Scores on these cannot be compared with published figures. The answer comes
+from the arguments and data hashes that a stored cell holds, so it works for old cells too.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from pz_envs.catalog import families, find
+from pz_envs.errors import ConfigError
+from pz_envs.families import Kwargs, _Edition
+
+Edition = _Edition
+
+
+def edition_of(
+    env_id: str, kwargs: Kwargs | None = None, data_hashes: Mapping[str, str] | None = None
+) -> Edition | None:
+    """Return what is played in place of the benchmark, or None for the benchmark itself.
+
+    It is also None for an id that this pz does not know. Nothing is downloaded.
+
+    Args:
+        env_id: the environment's id.
+        kwargs: its arguments, beside those of its row; a cell's ``spec.env_kwargs``.
+        data_hashes: file name -> hash of the files that were played; a cell's
+            ``identity["data"]``. None looks at the files on this machine now.
+
+    Raises:
+        DataError: ``data_hashes`` is None and ``PZ_DATA`` names a folder that does not exist.
+    """
+    try:
+        row = find(env_id)
+    except ConfigError:
+        return None
+    family = families().get(row.family)
+    if family is None:
+        return None
+    arguments = {**row.kwargs, **row.eval_kwargs, **(kwargs or {})}
+    files: Mapping[str, Path | str] = {}
+    if data_hashes is not None:
+        files = data_hashes
+    elif family.files is not None:
+        files = family.files(arguments)
+    if family._edition is not None:
+        return family._edition(arguments, files)
+    for value in (kwargs or {}).values():
+        if isinstance(value, str | Path) and _names_one_of(str(value), files):
+            return Edition.own_data(row.name.removeprefix("pz/").removesuffix("-v0"), value)
+    return None
+
+
+def _names_one_of(argument: str, files: Mapping[str, object]) -> bool:
+    """Return whether an argument is the path of one of the played files."""
+    real_path = os.path.realpath(os.path.expanduser(argument))
+    return Path(argument).name in files or os.path.basename(real_path) in files
