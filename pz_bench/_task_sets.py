@@ -1,0 +1,24 @@
+"""Which evaluation tasks a stored cell played.
+
+Release 85e0d64 seeded evaluation episodes in another way, so its cells played other tasks than
+cells of later releases. Scores on different task sets must not be ranked against each other.
+"""
+
+from __future__ import annotations
+
+from pz_bench.store import CellResult
+
+CURRENT_TASKS = ""
+"""The task set that this release plays."""
+
+EARLIER_TASKS = "85e0d64"
+"""The task set of release 85e0d64."""
+
+EARLIER_TASKS_NOTE = "measured by release 85e0d64, which evaluated on other tasks"
+"""What to tell users about a cell of ``EARLIER_TASKS``."""
+
+
+def task_set(cell: CellResult) -> str:
+    """Return the task set that a cell played; ``CURRENT_TASKS`` for one that was never started."""
+    is_earlier = "spec" in cell.identity and "first_env_seed" not in cell.identity
+    return EARLIER_TASKS if is_earlier else CURRENT_TASKS
