@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import difflib
 import functools
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin
 
 import pydantic
 
-from pz_envs.errors import ConfigError, did_you_mean
+from pz_agents._settings_file import MAX_DEPTH, shorten
+from pz_envs.errors import ConfigError
+
+_MAX_PROBLEMS_SHOWN = 10
 
 
 class Settings(pydantic.BaseModel):
@@ -20,6 +25,41 @@ class Settings(pydantic.BaseModel):
     model_config = pydantic.ConfigDict(
         frozen=True, extra="forbid", protected_namespaces=(), defer_build=True
     )
+
+    @pydantic.field_validator("*", mode="before")
+    @classmethod
+    def _read_short_forms(cls, value: Any, info: pydantic.ValidationInfo) -> Any:
+        """Read a single value as a list of one, and YAML's ``off`` as the choice of that name."""
+        if value is None or isinstance(value, list | tuple):
+            return value
+        types = _union_members(cls.model_fields[str(info.field_name)].annotation)
+        if value is False and bool not in types and any("off" in get_args(t) for t in types):
+            return "off"
+        is_single = isinstance(value, str | Mapping | Settings) or not isinstance(value, Iterable)
+        return [value] if is_single and all(map(_is_list, types)) else value
+
+    @classmethod
+    def _keys_in_mappings(cls, values: Mapping[str, Any]) -> Mapping[str, str]:
+        """Return the dotted keys that plain mappings of these settings take, each with a remark.
+
+        They are suggested for an unknown key. ``values`` are the settings that the user gave.
+        """
+        return {}
+
+
+def _union_members(annotation: Any) -> list[Any]:
+    """Return the types that an annotation allows, None left out."""
+    if get_origin(annotation) is Annotated:
+        return _union_members(get_args(annotation)[0])
+    if get_origin(annotation) in (Union, UnionType):
+        return [member for part in get_args(annotation) for member in _union_members(part)]
+    return [] if annotation is NoneType else [annotation]
+
+
+def _is_list(annotation: Any) -> bool:
+    """Return whether an annotation is a sequence of any length."""
+    origin = get_origin(annotation)
+    return origin in (list, Sequence) or (origin is tuple and ... in get_args(annotation))
 
 
 AnySettings = TypeVar("AnySettings", bound=Settings)
@@ -50,14 +90,12 @@ def parse_settings(kind: type[AnySettings], values: Mapping[str, Any], source: s
         return kind.model_validate(dict(values))
     except pydantic.ValidationError as error:
         problems = error.errors()
-        broken = [each["loc"] for each in problems]
         # A list with a broken part is also reported as too short, by what is left without it.
-        lines = [
-            _explain(kind, each)
-            for each in problems
-            if each["type"] != "too_short"
-            or not any(loc[: len(each["loc"])] == each["loc"] != loc for loc in broken)
-        ]
+        parents = {p["loc"][:length] for p in problems for length in range(len(p["loc"]))}
+        problems = [p for p in problems if p["type"] != "too_short" or p["loc"] not in parents]
+        lines = [_explain(kind, problem, values) for problem in problems[:_MAX_PROBLEMS_SHOWN]]
+        if len(problems) > len(lines):
+            lines.append(f"and {len(problems) - len(lines)} more problems")
         raise ConfigError(f"{source}: " + "; ".join(lines)) from None
 
 
@@ -65,9 +103,11 @@ def set_nested(values: dict[str, Any], key: str, value: Any) -> None:
     """Set the dotted ``key`` in nested dictionaries, which are made where they are missing.
 
     Raises:
-        ConfigError: a single value is in the way.
+        ConfigError: a single value is in the way, or the key is nested too deeply.
     """
     *parents, last = key.split(".")
+    if len(parents) >= MAX_DEPTH:
+        raise ConfigError(f"the key is nested more than {MAX_DEPTH} deep")
     for parent in parents:
         values = values.setdefault(parent, {})
         if not isinstance(values, dict):
@@ -173,24 +213,71 @@ def has_section(kind: type[pydantic.BaseModel], name: str) -> bool:
     return _model_in(kind.model_fields[name].annotation) is not None
 
 
-def _explain(kind: type[Settings], problem: Any) -> str:
-    path = ".".join(str(part) for part in problem["loc"])
+def _explain(kind: type[Settings], problem: Any, values: Mapping[str, Any]) -> str:
+    path = shorten(".".join(str(part) for part in problem["loc"]))
     if problem["type"] == "extra_forbidden":
-        if place := new_place(kind, str(problem["loc"][-1])):
+        *section, key = problem["loc"]
+        if place := new_place(kind, str(key)):
             return f"unknown key `{path}`{place}"
-        known = list(_fields_at(kind, problem["loc"][:-1]))
-        others = [
-            *accepted_names(getattr(kind, "own_algorithm", "")),
-            *getattr(kind, "replaced_names", ()),
-        ]
-        hint = did_you_mean(str(problem["loc"][-1]), [*known, *others])
+        known = _fields_at(kind, tuple(section))
+        hint = _suggest_key(kind, section, shorten(str(key)), values)
         return f"unknown key `{path}`.{hint} Known: {', '.join(known)}"
     if problem["type"] == "missing":
         if path == "steps":
             return "`steps` is missing; set it, e.g. --steps 100, or take the preset `quick`"
         return f"`{path}` is missing; give it a value"
     said = problem["msg"].removeprefix("Value error, ")
-    return f"`{path}`: {said} (got {problem['input']!r})"
+    value = problem["input"]
+    hint = ""
+    if problem["type"] in ("string_type", "literal_error") and isinstance(value, bool):
+        hint = ". YAML reads yes, no, on, off, true and false as switches; put text in quotes"
+    elif problem["type"] == "string_type" and isinstance(value, int | float):
+        hint = ". Put it in quotes to make it text"
+    return f"`{path}`: {said} (got {shorten(repr(value), 200)}){hint}"
+
+
+def _suggest_key(
+    kind: type[Settings], section: Sequence[int | str], key: str, values: Mapping[str, Any]
+) -> str:
+    """Return `` Did you mean `x`?`` for an unknown key of ``section``, or an empty string.
+
+    A key in the wrong section is sent to the right one before a similar name is suggested.
+    Of equal names, the one in ``section`` comes first, then those in its subsections.
+    """
+    prefix = "".join(f"{part}." for part in section if isinstance(part, str))
+    remarks = kind._keys_in_mappings(values)
+    local = [
+        *_fields_at(kind, tuple(section)),
+        *accepted_names(getattr(kind, "own_algorithm", "")),
+        *getattr(kind, "replaced_names", ()),
+    ]
+    paths = sorted(
+        [*_dotted_keys(kind), *remarks],
+        key=lambda path: (not path.startswith(prefix), path.count(".")),
+    )
+    by_name = {name: name for name in local}
+    for path in paths:
+        by_name.setdefault(path.rpartition(".")[2], path)
+    name = key.lower().replace("-", "_").rpartition(".")[2]
+    # Other sections have many names, so one of them must be closer to count.
+    for names, cutoff in ((by_name, 1.0), (local, 0.8), (by_name, 0.85), (local, 0.6)):
+        if nearest := difflib.get_close_matches(name, names, n=1, cutoff=cutoff):
+            break
+    else:
+        return ""
+    path = by_name[nearest[0]]
+    is_top_level = prefix and "." not in path and path not in local
+    remark = "at the top level" if is_top_level else remarks.get(path)
+    return f" Did you mean `{path}`" + (f" ({remark})?" if remark else "?")
+
+
+def _dotted_keys(kind: type[pydantic.BaseModel], prefix: str = "") -> Iterator[str]:
+    """Yield the dotted name of every setting of ``kind`` and of its sections."""
+    for name, field in kind.model_fields.items():
+        yield prefix + name
+        inner = _model_in(field.annotation)
+        if inner is not None and name not in prefix.split("."):
+            yield from _dotted_keys(inner, f"{prefix}{name}.")
 
 
 def _fields_at(kind: type[Settings], path: tuple[int | str, ...]) -> list[str]:

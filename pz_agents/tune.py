@@ -20,9 +20,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal
 
-import yaml
-
-from pz_agents.config import read_number, set_nested
+from pz_agents._settings_file import read_settings_value
+from pz_agents.config import set_nested
 from pz_agents.runtime.ray import Draw, Trial, search
 from pz_envs.errors import ConfigError, InfraError, did_you_mean
 from pz_envs.files import write_atomic
@@ -74,10 +73,7 @@ def parse_draw(text: str) -> tuple[str, Draw]:
         raise ConfigError(
             f"--search {text}: no kind `{kind}`.{did_you_mean(kind, _KINDS)} Allowed: {allowed}"
         )
-    try:
-        arguments = tuple(map(read_number, yaml.safe_load(f"[{found[2]}]")))
-    except yaml.YAMLError as error:
-        raise ConfigError(f"--search {text}: not YAML values ({error})") from error
+    arguments = tuple(read_settings_value(f"[{found[2]}]", f"--search {text}"))
     _check(text, kind, arguments)
     return key, Draw(kind, arguments)
 

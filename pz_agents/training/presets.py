@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import functools
 import itertools
-import json
 import os
 import re
 import shlex
@@ -19,6 +18,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
+from pz_agents._settings_file import read_settings_file
 from pz_agents.algorithms import ALGORITHMS, load_algorithm
 from pz_agents.config import accepted_names
 from pz_envs.errors import ConfigError, did_you_mean
@@ -129,24 +129,7 @@ def read_config(path: Path) -> dict[str, Any]:
         ConfigError: there is no such file, or it is no table of settings. For a file of Trinity's
             the message has the command that does the same.
     """
-    import yaml
-
-    try:
-        text = path.read_text("utf-8")
-        if path.suffix == ".toml":
-            values: Any = tomllib.loads(text)
-        elif path.suffix == ".json":
-            values = json.loads(text)
-        elif path.suffix in (".yaml", ".yml"):
-            values = yaml.load(text, _loader())
-        else:
-            raise ConfigError(f"{path}: a configuration is .toml, .yaml, .yml or .json")
-    except OSError as error:
-        raise ConfigError(f"no configuration in {path}: {error.strerror}") from error
-    except (ValueError, yaml.YAMLError) as error:
-        raise ConfigError(f"{path} cannot be read: {error}") from error
-    if not isinstance(values, dict):
-        raise ConfigError(f"{path} must be KEY: VALUE lines; it holds a {type(values).__name__}")
+    values = read_settings_file(path)
     if isinstance(values.get("buffer"), dict):
         raise ConfigError(f"{path} is a file of Trinity's. The same run is: {command(values)}")
     return values
@@ -209,19 +192,6 @@ def _family(env_id: str) -> str:
         return find(env_id).family
     except ConfigError:
         return ""
-
-
-@functools.cache
-def _loader() -> Any:
-    """Return a YAML loader that reads 1e-4 as a number, as everyone but YAML 1.1 does."""
-    import yaml
-
-    class Loader(yaml.SafeLoader):
-        pass
-
-    number = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)[eE][-+]?\d+")
-    Loader.add_implicit_resolver("tag:yaml.org,2002:float", number, list("-+0123456789."))
-    return Loader
 
 
 _ALGORITHMS = {"opmd_reweight_adv": "opmd-reweight"}

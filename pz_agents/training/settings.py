@@ -12,7 +12,7 @@ from typing import Annotated, Any, ClassVar, Literal
 
 import pydantic
 
-from pz_agents.algorithms import imitates, load_algorithm
+from pz_agents.algorithms import ALGORITHMS, imitates, load_algorithm
 from pz_agents.config import (
     EpisodeCount,
     Settings,
@@ -341,6 +341,16 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
             raise ConfigError(f"`env` is {env} and there are `datasets` too; leave one of them out")
         return {"max_turns": 1, **values, "env": env}
 
+    @classmethod
+    def _keys_in_mappings(cls, values: Mapping[str, Any]) -> Mapping[str, str]:
+        chosen = values.get("algorithm", "grpo")
+        remarks: dict[str, str] = {}
+        for name in sorted(ALGORITHMS, key=lambda name: name != chosen):
+            for option in type(load_algorithm(name).defaults).model_fields:
+                remark = "" if name == chosen else f"an option of {name}, not of {chosen}"
+                remarks.setdefault(f"options.{option}", remark)
+        return remarks
+
     def resolved(self) -> dict[str, Any]:
         """Return every setting and every option of the algorithm as plain values."""
         options = algorithm_options(self).model_dump(mode="json")
@@ -454,6 +464,12 @@ def algorithm_options(settings: TrainSettings) -> Settings:
     algorithm = load_algorithm(settings.algorithm)
     defaults = algorithm.defaults
     values = {**defaults.model_dump(), **accept_names("options", settings.options)}
+    for key in settings.options:
+        if key in type(settings).model_fields and key not in type(defaults).model_fields:
+            raise ConfigError(
+                f"options of {settings.algorithm}: unknown key `{key}`. Did you mean `{key}` "
+                "(at the top level)?"
+            )
     options = parse_settings(type(defaults), values, f"options of {settings.algorithm}")
     if settings.correction != "none" and getattr(options, "form", "simple") != "simple":
         raise ConfigError(

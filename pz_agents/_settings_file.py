@@ -1,0 +1,266 @@
+"""Reads settings that users wrote: YAML, TOML and JSON files, and the values of ``--set``.
+
+A file gives the same settings however an editor saved it. What could be read in two ways is refused
+with its line, and so is a file that is too large or too deeply nested.
+
+YAML is read as PyYAML reads it, with four differences: ``1e-4`` is a number, ``010`` is ten, a date
+is text, and a key such as ``on`` or ``no`` is text.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import json
+import re
+import tomllib
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from pz_envs._terminal import printable
+from pz_envs.errors import ConfigError
+
+if TYPE_CHECKING:
+    import yaml
+
+SUFFIXES = (".yaml", ".yml", ".toml", ".json")
+"""The suffixes of settings files, in lower case."""
+MAX_BYTES = 1_000_000
+"""The largest settings file. For YAML it also holds with every alias written out."""
+MAX_DEPTH = 32
+"""The most lists and sections that may be inside each other."""
+
+_TOO_DEEP = f"lists and sections are nested more than {MAX_DEPTH} deep"
+_TAG = "tag:yaml.org,2002:"
+_DECIMAL_COMMA = re.compile(r"[-+]?\d++,\d+([eE][-+]?\d+)?")
+_JSON_TOKEN = re.compile(r'("(?:[^"\\]|\\.)*+")(\s*:)?|[{}]')
+_LONG_DOTTED_KEY = re.compile(rf"""(?:\. *+[\w"'-]++ *+){{{2 * MAX_DEPTH}}}""")
+
+
+def read_settings_file(path: Path) -> dict[str, Any]:
+    """Return the settings in a YAML, TOML or JSON file. The suffix says which it is.
+
+    Raises:
+        ConfigError: the file is missing, malformed, past a limit, or repeats a key.
+    """
+    suffix = path.suffix.lower()
+    if suffix not in SUFFIXES:
+        raise ConfigError(f"{path}: a configuration is .toml, .yaml, .yml or .json")
+    parse = {".toml": _parse_toml, ".json": _parse_json}.get(suffix, _parse_yaml)
+    try:
+        values = _copy(parse(_read_text(path)))
+    except OSError as error:
+        raise ConfigError(f"no configuration in {path}: {error.strerror}") from None
+    except RecursionError:
+        raise ConfigError(f"{path} cannot be read: {_TOO_DEEP}") from None
+    except ValueError as error:
+        raise ConfigError(f"{path} cannot be read: {shorten(str(error), 400)}") from None
+    if not isinstance(values, dict):
+        content = "nothing" if values is None else f"a {type(values).__name__}"
+        raise ConfigError(f"{path} must be KEY: VALUE lines; it holds {content}")
+    return values
+
+
+def read_settings_value(text: str, source: str) -> Any:
+    """Return a value typed on the command line. It is YAML, so ``1e-4`` and ``[1, 2]`` work.
+
+    Args:
+        text: what follows the ``=``.
+        source: names the value in an error, e.g. ``--set steps=5``.
+
+    Raises:
+        ConfigError: the value is malformed, past a limit, or repeats a key.
+    """
+    if re.fullmatch(r"[-+]?(inf|infinity|nan)", text.strip(), re.IGNORECASE):
+        return float(text)
+    try:
+        return _copy(_parse_yaml(text))
+    except ValueError as error:
+        cause = shorten(str(error).removeprefix("line 1: "), 400)
+        raise ConfigError(f"{shorten(source)}: not a YAML value ({cause})") from None
+
+
+def shorten(text: str, length: int = 120) -> str:
+    """Return a user's text as an error message can show it: printable and not too long."""
+    return printable(text if len(text) <= length else text[:length] + "...")
+
+
+def _read_text(path: Path) -> str:
+    with path.open("rb") as file:
+        data = file.read(MAX_BYTES + 1)
+    if len(data) > MAX_BYTES:
+        raise ValueError(f"it is larger than {MAX_BYTES:,} bytes, the limit for a settings file")
+    encoding = json.detect_encoding(data)  # UTF-8, -16 or -32, with or without a byte order mark
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise ValueError(f"line {line} is not UTF-8 or UTF-16; save the file as UTF-8") from None
+    return re.sub(r"\r\n?", "\n", text)
+
+
+def _copy(value: Any, depth: int = 0) -> Any:
+    """Check the depth, and return a copy in which YAML aliases no longer share their value."""
+    if not isinstance(value, dict | list):
+        return value
+    if depth >= MAX_DEPTH:
+        raise ValueError(_TOO_DEEP)
+    if isinstance(value, list):
+        return [_copy(item, depth + 1) for item in value]
+    return {key: _copy(item, depth + 1) for key, item in value.items()}
+
+
+def _repeated_key(key: str, line: int, first_line: int) -> ValueError:
+    return ValueError(
+        f"line {line}: the key `{shorten(key)}` is repeated; it is first in line {first_line}. "
+        "Keep one of them, or start a new list item if one is meant"
+    )
+
+
+def _parse_toml(text: str) -> Any:
+    if _LONG_DOTTED_KEY.search(text):  # tomllib takes quadratic time over such a key
+        raise ValueError(_TOO_DEEP)
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        cause = str(error).replace("Cannot overwrite a value", "a key is repeated")
+        lines = text.split("\n")
+        position = re.search(r"at line (\d+)", cause)
+        line = lines[int(position[1]) - 1] if position else lines[-1]
+        raise ValueError(f"{cause}: `{shorten(line.strip())}`" if line else cause) from None
+
+
+def _parse_json(text: str) -> Any:
+    values = json.loads(text)
+    objects: list[dict[str, int]] = []
+    for token in _JSON_TOKEN.finditer(text):
+        if token[0] == "{":
+            objects.append({})
+        elif token[0] == "}":
+            objects.pop()
+        elif token[2]:
+            key = json.loads(token[1])
+            first = objects[-1].setdefault(key, token.start())
+            if first != token.start():
+                line, first_line = (text.count("\n", 0, at) + 1 for at in (token.start(), first))
+                raise _repeated_key(key, line, first_line)
+    return values
+
+
+def _parse_yaml(text: str) -> Any:
+    import yaml
+
+    try:
+        _check_yaml(text)
+        return yaml.load(text, _yaml_loader())
+    except yaml.MarkedYAMLError as error:
+        cause = ", ".join(part for part in (error.context, error.problem) if part)
+        cause = _TOO_DEEP if "nesting depth" in cause else cause  # libyaml's own limit
+        number = error.problem_mark.line if error.problem_mark else 0
+        line = "".join(text.split("\n")[number : number + 1])
+        hint = ". Indent with spaces, not tabs" if "\t" in line else ""
+        shown = f": `{shorten(line.strip())}`" if line.strip() else ""
+        raise ValueError(f"line {number + 1}: {cause}{shown}{hint}") from None
+    except yaml.YAMLError as error:
+        raise ValueError(" ".join(str(error).split())) from None
+    except (LookupError, AttributeError, TypeError) as error:  # PyYAML on, e.g., `!!bool maybe`
+        raise ValueError(f"a value does not fit its `!!` tag ({error})") from None
+
+
+@dataclasses.dataclass(slots=True)
+class _Collection:
+    """A YAML list or mapping whose end has not been read yet."""
+
+    anchor: str | None
+    size_before: int
+    key_lines: dict[str, int] | None
+    """The line of each key so far; None for a list."""
+    children: int = 0
+
+
+def _check_yaml(text: str) -> None:
+    """Check limits, keys and numbers on the parser's events, before any value is built."""
+    import yaml
+
+    stack: list[_Collection] = []
+    anchor_sizes: dict[str | None, int] = {}
+    size = 0
+    previous = None
+    for event in yaml.parse(text, _yaml_loader()):
+        line = event.start_mark.line + 1
+        if isinstance(event, yaml.CollectionEndEvent):
+            ended = stack.pop()
+            anchor_sizes[ended.anchor] = size - ended.size_before
+        if not isinstance(event, yaml.NodeEvent):
+            continue
+        key_lines = None
+        if stack:
+            key_lines = None if stack[-1].children % 2 else stack[-1].key_lines
+            stack[-1].children += 1
+        if isinstance(event, yaml.ScalarEvent):
+            _check_scalar(event, previous, key_lines, line)
+            anchor_sizes[event.anchor] = len(event.value) + 1
+            size += len(event.value) + 1
+        elif isinstance(event, yaml.AliasEvent):
+            if any(collection.anchor == event.anchor for collection in stack):
+                raise ValueError(f"line {line}: `*{event.anchor}` contains itself")
+            size += anchor_sizes.get(event.anchor, 0)
+        else:
+            is_mapping = isinstance(event, yaml.MappingStartEvent)
+            stack.append(_Collection(event.anchor, size, {} if is_mapping else None))
+            size += 1
+        if len(stack) > MAX_DEPTH:
+            raise ValueError(f"line {line}: {_TOO_DEEP}")
+        if size > MAX_BYTES:
+            raise ValueError(
+                f"line {line}: with its aliases written out it is larger than {MAX_BYTES:,} "
+                "bytes, the limit for settings"
+            )
+        previous = event
+
+
+def _check_scalar(event: Any, previous: Any, key_lines: dict[str, int] | None, line: int) -> None:
+    """Refuse a repeated key and a decimal comma. ``key_lines`` is None unless this is a key."""
+    text = event.value
+    if key_lines is not None and text != "<<":
+        # `{rate: 0,5}` is `rate: 0` and a key `5` for YAML.
+        if hasattr(previous, "value") and previous.end_mark.index + 1 == event.start_mark.index:
+            text = f"{previous.value},{text}"
+        if event.value in key_lines:
+            raise _repeated_key(event.value, line, key_lines[event.value])
+        key_lines[event.value] = line
+    if not event.style and _DECIMAL_COMMA.fullmatch(text):
+        raise ValueError(
+            f"line {line}: `{shorten(text)}` has a comma. Write a number with a decimal point and "
+            "no thousands separator (0.5, 1000), a list in brackets ([0, 5]), and text in quotes"
+        )
+
+
+@functools.cache
+def _yaml_loader() -> Any:
+    import yaml
+
+    class Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
+        def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> Any:
+            self.flatten_mapping(node)
+            for key, _ in node.value:
+                if key.tag == _TAG + "bool" and key.value.lower() not in ("true", "false"):
+                    key.tag = _TAG + "str"
+            return super().construct_mapping(node, deep)
+
+    exponent = re.compile(r"[-+]?(\d++\.?\d*+|\.\d+)[eE][-+]?\d+$")
+    Loader.add_implicit_resolver(_TAG + "float", exponent, list("-+0123456789."))
+    Loader.add_implicit_resolver(_TAG + "int", re.compile(r"[-+]?[0-9]+$"), list("-+0"))
+    Loader.add_constructor(_TAG + "int", _construct_int)
+    for kind in ("timestamp", "value"):
+        Loader.add_constructor(_TAG + kind, Loader.construct_yaml_str)
+    return Loader
+
+
+def _construct_int(loader: yaml.SafeLoader, node: yaml.ScalarNode) -> int:
+    """Return an integer; leading zeros do not make it octal."""
+    if len(node.value) > 1000:
+        raise ValueError(f"line {node.start_mark.line + 1}: the number is too long")
+    if re.fullmatch(r"[-+]?[0-9]+", node.value):
+        return int(node.value)
+    return loader.construct_yaml_int(node)
