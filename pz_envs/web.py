@@ -1,19 +1,26 @@
 """Serves a web application from a thread of this process: the shop's pages, a language model.
 
-Applications are written with Starlette, and uvicorn speaks HTTP. They come with
-``pip install 'pz-envs[web]'``; only modules that serve something import this one.
+Applications are written with Starlette, and uvicorn speaks HTTP. They come with the extra
+``pz-envs[web]``; only modules that serve something import this one. It also has the checks that
+pz's servers share: the token, the origin, and the size and nesting of a JSON body.
 """
 
 from __future__ import annotations
 
 import asyncio
+import base64
+import ipaddress
+import json
+import logging
+import secrets
 import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, TypeVar
 
 import uvicorn
+from starlette.requests import ClientDisconnect, Request
 from starlette.types import ASGIApp
 
 from pz_envs.errors import InfraError
@@ -21,7 +28,20 @@ from pz_envs.errors import InfraError
 LOOPBACK = "127.0.0.1"
 """The address that only programs on this machine can reach."""
 
+MAX_JSON_DEPTH = 64
+"""How deeply the JSON of a request may be nested."""
+
 T = TypeVar("T")
+
+_logger = logging.getLogger(__name__)
+
+
+class RequestError(Exception):
+    """A wrong request; ``status`` is the HTTP status (4xx) to answer it with."""
+
+    def __init__(self, message: str, status: int = 400) -> None:
+        super().__init__(message)
+        self.status = status
 
 
 class WebServer:
@@ -31,8 +51,7 @@ class WebServer:
         app: what answers, e.g. a ``starlette.applications.Starlette``.
         host: where to listen; whoever can reach it is answered.
         port: 0 takes a free one.
-        websockets: makes what answers a client that asks for a WebSocket, as uvicorn's ``ws``
-            does; None refuses them.
+        max_websocket_bytes: the longest WebSocket message that is read; None refuses WebSockets.
 
     Attributes:
         root: the server's address, e.g. ``http://127.0.0.1:8000``.
@@ -47,23 +66,28 @@ class WebServer:
         *,
         host: str = LOOPBACK,
         port: int = 0,
-        websockets: Callable[..., asyncio.Protocol] | None = None,
+        max_websocket_bytes: int | None = None,
     ) -> None:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
-            listener = socket.create_server((host, port))
+            listener = socket.create_server((host, port), family=family)
         except OSError as error:
             raise InfraError(
                 f"cannot listen on {host}:{port}: {error}. Take another --port; 0 is a free one"
             ) from error
         # Connections inherit it: with head and body apart, a client waits 40 ms for the second.
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.root = f"http://{host}:{listener.getsockname()[1]}"
+        name = f"[{host}]" if family == socket.AF_INET6 else host
+        self.root = f"http://{name}:{listener.getsockname()[1]}"
         # "auto" is httptools, which takes half the time of h11, or h11 where there is no httptools.
         config = uvicorn.Config(
             app,
             http="auto",
             loop="asyncio",
-            ws=cast(Any, websockets or "none"),
+            ws="none" if max_websocket_bytes is None else "websockets-sansio",
+            ws_max_size=max_websocket_bytes or 0,
+            ws_per_message_deflate=False,
+            ws_ping_interval=None,  # a trainer may not answer pings during a long update
             lifespan="off",
             interface="asgi3",
             proxy_headers=False,
@@ -93,6 +117,106 @@ class WebServer:
         """Stop listening; a request that takes over a second more is cancelled."""
         self._server.should_exit = True
         self._thread.join()
+
+
+def warn_if_open(host: str, *, has_token: bool, option: str = "--token") -> None:
+    """Log a warning if other machines can reach ``host`` and the server demands no token.
+
+    Args:
+        host: the address that the server listens on.
+        has_token: whether the server demands a token.
+        option: the command-line option that sets the token.
+    """
+    try:
+        is_loopback = ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        is_loopback = host.lower() == "localhost"
+    if not is_loopback and not has_token:
+        _logger.warning(
+            "warning: the server listens on %s without a token, so anyone who can reach this "
+            "machine can use it. Set one with %s",
+            host or "every address",
+            option,
+        )
+
+
+def token_matches(given: str, token: str | None) -> bool:
+    """Return whether ``given`` is the token, in constant time; True if no token is demanded."""
+    return token is None or secrets.compare_digest(
+        given.encode("utf-8", "replace"), token.encode("utf-8", "replace")
+    )
+
+
+def check_token(headers: Mapping[str, str], token: str | None) -> None:
+    """Demand ``Authorization: Bearer TOKEN``, or the token as the password of ``Basic``.
+
+    Raises:
+        RequestError: 401, the token is wrong or missing.
+    """
+    scheme, _, given = headers.get("authorization", "").partition(" ")
+    if scheme.lower() == "basic":
+        try:
+            given = base64.b64decode(given).decode().partition(":")[2]
+        except ValueError:
+            given = ""
+    if not token_matches(given.strip(), token):
+        raise RequestError("wrong or no token; send the header `Authorization: Bearer TOKEN`", 401)
+
+
+def check_origin(headers: Mapping[str, str]) -> None:
+    """Refuse a request that a web page made; any page that a user opens could reach loopback.
+
+    Raises:
+        RequestError: 403, the request has an ``Origin`` header.
+    """
+    if "origin" in headers:
+        raise RequestError("pages in a browser are not served", 403)
+
+
+async def read_json(request: Request, max_bytes: int) -> Any:
+    """Return the JSON of a request's body; an empty body is an empty object.
+
+    Raises:
+        RequestError: 413, the body is over ``max_bytes``; 400, see ``parse_json``.
+    """
+    too_long = RequestError(f"the body is over the limit of {max_bytes:,} bytes", 413)
+    if int(request.headers.get("content-length", 0)) > max_bytes:
+        raise too_long
+    body = bytearray()
+    try:
+        async for part in request.stream():
+            body += part
+            if len(body) > max_bytes:
+                raise too_long
+    except ClientDisconnect:
+        raise RequestError("the client left before the body was complete") from None
+    return parse_json(body or "{}")
+
+
+def parse_json(text: str | bytes | bytearray) -> Any:
+    """Return the value of a client's JSON.
+
+    Raises:
+        RequestError: 400, it is not JSON or is nested more deeply than ``MAX_JSON_DEPTH``.
+    """
+    too_deep = f"the JSON is nested more deeply than the limit of {MAX_JSON_DEPTH} levels"
+    try:
+        value = json.loads(text)
+    except RecursionError:
+        raise RequestError(too_deep) from None
+    except ValueError as error:
+        raise RequestError(f"the body is not JSON: {error}") from None
+    containers = [value] if isinstance(value, dict | list) else []
+    for _ in range(MAX_JSON_DEPTH):
+        containers = [
+            child
+            for parent in containers
+            for child in (parent.values() if isinstance(parent, dict) else parent)
+            if isinstance(child, dict | list)
+        ]
+        if not containers:
+            return value
+    raise RequestError(too_deep)
 
 
 async def run_in_thread(function: Callable[..., T], *arguments: Any, **named: Any) -> T:

@@ -1,11 +1,13 @@
 """Serves an environment to trainers that speak OpenEnv, and to anything that speaks HTTP.
 
-``pz-envs serve`` runs it. Both forms are JSON, ask the same and are answered the same:
+``pz-envs serve`` runs it. All forms are JSON, ask the same and are answered the same:
 
 - OpenEnv (the package ``openenv``, which is not needed here): each connection to the WebSocket
   ``/ws`` is a session and sends ``{"type": "reset" | "step" | "state", "data": {...}}``.
 - Plain: ``POST /sessions`` returns an ``id``; ``POST /sessions/ID/reset`` and ``/step`` take the
   data alone; ``DELETE /sessions/ID`` ends the session.
+- OpenEnv's plain routes ``POST /reset``, ``POST /step`` and ``GET /state`` use one session, which
+  all their clients share.
 
 Any number of sessions play at once, each in an environment of its own, and a seed gives the episode
 that it gives in any other process.
@@ -14,43 +16,46 @@ that it gives in any other process.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
-import itertools
 import json
 import logging
 import secrets
-import struct
-import time
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine
-from typing import Any, Literal, TypeVar, cast
+from collections.abc import Awaitable, Callable
+from typing import Any, Literal
 
 import orjson
 from starlette.applications import Starlette
-from starlette.requests import Request
+from starlette.requests import HTTPConnection, Request
 from starlette.responses import Response
-from starlette.routing import Route
-from websockets.frames import DATA_OPCODES, Frame
-from websockets.http11 import Request as Handshake
-from websockets.protocol import State
-from websockets.server import ServerProtocol
-from websockets.utils import apply_mask
+from starlette.routing import Route, WebSocketRoute
+from starlette.websockets import WebSocket, WebSocketDisconnect
 
+from pz_envs.bridges._sessions import Answer, Environments, MessageError, Session
 from pz_envs.catalog import find, make_env
-from pz_envs.errors import PzError
-from pz_envs.textenv import TextEnv, plain
-from pz_envs.web import LOOPBACK, WebServer, run_in_thread
-
-Answer = dict[str, Any]
-T = TypeVar("T")
+from pz_envs.errors import ConfigError, InfraError, PzError
+from pz_envs.foreign import _TOKEN_CHALLENGE
+from pz_envs.textenv import plain
+from pz_envs.web import (
+    LOOPBACK,
+    RequestError,
+    WebServer,
+    check_origin,
+    check_token,
+    parse_json,
+    read_json,
+    warn_if_open,
+)
 
 _MOST_SESSIONS = 1024
 _LONGEST_MESSAGE = 1 << 20
-_QUICK_S = 0.005
-_PATIENCE_S = 1.0
+_MOST_UNREAD_BYTES = 16 << 20
+"""How much of its answers a WebSocket client may leave unread before its session is ended."""
 
-# RFC 6455, 5.2: the first byte of a frame that is a whole text; the length that two bytes follow.
-_WHOLE_TEXT = 0x81
+_CLOSE_NORMAL, _CLOSE_POLICY = 1000, 1008  # RFC 6455, 7.4.1
+
+_TEXT = 0x81
 _LONGER = 126
 
 _TEXT = {"type": "string"}
@@ -72,12 +77,13 @@ class EnvServer(WebServer):
     Args:
         env: a name that ``pz_envs.find`` knows.
         purpose: the tasks that are played: ``"train"``, or ``"eval"`` for those held out.
-        host: where to listen; whoever can reach it can play.
+        host: where to listen; without a token, whoever can reach it can play.
         port: 0 takes a free one.
+        token: what clients must send as ``Authorization: Bearer TOKEN``; ``/health`` needs none.
         **kwargs: for each environment, as for ``make_env``.
 
     Raises:
-        ConfigError: no such environment, or an argument that it does not take.
+        ConfigError: no such environment, an argument that it does not take, or an unusable token.
         DataError: a data file that the environment needs is not here.
         InfraError: the port is taken.
     """
@@ -89,343 +95,233 @@ class EnvServer(WebServer):
         purpose: Literal["train", "eval"] = "train",
         host: str = LOOPBACK,
         port: int = 0,
+        token: str | None = None,
         **kwargs: Any,
     ) -> None:
-        self._envs = _Environments(functools.partial(make_env, env, purpose=purpose, **kwargs))
-        self._sessions: OrderedDict[str, _Session] = OrderedDict()
+        if token is not None and not (token and all("!" <= sign <= "~" for sign in token)):
+            raise ConfigError("a token needs at least one character, all ASCII and none a space")
+        self._token = token
+        self._envs = Environments(functools.partial(make_env, env, purpose=purpose, **kwargs))
+        self._sessions: OrderedDict[str, Session] = OrderedDict()
+        self._shared = Session(self._envs)
         name = find(env).name
         self._pages = {
-            "health": {"status": "healthy"},
             "metadata": {"name": name, "description": f"{name}, an environment of pz-envs"},
             "schema": _SCHEMA,
         }
         routes = [
-            Route("/sessions", self._begin, methods=["POST"]),
-            Route("/sessions/{id}", self._end, methods=["DELETE"]),
-            Route("/sessions/{id}/{kind}", self._answer, methods=["POST"]),
-            Route("/{page}", self._describe),
+            Route("/health", _health),
+            Route("/reset", self._guard(self._reset_shared), methods=["POST"]),
+            Route("/step", self._guard(self._step_shared), methods=["POST"]),
+            Route("/state", self._guard(self._state_shared)),
+            Route("/sessions", self._guard(self._begin), methods=["POST"]),
+            Route("/sessions/{id}", self._guard(self._end), methods=["DELETE"]),
+            Route("/sessions/{id}/{kind}", self._guard(self._answer), methods=["POST"]),
+            Route("/{page}", self._guard(self._describe)),
+            WebSocketRoute("/{page:path}", self._converse),
         ]
-        app = Starlette(routes=routes, max_body_size=_LONGEST_MESSAGE)
-        conversation = functools.partial(_Conversation, self._envs, [])
-        super().__init__(app, host=host, port=port, websockets=conversation)
+        app = Starlette(routes=routes)
+        try:
+            super().__init__(app, host=host, port=port, max_websocket_bytes=_LONGEST_MESSAGE)
+        except InfraError:
+            self._envs.close()
+            raise
+        warn_if_open(host, has_token=token is not None)
 
     def close(self) -> None:
         """Stop listening and close the environments."""
         super().close()
-        for session in self._sessions.values():
-            session.end()
+        for session in (self._shared, *self._sessions.values()):
+            session.release()
         self._envs.close()
 
+    def _admit(self, client: HTTPConnection) -> None:
+        check_origin(client.headers)
+        check_token(client.headers, self._token)
+
+    def _guard(
+        self, handler: Callable[[Request], Awaitable[Response]]
+    ) -> Callable[[Request], Awaitable[Response]]:
+        """Return ``handler`` with the client checked first and errors turned into answers."""
+
+        async def guarded(request: Request) -> Response:
+            try:
+                self._admit(request)
+                return await handler(request)
+            except Exception as error:  # the boundary of a request: the session lives on
+                return _refusal(error)
+
+        return guarded
+
+    async def _reset_shared(self, request: Request) -> Response:
+        return _json(await self._shared.answer("reset", await _read_body(request)))
+
+    async def _step_shared(self, request: Request) -> Response:
+        data = await _read_body(request)
+        if isinstance(data, dict):
+            data = data.get("action", data)  # OpenEnv's form is {"action": {"text": ...}}
+        return _json(await self._shared.answer("step", data))
+
+    async def _state_shared(self, request: Request) -> Response:
+        return _json(await self._shared.answer("state", {}))
+
     async def _begin(self, request: Request) -> Response:
-        if "origin" in request.headers:
-            return _json({"message": "pages in a browser are not served"}, 403)
         name = secrets.token_hex(8)
-        self._sessions[name] = _Session(self._envs)
+        self._sessions[name] = Session(self._envs)
         while len(self._sessions) > _MOST_SESSIONS:  # nobody ended them
-            oldest = self._sessions.popitem(last=False)[1]
-            await oldest.call(oldest.end)
+            await self._sessions.popitem(last=False)[1].end()
         return _json({"id": name}, 201)
 
     async def _answer(self, request: Request) -> Response:
+        data = await _read_body(request)
         name = request.path_params["id"]
         if name not in self._sessions:
-            return _json({"message": f"no session `{name}`; POST /sessions begins one"}, 404)
+            raise RequestError(f"no session `{name}`; POST /sessions begins one", 404)
         self._sessions.move_to_end(name)
-        try:
-            data = orjson.loads(await request.body() or "{}")
-            session = self._sessions[name]
-            return _json(await session.call(session.answer, request.path_params["kind"], data))
-        except Exception as error:  # the boundary of a request: the session lives on
-            expected = isinstance(error, PzError | _RequestError | ValueError)
-            return _json(_describe_error(error), 400 if expected else 500)
+        return _json(await self._sessions[name].answer(request.path_params["kind"], data))
 
     async def _end(self, request: Request) -> Response:
         session = self._sessions.pop(request.path_params["id"], None)
         if session is not None:
-            await session.call(session.end)
+            await session.end()
         return Response(status_code=204)
 
     async def _describe(self, request: Request) -> Response:
         """Say what OpenEnv's tools ask of every server."""
         page = self._pages.get(request.path_params["page"])
         if page is None:
-            return _json({"message": f"there are /ws, /sessions, /{', /'.join(self._pages)}"}, 404)
+            raise RequestError(
+                "there are /ws, POST /sessions, POST /reset, POST /step, /state, /health, "
+                f"/{', /'.join(self._pages)}",
+                404,
+            )
         return _json(page)
 
-
-class _Environments:
-    """The environments of all sessions, and where they are called.
-
-    Calls are made one after another in the server's own thread, as long as they are quick. Once
-    they take ``_QUICK_S`` and more on average, each has a thread of its own, so that those which
-    wait for an engine wait together. Python's own work is slower there, and a busy machine makes
-    it look long: hence the margin.
-    """
-
-    def __init__(self, make: Callable[[], TextEnv]) -> None:
-        self._make = make
-        self._excess_s = 0.0
-        # Successive seeds play every task of a finite set once before any repeats.
-        self._seeds = itertools.count(secrets.randbits(30))
-        # Whatever is wrong with the environment is said before anybody connects.
-        first = make()
-        self.call(first.reset, seed=next(self._seeds))
-        self._idle = [first]
-
-    @property
-    def are_quick(self) -> bool:
-        """Whether the server's own thread may call them."""
-        return self._excess_s < _PATIENCE_S
-
-    def call(self, function: Callable[..., T], *arguments: Any, **named: Any) -> T:
-        """Return what ``function`` returns, and note how long that takes."""
-        began = time.perf_counter()
+    async def _converse(self, socket: WebSocket) -> None:
         try:
-            return function(*arguments, **named)
-        finally:
-            taken = time.perf_counter() - began
-            self._excess_s = max(0.0, self._excess_s + taken - _QUICK_S)
-
-    def take(self) -> TextEnv:
-        """Return an environment that no session has."""
-        return self._idle.pop() if self._idle else self.call(self._make)
-
-    def put_back(self, env: TextEnv) -> None:
-        """Keep an environment for the next session: some take seconds to start."""
-        self._idle.append(env)
-
-    def next_seed(self) -> int:
-        """Return the seed of an episode for which none was given."""
-        return next(self._seeds)
-
-    def close(self) -> None:
-        """Close those that no session has."""
-        while self._idle:
-            self._idle.pop().close()
+            self._admit(socket)
+            if socket.scope["path"] != "/ws":
+                raise RequestError("the WebSocket is at /ws", 404)
+        except RequestError as error:
+            await socket.send_denial_response(_refusal(error))
+            return
+        await socket.accept()
+        await _Conversation(socket, Session(self._envs)).run()
 
 
-class _Session:
-    """The episodes of one client, one after another."""
-
-    def __init__(self, envs: _Environments) -> None:
-        self._envs = envs
-        self._env: TextEnv | None = None
-        self._state: Answer = {"episode_id": None, "step_count": 0}
-        self._turn = asyncio.Lock()
-
-    async def call(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Return what ``function``, which uses this session, returns; one call at a time."""
-        async with self._turn:
-            if self._envs.are_quick:
-                return function(*arguments)
-            return await run_in_thread(function, *arguments)
-
-    def answer(self, kind: Any, data: Any) -> Answer:
-        """Return what a ``reset``, a ``step`` or the ``state`` brings.
-
-        Raises:
-            _RequestError: the request has another form.
-        """
-        if not isinstance(data, dict):
-            raise _RequestError("VALIDATION_ERROR", f"the data must be an object, not {data!r:.80}")
-        if kind == "step":
-            return self._step(data)
-        if kind == "reset":
-            return self._reset(**data)
-        if kind == "state":
-            return self._state
-        raise _RequestError("UNKNOWN_TYPE", f"no `{kind!s:.80}`; there are reset, step and state")
-
-    def end(self) -> None:
-        """Give the environment back."""
-        if self._env is not None:
-            self._envs.put_back(self._env)
-            self._env = None
-
-    def _reset(
-        self, seed: int | None = None, episode_id: str | None = None, **options: Any
-    ) -> Answer:
-        if self._env is None:
-            self._env = self._envs.take()
-        if seed is None:
-            seed = self._envs.next_seed()
-        text, info = self._envs.call(self._env.reset, seed=seed, options=options)
-        self._state = {"episode_id": episode_id, "step_count": 0}
-        return {"observation": {"text": text, "info": info}, "reward": None, "done": False}
-
-    def _step(self, data: Answer) -> Answer:
-        action = data.get("text")
-        if not isinstance(action, str):
-            problem = f'a step needs {{"text": "what to do"}}; got {data!r:.200}'
-            raise _RequestError("VALIDATION_ERROR", problem)
-        if self._env is None:
-            raise _RequestError("EXECUTION_ERROR", "no episode has begun; reset first")
-        text, reward, terminated, truncated, info = self._envs.call(self._env.step, action)
-        self._state["step_count"] = info["steps"]
-        done = terminated or truncated
-        return {"observation": {"text": text, "info": info}, "reward": reward, "done": done}
-
-
-class _Conversation(asyncio.Protocol):
+class _Conversation:
     """A connection to ``/ws``, which is a session of OpenEnv's.
 
-    uvicorn hands a connection over when its client asks for a WebSocket, which saves the tasks and
-    queues of an ASGI application. The messages that all connections get in one round of the event
-    loop wait in ``batch``, which they share, and are answered together.
-
-    The usual frame, a whole text under 64 KiB, is read and written here in a third of the time
-    that ``websockets`` takes. That does all else, and all reading once a read was not one frame.
+    Messages are answered in order. Answers wait in a queue, so that a client may send ahead.
     """
 
-    def __init__(
-        self,
-        envs: _Environments,
-        batch: list[tuple[_Conversation, bytes]],
-        *,
-        server_state: Any,
-        **_: Any,
-    ) -> None:
-        self._envs = envs
-        self._batch = batch
-        self._unanswered = 0
-        self._session = _Session(envs)
-        self._wire = ServerProtocol(max_size=_LONGEST_MESSAGE)
-        self._parts: list[bytes] = []
-        self._reads_are_frames = True
-        self._connections, self._tasks = server_state.connections, server_state.tasks
+    def __init__(self, socket: WebSocket, session: Session) -> None:
+        self._socket = socket
+        self._session = session
+        self._outbox: asyncio.Queue[bytes | int] = asyncio.Queue()  # a number is a close code
+        self._unread_bytes = 0
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin; called by uvicorn, as the others are by the event loop."""
-        self._transport = cast(asyncio.Transport, transport)
-        self._connections.add(self)
+    async def run(self) -> None:
+        """Answer messages until the client leaves."""
+        writer = asyncio.create_task(self._write())
+        try:
+            try:
+                is_connected = await self._read()
+            finally:
+                await self._session.end()
+            # Keep reading: a client that is stuck in sending would never see the last answers.
+            while is_connected:
+                is_connected = await self._receive() is not None
+        finally:
+            writer.cancel()
 
-    def connection_lost(self, error: Exception | None) -> None:
-        """End the session."""
-        self._connections.discard(self)
-        self._start(self._session.call(self._session.end))
+    async def _receive(self) -> str | bytes | None:
+        """Return the next message; None when the connection has ended."""
+        event = await self._socket.receive()
+        if event["type"] == "websocket.disconnect":
+            return None
+        return event.get("text") or event.get("bytes") or ""
 
-    def data_received(self, data: bytes) -> None:
-        """Put every message that is whole into the batch."""
-        if self._reads_are_frames and self._wire.state is State.OPEN:
-            payload = _unmask_frame(data)
-            if payload is None:
-                self._reads_are_frames = False
-            elif data[0] == _WHOLE_TEXT and not self._parts:
-                self._add_to_batch(payload)
-                return
-        self._wire.receive_data(data)
-        for event in self._wire.events_received():
-            if isinstance(event, Handshake):
-                self._shake_hands(event)
-            elif isinstance(event, Frame) and event.opcode in DATA_OPCODES:
-                self._parts.append(bytes(event.data))
-                if event.fin:
-                    self._add_to_batch(b"".join(self._parts))
-                    self._parts.clear()
-        self._flush()
+    async def _read(self) -> bool:
+        """Answer messages until the session ends; returns whether the client is still there."""
+        while (message := await self._receive()) is not None:
+            if self._unread_bytes > _MOST_UNREAD_BYTES:
+                problem = (
+                    f"more than {_MOST_UNREAD_BYTES:,} bytes of answers are unread, so the "
+                    "session is ended. Read the answers while you send"
+                )
+                self._outbox.put_nowait(_error_message(MessageError("SESSION_ERROR", problem)))
+                self._outbox.put_nowait(_CLOSE_POLICY)
+                return True
+            reply = await self._reply(message)
+            if reply is None:
+                self._outbox.put_nowait(_CLOSE_NORMAL)
+                return True
+            self._unread_bytes += len(reply)
+            self._outbox.put_nowait(reply)
+            await asyncio.sleep(0)  # the writer and other clients get their turn
+        return False
 
-    def retire(self, within: float) -> None:
-        """Do nothing: uvicorn says that it will close."""
+    async def _write(self) -> None:
+        with contextlib.suppress(WebSocketDisconnect, RuntimeError):  # the connection has ended
+            while isinstance(reply := await self._outbox.get(), bytes):
+                await self._socket.send_text(reply.decode())
+                self._unread_bytes -= len(reply)
+            await self._socket.close(reply)
 
-    def shutdown(self) -> None:
-        """Tell the client that the server closes."""
-        self._wire.fail(1001)
-        self._flush()
-        self._transport.close()
-
-    def _shake_hands(self, event: Handshake) -> None:
-        if "Origin" in event.headers:
-            response = self._wire.reject(403, "pages in a browser are not served\n")
-        elif event.path.partition("?")[0] != "/ws":
-            response = self._wire.reject(404, "the WebSocket is at /ws\n")
-        else:
-            response = self._wire.accept(event)
-        self._wire.send_response(response)
-
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)  # the event loop itself keeps none
-        task.add_done_callback(self._tasks.discard)
-
-    def _add_to_batch(self, message: bytes) -> None:
-        if not self._batch:
-            asyncio.get_running_loop().call_soon(self._answer_batch)
-        self._batch.append((self, message))
-
-    def _answer_batch(self) -> None:
-        """Compute all answers, then send all: steps are faster without system calls between."""
-        replies = []
-        for client, message in self._batch:
-            # A message must not overtake an earlier one that a thread still works on.
-            if self._envs.are_quick and not client._unanswered:
-                replies.append((client, client._reply(message)))
-            else:
-                client._unanswered += 1
-                client._start(client._reply_later(message))
-        self._batch.clear()
-        for client, reply in replies:
-            client._send(reply)
-
-    async def _reply_later(self, message: bytes) -> None:
-        self._send(await self._session.call(self._reply, message))
-        self._unanswered -= 1
-
-    def _reply(self, message: bytes) -> bytes | None:
+    async def _reply(self, message: str | bytes) -> bytes | None:
         """Return the answer to a message; None to that which ends the session."""
         try:
-            request = orjson.loads(message)
+            request = parse_json(message)
+        except RequestError as error:
+            return _error_message(MessageError("INVALID_JSON", str(error)))
+        try:
+            if not isinstance(request, dict) or "type" not in request:
+                problem = f'a message needs {{"type": ..., "data": ...}}; got {request!r:.80}'
+                raise MessageError("EXECUTION_ERROR", problem)
             kind = request["type"]
             if kind == "close":
                 return None
-            data = self._session.answer(kind, request.get("data") or {})
+            data = await self._session.answer(kind, request.get("data") or {})
             return _encode({"type": "state" if kind == "state" else "observation", "data": data})
         except Exception as error:  # the boundary of a request: the session lives on
-            return _encode({"type": "error", "data": _describe_error(error)})
-
-    def _send(self, reply: bytes | None) -> None:
-        if self._wire.state is not State.OPEN:  # the client left meanwhile
-            return
-        if reply is None:
-            self._wire.send_close(1000)
-        elif _LONGER <= len(reply) < 1 << 16:
-            self._transport.write(struct.pack("!BBH", _WHOLE_TEXT, _LONGER, len(reply)) + reply)
-        else:
-            self._wire.send_text(reply)
-        self._flush()
-
-    def _flush(self) -> None:
-        for data in self._wire.data_to_send():
-            if data:
-                self._transport.write(data)
-            else:  # the sign that nothing follows
-                self._transport.close()
+            return _error_message(error)
 
 
-class _RequestError(Exception):
-    """A request that cannot be answered, with OpenEnv's code for the reason."""
-
-    def __init__(self, code: str, message: str) -> None:
-        super().__init__(message)
-        self.code = code
+async def _health(request: Request) -> Response:
+    return _json({"status": "healthy"})
 
 
-def _unmask_frame(data: bytes) -> bytes | None:
-    """Return the payload if ``data`` is exactly one masked frame under 64 KiB, else None."""
-    if len(data) < 6 or data[1] == 0xFF:
-        return None
-    start, length = 6, data[1] - 0x80
-    if length == _LONGER:
-        start, length = 8, int.from_bytes(data[2:4])
-    if len(data) != start + length:
-        return None
-    return bytes(apply_mask(data[start:], data[start - 4 : start]))
+async def _read_body(request: Request) -> Any:
+    try:
+        return await read_json(request, _LONGEST_MESSAGE)
+    except RequestError as error:
+        raise error if error.status != 400 else MessageError("INVALID_JSON", str(error)) from None
+
+
+def _refusal(error: Exception) -> Response:
+    """Return the HTTP answer to a request that failed."""
+    if isinstance(error, RequestError):
+        status = error.status
+    elif isinstance(error, InfraError):
+        status = 503
+    else:
+        status = 400 if isinstance(error, PzError | ValueError) else 500
+    response = _json(_describe_error(error), status)
+    if status == 401:
+        response.headers["WWW-Authenticate"] = _TOKEN_CHALLENGE
+    return response
+
+
+def _error_message(error: Exception) -> bytes:
+    return _encode({"type": "error", "data": _describe_error(error)})
 
 
 def _describe_error(error: Exception) -> Answer:
-    if isinstance(error, _RequestError):
+    if isinstance(error, MessageError):
         return {"message": str(error), "code": error.code}
-    if isinstance(error, json.JSONDecodeError):
-        return {"message": f"the message is not JSON: {error}", "code": "INVALID_JSON"}
+    if isinstance(error, RequestError):
+        return {"message": str(error), "code": "VALIDATION_ERROR"}
     message = str(error)
     if not isinstance(error, PzError):
         _logger.error("a request failed", exc_info=error)

@@ -14,6 +14,11 @@ PARTNERS = {
 }
 """What stands before the colon of an id, with the class that plays what stands behind it."""
 
+_TOKEN_VARIABLE = "PZ_ENVS_TOKEN"
+"""The environment variable with the token of ``pz-envs serve``, for the server and its clients."""
+_TOKEN_CHALLENGE = 'Bearer realm="pz-envs"'
+"""The ``WWW-Authenticate`` header with which ``pz-envs serve`` asks for its token."""
+
 
 class FullError(EnvError):
     """There is no room for one more environment; those that are open can go on."""

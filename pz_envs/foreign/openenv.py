@@ -12,6 +12,7 @@ import contextlib
 import itertools
 import json
 import math
+import os
 import threading
 import time
 import urllib.error
@@ -23,7 +24,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from pz_envs.errors import ConfigError, EnvError, did_you_mean, require
-from pz_envs.foreign import FullError
+from pz_envs.foreign import _TOKEN_CHALLENGE, _TOKEN_VARIABLE, FullError
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv
 
 _REFUSED = ("VALIDATION_ERROR", "INVALID_JSON")
@@ -44,6 +45,9 @@ class OpenEnv(TextEnv):
         timeout_s: seconds that the server may take for an answer.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
+        token: sent as ``Authorization: Bearer TOKEN``. Without it, ``$PZ_ENVS_TOKEN`` is sent if
+            the server asks for it as ``pz-envs serve`` does. Prefer the variable in a benchmark,
+            which stores these arguments.
 
     Raises:
         ConfigError: the action has no such field, or the package ``websockets`` is missing.
@@ -66,10 +70,12 @@ class OpenEnv(TextEnv):
         timeout_s: float = 60.0,
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
+        token: str | None = None,
     ) -> None:
         super().__init__(reply_format=reply_format, render_mode=render_mode)
         require("websockets", "pz-envs[web]")
         self._url = name.rstrip("/")
+        self._token = token
         self._timeout_s = timeout_s
         self._given_max = max_score or 0.0
         self._reset_options = dict(reset_options or {})
@@ -142,16 +148,34 @@ class OpenEnv(TextEnv):
         )
 
     def _schema(self) -> Mapping[str, Any]:
-        address = f"{self._url}/schema"
+        request = urllib.request.Request(f"{self._url}/schema")
+        for name, value in self._headers().items():
+            request.add_unredirected_header(name, value)
         try:
-            with urllib.request.urlopen(address, timeout=self._timeout_s) as answer:
+            with urllib.request.urlopen(request, timeout=self._timeout_s) as answer:
                 schema: Mapping[str, Any] = json.load(answer)["action"]
         except (OSError, ValueError, KeyError, TypeError) as error:
+            if isinstance(error, urllib.error.HTTPError) and error.code == 401:
+                return self._schema_with_token(error.headers.get("WWW-Authenticate"))
             raise EnvError(
                 f"No OpenEnv server at {self._url} ({error}). Start it, or give its address: "
                 "openenv:http://HOST:PORT"
             ) from error
         return schema
+
+    def _schema_with_token(self, challenge: str | None) -> Mapping[str, Any]:
+        """Ask again with the token from the environment variable, after the server refused."""
+        if self._token is not None:
+            raise EnvError(f"{self._url} refused the token. Give the one that it was started with")
+        if challenge != _TOKEN_CHALLENGE:
+            raise EnvError(f"{self._url} demands a token. Give it as the argument `token`")
+        self._token = os.environ.get(_TOKEN_VARIABLE) or None
+        if self._token is None:
+            raise EnvError(f"{self._url} demands a token. Set it: export {_TOKEN_VARIABLE}=TOKEN")
+        return self._schema()
+
+    def _headers(self) -> dict[str, str]:
+        return {} if self._token is None else {"Authorization": f"Bearer {self._token}"}
 
     def _open_session(self, message: Mapping[str, Any]) -> Mapping[str, Any]:
         """Open a session and reset it; wait while other programs have all that the server allows.
@@ -163,7 +187,12 @@ class OpenEnv(TextEnv):
 
         address = f"ws{self._url.removeprefix('http')}/ws"
         for waited in itertools.count():
-            self._socket = connect(address, open_timeout=self._timeout_s, max_size=None)
+            self._socket = connect(
+                address,
+                additional_headers=self._headers(),
+                open_timeout=self._timeout_s,
+                max_size=None,
+            )
             answer = self._ask("reset", message)
             with self._lock:
                 if answer["data"].get("code") != "CAPACITY_REACHED":

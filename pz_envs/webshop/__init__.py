@@ -25,7 +25,8 @@ def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None
     if source == BUILT_IN:
         return _Edition("Built-in shop", f"A shop that pz generates, {not_full}", remedy)
     if source == PUBLISHED:
-        return _Edition("WebShop-1000", f"WebShop's shop of 1,000 products, {not_full}", remedy)
+        note = "WebShop's shop of 1,000 products. Figures for its full shop do not apply."
+        return _Edition("WebShop-1000", note, remedy)
     if kwargs.get("num_products") is None and _is_full_shop(Path(source).expanduser()):
         return None
     name = Path(source).name

@@ -18,7 +18,7 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import ClientConnection, connect
 
 import pz_envs
-from pz_envs.bridges import server
+from pz_envs.bridges import _sessions
 from pz_envs.bridges.chat import Game, tasks
 from pz_envs.bridges.server import EnvServer
 from pz_envs.bridges.verl_agent import GroupedEnvs
@@ -164,7 +164,7 @@ def test_pages_in_a_browser_and_other_paths_are_refused(served: EnvServer) -> No
 def test_environments_that_take_long_are_stepped_at_the_same_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(server, "_PATIENCE_S", 0.0)
+    monkeypatch.setattr(_sessions, "_PATIENCE_S", 0.0)
     with (
         EnvServer(f"{__file__}:{WaitsForAnother.__name__}") as slow,
         talk(slow) as one,
