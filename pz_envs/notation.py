@@ -51,6 +51,18 @@ _SIGNS = {
     "∜": r"\sqrt[4]",
     "′": "'",
     "µ": r"\mu",
+    "⌈": r"\lceil",
+    "⌉": r"\rceil",
+    "⌊": r"\lfloor",
+    "⌋": r"\rfloor",
+    "⟨": r"\langle",
+    "⟩": r"\rangle",
+    "⩽": r"\le",
+    "⩾": r"\ge",
+    "∓": r"\mp",
+    "∖": r"\setminus",
+    "∨": r"\lor",
+    "∣": "|",
 }
 _FUNCTIONS = (
     "arcsin|arccos|arctan|sinh|cosh|tanh|sin|cos|tan|cot|sec|csc|ln|log|exp|sqrt|pi|infty|theta|"
@@ -63,6 +75,20 @@ _LOWERED = re.compile("[₀-₉₊₋₍₎]+")
 _UNION = re.compile(r"(?<=[)\]]) ?U ?(?=[(\[])")
 _UPRIGHT = re.compile(r"\\mathrm ?\{ ?([ie]) ?\}")
 _OPERATOR = re.compile(rf"\\operatorname ?\{{ ?({_FUNCTIONS}) ?\}}")
+_TYPED = {"<=": r"\le ", ">=": r"\ge ", "+/-": r"\pm "}
+_CALL = re.compile(
+    r"(?:\\operatorname ?\{ ?|\\text ?\{ ?|(?<![A-Za-z])(?:np\.|math\.|\\)?)"
+    r"(?P<name>(?ai:ceiling|ceil|floor|abs|cbrt|factorial|binomial|binom|comb))(?: ?\})? ?\(|[(),]"
+)
+# What stands for a call's opening bracket, its comma and its closing bracket.
+_CALLS = {
+    **dict.fromkeys(("ceiling", "ceil"), (r"\lceil ", ",", r"\rceil ")),
+    **dict.fromkeys(("binomial", "binom", "comb"), (r"\binom{", "}{", "}")),
+    "floor": (r"\lfloor ", ",", r"\rfloor "),
+    "abs": ("|", ",", "|"),
+    "cbrt": (r"\sqrt[3]{", ",", "}"),
+    "factorial": ("(", ",", ")!"),
+}
 _ROOT = re.compile(r"(\\sqrt(?:\[[^\]]{1,9}\])?) ?(\(|[0-9]+(?:\.[0-9]+)?|[A-Za-z](?![A-Za-z]))")
 _EXPONENT = re.compile(r"\^ ?([-+]?[0-9]+|[-+][A-Za-z](?![A-Za-z])|\()")
 
@@ -90,7 +116,9 @@ def latex(text: str) -> str:
     text = _LOWERED.sub(lambda run: f"_{{{_keyboard(run[0])}}}", text)
     text = "".join(sign if sign.isascii() else _written_out(sign) for sign in text)
     text = _UNION.sub(r" \\cup ", _UPRIGHT.sub(r"\1 ", text)).replace(r"\degree", r"^\circ")
-    text = _OPERATOR.sub(r"\\\1", text)
+    for typed, written in _TYPED.items():
+        text = text.replace(typed, written)
+    text = _OPERATOR.sub(r"\\\1", _without_calls(text))
     text = _INFINITY.sub(r"\\infty", _BARE.sub(r"\\\1", text))
     return " ".join(_braced(_braced(text, _ROOT), _EXPONENT).split())
 
@@ -111,6 +139,21 @@ def _written_out(sign: str) -> str:
         top, _, under = _keyboard(sign).partition("/")
         return rf"\frac{{{top}}}{{{under}}}"
     return _keyboard(sign)
+
+
+def _without_calls(text: str) -> str:
+    r"""Write calls such as ``ceil(n/2)`` with the brackets of LaTeX: ``\lceil n/2\rceil``."""
+    opened: list[tuple[str, str, str]] = []
+
+    def write(match: re.Match[str]) -> str:
+        if match[0].endswith("("):
+            opened.append(_CALLS[match["name"].lower()] if match["name"] else ("(", ",", ")"))
+            return opened[-1][0]
+        if not opened:
+            return match[0]
+        return opened[-1][1] if match[0] == "," else opened.pop()[2]
+
+    return _CALL.sub(write, text)
 
 
 def _braced(text: str, before: re.Pattern[str]) -> str:

@@ -18,10 +18,11 @@ import pytest
 
 from pz_envs.checks import FUZZ, check_env
 from pz_envs.errors import ConfigError, DataError, EnvError
-from pz_envs.mathqa import grading
+from pz_envs.mathqa import _judge
+from pz_envs.mathqa._judge import SharedJudge
 from pz_envs.mathqa.env import MathEnv
 from pz_envs.mathqa.generator import LEVELS, TEMPLATES, generate
-from pz_envs.mathqa.grading import MAX_ANSWER, Grader, SharedJudge, Verdict
+from pz_envs.mathqa.grading import MAX_ANSWER, Grader, Verdict
 from pz_envs.mathqa.sets import SETS, Problem, load_path, load_set
 from pz_envs.seeding import generator
 
@@ -359,8 +360,8 @@ def test_a_hostile_reply_is_a_quick_wrong_step(reply: str) -> None:
 
 def test_the_grading_process_ends_with_its_last_user(monkeypatch: pytest.MonkeyPatch) -> None:
     _need_math_verify()
-    children: weakref.WeakValueDictionary[int, grading._Child] = weakref.WeakValueDictionary()
-    monkeypatch.setattr(grading, "_children", children)
+    children: weakref.WeakValueDictionary[int, _judge._Child] = weakref.WeakValueDictionary()
+    monkeypatch.setattr(_judge, "_children", children)
     first, second = SharedJudge(), SharedJudge()
     assert first.equal("x+1", "1+x")
     assert second.equal("x+2", "2+x")
