@@ -6,8 +6,9 @@ text, however long or broken, and reads it in linear time; a reply that cannot b
 
 What is thought is dropped first: from ``<think>`` to the next ``</think>``, everything before a
 ``</think>`` that no ``<think>`` opened (chat templates open it in the prompt), and everything
-after a ``<think>`` that is never closed. In what is left the last complete tag is the command, of
-nested tags the innermost. Tags are matched in any case and take no attributes.
+after a ``<think>`` that is never closed. ``[THINK]`` and the analysis channel of gpt-oss are
+thoughts too. In what is left the last complete tag is the command, of nested tags the innermost.
+Tags are matched in any case and take no attributes.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ from __future__ import annotations
 import re
 from typing import Literal, NamedTuple
 
-_MARKUP = re.compile(r"</?(?i:think|action|answer)|\\|```")
-_THINK = re.compile(r"<(/?)think\s{0,8}>", re.IGNORECASE)
+from pz_envs._thoughts import drop_thoughts
+
+_MARKUP = re.compile(r"[<\[◁\\]|```")
 _TAGS = {tag: re.compile(rf"<(/?){tag}\s{{0,8}}>", re.IGNORECASE) for tag in ("action", "answer")}
 _BRACES = re.compile(r"\\\\|\\boxed\s{0,8}\{|\\[{}]|[{}]")
 
@@ -49,7 +51,7 @@ def parse_reply(text: str, tag: str, reply_format: Literal["auto", "tags"] = "au
     if reply_format == "auto" and text.isprintable() and not _MARKUP.search(text):
         command = text.strip()  # a bare command on one line, without the searches below
         return Reply(command) if command else Reply(None, "it is empty")
-    visible, open_thought = _without_thought(text)
+    visible, open_thought = drop_thoughts(text)
     contents, problem = _tagged(visible, tag)
     if contents is None and problem is None and tag == "answer":
         contents, problem = _boxed(visible)
@@ -68,25 +70,6 @@ def parse_reply(text: str, tag: str, reply_format: Literal["auto", "tags"] = "au
     lines = (line.strip() for line in reversed(visible.splitlines()))
     command = next((line for line in lines if line and not line.startswith("```")), "")
     return Reply(command, unclosed) if command else Reply(None, "it is empty")
-
-
-def _without_thought(text: str) -> tuple[str, bool]:
-    """Return what is not thought, and whether a thought was left open."""
-    kept: list[str] = []
-    start = 0
-    thinking = False
-    for match in _THINK.finditer(text):
-        if match[1]:
-            if not thinking:
-                kept.clear()
-            thinking = False
-            start = match.end()
-        elif not thinking:
-            kept.append(text[start : match.start()])
-            thinking = True
-    if not thinking:
-        kept.append(text[start:])
-    return "".join(kept), thinking
 
 
 def _tagged(text: str, tag: str) -> tuple[str | None, str | None]:

@@ -9,8 +9,8 @@ context. This is RAFT's loss with the expert's episodes in place of the model's 
 knows no more than a player (``TextEnv.teacher_action``), since a model that learns from one that
 does would reach for what it has not found.
 
-Where a run has ``datasets`` in place of an environment, their chats are what it imitates, word for
-word. ``pz-envs demos`` writes such files.
+Where a run has ``datasets`` in place of an environment, their chats are what it imitates, as the
+chat template writes them. ``pz-envs demos`` writes such files.
 
 ``more-sft`` is the same under another name, for a benchmark row that begins with ``sft``: it shows
 what imitation gains from further episodes, where the row's other algorithms spend them on RL.
@@ -26,18 +26,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import numpy as np
 from pydantic import Field
 
 from pz_agents.algorithms import Algorithm, raft
 from pz_agents.algorithms.grpo import loss
-from pz_agents.errors import AgentError, ModelError
-from pz_agents.models.protocol import LanguageModel, Message, close_reply
+from pz_agents.errors import AgentError
+from pz_agents.models._teaching import UnteachableChatError, teach_chat
+from pz_agents.models.protocol import LanguageModel
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout.programs import RolloutContext, Task, single
-from pz_agents.types import Action, Ids, Sample, Step, Trajectory, Turn
+from pz_agents.types import Action, Sample, Step, Trajectory, Turn
 from pz_envs.seeding import generator
 
 
@@ -105,43 +106,43 @@ def program(context: RolloutContext, tasks: Sequence[Task]) -> Iterator[Trajecto
 
 
 def recite(
-    model: LanguageModel, task: Task, messages: Sequence[Message], task_id: str
+    model: LanguageModel,
+    task: Task,
+    messages: Sequence[Mapping[Any, Any]],
+    task_id: str,
+    tools: Sequence[Mapping[str, Any]] | None = None,
 ) -> Trajectory:
     """Return a recorded chat as an episode whose replies the model could have said.
 
-    Turns that the model's context has no room for are left out. Nothing is known of rewards: they
-    are 0.
+    Each step is one taught reply, as the chat template writes it. Where the context is full, a new
+    row begins without the oldest turns. Replies that do not fit even then are counted in the last
+    step's note ``too_long_replies``. Nothing is known of rewards: they are 0.
 
     Args:
         model: whose tokens and chat template these are.
         task: that the chat stands for.
-        messages: of the roles ``system``, ``user`` and ``assistant``.
+        messages: of the roles ``system``, ``user``, ``assistant`` and ``tool``. A reply with
+            ``loss: False`` is context only.
         task_id: names the chat.
+        tools: JSON schemas of the tools that the model may call.
 
     Raises:
-        ModelError: not even the first reply fits into the context.
+        ModelError: the chat cannot be taught, e.g. because no reply fits into the context.
     """
-    ids: Ids = np.zeros(0, np.int32)
+    try:
+        chat = teach_chat(model, messages, tools=tools)
+    except UnteachableChatError as error:
+        raise UnteachableChatError(f"{task_id}: {error}") from error
     steps: list[Step] = []
-    heard: list[Message] = []
-    for message in messages:
-        if message["role"] != "assistant":
-            heard.append(message)
-            continue
-        prompt = np.concatenate([ids, model.render(heard, continuation=bool(steps))])
-        reply = close_reply(model, model.encode(message["content"]))
-        ids = np.concatenate([prompt, reply])
-        if len(ids) > model.max_context:
-            break
-        sample = Sample(prompt, reply, np.zeros(len(reply), np.float32), version=model.version)
-        seen = heard[-1]["content"] if heard else ""
-        steps.append(Step(seen, message["content"], 0.0, 0.0, True, False, sample))
-        heard = []
-    if not steps:
-        raise ModelError(
-            f"{task_id}: the first reply ends after {len(ids)} tokens; {model.name} reads "
-            f"{model.max_context}"
-        )
+    for turn in chat.turns:
+        log_probs = np.zeros(len(turn.reply_ids), np.float32)
+        sample = Sample(turn.prompt_ids, turn.reply_ids, log_probs, version=model.version)
+        before, reply = messages[turn.number - 1], messages[turn.number]
+        seen = "" if before["role"] == "assistant" else before["content"]
+        said = reply["content"] or model.decode(turn.reply_ids)
+        steps.append(Step(seen, said, 0.0, 0.0, True, False, sample))
+    if chat.too_long:
+        steps[-1] = replace(steps[-1], notes={"too_long_replies": len(chat.too_long)})
     return Trajectory(
         key=f"{task.group_id}/0",
         env_id=task.env_id,

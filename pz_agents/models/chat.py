@@ -3,24 +3,28 @@
 Only the template writes marks (special tokens such as ``<|im_end|>``, and the tokens that it begins
 and ends turns with). The same words in a message are encoded as the text that they are. A prompt
 depends on its messages alone: the template's clock stands still, and where the template knows no
-system role, or leaves the system message out, its text joins the next user message.
+system role, or leaves the system message out, its text joins the next user message. Tags such as
+``<think>`` and ``<answer>`` are no marks, even as special tokens: messages and replies keep them.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import date
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from pz_agents.errors import ModelError
+from pz_agents.models._reply_writer import ChatMessage, ReplyWriter, Tools, read_prompt_end
+from pz_agents.models._template_arguments import check_arguments, read_arguments
 from pz_agents.models.protocol import Message
 from pz_agents.types import Ids
+from pz_envs._thoughts import CHANNEL_MARKS, THOUGHT_TAGS, unify_thoughts
 
 _REMEMBERED = 256
 """Most rendered messages that a tokenizer keeps."""
@@ -29,7 +33,11 @@ _REPLY = "pzPastReply"
 _NEXT = "pzNextQuestion"
 _WORD = "pzWord"
 _TODAY = date(2024, 7, 26)  # the date that Llama 3's template has where there is no clock
-_CLOCK = re.compile(r"\bstrftime_now\s*\(")
+_TAIL_TOKENS = 32  # enough for the tag that opens a thought, even at one token a byte
+_TAIL_CHARS = 64  # enough for the mark and the role's name before a reply
+_REPLY_TAG = re.compile(r"</?(?:think|answer|action|tool_call)>", re.IGNORECASE)
+_THOUGHT_MARKS = frozenset({*CHANNEL_MARKS, *THOUGHT_TAGS, *THOUGHT_TAGS.values()})
+_CHANNEL_MARK = re.compile("|".join(map(re.escape, CHANNEL_MARKS)))
 _GUARD = "\ue0f0"  # of Unicode's private use; stands in every mark that a message has written
 
 
@@ -54,8 +62,16 @@ class ChatTokenizer:
     rendering the messages behind a dummy reply and taking the exact text after it, less what the
     model has sampled itself: everything up to the mark that ends a reply.
 
+    Args:
+        folder: holds the tokenizer.
+        arguments: variables of the chat template, such as ``enable_thinking``. They are added to
+            those that a training run has saved in the folder.
+
     Attributes:
         tokenizer: the Hugging Face tokenizer.
+        template: its chat template.
+        replies: writes replies as the template does.
+        keeps_end: whether a past reply still ends with ``end_of_turn_id``.
         end_of_turn_id: the token that ends a reply.
         closing_ids: all that the chat template puts after a reply; the last is ``end_of_turn_id``.
 
@@ -63,7 +79,7 @@ class ChatTokenizer:
         ModelError: the folder holds no tokenizer, or one without a chat template.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, arguments: Mapping[str, Any] | None = None) -> None:
         from transformers import AutoTokenizer
 
         self._folder = folder
@@ -80,23 +96,51 @@ class ChatTokenizer:
                 f"The tokenizer in {folder} has no chat template, so messages cannot be rendered. "
                 "Use an instruction-tuned model, or set tokenizer.chat_template and save it again"
             )
-        self._template = ChatTemplate(self.tokenizer, str(folder))
+        arguments = {**read_arguments(Path(folder)), **(arguments or {})}
+        self.template = ChatTemplate(self.tokenizer, str(folder), arguments)
         next_question: Message = {"role": "user", "content": _NEXT}
         between = self._after_reply([next_question], prompt=False).partition(_NEXT)[0]
         self._end = self._ending(between)
         self._closing = "".join(between.partition(self._end)[:2]) if self._end in between else ""
-        closed = self._template.encode(_REPLY + (self._closing or self._end))
-        self.closing_ids = tuple(closed[len(self._template.encode(_REPLY)) :].tolist())
+        closed = self.template.encode(_REPLY + (self._closing or self._end))
+        self.closing_ids = tuple(closed[len(self.template.encode(_REPLY)) :].tolist())
         self.end_of_turn_id = self.closing_ids[-1]
+        self.keeps_end = bool(self._closing)
+        self.replies = ReplyWriter(self.template, self._end, self._closing or self._end)
+        special = {
+            number: token.content
+            for number, token in self.tokenizer.added_tokens_decoder.items()
+            if token.special
+        }
+        readable = _THOUGHT_MARKS | self.template.tags
+        self._readable = frozenset(number for number, word in special.items() if word in readable)
+        self._unreadable = special.keys() - self._readable
 
     def encode(self, text: str, *, marks: bool = False) -> Ids:
         """Return the ids of plain text; see ``LanguageModel``."""
-        return self._template.encode(text if marks else self._template.guard(text))
+        return self.template.encode(text if marks else self.template.guard(text))
 
     def decode(self, ids: Ids) -> str:
-        """Return the text of ``ids`` without special tokens."""
+        """Return the text of ``ids``; see ``LanguageModel``."""
+        tokens = np.asarray(ids).tolist()
+        if self._readable.isdisjoint(tokens):
+            return self._decode(tokens, skip_special_tokens=True)
+        text = self._decode([token for token in tokens if token not in self._unreadable])
+        return _CHANNEL_MARK.sub("", unify_thoughts(text))
+
+    def opens_thought(self, prompt_ids: Ids) -> bool:
+        """Return whether a prompt ends with the tag that opens a thought."""
+        tail = self._decode(np.asarray(prompt_ids)[-_TAIL_TOKENS:].tolist())
+        return bool(read_prompt_end(tail).opener)
+
+    def begin_reply(self, text: str) -> Ids:
+        """Return the ids of a reply that says ``text`` without a thought, and has no end yet."""
+        reply = self.replies.opening + self.template.guard(text)
+        return self.template.encode_after(self.replies.prompt, reply)
+
+    def _decode(self, tokens: list[int], *, skip_special_tokens: bool = False) -> str:
         text: str = self.tokenizer.decode(
-            np.asarray(ids).tolist(), skip_special_tokens=True, clean_up_tokenization_spaces=False
+            tokens, skip_special_tokens=skip_special_tokens, clean_up_tokenization_spaces=False
         )
         return text
 
@@ -113,14 +157,14 @@ class ChatTokenizer:
 
     def _render(self, messages: Sequence[Message], continuation: bool) -> Ids:
         if not continuation:
-            return self._template.encode(self._template.write(messages, prompt=True))
+            return self.template.encode(self.template.write(messages, prompt=True))
         after = self._after_reply(messages, prompt=True)
         if not after.startswith(self._closing):
             raise ModelError(
                 f"The chat template in {self._folder} ends a reply with {self._end!r}, which a "
                 f"message of the role {messages[0]['role']} cannot follow"
             )
-        return self._template.encode(self._end + after.removeprefix(self._closing))[1:]
+        return self.template.encode(self._end + after.removeprefix(self._closing))[1:]
 
     def _ending(self, between: str) -> str:
         """Return the mark that ends a reply; ``between`` stands before the next question.
@@ -130,8 +174,8 @@ class ChatTokenizer:
         the next one. In a template without marks, the model ends with its end token by itself.
         """
         own = self.tokenizer.eos_token
-        inner = self._template.marks(between)
-        last = self._template.marks(self._after_reply([], prompt=False))
+        inner = self.template.marks(between)
+        last = self.template.marks(self._after_reply([], prompt=False))
         if own in inner and own in last:
             return str(own)
         for mark in (*last, *inner, own):
@@ -148,7 +192,7 @@ class ChatTokenizer:
             {"role": "user", "content": "?"},
             {"role": "assistant", "content": _REPLY},
         ]
-        _, found, after = self._template.write([*past, *messages], prompt=prompt).partition(_REPLY)
+        _, found, after = self.template.write([*past, *messages], prompt=prompt).partition(_REPLY)
         if not found:
             raise ModelError(
                 f"The chat template in {self._folder} does not show past replies as they are, so "
@@ -163,19 +207,27 @@ class ChatTemplate:
     Args:
         tokenizer: has a chat template; it is not changed.
         name: of the tokenizer's folder, for errors.
+        arguments: variables of the template, such as ``enable_thinking``.
+
+    Attributes:
+        tags: the added tokens, such as ``<think>``, that messages and replies may hold.
 
     Raises:
-        ModelError: none of several templates is the default, or it refuses a question and a reply.
+        ModelError: none of several templates is the default, it refuses a question and a reply, or
+            it reads no variable of one of the names in ``arguments``.
     """
 
-    def __init__(self, tokenizer: Any, name: str) -> None:
-        self._tokenizer, self._name = tokenizer, name
+    def __init__(
+        self, tokenizer: Any, name: str, arguments: Mapping[str, Any] | None = None
+    ) -> None:
+        self._tokenizer, self.name, self.arguments = tokenizer, name, dict(arguments or {})
         try:
-            template = tokenizer.get_chat_template()
+            self._source: str = tokenizer.get_chat_template()
         except ValueError as error:
             raise ModelError(f"The chat template in {name} cannot be used: {error}") from error
-        # transformers passes no functions to a template, but a mapping has one.
-        self._template = _CLOCK.sub("pz_days.get(", template)
+        self._words = frozenset(token.content for token in tokenizer.added_tokens_decoder.values())
+        self._values = {**tokenizer.special_tokens_map, "documents": None, **self.arguments}
+        self._anchor_ids = lru_cache(_REMEMBERED)(self.encode)
         self._has_system = True
         self._marks = re.compile("(?!)")
         system: Message = {"role": "system", "content": _WORD}
@@ -185,7 +237,34 @@ class ChatTemplate:
         except ModelError:
             self._has_system = False
         shown = self.write([system, question, {"role": "assistant", "content": "!"}, question])
-        self._marks = re.compile("|".join(map(re.escape, _marks(tokenizer, shown))) or "(?!)")
+        self.tags = _tags(tokenizer, shown)
+        marks = _marks(tokenizer, shown, self.tags)
+        self._marks = re.compile("|".join(map(re.escape, marks)) or "(?!)")
+        if self.arguments:
+            check_arguments(self.arguments, self.variables, name)
+
+    @cached_property
+    def variables(self) -> frozenset[str]:
+        """The names of the variables that a user may set for this template."""
+        from jinja2 import nodes
+
+        tree = _compile(self._source).environment.parse(self._source)
+        names = [(node.name, node.ctx) for node in tree.find_all(nodes.Name)]
+        given = {"messages", "tools", "add_generation_prompt", "strftime_now", "raise_exception"}
+        macros = {node.name for node in tree.find_all(nodes.Macro)}
+        loops = {
+            name.name
+            for loop in tree.find_all(nodes.For)
+            for name in (loop.target, *loop.target.find_all(nodes.Name))
+            if isinstance(name, nodes.Name)
+        }
+        builtin = {"loop", "namespace", "range", "dict", *self._tokenizer.special_tokens_map}
+        read = {name for name, use in names if use == "load"}
+        return frozenset(read - given - macros - loops - builtin)
+
+    def has_token(self, word: str) -> bool:
+        """Return whether ``word`` is one of the tokenizer's added tokens."""
+        return word in self._words
 
     def write(self, messages: Sequence[Message], *, prompt: bool = False) -> str:
         """Return the text of ``messages`` for ``encode``.
@@ -197,28 +276,63 @@ class ChatTemplate:
         Raises:
             ModelError: the template refuses them.
         """
+        guarded = [{"role": m["role"], "content": self.guard(m["content"])} for m in messages]
+        return self.write_guarded(guarded, prompt=prompt)
+
+    def write_guarded(
+        self, messages: Sequence[ChatMessage], *, prompt: bool = False, tools: Tools = None
+    ) -> str:
+        """Return the text of ``messages`` with all their fields; they and ``tools`` are guarded.
+
+        Raises:
+            ModelError: the template refuses them.
+        """
         from jinja2 import TemplateError
 
-        told = messages if self._has_system else _without_system(messages)
+        # A tokenizer may have a second template for chats with tools.
+        source = self._tokenizer.get_chat_template(tools=tools) if tools else self._source
         try:
-            text: str = self._tokenizer.apply_chat_template(
-                [{"role": each["role"], "content": self.guard(each["content"])} for each in told],
-                chat_template=self._template,
-                pz_days=self._days,
-                tokenize=False,
+            text: str = _compile(source).render(
+                self._values,
+                messages=list(messages) if self._has_system else _without_system(messages),
+                tools=tools,
                 add_generation_prompt=prompt,
+                strftime_now=_format_today,
             )
-        except TemplateError as error:
-            roles = ", ".join(message["role"] for message in messages)
+        except (TemplateError, TypeError, ValueError, LookupError) as error:
+            roles = [message["role"] for message in messages]
+            shown = roles if len(roles) <= 12 else [*roles[:6], "...", *roles[-5:]]
             raise ModelError(
-                f"The chat template in {self._name} refuses messages with the roles {roles}: "
-                f"{error}. Send them in the order that it asks for"
+                f"The chat template in {self.name} refuses messages with the roles "
+                f"{', '.join(shown)}: {error}. Send them in the order and form that it asks for"
             ) from error
         return text
 
     def guard(self, text: str) -> str:
         """Return ``text`` so that ``encode`` takes the marks in it for text."""
         return self._marks.sub(lambda mark: f"{mark[0][0]}{_GUARD}{mark[0][1:]}", text)
+
+    def guard_all(self, value: Any) -> Any:
+        """Return a JSON ``value`` with every text in it guarded."""
+        if isinstance(value, str):
+            return self.guard(value)
+        if isinstance(value, Mapping):
+            return {self.guard_all(key): self.guard_all(item) for key, item in value.items()}
+        if isinstance(value, list | tuple):
+            return [self.guard_all(item) for item in value]
+        return value
+
+    def encode_after(self, before: str, text: str) -> Ids:
+        """Return the ids of ``text`` where it follows the ids of ``before``.
+
+        Some tokenizers put a space before every text that they get. So ``text`` is encoded behind
+        the last mark of ``before``, unless a token would then span the two.
+        """
+        anchor = before[-_TAIL_CHARS:]
+        if marks := self.marks(anchor):
+            anchor = anchor[anchor.rindex(marks[-1]) :]
+        start, ids = self._anchor_ids(anchor), self.encode(anchor + text)
+        return ids[len(start) :] if np.array_equal(ids[: len(start)], start) else self.encode(text)
 
     def encode(self, text: str) -> Ids:
         """Return the ids of ``text``, whose unguarded marks are tokens."""
@@ -235,15 +349,6 @@ class ChatTemplate:
     def marks(self, text: str) -> list[str]:
         """Return the unguarded marks in ``text``, in order."""
         return self._marks.findall(text)
-
-    @cached_property
-    def _days(self) -> dict[str, str]:
-        """The day in each form that the template may ask its clock for: any text in its code."""
-        from jinja2 import Environment
-
-        tokens = Environment().lexer.tokenize(self._template)
-        texts = {token.value for token in tokens if token.type == "string"}
-        return {text: _TODAY.strftime(text) for text in texts if "%" in text}
 
     @cached_property
     def _written(self) -> re.Pattern[str]:
@@ -273,34 +378,69 @@ def _renamed(mark: str) -> str:
     return f"{_GUARD}{mark}{_GUARD}"
 
 
-def _marks(tokenizer: Any, shown: str) -> list[str]:
-    """Return the tokens that only a template may write, the longest first.
+def _format_today(form: str) -> str:
+    return _TODAY.strftime(form)
 
-    These are all special tokens, and those others that stand around the messages in ``shown``. Not
-    so tags, which come in pairs: a message that asks for ``<think>`` and ``</think>`` means them.
+
+@lru_cache(_REMEMBERED)
+def _compile(source: str) -> Any:
+    """Return a chat template in transformers' sandbox, with its filters and tags.
+
+    ``apply_chat_template`` passes no function to a template, so its clock could not be stopped,
+    and it copies every message first.
+    """
+    from transformers.utils.chat_template_utils import _compile_jinja_template
+
+    return _compile_jinja_template(source)
+
+
+def _tags(tokenizer: Any, shown: str) -> frozenset[str]:
+    """Return the added tokens that a message means when it writes them, such as ``<think>``.
+
+    These are the tags that pz reads, and all others that come in pairs. A pair of special tokens
+    that stands around the messages in ``shown``, or begins and ends a text, is none.
     """
     added = {token.content: token.special for token in tokenizer.added_tokens_decoder.values()}
-    tags = {tag for word in added if word.startswith("</") for tag in (word, f"<{word[2:]}")}
+    ends = {tokenizer.bos_token, tokenizer.eos_token, tokenizer.pad_token, "<s>", "</s>"}
+    tags = {word for word in added if _REPLY_TAG.fullmatch(word) and word not in ends}
+    for word in added:
+        pair = (word, f"<{word[2:]}")
+        frames = any(added.get(tag) and (tag in shown or tag in ends) for tag in pair)
+        if word.startswith("</") and not frames and (pair[1] in added or not added[word]):
+            tags.update(pair)
+    return frozenset(tags)
+
+
+def _marks(tokenizer: Any, shown: str, tags: frozenset[str]) -> list[str]:
+    """Return the tokens that only a template may write, the longest first.
+
+    These are all special tokens, and those others that stand around the messages in ``shown``,
+    except for ``tags``.
+    """
     marks = [
-        word
-        for word, special in added.items()
-        if special or (word in shown and word not in tags and not word.isspace())
+        token.content
+        for token in tokenizer.added_tokens_decoder.values()
+        if token.content not in tags
+        and (token.special or (token.content in shown and not token.content.isspace()))
     ]
     return sorted(marks, key=len, reverse=True)
 
 
-def _without_system(messages: Sequence[Message]) -> list[Message]:
+def _without_system(messages: Sequence[ChatMessage]) -> list[ChatMessage]:
     """Return ``messages`` with each system text at the beginning of the user message after it."""
-    joined: list[Message] = []
+    joined: list[ChatMessage] = []
     waiting: list[str] = []
     for message in messages:
         if message["role"] == "system":
             waiting.append(message["content"])
         elif message["role"] == "user":
             text = "\n\n".join([*waiting, message["content"]])
-            joined.append({"role": "user", "content": text})
+            joined.append({**message, "content": text})
             waiting = []
         else:
+            if waiting and not joined:  # the system message is all that comes before a reply
+                joined.append({"role": "user", "content": "\n\n".join(waiting)})
+                waiting = []
             joined.append(message)
     if waiting:
         joined.append({"role": "user", "content": "\n\n".join(waiting)})

@@ -64,7 +64,8 @@ class Completion:
     token_ids: [N] as they were sampled; with ``finish`` ``"stop"`` the last is the terminator
         or the token in which a stop text ended.
     log_probs: [N] log-softmax(logits / temperature) at ``token_ids``, before top-p or top-k.
-    text: the decoded ids without the terminator; a stop text is part of it.
+    text: the decoded ids without the terminator; a stop text is part of it. Where the prompt has
+        opened a thought, it begins with ``<think>``.
     version: of the weights.
     usage: tokens as a server counts them, thoughts that it keeps to itself included; None: the ids
         are all there is.
@@ -146,6 +147,26 @@ def close_reply(model: LanguageModel, reply: Ids) -> Ids:
     return np.concatenate([reply, np.asarray(model.closing_ids, np.int32)])
 
 
+def begin_reply(model: LanguageModel, text: str) -> Ids:
+    """Return the ids that follow a generation prompt in a reply that says ``text`` at once.
+
+    They begin with what the chat template puts before an answer without a thought: an empty
+    thought, the end of the thought that the prompt has opened, or the name of a channel.
+    """
+    begin: Callable[[str], Ids] = getattr(model, "begin_reply", model.encode)
+    return begin(text)
+
+
+def past_reply(model: LanguageModel, reply: Ids) -> Ids:
+    """Return ``reply`` as it stands before ``render(..., continuation=True)``, with one end mark.
+
+    Some templates end a past reply with another mark than the last one. The continuation then
+    begins with that mark, and the reply loses its own.
+    """
+    closed = close_reply(model, reply)
+    return closed if getattr(model, "keeps_end", True) else closed[:-1]
+
+
 class LanguageModel(Protocol):
     """A policy over tokens.
 
@@ -178,7 +199,10 @@ class LanguageModel(Protocol):
         ...
 
     def decode(self, ids: Ids) -> str:
-        """Return the text of ``ids`` without special tokens."""
+        """Return the text of ``ids`` without special tokens, except for tags such as ``<answer>``.
+
+        Thoughts stand between ``<think>`` and ``</think>``, however the model marks them.
+        """
         ...
 
     def render(self, messages: Sequence[Message], *, continuation: bool = False) -> Ids:
@@ -224,14 +248,26 @@ class ChatModel:
         self.version = 0
         self.end_of_turn_id = chat.end_of_turn_id
         self.closing_ids = chat.closing_ids
+        self.keeps_end: bool = getattr(chat, "keeps_end", True)
 
     def encode(self, text: str, *, marks: bool = False) -> Ids:
         """Return the ids of text, no special tokens added; see ``LanguageModel``."""
         return self.chat.encode(text, marks=marks)
 
     def decode(self, ids: Ids) -> str:
-        """Return the text of ``ids`` without special tokens."""
+        """Return the text of ``ids``; see ``LanguageModel``."""
         return self.chat.decode(ids)
+
+    def begin_reply(self, text: str) -> Ids:
+        """Return the ids of a reply that says ``text`` without a thought, and has no end yet."""
+        begin: Callable[[str], Ids] = getattr(self.chat, "begin_reply", self.chat.encode)
+        return begin(text)
+
+    def reply_text(self, prompt_ids: Ids, text: str) -> str:
+        """Return the decoded reply ``text``, after ``<think>`` if the prompt opened a thought."""
+        opens_thought = getattr(self.chat, "opens_thought", None)
+        is_open = opens_thought is not None and opens_thought(prompt_ids)
+        return f"<think>{text}" if is_open and not text.startswith("<think>") else text
 
     def render(self, messages: Sequence[Message], *, continuation: bool = False) -> Ids:
         """Return the ids of ``messages`` with the generation prompt; see ``LanguageModel``."""

@@ -399,7 +399,7 @@ class TransformersModel(ChatModel):
         return Completion(
             token_ids=tokens[:length].copy(),
             log_probs=log_probs[:length].copy(),
-            text=text,
+            text=self.reply_text(request.prompt_ids, text),
             finish="stop" if stops or told else "length",
             version=self.version,
         )

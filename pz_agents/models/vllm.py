@@ -317,6 +317,7 @@ class VllmModel(ChatModel):
             log_probs = np.array([row[token].logprob for row, token in rows], np.float32)
         by_text = isinstance(answer.stop_reason, str)
         text = self.decode(ids[:-1] if stopped and not by_text else ids)
+        text = self.reply_text(request.prompt_ids, text)
         return Completion(ids, log_probs, text, "stop" if stopped else "length", self.version)
 
     async def _score(

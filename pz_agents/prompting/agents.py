@@ -27,6 +27,7 @@ from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
     LanguageModel,
+    begin_reply,
     close_reply,
     counted,
     training_sample,
@@ -146,12 +147,13 @@ class ZeroShot:
         """Return the action as if the model had replied with the command ``text``.
 
         The action's sample holds the prompt and the reply's tokens, with log-probs of 0: a model
-        can learn from them what others did.
+        can learn from them what others did. The reply has the chat template's form, without a
+        thought; one that the prompt has opened is closed at once.
         """
         prompt = self._begin(turn).prompt_ids(turn)
         commands = turn.info.get("admissible_commands")
         text = write_reply(self.template, text, reply_tag(turn), commands)
-        reply = close_reply(self.model, self.model.encode(text))
+        reply = close_reply(self.model, begin_reply(self.model, text))
         log_probs = np.zeros(len(reply), np.float32)
         version = self.model.version
         return self._take(turn, prompt, Completion(reply, log_probs, text, "stop", version))

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from pz_agents.errors import ModelError
-from pz_agents.models.protocol import Completion, LanguageModel, Message, close_reply
+from pz_agents.models.protocol import Completion, LanguageModel, Message, past_reply
 from pz_agents.types import Ids, Turn
 from pz_envs.catalog import families
 from pz_envs.errors import ConfigError, did_you_mean
@@ -245,13 +245,19 @@ class Conversation:
         return self._ids
 
     def add_reply(self, completion: Completion) -> None:
-        """Append what was sampled; a reply cut by its length gets the terminator it lacks."""
+        """Append what was sampled, with the one end mark that the template gives a past reply."""
         reply = completion.token_ids
         if len(reply) == 0:
             reply = self._model.encode(completion.text)
-        reply = close_reply(self._model, reply)
+        elif completion.finish == "stop" and self._is_other_end(reply):
+            reply = reply[:-1]
+        reply = past_reply(self._model, reply)
         self._ids = np.concatenate([self._ids, reply])
         self._past.append((self._user, reply))
+
+    def _is_other_end(self, reply: Ids) -> bool:
+        """Return whether the model stopped at another of its end tokens than the template's."""
+        return reply[-1] != self._model.end_of_turn_id and not self._model.decode(reply[-1:])
 
     def _after(self, user: str) -> Ids:
         return self._model.render([{"role": "user", "content": user}], continuation=True)

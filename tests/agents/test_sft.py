@@ -176,7 +176,8 @@ def test_what_does_not_fit_into_the_context_is_left_out():
     model = load_model("tiny")
     task = Task("pz/Data-v0", 7, "batch1/task0")
     long = [*CHAT, {"role": "user", "content": "x " * 5000}, CHAT[4]]
-    assert len(recite(model, task, long, "").steps) == 2
+    steps = recite(model, task, long, "").steps
+    assert [step.notes for step in steps] == [{}, {"too_long_replies": 1}]
     with pytest.raises(ModelError, match=r"chats.jsonl:3: the first reply ends after \d+ tokens"):
         recite(model, task, long[5:], "chats.jsonl:3")
 
