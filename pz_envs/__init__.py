@@ -5,9 +5,11 @@
 nothing and loads no engine.
 """
 
+from pz_envs import _legacy
 from pz_envs.imports import age_objects, pause_gc
 
 with pause_gc():
+    _legacy.forward_old_names()
     from pz_envs.catalog import families, find, make_env, missing, register_all, rows
     from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
     from pz_envs.families import EnvRow, Family

@@ -1,0 +1,109 @@
+"""What earlier releases of ``pz_agents`` offered, and where it is now.
+
+``pz_envs._legacy.forwarding`` explains the tables.
+"""
+
+MODULES = {
+    "pz_agents.hybrid": "pz_agents.priorzero",
+    "pz_agents.prompting.fewshot": "pz_agents.prompting.agents",
+    "pz_agents.prompting.react": "pz_agents.prompting.agents",
+    "pz_agents.prompting.reflexion": "pz_agents.prompting.reflection",
+    "pz_agents.prompting.several": "pz_agents.prompting.agents",
+    "pz_agents.prompting.templates": "pz_agents.prompting.conversation",
+    "pz_agents.sdk.protocols": "pz_agents.protocols",
+    "pz_agents.sdk.types": "pz_agents.types",
+}
+
+_TRAIN = "pz_agents.training.run:train"
+_STEP_LINE = "pz_agents.training.metrics:step_line"
+_LAST_EVALUATION = "pz_agents.training.metrics:last_evaluation"
+_PLAYER = "pz_agents.priorzero.trainer:UniZeroTrainer.player"
+_UNIZERO = "pz_agents.priorzero.settings:UniZeroSettings"
+_PRIORZERO = "pz_agents.priorzero.settings:PriorZeroSettings"
+_PPO = "pz_agents.priorzero.ppo:PpoSettings"
+_SETTINGS = "pz_agents.training.settings:TrainSettings"
+
+MOVED = {
+    "pz_agents.hybrid.trainer:FREE_TO_CHANGE": f"{_PPO}.free",
+    "pz_agents.hybrid.trainer:Settings": _PPO,
+    "pz_agents.hybrid.trainer:last_evaluation": _LAST_EVALUATION,
+    "pz_agents.hybrid.trainer:player": _PLAYER,
+    "pz_agents.hybrid.trainer:progress_line": _STEP_LINE,
+    "pz_agents.priorzero.run:FREE_TO_CHANGE": f"{_UNIZERO}.free",
+    "pz_agents.priorzero.run:Settings": _UNIZERO,
+    "pz_agents.priorzero.run:last_evaluation": _LAST_EVALUATION,
+    "pz_agents.priorzero.run:player": _PLAYER,
+    "pz_agents.priorzero.run:progress_line": _STEP_LINE,
+    "pz_agents.priorzero.trainer:FREE_TO_CHANGE": f"{_PRIORZERO}.free",
+    "pz_agents.priorzero.trainer:Settings": _PRIORZERO,
+    "pz_agents.priorzero.trainer:last_evaluation": _LAST_EVALUATION,
+    "pz_agents.priorzero.trainer:player": _PLAYER,
+    "pz_agents.priorzero.trainer:progress_line": _STEP_LINE,
+    "pz_agents.prompting.fewshot:Seen": "pz_agents.prompting.agents:ExampleTurn",
+    "pz_agents.prompting.react:as_tagged": "pz_agents.prompting.agents:tag_reply",
+    "pz_agents.prompting.templates:spelled_out": "pz_agents.prompting.conversation:spell_command",
+    "pz_agents.training.settings:FREE_TO_CHANGE": f"{_SETTINGS}.free",
+    f"{_PPO}.actor_learning_rate": f"{_PPO}.learning_rate",
+    f"{_PPO}.custom_reward_fn": f"{_PPO}.reward_function",
+    f"{_PPO}.engine_seconds": f"{_PPO}.worker_seconds",
+    f"{_PPO}.generate_max_len": f"{_PPO}.max_new_tokens",
+    f"{_PPO}.llm_prior_weight": f"{_PPO}.root.llm_prior_weight",
+    f"{_PPO}.n_samples_per_prompt": f"{_PPO}.group_size",
+    f"{_PPO}.num_warmup_steps": f"{_PPO}.warmup_updates",
+    f"{_PPO}.rollout_batch_size": f"{_PPO}.groups_per_step",
+    f"{_PPO}.vllm_num_engines": f"{_PPO}.engines",
+    f"{_PPO}.wm_training_mode": f"{_PPO}.phase",
+}
+
+_PROMPT = "the `prompt` of a family in pz_envs.families()"
+_LEARNER = ("stand_ins:Learner", "a protocol of your own with update, save and load")
+
+REBUILT = {
+    "pz_agents.hybrid.trainer:train": ("stand_ins:train_hybrid", _TRAIN.replace(":", ".")),
+    "pz_agents.models.openai:ServerSettings.model": ("adapters:unset", "OpenAIModel(name=)"),
+    "pz_agents.models.openai:ServerSettings.template": (
+        "adapters:chat_template",
+        "the agent's argument `template`",
+    ),
+    "pz_agents.models.openai:ServerSettings.url": ("adapters:unset", "OpenAIModel(url=)"),
+    "pz_agents.priorzero.run:train": ("stand_ins:train_world_model", _TRAIN.replace(":", ".")),
+    "pz_agents.priorzero.trainer:train": ("stand_ins:train_world_model", _TRAIN.replace(":", ".")),
+    "pz_agents.prompting.presets:GENERIC": ("prompt_presets:GENERIC", "pz_envs.families.Prompt"),
+    "pz_agents.prompting.presets:PRESETS": ("prompt_presets:PRESETS", _PROMPT),
+    "pz_agents.prompting.presets:Preset": ("prompt_presets:Preset", "pz_envs.families.Prompt"),
+    "pz_agents.rollout.store:ExperienceStore.release": (
+        "adapters:release_lease",
+        "ExperienceStore.rollback",
+    ),
+    "pz_agents.sdk:Learner": _LEARNER,
+    "pz_agents.sdk.protocols:Learner": _LEARNER,
+    "pz_agents.training.settings:RuntimeName": ("stand_ins:RuntimeName", "TrainSettings.runtime"),
+    "pz_agents.training.settings:resolved": ("stand_ins:resolved", "settings.resolved()"),
+    f"{_PPO}.total_num_nodes": ("adapters:unset", "`engines` and `learner_ranks`"),
+    f"{_PPO}.use_llm_prior_in_mcts": ("adapters:uses_prior", "root.mode"),
+    f"{_UNIZERO}.foundation": ("adapters:foundation", "pz_agents.training.presets.merge_presets"),
+    f"{_UNIZERO}.known": ("adapters:known_presets", "pz_agents.training.presets.layers"),
+    f"{_SETTINGS}.epochs": ("adapters:epochs", "TrainSettings.steps"),
+    f"{_SETTINGS}.kl_horizon": ("adapters:kl_horizon", "TrainSettings.kl_target[1]"),
+    f"{_SETTINGS}.plateau_patience": ("adapters:plateau_patience", "TrainSettings.schedule"),
+    "pz_agents.worldmodel.network:WorldModel.policy_logits": (
+        "adapters:policy_logits",
+        "WorldModel.policy_head",
+    ),
+}
+
+KEYWORDS = {
+    "pz_agents.runtime.local:LocalRuntime.reserve": {"each": "resources"},
+    "pz_agents.runtime.ray:RayRuntime.reserve": {"each": "resources"},
+}
+
+CALLS = {
+    "pz_agents.models:model_identity": "adapters:model_identity",
+    "pz_agents.models.openai:OpenAIModel.__init__": "adapters:init_openai_model",
+    "pz_agents.models.openai:ServerSettings.__new__": "adapters:new_server_settings",
+    "pz_agents.models.openai:parse_spec": "adapters:parse_openai_spec",
+    "pz_agents.prompting.conversation:Template.__init__": "adapters:init_template",
+    "pz_agents.rollout.store:ExperienceStore.lease": "adapters:lease",
+    _TRAIN: "adapters:train",
+    "pz_agents.worldmodel.network:Block.forward": "adapters:block_forward",
+}
