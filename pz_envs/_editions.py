@@ -7,6 +7,7 @@ from the arguments and data hashes that a stored cell holds, so it works for old
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -16,6 +17,9 @@ from pz_envs.errors import ConfigError
 from pz_envs.families import Kwargs, _Edition
 
 Edition = _Edition
+
+_log = logging.getLogger(__name__)
+_told: set[Edition] = set()
 
 
 def edition_of(
@@ -53,6 +57,23 @@ def edition_of(
         if isinstance(value, str | Path) and _names_one_of(str(value), files):
             return Edition.own_data(row.name.removeprefix("pz/").removesuffix("-v0"), value)
     return None
+
+
+def describe(edition: Edition) -> str:
+    """Return the line for a console: what is played, and how to play the benchmark itself."""
+    return f"{edition.note} {edition.remedy}".rstrip()
+
+
+def warn_once(edition: Edition) -> None:
+    """Log a warning that a stand-in is played, unless this process has said so already."""
+    if edition not in _told:
+        mark_as_told(edition)
+        _log.warning("Stand-in: %s", describe(edition))
+
+
+def mark_as_told(edition: Edition) -> None:
+    """Keep ``warn_once`` quiet about an edition that the user was told of in another way."""
+    _told.add(edition)
 
 
 def _names_one_of(argument: str, files: Mapping[str, object]) -> bool:

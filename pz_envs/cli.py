@@ -9,34 +9,46 @@ from __future__ import annotations
 import atexit
 import contextlib
 import gc
-import importlib.util
 import json
 import os
-import shutil
 import sys
 import threading
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, cast
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, DataError, PzError, require
+from pz_envs.foreign import _TOKEN_VARIABLE
 
 if TYPE_CHECKING:
     from pz_envs.families import EnvRow
 
+
+def _examples(*commands: str) -> str:
+    """Return the end of a help text; the mark at its start keeps the lines from being joined."""
+    heading = "Example:" if len(commands) == 1 else "Examples:"
+    return "\n".join(("\b", heading, *(f"  pz-envs {command}" for command in commands)))
+
+
 app = typer.Typer(
     help="Text environments of LLM-agent research.",
+    epilog=_examples("list", "play pz/Countdown-v0"),
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
     pretty_exceptions_enable=False,
 )
-data_app = typer.Typer(help="Find and download data sets.", no_args_is_help=True)
+data_app = typer.Typer(
+    help="Find and download data sets.",
+    epilog=_examples("data list", "data get alfworld"),
+    no_args_is_help=True,
+)
 app.add_typer(data_app, name="data")
 
 
@@ -46,16 +58,41 @@ def main() -> None:
     try:
         app(prog_name="pz-envs")
     except PzError as error:
-        print(f"error: {error}", file=sys.stderr)
+        print(printable(f"error: {error}"), file=sys.stderr)
         sys.exit(2 if isinstance(error, ConfigError) else 1)
 
 
-@app.command("list")
+def _print_version(asked: bool) -> None:
+    if asked:
+        from pz_envs._version import version_line
+
+        print(version_line("pz-envs"))
+        raise typer.Exit
+
+
+@app.callback()
+def _global_options(
+    version: Annotated[
+        bool,
+        typer.Option(
+            "--version", help="Print the version and exit.", callback=_print_version, is_eager=True
+        ),
+    ] = False,
+) -> None:
+    """Declare the options that stand before a command."""
+
+
+@app.command("list", epilog=_examples("list --family jericho"))
 def list_environments(
     family: Annotated[str | None, typer.Option(help="Show only this family.")] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
-    """List every environment and what it lacks to be played here."""
+    """List the environments and what each one lacks.
+
+    A stand-in is something else than the published benchmark, such as generated tasks.
+    """
+    from pz_envs._editions import describe, edition_of
+    from pz_envs._fetching import comes_at_first_use
     from pz_envs.catalog import families, missing, rows
     from pz_envs.errors import did_you_mean
 
@@ -63,22 +100,29 @@ def list_environments(
         raise ConfigError(
             f"No family `{family}`.{did_you_mean(family, known)} Known: {', '.join(known)}"
         )
-    table = [
-        {"id": row.id, "family": row.family, "metric": row.metric, "missing": missing(row)}
-        for row in rows()
-        if family in (None, row.family)
-    ]
+    table: list[dict[str, Any]] = []
+    lines = []
+    for row in rows():
+        if family not in (None, row.family):
+            continue
+        lack = missing(row)
+        table.append({"id": row.id, "family": row.family, "metric": row.metric, "missing": lack})
+        state = lack or "playable"
+        if lack is not None and comes_at_first_use(row):
+            state = f"downloaded at first use. {lack}"
+        elif lack is None and (edition := edition_of(row.id)) is not None:
+            table[-1]["stand_in"] = edition._asdict()
+            state = f"playable as the stand-in `{edition.name}`: {describe(edition)}"
+        lines.append(f"{row.id:<24} {row.family:<10} {state}")
     if as_json:
         print(json.dumps(table, indent=1))
         return
-    for entry in table:
-        state = entry["missing"] or "playable"
-        print(f"{entry['id']:<24} {entry['family']:<10} {state}")
+    print(printable("\n".join(lines)))
     playable = sum(entry["missing"] is None for entry in table)
     print(f"{playable} of {len(table)} playable")
 
 
-@app.command()
+@app.command(epilog=_examples("play pz/Zork1-v0", "play pz/WebShop-v0 --web"))
 def play(
     env: Annotated[str, typer.Argument(help="E.g. pz/Countdown-v0 or ./my_env.py:Mine.")],
     seed: Annotated[int, typer.Option(help="Decides which task is played.", min=0)] = 0,
@@ -95,21 +139,27 @@ def play(
 
     What begins with a slash is no move: /help, /commands, /hint, /undo, /quit.
     """
+    from pz_envs._editions import edition_of, warn_once
+    from pz_envs._fetching import comes_at_first_use
     from pz_envs.catalog import find, make_env, missing
     from pz_envs.play import play as play_by_hand
 
     row = find(env)
     lack = missing(row)
-    if lack is not None:
+    if lack is not None and not comes_at_first_use(row):
         raise DataError(lack)
+    edition = edition_of(row.id)
     if web:
+        if edition is not None:
+            warn_once(edition)
         _serve_shop(row.id, seed, port)
         return
+    title = row.name if edition is None else f"{row.name} ({edition.name})"
     with closing(make_env(row.id, admissible_commands=commands)) as made:
-        play_by_hand(made, seed=seed, title=row.name, transcript=transcript)
+        play_by_hand(made, seed=seed, title=title, transcript=transcript)
 
 
-@app.command()
+@app.command(epilog=_examples("demos pz/ALFWorld-v0 -n 100 --out demos.jsonl"))
 def demos(
     env: Annotated[str, typer.Argument(help="E.g. pz/ALFWorld-v0 or ./my_env.py:Mine.")],
     out: Annotated[Path, typer.Option(help="JSON lines; what it has already is kept.")],
@@ -118,8 +168,20 @@ def demos(
     min_score: Annotated[
         float | None, typer.Option(help="Keep episodes that score this or more.", min=0, max=1)
     ] = None,
+    mistakes: Annotated[
+        float,
+        typer.Option(
+            help="Chance of a wrong command at each turn, below 1. The expert goes on from there; "
+            "wrong commands are marked `loss: false`.",
+            min=0,
+            max=1,
+        ),
+    ] = 0.0,
 ) -> None:
-    """Write an expert's episodes as chats that TRL, verl and `pz-agents train` learn from."""
+    """Write an expert's episodes as chats.
+
+    TRL, verl and `pz-agents train` can learn from the file.
+    """
     from rich.progress import Progress
 
     from pz_envs.demos import write_demos
@@ -127,7 +189,9 @@ def demos(
     with Progress() as progress:
         task = progress.add_task("playing", total=count)
         done = 0
-        for done in write_demos(env, count, out, split=split, min_score=min_score):
+        for done in write_demos(
+            env, count, out, split=split, min_score=min_score, mistakes=mistakes
+        ):
             progress.update(task, completed=done)
         if 0 < done < count:
             print(f"the expert has only {done} ways to play", file=sys.stderr)
@@ -146,29 +210,43 @@ def _serve_shop(env_id: str, seed: int, port: int) -> None:
         threading.Event().wait()
 
 
-@app.command()
+@app.command(
+    epilog=_examples(
+        "serve pz/Countdown-v0 --port 8000 --set tries=3",
+        "serve pz/Sokoban-v0 --host 0.0.0.0 --token SECRET",
+    )
+)
 def serve(
     env: Annotated[str, typer.Argument(help="E.g. pz/ALFWorld-v0 or ./my_env.py:Mine.")],
     purpose: Annotated[str, typer.Option(metavar="train|eval", help="Which tasks.")] = "train",
     port: Annotated[int, typer.Option(help="0 takes a free one.", min=0, max=65535)] = 8000,
     host: Annotated[
-        str, typer.Option(help="Where to listen; whoever can reach it can play.")
+        str, typer.Option(help="Where to listen; without a token, anyone there can play.")
     ] = "127.0.0.1",
     settings: Annotated[
         list[str], typer.Option("--set", metavar="KEY=VALUE", help="An environment argument.")
     ] = [],  # noqa: B006
+    token: Annotated[
+        str | None,
+        typer.Option(
+            envvar=_TOKEN_VARIABLE, help="Clients must send it as `Authorization: Bearer TOKEN`."
+        ),
+    ] = None,
 ) -> None:
-    """Serve an environment to other trainers over OpenEnv and plain HTTP, until Ctrl-C."""
-    for module in ("websockets", "orjson"):
+    """Serve an environment over OpenEnv and HTTP.
+
+    Other trainers can then play it, until Ctrl-C ends the server.
+    """
+    for module in ("starlette", "uvicorn", "websockets", "orjson"):
         require(module, "pz-envs[web]")
     from pz_envs.bridges.server import EnvServer
 
     kwargs = dict(map(_parse_setting, settings))
-    with (
-        EnvServer(env, purpose=cast(Any, purpose), host=host, port=port, **kwargs) as server,
-        contextlib.suppress(KeyboardInterrupt),
-    ):
-        print(f"serving {env} at {server.root} (Ctrl-C ends it)", flush=True)
+    options: dict[str, Any] = {"purpose": purpose, "host": host, "port": port, "token": token}
+    for key in kwargs.keys() & options.keys():
+        raise ConfigError(f"--set {key}=...: that is an option of the server; use --{key}")
+    with EnvServer(env, **options, **kwargs) as server, contextlib.suppress(KeyboardInterrupt):
+        print(printable(f"serving {env} at {server.root} (Ctrl-C ends it)"), flush=True)
         threading.Event().wait()
 
 
@@ -179,17 +257,17 @@ def _parse_setting(text: str) -> tuple[str, Any]:
         raise ConfigError(f"--set {text}: it must look like KEY=VALUE")
     try:
         return key, json.loads(value)
-    except ValueError:
+    except (ValueError, RecursionError):
         return key, value
 
 
-@data_app.command("import-webshop")
+@data_app.command("import-webshop", epilog=_examples("data import-webshop WebShop/data my-shop"))
 def data_import_webshop(
     source: Annotated[Path, typer.Argument(help="Folder with items_shuffle*.json and the rest.")],
     target: Annotated[Path, typer.Argument(help="The shop folder to make.")],
     num_products: Annotated[int | None, typer.Option(help="Only the first N records.")] = None,
 ) -> None:
-    """Make a shop folder of the original WebShop's files."""
+    """Make a shop folder of WebShop's own files."""
     from rich.progress import Progress
 
     from pz_envs.webshop.sources import import_files
@@ -204,7 +282,7 @@ def data_import_webshop(
     print(target)
 
 
-@data_app.command("list")
+@data_app.command("list", epilog=_examples("data list"))
 def data_list() -> None:
     """List the data sets: licence, and how much is here."""
     from pz_envs.datasets import all_datasets, is_present
@@ -215,7 +293,7 @@ def data_list() -> None:
         print(f"{'':<10} licence: {dataset.licence}")
 
 
-@data_app.command("get")
+@data_app.command("get", epilog=_examples("data get alfworld", "data get jericho/detective.z5"))
 def data_get(
     name: Annotated[str, typer.Argument(help="A data set, or dataset/file for one file.")],
 ) -> None:
@@ -233,7 +311,7 @@ def data_get(
     print(get(name, on_progress=show))
 
 
-@data_app.command("path")
+@data_app.command("path", epilog=_examples("data path"))
 def data_path() -> None:
     """Print the folder that data are read from first."""
     from pz_envs.datasets import data_root, download_root
@@ -241,28 +319,7 @@ def data_path() -> None:
     print(data_root() or download_root())
 
 
-@dataclass(frozen=True, slots=True)
-class _Finding:
-    """One line of the doctor's report.
-
-    ``state`` is ``ok``, ``optional`` (something could be added) or ``missing`` (something that is
-    installed cannot work); ``mend`` is the command that changes it.
-    """
-
-    name: str
-    state: str
-    detail: str
-    mend: str = ""
-
-
-def _judge(name: str, present: bool, detail: str, mend: str, *, needed: bool = False) -> _Finding:
-    """Return the finding on something that is wanted; ``mend`` matters where it is not present."""
-    if present:
-        return _Finding(name, "ok", detail)
-    return _Finding(name, "missing" if needed else "optional", detail, mend)
-
-
-@app.command()
+@app.command(epilog=_examples("doctor"))
 def doctor(
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
@@ -271,91 +328,21 @@ def doctor(
     What is missing is listed with the command that mends it. Exit status 1: something that is
     installed cannot work.
     """
-    findings = list(_findings())
+    from pz_envs import _doctor
+
+    findings = list(_doctor.findings())
     if as_json:
         print(json.dumps([asdict(finding) for finding in findings], indent=1))
     else:
         marks = {"ok": "ok", "optional": "-", "missing": "MISSING"}
         for finding in findings:
             mend = f"  mend: {finding.mend}" if finding.mend else ""
-            print(f"{marks[finding.state]:<8} {finding.name:<18} {finding.detail}{mend}")
+            print(printable(f"{marks[finding.state]:<8} {finding.name:<18} {finding.detail}{mend}"))
     if any(finding.state == "missing" for finding in findings):
         raise typer.Exit(1)
 
 
-def _findings() -> Iterator[_Finding]:
-    from importlib.metadata import version
-
-    from pz_envs.datasets import data_root, download_root
-
-    yield _Finding("python", "ok", sys.version.split()[0])
-    for package in ("gymnasium", "numpy", "typer", "rich"):
-        yield _Finding(package, "ok", version(package))
-    yield from _extras()
-    yield from _tools()
-    try:
-        root = data_root()
-    except DataError as error:
-        yield _Finding("data", "missing", str(error), "unset PZ_DATA")
-        return
-    yield _Finding("data", "ok", str(root or f"{download_root()} (nothing there yet)"))
-    yield from _data_sets()
-    yield from _families()
-
-
-def _extras() -> Iterator[_Finding]:
-    from pz_envs.catalog import engine_module, rows
-
-    modules = {row.extra: engine_module(row) or row.extra for row in rows() if row.extra}
-    for extra, module in sorted(modules.items()):
-        here = importlib.util.find_spec(module) is not None
-        detail = f"{module} is {'installed' if here else 'not installed'}"
-        yield _judge(extra, here, detail, f"pip install 'pz-envs[{extra}]'")
-
-
-def _tools() -> Iterator[_Finding]:
-    """Look for programs; Java is a must once the package that needs it is installed."""
-    java_needed = importlib.util.find_spec("scienceworld") is not None
-    tools = (
-        ("java", "runs ScienceWorld", "openjdk-17-jre-headless", java_needed),
-        ("gcc", "builds jericho", "gcc make", False),
-        ("make", "builds jericho", "gcc make", False),
-    )
-    for tool, purpose, packages, needed in tools:
-        path = shutil.which(tool)
-        home = os.environ.get("JAVA_HOME")
-        if tool == "java" and path is None and home:
-            path = shutil.which("java", path=os.path.join(home, "bin"))
-        detail, mend = path or f"not found; {purpose}", f"sudo apt-get install {packages}"
-        yield _judge(tool, path is not None, detail, mend, needed=needed)
-
-
-def _data_sets() -> Iterator[_Finding]:
-    """Say of each data set how many of its files are found (by name; ``data get`` verifies)."""
-    from pz_envs.datasets import all_datasets, find_file
-
-    for dataset in all_datasets().values():
-        here = sum(find_file(dataset.folder, file.name) is not None for file in dataset.files)
-        detail = f"{here} of {len(dataset.files)} files; {dataset.title}"
-        mend = f"pz-envs data get {dataset.name}"
-        yield _judge(f"data {dataset.name}", here == len(dataset.files), detail, mend)
-
-
-def _families() -> Iterator[_Finding]:
-    """Say of each family how many ids are playable; none, with its extra here, is a lack."""
-    from pz_envs.catalog import engine_module, families, missing
-
-    for family in families().values():
-        lacks = [missing(row) for row in family.rows]
-        playable = lacks.count(None)
-        first = next((lack for lack in lacks if lack is not None), "")
-        modules = {module for row in family.rows if (module := engine_module(row)) is not None}
-        installed = any(importlib.util.find_spec(module) for module in modules)
-        detail = f"{playable} of {len(lacks)} ids" + (f". {first}" if first else "")
-        yield _judge(f"play {family.name}", bool(playable), detail, "", needed=installed)
-
-
-@app.command()
+@app.command(epilog=_examples("check pz/Countdown-v0", "check --all -j 2"))
 def check(
     envs: Annotated[
         list[str] | None, typer.Argument(help="E.g. pz/Countdown-v0 or ./my_env.py:Mine.")
@@ -371,10 +358,13 @@ def check(
 
     Exit status 1: one broke a rule.
     """
+    from pz_envs._fetching import fetch_if_free
     from pz_envs.catalog import find, rows
 
     if bool(envs) == everything:
         raise ConfigError("give environments or --all, e.g. pz-envs check pz/Countdown-v0")
+    for env_id in envs or ():
+        fetch_if_free(env_id)
     chosen = rows() if everything else tuple(map(find, envs or ()))
     if _check(chosen, jobs or os.cpu_count() or 1, absent_is_failure=not everything):
         raise typer.Exit(1)
@@ -399,7 +389,7 @@ def _check(chosen: Sequence[EnvRow], jobs: int, *, absent_is_failure: bool) -> b
     for env_id, lack in lacks.items():
         if lack is not None:
             counts[family_of[env_id]]["not here"] += 1
-            console.print(f"{env_id}: not here. {lack}", style="dim")
+            console.print(printable(f"{env_id}: not here. {lack}"), style="dim")
     here = [env_id for env_id, lack in lacks.items() if lack is None]
     columns = (TextColumn("checking"), MofNCompleteColumn(), TimeElapsedColumn())
     with Progress(*columns, console=console, disable=not console.is_terminal) as progress:
@@ -408,18 +398,18 @@ def _check(chosen: Sequence[EnvRow], jobs: int, *, absent_is_failure: bool) -> b
             count = counts[family_of[env_id]]
             if report is None:
                 count["failed"] += 1
-                console.print(f"{env_id}: FAILED. {problem}", style="red")
+                console.print(printable(f"{env_id}: FAILED. {problem}"), style="red")
             else:
                 count["hold"] += 1
                 count["seconds"] += round(report.seconds)
                 skipped = f"; skipped {', '.join(report.skipped)}" if report.skipped else ""
                 rules = f"{len(report.passed)} rules hold{skipped}"
-                console.print(f"{env_id}: {rules} ({report.seconds:.1f} s)")
+                console.print(printable(f"{env_id}: {rules} ({report.seconds:.1f} s)"))
             progress.advance(task)
     shown = ("hold", "failed", "not here", "seconds")
     table = Table("family", *shown)
     for family, count in counts.items():
-        table.add_row(family, *(str(count[column]) for column in shown))
+        table.add_row(printable(family), *(str(count[column]) for column in shown))
     console.print(table)
     failed = sum(count["failed"] for count in counts.values())
     absent = len(chosen) - len(here)

@@ -1,7 +1,8 @@
 """Where data files are, and how to get them: ``PZ_DATA``, then the user cache, then a download.
 
-Nothing is downloaded unless ``get`` is called (``pz-envs data get NAME``); every download is
-checked against the sha256 that its family recorded and lands whole or not at all. The data
+``get`` downloads (``pz-envs data get NAME``); only the MIT release of Zork I comes by itself, when
+it is first played. ``PZ_OFFLINE=1`` stops both. Every download is checked against the sha256 that
+its family recorded and lands whole or not at all. The data
 themselves are nobody's but their authors': none of them ships with pz, and each data set says under
 what licence it is published. Story files are found by md5, so your own folder may name them freely.
 
@@ -21,12 +22,15 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from pz_envs._formats import FORMAT_VERSION
 from pz_envs.errors import ConfigError, DataError, InfraError, did_you_mean
 from pz_envs.families import DataFile, Dataset
 from pz_envs.files import sha256_file, write_atomic
 
 _LARGE = 16 << 20
 _SETTLED_SECONDS = 1.0
+_TIMEOUT_S = 30.0
+_MOST_DOWNLOAD_BYTES = 512 << 20
 
 
 def cache_dir() -> Path:
@@ -137,8 +141,8 @@ def get(name: str, *, on_progress: Callable[[int, int, str], None] | None = None
 
     Raises:
         ConfigError: no such data set.
-        InfraError: the cache folder cannot be created.
-        DataError: no network, or the bytes that came are not the recorded ones.
+        InfraError: the cache folder cannot be written.
+        DataError: no network, ``PZ_OFFLINE`` is set, or other bytes came than recorded.
     """
     dataset, files = dataset_for(name)
     folder = cache_dir() / "data" / dataset.folder
@@ -147,7 +151,19 @@ def get(name: str, *, on_progress: Callable[[int, int, str], None] | None = None
             on_progress(number, len(files), file.name)
         if is_present(dataset, file):
             continue
-        write_atomic(folder / file.name, _fetch(dataset, file, folder))
+        try:
+            write_atomic(folder / file.name, _fetch(file, _TIMEOUT_S))
+        except DataError as error:
+            raise DataError(
+                f"{error}. Nothing was written. With a network, run: pz-envs data get "
+                f"{dataset.name}   Without one, put the file at {folder / file.name}, or set "
+                f"PZ_DATA to a folder that holds {dataset.folder}/{file.name}"
+            ) from error
+        except OSError as error:
+            raise InfraError(
+                f"cannot write {folder / file.name} ({error.strerror}). Free space there, or name "
+                "another cache: export PZ_CACHE=/some/folder"
+            ) from error
     if on_progress is not None:
         on_progress(len(files), len(files), "")
     first = find_file(dataset.folder, files[0].name)
@@ -206,38 +222,46 @@ def files_below(folder: Path) -> Iterator[tuple[str, Path]]:
     yield from sorted(found.items())
 
 
-def _fetch(dataset: Dataset, file: DataFile, folder: Path) -> bytes:
+def _is_offline() -> bool:
+    """Return whether ``PZ_OFFLINE`` forbids downloads."""
+    return os.environ.get("PZ_OFFLINE", "").strip().lower() not in ("", "0", "false", "no", "off")
+
+
+def _fetch(file: DataFile, timeout_s: float) -> bytes:
     """Return what to write: the file as its source has it, or its text, compressed."""
     import gzip
 
-    content = _download(dataset, file, folder)
+    content = _download(file, timeout_s)
     if file.convert is not None:
         content = file.convert(content)
     digest = hashlib.sha256(content).hexdigest()
     if digest != file.sha256:
         raise DataError(
             f"{file.url} gave other bytes than recorded for {file.name}: sha256 {digest}, expected "
-            f"{file.sha256}. Nothing was written; try again, or set PZ_DATA to a folder that has it"
+            f"{file.sha256}"
         )
     return content if file.convert is None else gzip.compress(content, mtime=0)
 
 
-def _download(dataset: Dataset, file: DataFile, folder: Path) -> bytes:
+def _download(file: DataFile, timeout_s: float) -> bytes:
     import http.client
-    import urllib.error
     import urllib.request
 
+    failed = f"could not download {file.name} from {file.url}"
+    if _is_offline():
+        raise DataError(f"{failed} (PZ_OFFLINE is set; allow downloads: unset PZ_OFFLINE)")
+    content = bytearray()
     try:
-        with urllib.request.urlopen(file.url, timeout=30) as response:
-            return bytes(response.read())
-    except (urllib.error.URLError, http.client.HTTPException, OSError) as error:
-        reason = getattr(error, "reason", None) or error
-        raise DataError(
-            f"could not download {file.name} from {file.url} ({reason}). With a network, run: "
-            f"pz-envs data get {dataset.name}   Without one, put the file at "
-            f"{folder / file.name}, or set PZ_DATA to a folder that holds "
-            f"{dataset.folder}/{file.name}"
-        ) from error
+        with urllib.request.urlopen(file.url, timeout=timeout_s) as response:
+            while block := response.read(1 << 20):
+                content += block
+                if len(content) > _MOST_DOWNLOAD_BYTES:
+                    raise DataError(f"{failed} (it is over {_MOST_DOWNLOAD_BYTES:,} bytes)")
+            if getattr(response, "length", None):  # announced bytes that did not come
+                raise DataError(f"{failed} (the connection ended after {len(content):,} bytes)")
+    except (http.client.HTTPException, OSError) as error:
+        raise DataError(f"{failed} ({getattr(error, 'reason', None) or error})") from error
+    return bytes(content)
 
 
 def _cache_path() -> Path:
@@ -270,6 +294,8 @@ def _hash_of_version(path: str, algorithm: str, version: tuple[int, ...]) -> str
     key = hashlib.sha256(repr((path, version)).encode()).hexdigest()
     with contextlib.suppress(OSError, InfraError):
         note = cache_dir() / "hashes" / key
+        if not note.is_file():  # earlier releases put no format number into the name
+            note = note.with_suffix(f".v{FORMAT_VERSION}")
         if not note.is_file():
             write_atomic(note, sha256_file(path))
         return note.read_text("ascii")

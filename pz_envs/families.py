@@ -159,3 +159,5 @@ class Family:
     files: Callable[[Kwargs], Mapping[str, Path | str]] | None = None
     # From the arguments and the played files: what stands in for the benchmark (``_editions``).
     _edition: Callable[[Kwargs, Mapping[str, Path | str]], _Edition | None] | None = None
+    # Returns what downloads the freely licensed files of these arguments; None if there are none.
+    _free_download: Callable[[Kwargs], Callable[[], None] | None] | None = None

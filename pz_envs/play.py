@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, TextIO
 
 from rich.console import Console
 
+from pz_envs._terminal import printable
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import ConfigError, EnvError, InfraError
 from pz_envs.textenv import Info, TextEnv
@@ -66,7 +67,7 @@ class _Play:
         self._env = env
         self._seed = seed
         self._transcript = transcript
-        self._console = Console(highlight=False, markup=False, soft_wrap=True)
+        self._console = Console(highlight=False, markup=False, emoji=False, soft_wrap=True)
         self._terminal = sys.stdin.isatty()
         self._past: list[bytes] = []
         self._over = False
@@ -167,7 +168,8 @@ class _Play:
 
 
 def _printable(text: str) -> str:
-    return text.encode("utf-8", "replace").decode()  # bytes that are no text may have been typed
+    # Bytes that are no text may have been typed.
+    return printable(text.encode("utf-8", "replace").decode())
 
 
 def _open(transcript: Path | None) -> contextlib.AbstractContextManager[TextIO | None]:

@@ -416,7 +416,8 @@ class AsyncPool:
 
     def _launch(self, shard: _Shard) -> None:
         """Start a shard's process; ``_await`` waits until its environments are made."""
-        first = {"env": self.env, "kwargs": self._kwargs, "count": shard.count}
+        first: dict[str, Any] = {"env": self.env, "kwargs": self._kwargs, "count": shard.count}
+        first["is_first"] = shard.first == 0
         try:
             shard.process = Child(
                 "pz_envs.pool_child:serve_environments", first, environment=_SETTINGS

@@ -6,6 +6,7 @@ It is apart from ``pool`` so that these processes do not import what only their 
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import socket
 import sys
@@ -48,12 +49,14 @@ def from_wire(info: Info) -> Info:
 
 
 def serve_environments(
-    connection: socket.socket, env: str, kwargs: dict[str, Any], count: int
+    connection: socket.socket, env: str, kwargs: dict[str, Any], count: int, is_first: bool
 ) -> None:
     """Make ``count`` environments with ``make_wrapped`` and tell the pool how many tasks they have.
 
-    They are served until the pool sends no more, and closed then.
+    They are served until the pool sends no more, and closed then. Only the pool's first process
+    warns of a stand-in, so that the warning appears once.
     """
+    logging.getLogger("pz_envs._editions").disabled = not is_first
     envs: list[gymnasium.Env[str, str]] = []
 
     def make_all() -> int | None:

@@ -5,8 +5,13 @@ from pathlib import Path
 from typing import get_args
 
 from pz_envs.datasets import named_file
-from pz_envs.families import EnvRow, Family, Kwargs, Prompt, _Edition
+from pz_envs.families import DataFile, Dataset, EnvRow, Family, Kwargs, Prompt, _Edition
 
+_RELEASED_GAMES = DataFile(
+    "json_2.1.3_tw-pddl.zip",
+    "5df77ea759f2211a4106082839ddbbb790f1ba4e7d097ed732cf453f72aa36cf",
+    "https://github.com/alfworld/alfworld/releases/download/0.4.2/json_2.1.3_tw-pddl.zip",
+)
 _GENERATED = _Edition(
     "Generated households",
     "Households that pz generates, not ALFWorld's games. Published figures do not apply.",
@@ -51,6 +56,15 @@ FAMILY = Family(
             train_kwargs={"split": "train"},
             max_turns=50,
             dataset="alfworld",
+        ),
+    ),
+    datasets=(
+        Dataset(
+            "alfworld",
+            "ALFWorld's text games of all splits (alfworld/alfworld, release 0.4.2; 37 MB)",
+            "alfworld",
+            "MIT",
+            (_RELEASED_GAMES,),
         ),
     ),
     prompt=Prompt(

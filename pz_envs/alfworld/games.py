@@ -14,7 +14,6 @@ import functools
 import hashlib
 import itertools
 import json
-import logging
 import lzma
 import os
 import re
@@ -27,6 +26,9 @@ from pathlib import Path
 from typing import Any, Literal, get_args
 
 from pz_envs import datasets
+from pz_envs._editions import warn_once
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError, check_format
+from pz_envs.alfworld import _GENERATED, _RELEASED_GAMES
 from pz_envs.alfworld.household import TASK_TYPES, generate
 from pz_envs.alfworld.native import Record, World, task_line
 from pz_envs.alfworld.parsing import NotCoveredError
@@ -39,6 +41,7 @@ GENERATED = "generated"
 """The ``source`` of procedural households."""
 
 _FILE = "game.tw-pddl"
+_SPLIT_FOLDERS = (*get_args(Split), "valid_train")  # the last is in ALFWorld's archive, unused
 _GENERATED_A_TYPE = {"train": 600, "valid_seen": 25, "valid_unseen": 25}
 # RuntimeError: what zipfile raises for a member that is encrypted or packed in an unknown way.
 _UNREADABLE = (
@@ -50,7 +53,6 @@ _UNREADABLE = (
     zlib.error,
     RuntimeError,
 )
-_log = logging.getLogger(__name__)
 _SPACE = re.compile(r"\s+")
 
 
@@ -113,8 +115,8 @@ def load_games(split: Split, source: str | None = None) -> Games:
             these names, the others are left out.
         source: an archive, a folder, or ``"generated"``; None looks for
             ``alfworld/games_<split>.tar.xz`` in ``PZ_DATA`` and the download folder, then for what
-            ``alfworld-download`` left in ``$ALFWORLD_DATA`` or ``~/.cache/alfworld``, and generates
-            games where no split is found.
+            ``alfworld-download`` left in ``$ALFWORLD_DATA`` or ``~/.cache/alfworld``, then for the
+            archive of ``pz-envs data get alfworld``, and generates games where no split is found.
 
     Raises:
         ConfigError: no such split.
@@ -130,7 +132,7 @@ def load_games(split: Split, source: str | None = None) -> Games:
         if problem is not None:
             raise DataError(problem)
         if path is None:
-            _warn_generated()
+            warn_once(_GENERATED)
     else:
         path = None if source == GENERATED else Path(source).expanduser()
     if path is None:
@@ -157,7 +159,7 @@ def missing_games(split: Split = "train") -> str | None:
         return None
     return (
         f"The ALFWorld games of {split} are not here. Get them: "
-        f"pip install alfworld && alfworld-download   or put games_{split}.tar.xz into "
+        f"pz-envs data get alfworld   or put games_{split}.tar.xz into "
         f"{datasets.download_root() / 'alfworld'}, set PZ_DATA to a folder that holds "
         f"alfworld/games_{split}.tar.xz, name an archive or folder of game files: source=..., or "
         "play generated households: source='generated'"
@@ -167,11 +169,9 @@ def missing_games(split: Split = "train") -> str | None:
 @functools.lru_cache(maxsize=8)
 def _load(path: Path, split: Split, cached: Path) -> Games:
     """Open or build the cache file, whose name tells the version of the source."""
-    try:
-        texts, index = _read(cached, 0)
-    except DataError:  # absent or damaged
+    if not _is_usable(cached, path, split):
         _build(path, split, cached)
-        texts, index = _read(cached, 0)
+    texts, index = _read(cached, 0)
     games = tuple(Game(name, name.partition("-")[0]) for name in index)
 
     def record(game: Game) -> Record:
@@ -180,6 +180,27 @@ def _load(path: Path, split: Split, cached: Path) -> Games:
         return Record(texts[domain], problem, grammar, tuple(walkthrough))
 
     return Games(str(path), games, record, (_load, (path, split, cached)))
+
+
+def _is_usable(cached: Path, path: Path, split: Split) -> bool:
+    """Return whether a cache file can be read and holds the right games.
+
+    Raises:
+        NewerFormatError: a later release wrote it.
+    """
+    try:
+        _read(cached, 0)
+        with open(cached, "rb") as file:
+            second = _read(cached, 4 + int.from_bytes(file.read(4), "little"))
+        if isinstance(second, dict):
+            check_format(second.get(FORMAT_KEY), cached)
+            return True
+    except NewerFormatError:
+        raise
+    except DataError:  # absent or damaged
+        return False
+    # Earlier releases wrote no number, and mixed `valid_train` in where a source has all splits.
+    return path.name in (split, f"games_{split}.tar.xz")
 
 
 @functools.cache
@@ -195,15 +216,6 @@ def _generated(split: Split) -> Games:
         return generate(game.task_type, split, numbers[game])
 
     return Games(GENERATED, tuple(numbers), record, (_generated, (split,)))
-
-
-@functools.cache
-def _warn_generated() -> None:
-    """Say once a process that these are not ALFWorld's own games."""
-    _log.warning(
-        "no ALFWorld games found: generated households stand in for all splits. For the published "
-        "games: pip install alfworld && alfworld-download, or set PZ_DATA"
-    )
 
 
 @functools.lru_cache(maxsize=256)
@@ -245,13 +257,13 @@ def choose(games: Sequence[Game], task_types: Sequence[str] | str | None) -> tup
 
 
 def published(split: Split) -> Path | None:
-    """Return pz's archive of a split, or the folder that ``alfworld-download`` filled."""
+    """Return a split's own archive, the folder of ``alfworld-download`` or ALFWorld's archive."""
     archive = datasets.find_file("alfworld", f"games_{split}.tar.xz")
     if archive is not None:
         return archive
     root = os.environ.get("ALFWORLD_DATA") or "~/.cache/alfworld"
     folder = Path(root).expanduser() / "json_2.1.1" / split
-    return folder if folder.is_dir() else None
+    return folder if folder.is_dir() else datasets.find_file("alfworld", _RELEASED_GAMES.name)
 
 
 def _fingerprint(path: Path) -> str:
@@ -272,7 +284,7 @@ def _build(path: Path, split: Split, cached: Path) -> None:
     try:
         for member, content in _members(path):
             parts = member.split("/")
-            if len(parts) >= 4 and parts[-4] in get_args(Split) and parts[-4] != split:
+            if len(parts) >= 4 and parts[-4] in _SPLIT_FOLDERS and parts[-4] != split:
                 continue
             name = "/".join(parts[-3:-1])
             fields = _fields(path, member, content, texts)
@@ -291,7 +303,8 @@ def _build(path: Path, split: Split, cached: Path) -> None:
     pieces = [_pack(records[name]) for name in sorted(records)]
     ends = itertools.accumulate(map(len, reversed(pieces)))
     index = dict(zip(sorted(records), [-end for end in ends][::-1], strict=True))
-    write_atomic(cached, b"".join([_pack([list(texts), index]), *pieces]))
+    head = [_pack([list(texts), index]), _pack({FORMAT_KEY: FORMAT_VERSION})]
+    write_atomic(cached, b"".join([*head, *pieces]))
 
 
 def _fields(path: Path, member: str, content: bytes, texts: dict[str, int]) -> list[Any] | None:
@@ -342,7 +355,8 @@ def _pack(data: Any) -> bytes:
 def _read(cached: Path, position: int) -> Any:
     """Return the data of a piece of the cache file; a negative position counts from its end.
 
-    The piece at 0 holds the texts that games share, and the position of each game by name.
+    The piece at 0 holds the texts that games share, and the position of each game by name. The
+    next one holds the format version.
 
     Raises:
         DataError: the file is absent or damaged.

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from pz_envs.alfworld.native import Record
-from pz_envs.errors import ConfigError, DataError, EnvError, require
+from pz_envs.errors import ConfigError, DataError, EnvError, install_command, require
 from pz_envs.process import Worker
 
 _INSTALL = "pz-envs[alfworld]"
@@ -151,7 +151,7 @@ def check_installed() -> None:
         if importlib.util.find_spec(module) is None:
             raise ConfigError(
                 f"`{module}`, of ALFWorld's reference engine, is not installed. "
-                f"Install it (g++ is needed): pip install '{_INSTALL}'"
+                f"Install it (g++ is needed): {install_command(_INSTALL)}"
             )
 
 

@@ -3,11 +3,13 @@
 Importing this package loads no engine; ``pz_envs.jericho.env`` does when an environment is made.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 from pz_envs.datasets import find_story, hash_file, named_file
 from pz_envs.families import EnvRow, Family, Kwargs, Prompt, _Edition
+from pz_envs.jericho._stories import MIT_EDITION, fetch_story
 from pz_envs.jericho.games import (
     GAMES,
     MIT_ZORK1,
@@ -42,10 +44,13 @@ def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None
         story = hash_file(story) if story.is_file() else None
     if story not in (MIT_ZORK1.files[0].sha256, MIT_ZORK1_MD5):
         return None
-    return _Edition(
-        "Zork1 r119",
-        "Zork I release 119 (MIT licence). Published figures are for release 88.",
-    )
+    return MIT_EDITION
+
+
+def _free_download(kwargs: Kwargs) -> Callable[[], None] | None:
+    game = find_game(kwargs["game"])
+    is_free = MIT_ZORK1_MD5 in game.accepted and kwargs.get("story") is None
+    return partial(fetch_story, game) if is_free else None
 
 
 FAMILY = Family(
@@ -79,4 +84,5 @@ FAMILY = Family(
     missing=_missing,
     files=_played_files,
     _edition=_edition,
+    _free_download=_free_download,
 )

@@ -36,7 +36,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from pz_envs.errors import ConfigError, EnvError, InfraError, require
+from pz_envs.errors import ConfigError, EnvError, InfraError, install_command, require
 from pz_envs.process import Process
 
 EXTRA = "pz-envs[scienceworld]"
@@ -217,7 +217,7 @@ def engine_jar() -> Path:
         jar = Path(folder) / "scienceworld.jar"
         if jar.is_file():
             return jar
-    raise ConfigError(f"`scienceworld` is not installed. Install it: pip install '{EXTRA}'")
+    raise ConfigError(f"`scienceworld` is not installed. Install it: {install_command(EXTRA)}")
 
 
 def missing_engine() -> str | None:
@@ -225,7 +225,7 @@ def missing_engine() -> str | None:
     try:
         engine_jar()
         if importlib.util.find_spec("py4j") is None:
-            return f"`py4j` is not installed. Install it: pip install '{EXTRA}'"
+            return f"`py4j` is not installed. Install it: {install_command(EXTRA)}"
         java_path()
     except ConfigError as error:
         return str(error)
@@ -235,7 +235,7 @@ def missing_engine() -> str | None:
 def _py4j_jar() -> str:
     jar: str = require("py4j.java_gateway", EXTRA).find_jar_path()
     if not jar:
-        raise ConfigError(f"py4j has no jar. Install it again: pip install '{EXTRA}'")
+        raise ConfigError(f"py4j has no jar. Install it again: {install_command(EXTRA)}")
     return os.path.abspath(jar)
 
 

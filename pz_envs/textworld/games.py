@@ -27,7 +27,14 @@ from pathlib import Path
 from typing import Any, Literal, get_args
 
 from pz_envs.datasets import cache_dir
-from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, did_you_mean
+from pz_envs.errors import (
+    ConfigError,
+    DataError,
+    EnvError,
+    InfraError,
+    did_you_mean,
+    install_command,
+)
 from pz_envs.files import locked, write_atomic
 from pz_envs.process import Child
 
@@ -153,9 +160,8 @@ def textworld_version() -> str:
     """
     for module in ("textworld", "jericho"):
         if importlib.util.find_spec(module) is None:
-            raise ConfigError(
-                f"`{module}` is not installed. Install it: pip install 'pz-envs[textworld]'"
-            )
+            command = install_command("pz-envs[textworld]")
+            raise ConfigError(f"`{module}` is not installed. Install it: {command}")
     return importlib.metadata.version("textworld")
 
 

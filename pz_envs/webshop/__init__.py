@@ -6,6 +6,10 @@ from pathlib import Path
 from pz_envs.datasets import find_files, named_file
 from pz_envs.families import EnvRow, Family, Kwargs, Prompt, _Edition
 
+_NOT_FULL = "not WebShop's full shop of 1.18 million products. Published figures do not apply."
+_REMEDY = "Import WebShop's own files: pz-envs data import-webshop SOURCE TARGET"
+_BUILT_IN_SHOP = _Edition("Built-in shop", f"A shop that pz generates, {_NOT_FULL}", _REMEDY)
+
 
 def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
     from pz_envs.webshop.sources import BUILT_IN, PUBLISHED, PUBLISHED_FILES
@@ -20,17 +24,15 @@ def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None
     from pz_envs.webshop.sources import BUILT_IN, PUBLISHED, _is_full_shop
 
     source = str(kwargs.get("source", BUILT_IN))
-    not_full = "not WebShop's full shop of 1.18 million products. Published figures do not apply."
-    remedy = "Import WebShop's own files: pz-envs data import-webshop SOURCE TARGET"
     if source == BUILT_IN:
-        return _Edition("Built-in shop", f"A shop that pz generates, {not_full}", remedy)
+        return _BUILT_IN_SHOP
     if source == PUBLISHED:
         note = "WebShop's shop of 1,000 products. Figures for its full shop do not apply."
-        return _Edition("WebShop-1000", note, remedy)
+        return _Edition("WebShop-1000", note, _REMEDY)
     if kwargs.get("num_products") is None and _is_full_shop(Path(source).expanduser()):
         return None
     name = Path(source).name
-    return _Edition(f"Shop ({name})", f"Your own shop {name}, {not_full}")
+    return _Edition(f"Shop ({name})", f"Your own shop {name}, {_NOT_FULL}")
 
 
 FAMILY = Family(

@@ -423,7 +423,9 @@ def test_missing_games_name_what_is_allowed(
     monkeypatch.setenv("PZ_DATA", str(tmp_path))
     monkeypatch.setenv("ALFWORLD_DATA", str(tmp_path))
     (tmp_path / "json_2.1.1").symlink_to(folder)  # the train split alone
-    with pytest.raises(DataError, match=r"alfworld-download .* games_valid_unseen\.tar\.xz"):
+    with pytest.raises(
+        DataError, match=r"pz-envs data get alfworld .* games_valid_unseen\.tar\.xz"
+    ):
         ALFWorldEnv(split="valid_unseen")
     assert "of valid_seen are not here" in (missing_games("valid_seen") or "")
     with pytest.raises(ConfigError, match="Did you mean `valid_seen`"):

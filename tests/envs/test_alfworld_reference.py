@@ -8,6 +8,7 @@ from __future__ import annotations
 import importlib.util
 import json
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -21,12 +22,12 @@ from pz_envs.alfworld.household import TASK_TYPES, generate, with_original_texts
 from pz_envs.alfworld.native import NOTHING, Record
 from pz_envs.alfworld.reference import ReferenceHousehold, evaluate
 from pz_envs.datasets import find_file
-from pz_envs.errors import ConfigError, DataError, EnvError
+from pz_envs.errors import ConfigError, DataError, EnvError, install_command
 from pz_envs.process import Worker
 
 needs_reference = pytest.mark.skipif(
     any(importlib.util.find_spec(name) is None for name in ("alfworld", "fast_downward")),
-    reason="alfworld or fast-downward is not installed: pip install 'pz-envs[alfworld]'",
+    reason="alfworld or fast-downward is not installed",
 )
 
 
@@ -182,10 +183,11 @@ def test_without_the_reference_engine_the_error_says_how_to_install_it(
         return None if name == "fast_downward" else found(name, package)
 
     monkeypatch.setattr(importlib.util, "find_spec", without)
-    message = r"native engine covers .*`fast_downward`.*pip install 'pz-envs\[alfworld\]'"
+    command = re.escape(install_command("pz-envs[alfworld]"))
+    message = f"native engine covers .*`fast_downward`.*{command}"
     with pytest.raises(ConfigError, match=message):
         ALFWorldEnv(source=str(folder)).reset(options={"index": 0})
-    with pytest.raises(ConfigError, match=r"pip install 'pz-envs\[alfworld\]'"):
+    with pytest.raises(ConfigError, match=command):
         ALFWorldEnv(source="generated", engine="reference").reset(seed=0)
     with pytest.raises(ConfigError, match="allowed are native, reference"):
         ALFWorldEnv(source="generated", engine="fast")  # type: ignore[arg-type]

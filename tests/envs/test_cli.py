@@ -51,7 +51,7 @@ def test_list_says_what_is_playable_and_what_is_missing(nothing: dict[str, str])
     assert done.returncode == 0
     lines = done.stdout.splitlines()
     assert lines[0].split() == ["pz/Countdown-v0", "countdown", "playable"]
-    playable = {line.split()[0] for line in lines[:-1] if line.endswith(" playable")}
+    playable = {line.split()[0] for line in lines[:-1] if line.split()[2] == "playable"}
     assert {row.id for row in pz_envs.rows() if row.dataset is None and not row.extra} <= playable
     assert lines[-1] == f"{len(playable)} of {len(pz_envs.rows())} playable"
     assert any(line.startswith("pz/Zork1-v0") and "pz-envs data get" in line for line in lines)

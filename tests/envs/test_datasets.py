@@ -28,6 +28,7 @@ _ROWS = [{"nums": [1, 2, 3], "target": 6, "row": 0}, {"nums": [4, 5, 6], "target
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """An empty machine: no PZ_DATA, an empty cache."""
     monkeypatch.delenv("PZ_DATA", raising=False)
+    monkeypatch.delenv("PZ_OFFLINE", raising=False)  # every address here is on loopback
     monkeypatch.setenv("PZ_CACHE", str(tmp_path / "cache"))
     return tmp_path
 

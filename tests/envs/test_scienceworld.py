@@ -19,7 +19,7 @@ import pytest
 
 from pz_envs.checks import check_env
 from pz_envs.datasets import find_file
-from pz_envs.errors import ConfigError, EnvError, InfraError
+from pz_envs.errors import ConfigError, EnvError, InfraError, install_command
 from pz_envs.scienceworld import engine
 from pz_envs.scienceworld.engine import Simulator
 from pz_envs.scienceworld.env import MAX_LENGTH, ScienceWorldEnv
@@ -174,7 +174,7 @@ def test_without_a_package_the_error_is_the_command(
     monkeypatch.setitem(sys.modules, package, None)
     complaint = engine.missing_engine()
     assert complaint is not None
-    assert "pip install 'pz-envs[scienceworld]'" in complaint
+    assert install_command("pz-envs[scienceworld]") in complaint
 
 
 def test_the_table_needs_no_engine() -> None:

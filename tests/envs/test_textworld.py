@@ -18,6 +18,7 @@ import pytest
 
 from pz_envs import ConfigError, DataError, EnvError, InfraError
 from pz_envs.checks import check_env
+from pz_envs.errors import install_command
 from pz_envs.seeding import generator
 from pz_envs.textworld.env import TextWorldEnv
 from pz_envs.textworld.games import Options, build, cached_path, prepare, read_story
@@ -372,7 +373,7 @@ def test_without_textworld_the_command_that_installs_it_is_named() -> None:
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.startswith("ConfigError")
-    assert "pip install 'pz-envs[textworld]'" in done.stdout
+    assert install_command("pz-envs[textworld]") in done.stdout
 
 
 def test_making_an_environment_imports_no_textworld(packed: Path) -> None:

@@ -1,0 +1,51 @@
+"""Finds the story file of a game, and fetches the MIT release of Zork I when none is here."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from pz_envs import datasets
+from pz_envs.errors import DataError
+from pz_envs.families import _Edition
+from pz_envs.jericho import games
+from pz_envs.jericho.games import MIT_ZORK1_MD5, Game, find_story, how_to_get
+
+MIT_EDITION = _Edition(
+    "Zork1 r119", "Zork I release 119 is played; published figures are for release 88."
+)
+
+
+def find_or_fetch_story(game: Game, story: Path | str | None = None) -> tuple[Path, str]:
+    """Return path and md5 of a game's story as ``find_story`` does, after ``fetch_story``.
+
+    Raises:
+        DataError: the file is not here and cannot be fetched, or as ``find_story``.
+    """
+    if story is not None:
+        return find_story(game, story)
+    fetch_story(game)
+    path, md5 = find_story(game)
+    if md5 == MIT_ZORK1_MD5:
+        from pz_envs._editions import warn_once
+
+        warn_once(MIT_EDITION)
+    return path, md5
+
+
+def fetch_story(game: Game) -> None:
+    """Download a game's story if none is here and a freely licensed one exists.
+
+    Raises:
+        DataError: the download failed, or pz is offline.
+    """
+    if MIT_ZORK1_MD5 not in game.accepted or any(map(datasets.find_story, game.accepted)):
+        return
+    # Imported here: both import the catalog, which imports this package.
+    from pz_envs._editions import mark_as_told
+    from pz_envs._fetching import fetch_at_first_use
+
+    try:
+        if fetch_at_first_use(games.MIT_ZORK1, MIT_EDITION.note):
+            mark_as_told(MIT_EDITION)
+    except DataError as error:
+        raise DataError(f"{how_to_get(game)}   (It was not downloaded: {error})") from error
