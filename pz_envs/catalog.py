@@ -28,7 +28,7 @@ from typing import Any, Literal
 import gymnasium
 from gymnasium.envs.registration import EnvSpec
 
-from pz_envs.errors import ConfigError, EnvError, PzError, did_you_mean
+from pz_envs.errors import ConfigError, EnvError, PzError, did_you_mean, install_command
 from pz_envs.families import EnvRow, Family, short_name
 from pz_envs.foreign import PARTNERS
 from pz_envs.textenv import AdaptedEnv, TextEnv
@@ -147,7 +147,8 @@ def register_all() -> None:
     """Register the environments that come with pz with Gymnasium; again, it changes nothing.
 
     Gymnasium's passive checker stays off: it expects bounded character sets, and ``check_env``
-    tests far more. No step limit is set.
+    tests far more. No step limit is set, and ``TextEnv`` enforces the order of calls itself. So
+    ``gymnasium.make`` adds no wrapper, and ``snapshot`` and ``restore`` work on what it returns.
     """
     for family in _shipped():
         _register(family)
@@ -167,10 +168,8 @@ def missing(row: EnvRow) -> str | None:
     """
     module = engine_module(row)
     if module is not None and importlib.util.find_spec(module) is None:
-        return (
-            f"The package `{module}` is not installed. "
-            f"Install it: pip install 'pz-envs[{row.extra}]'"
-        )
+        command = install_command(f"pz-envs[{row.extra}]")
+        return f"The package `{module}` is not installed. Install it: {command}"
     if row.family not in families():
         _factory(row)
     lack = find_family(row.family).missing
@@ -300,6 +299,7 @@ def _register(family: Family) -> None:
                 entry_point=row.entry_point,
                 vector_entry_point=f"pz_envs.vector:{row.id}",
                 kwargs=dict(row.kwargs),
+                order_enforce=False,
                 disable_env_checker=True,
             )
 

@@ -20,7 +20,8 @@ import gymnasium
 import numpy as np
 from numpy.typing import NDArray
 
-from pz_envs.errors import ConfigError, EnvError
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
+from pz_envs.errors import ConfigError, EnvError, did_you_mean
 from pz_envs.replies import parse_reply
 from pz_envs.seeding import EpisodeSeeds, derive_seed, task_at
 
@@ -119,6 +120,10 @@ def task_index(options: Mapping[str, Any], tasks: int) -> int:
     return index
 
 
+class _NoEpisodeError(EnvError, gymnasium.error.ResetNeeded):
+    """``step`` was called without an episode; Gymnasium's own error for that catches it too."""
+
+
 class Snapshot(NamedTuple):
     """A saved episode: the wrapper's header (JSON) and the engine's own bytes."""
 
@@ -137,6 +142,7 @@ class Snapshot(NamedTuple):
 
         Raises:
             EnvError: ``data`` is no snapshot, or a damaged one.
+            DataError: a later release of pz took it.
         """
         if len(data) < 12 or data[:4] != _SNAPSHOT_MAGIC:
             raise EnvError(f"restore() needs bytes from snapshot(); got {len(data)} other bytes")
@@ -144,7 +150,9 @@ class Snapshot(NamedTuple):
         # The checksum covers the length too: a flipped length would cut the header elsewhere.
         if zlib.crc32(data[8:]) != checksum or 12 + length > len(data):
             raise EnvError("the snapshot is damaged (checksum differs); take a new one")
-        return cls(json.loads(data[12 : 12 + length]), data[12 + length :])
+        header = json.loads(data[12 : 12 + length])
+        check_format(header.get(FORMAT_KEY), "this snapshot")
+        return cls(header, data[12 + length :])
 
 
 class TextEnv(gymnasium.Env[str, str]):
@@ -167,10 +175,14 @@ class TextEnv(gymnasium.Env[str, str]):
     """The indices of the tasks that seeds choose from; None where each seed makes a task."""
     can_copy: bool = True
     """Whether ``copy.deepcopy`` and ``pickle`` take the whole engine along."""
+    _reset_options: ClassVar[tuple[str, ...] | None] = ("index", "expert")
+    """The options that ``reset`` takes; None takes any, as do all classes from outside pz_envs."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         """Let every family take NumPy's numbers as its constructor's arguments."""
         super().__init_subclass__(**kwargs)
+        if not cls.__module__.startswith("pz_envs."):
+            cls._reset_options = None
         make = cls.__dict__.get("__init__")
         if make is not None:
 
@@ -254,7 +266,11 @@ class TextEnv(gymnasium.Env[str, str]):
             options: ``{"index": i}`` picks a task of a finite set in place of the seed.
                 ``{"expert": True}`` asks for the episode that ``expert_action`` is certified
                 for, where a family's expert needs one (Jericho walkthroughs).
+
+        Raises:
+            ConfigError: one of pz's own families has no such option; the episode goes on.
         """
+        self._check_options(options or {})
         self._outcome = None  # a reset that fails, or is interrupted, leaves no episode
         seed = None if seed is None else int(seed)
         super().reset(seed=seed)
@@ -282,10 +298,13 @@ class TextEnv(gymnasium.Env[str, str]):
     def step(self, action: str) -> tuple[str, float, bool, bool, Info]:
         """Send one reply; ``truncated`` is always False here (limits live in the rollout loop).
 
-        After an exception, an interrupt too, the episode is lost: the engine may be half way.
+        An action that is no text is refused, and the episode goes on. After any other exception,
+        an interrupt too, the episode is lost: the engine may be half way.
         """
         if self._outcome is None or self._outcome.terminated:
-            raise EnvError("the episode is over or not begun; call reset() before step()")
+            raise _NoEpisodeError("the episode is over or not begun; call reset() before step()")
+        if not isinstance(action, str):
+            raise EnvError(f"an action must be text (str); got {action!r:.60}")
         try:
             self._steps += 1
             reply = parse_reply(action, self.reply_tag, self.reply_format)
@@ -319,6 +338,7 @@ class TextEnv(gymnasium.Env[str, str]):
         if self._outcome is None:
             raise EnvError("nothing to save; call reset() before snapshot()")
         header = {
+            FORMAT_KEY: FORMAT_VERSION,
             "family": self.family,
             "task_id": self._task_id,
             "max_score": self._max_score,
@@ -334,6 +354,7 @@ class TextEnv(gymnasium.Env[str, str]):
 
         Raises:
             EnvError: ``data`` is damaged or was taken from another family.
+            DataError: a later release of pz took it.
         """
         snapshot = Snapshot.from_bytes(data)
         header = snapshot.header
@@ -409,6 +430,26 @@ class TextEnv(gymnasium.Env[str, str]):
 
     # Internals.
 
+    def _check_options(self, options: Mapping[str, Any]) -> None:
+        allowed = self._reset_options
+        if allowed is None:
+            return
+        if not isinstance(options, Mapping):
+            raise ConfigError(f"the options of reset must be a dictionary; got {options!r:.60}")
+        for key, value in options.items():
+            if key in allowed or (key == "index" and value is None):
+                continue
+            if key == "index":
+                hint = " It has no numbered tasks; the seed decides the episode."
+            elif key == "seed":
+                hint = " The seed is an argument: reset(seed=...)."
+            else:
+                hint = did_you_mean(str(key)[:60].lower(), (*allowed, "seed"))
+            raise ConfigError(
+                f"reset of {self.family} has no option `{key!s:.60}`.{hint} "
+                f"Allowed: {', '.join(allowed)}"
+            )
+
     def _info(self, outcome: Outcome, *, format_error: bool) -> Info:
         return {
             "admissible_commands": outcome.admissible_commands,
@@ -435,6 +476,7 @@ class AdaptedEnv(TextEnv):
     """
 
     family = "gymnasium"
+    _reset_options = None  # they are the adapted environment's
     can_copy = False
 
     def __init__(self, env: gymnasium.Env[Any, Any]) -> None:

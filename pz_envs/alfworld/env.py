@@ -15,6 +15,7 @@ from typing import Any, ClassVar, Literal, get_args
 
 import numpy as np
 
+from pz_envs._legacy.snapshots import upgrade_household
 from pz_envs.alfworld.games import GENERATED, Game, Opened, Split, choose, load_games, open_game
 from pz_envs.alfworld.household import with_original_texts
 from pz_envs.alfworld.native import NOTHING, Household, Record
@@ -176,6 +177,8 @@ class ALFWorldEnv(TextEnv):
                 f"this snapshot is of engine={saved_by!r}, the environment plays the game on "
                 f"{self._extra['engine']!r}; restore it in an environment with the same engine"
             )
+        if isinstance(household, Household) and "searched" not in state:
+            state = upgrade_household(state, household.world.spots)
         household.set_state(state)
         self._extra["help"] = header["outcome"]["extra"]["help"]
         self._followed = followed

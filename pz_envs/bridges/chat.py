@@ -77,7 +77,10 @@ class Game:
         """
         if self.over:
             return _OVER
-        observation, _, terminated, truncated, self.info = self._env.step(command)
+        argument: object = command  # a model's tool call can hold any JSON value
+        if isinstance(argument, bool) or not isinstance(argument, str | int | float):
+            return f"The command must be text; got {argument!r:.60}. Nothing happened; try again."
+        observation, _, terminated, truncated, self.info = self._env.step(str(argument))
         self.over = terminated or truncated or self.info["steps"] >= self._max_turns
         return f"{observation}\n\n{_OVER}" if self.over else self._message(observation)
 

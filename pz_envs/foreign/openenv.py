@@ -56,6 +56,7 @@ class OpenEnv(TextEnv):
 
     family: ClassVar[str] = "openenv"
     can_copy = False
+    _reset_options = None  # the server checks them
 
     _sessions: ClassVar[defaultdict[str, set[Any]]] = defaultdict(set)
     _lock: ClassVar[threading.Lock] = threading.Lock()

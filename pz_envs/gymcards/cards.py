@@ -159,6 +159,7 @@ class GymCardsEnv(TextEnv):
 
     family: ClassVar[str] = "gymcards"
     can_snapshot: ClassVar[bool] = True
+    _reset_options = ("expert",)
     _label: str
 
     def __init__(

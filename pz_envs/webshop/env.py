@@ -15,8 +15,11 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
+from pz_envs._editions import warn_once
+from pz_envs._legacy.snapshots import is_same_shop_task
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
+from pz_envs.webshop import _BUILT_IN_SHOP
 from pz_envs.webshop.expert import oracle_action, reader_action, without_price
 from pz_envs.webshop.goals import (
     GoalKind,
@@ -25,7 +28,7 @@ from pz_envs.webshop.goals import (
     draw_like_original,
 )
 from pz_envs.webshop.session import ObservationMode, Session
-from pz_envs.webshop.sources import open_shop
+from pz_envs.webshop.sources import BUILT_IN, open_shop
 
 SEARCH_PLACEHOLDER = "search[<query>]"
 """The admissible command that stands for every search; sent literally, it searches for the goal."""
@@ -104,6 +107,8 @@ class WebShopEnv(TextEnv):
         self._shop = open_shop(str(source), num_products)
         self._goals = self._shop.goals(goals, price_seed)
         self._range = self._goals.in_split(split)
+        if source == BUILT_IN:
+            warn_once(_BUILT_IN_SHOP)
         self._sums = np.cumsum(self._goals.weights(self._range)) if draw == "faithful" else None
         self.task_range = self._range if draw == "uniform" else None
         self._name = f"webshop/{self._shop.name}/{goals}"
@@ -185,7 +190,7 @@ class WebShopEnv(TextEnv):
 
     def _load(self, engine: bytes, header: Mapping[str, Any]) -> None:
         state = json.loads(engine)
-        if state["identity"] != self._identity:
+        if not self._can_restore(state["identity"], state["index"], header):
             raise EnvError(
                 f"this snapshot is of another shop or price seed ({state['identity']}); this "
                 f"environment has {self._identity}: make it with the same source, num_products, "
@@ -195,6 +200,14 @@ class WebShopEnv(TextEnv):
         self._session.load(state["session"])
         self._past_observations = state["observations"]
         self._past_actions = state["actions"]
+
+    def _can_restore(self, identity: str, index: int, header: Mapping[str, Any]) -> bool:
+        if identity == self._identity:
+            return True
+        if index >= len(self._goals):
+            return False
+        task_id, goal = f"{self._name}/{index}", self._goals[index].instruction_text
+        return is_same_shop_task(header, identity, self._identity, task_id, goal)
 
     def _choose(self, seed: int, options: Mapping[str, Any]) -> int:
         if options.get("index") is not None:

@@ -22,11 +22,12 @@ from typing import IO, Any
 import numpy as np
 from numpy.typing import NDArray
 
+from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import DataError, InfraError
 from pz_envs.files import fsync_folder, sha256_file, write_atomic
 
 VERSION = 2
-"""Raised whenever an older reader would misread a newer folder."""
+"""The format that is written. Version 1 has the same files, and is read as it is."""
 
 _HEADER = "header.json"  # the file that makes a folder one of ours
 _FORMAT = "pz-webshop"
@@ -155,7 +156,7 @@ def open_folder(path: Path, remedy: str) -> Folder:
         remedy: what an error tells people to do, a sentence.
 
     Raises:
-        DataError: the header or a file is missing, cut short, or of another version; the message
+        DataError: the header or a file is missing, cut short, or of a later version; the message
             names the file.
     """
     header = path / _HEADER
@@ -165,7 +166,9 @@ def open_folder(path: Path, remedy: str) -> Folder:
         known, facts, files = (body["format"], body["version"]), body["facts"], body["files"]
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise DataError(f"{header} cannot be read ({error!r:.120}). {remedy}") from error
-    if known != (_FORMAT, VERSION):
+    if known[0] == _FORMAT and isinstance(known[1], int):
+        check_format(body.get(FORMAT_KEY, known[1]), header)
+    if known not in ((_FORMAT, 1), (_FORMAT, VERSION)):
         raise DataError(
             f"{header} has format {known[0]!r:.40} version {known[1]!r:.20}; this pz reads "
             f"{_FORMAT!r} version {VERSION}. {remedy}"

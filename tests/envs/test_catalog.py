@@ -12,6 +12,7 @@ import pytest
 import pz_envs
 from pz_envs import ConfigError, TextEnv, catalog, datasets
 from pz_envs.countdown.env import CountdownEnv
+from pz_envs.errors import install_command
 
 
 def test_every_row_is_registered_once_with_no_step_limit() -> None:
@@ -114,7 +115,7 @@ def test_a_package_that_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(catalog.importlib.util, "find_spec", lambda name: None)
     lack = pz_envs.missing(pz_envs.find("pz/Detective-v0"))
     assert lack is not None
-    assert "pip install 'pz-envs[jericho]'" in lack
+    assert install_command("pz-envs[jericho]") in lack
 
 
 @pytest.mark.data

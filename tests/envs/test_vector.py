@@ -271,7 +271,7 @@ def test_numpys_numbers_are_numbers() -> None:
         assert plainly.reset(seed=[4, 5])[0] == observations
     assert "3 tries" in infos["instruction"][0]
     with vector(COUNTDOWN, num_envs=1, numbers=np.array([3])) as listed:
-        assert "Numbers" in listed.reset(seed=0, options={"ignored": np.arange(2)})[0][0]
+        assert "Numbers" in listed.reset(seed=0, options={"expert": np.bool_(True)})[0][0]
 
 
 @pytest.mark.parametrize("part", [AsyncPool.send, AsyncPool.recv, batch_infos])

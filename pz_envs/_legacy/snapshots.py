@@ -1,0 +1,45 @@
+"""Reads the engine's part of snapshots that release 85e0d64 took."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from pz_envs._formats import FORMAT_KEY
+
+
+def upgrade_household(state: Mapping[str, Any], spots: Mapping[str, str]) -> Mapping[str, Any]:
+    """Return the state of ALFWorld's native engine with the facts ``visited`` and ``searched``.
+
+    They were not stored, and only the teacher reads them. It is taken to have seen the receptacles
+    that are open, were examined, or are where the player stands.
+
+    Args:
+        state: the saved facts by predicate.
+        spots: the place of each receptacle.
+    """
+    ((_, here),) = state["atlocation"]
+    visited = [[name] for name, spot in spots.items() if spot == here or [name] in state["checked"]]
+    return {"visited": visited, "searched": state["opened"], **state}
+
+
+def is_same_shop_task(
+    header: Mapping[str, Any], saved_identity: str, identity: str, task_id: str, instruction: str
+) -> bool:
+    """Return whether a WebShop snapshot is of the same task although its shop's hash differs.
+
+    The hash covers the nouns of titles, which were corrected after that release.
+
+    Args:
+        header: the snapshot's header.
+        saved_identity: the snapshot's ``hash/goals/price seed``.
+        identity: the same of the environment.
+        task_id: what the environment calls the snapshot's goal.
+        instruction: the text of that goal in the environment.
+    """
+    return (
+        FORMAT_KEY not in header
+        and saved_identity.partition("/")[2] == identity.partition("/")[2]
+        and header["task_id"] == task_id
+        and header["outcome"]["extra"]["goal"] == instruction
+    )
