@@ -23,6 +23,7 @@ from typing import Any, Literal
 from pz_agents._settings_file import read_settings_value
 from pz_agents.config import set_nested
 from pz_agents.runtime.ray import Draw, Trial, search
+from pz_agents.training._run_files import read_json, write_json
 from pz_envs.errors import ConfigError, InfraError, did_you_mean
 from pz_envs.files import write_atomic
 
@@ -277,7 +278,7 @@ def _remember(path: Path, described: Mapping[str, Any]) -> None:
     """Write down what is searched, or compare it with what was."""
     now = json.loads(json.dumps(described))
     if path.exists():
-        then = json.loads(path.read_text("utf-8"))
+        then = read_json(path)
         for key in now:
             if then.get(key) != now[key]:
                 raise ConfigError(
@@ -285,7 +286,7 @@ def _remember(path: Path, described: Mapping[str, Any]) -> None:
                     f"{now[key]} now; set it back, or search in another folder"
                 )
         return
-    write_atomic(path, json.dumps(now, indent=1))
+    write_json(path, now, indent=1)
 
 
 def _figure(metrics: Mapping[str, float], metric: str, sign: float) -> float:

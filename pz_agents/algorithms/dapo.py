@@ -54,6 +54,9 @@ class Options(grpo.Options):
     overlong_cache: int = pydantic.Field(default=4096, ge=1)
     """The punishment begins this many tokens before the limit."""
 
+    overlong_factor: float = pydantic.Field(default=1.0, ge=0)
+    """Factor on the punishment of long rollouts; 0 turns it off."""
+
     filter_overlong: bool = False
     """Leave rollouts cut by a limit on turns, tokens or time, or in mid-reply, out of the loss;
     their rewards still count in their groups' means."""
@@ -110,7 +113,7 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     played = len({name for name, reward in zip(names, rewards, strict=True) if reward == reward})
     lengths = [item.sampled_tokens for item in trajectories]
     penalties = overlong_penalty(lengths, options.overlong_limit, options.overlong_cache)
-    shaped = rewards + penalties
+    shaped = rewards + options.overlong_factor * penalties
     shaped[~group_advantages(rewards, names).used] = np.nan
     advantages = group_advantages(shaped, names, scale=options.scale)
     overlong = np.array([is_overlong(item) for item in trajectories], np.bool_)

@@ -73,6 +73,9 @@ class Options(MirrorOptions):
     success_reward: float = 1.0
     """The least reward that counts as success."""
 
+    singletons: bool = False
+    """Train on a group of one rollout too, with its reward as the advantage."""
+
     @pydantic.model_validator(mode="after")
     def _check(self) -> Options:
         if self.tau == 0 and (self.baseline == "log_mean_exp" or self.form != "simple"):
@@ -93,6 +96,7 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
         scale="none",
         baseline=options.baseline,
         tau=options.tau,
+        singletons=options.singletons,
     )
     if options.success_advantage is not None:
         advantages = reweight(

@@ -10,7 +10,6 @@ A game that the run never saw is played too: transfer to it is what can be measu
 
 from __future__ import annotations
 
-import json
 import pickle
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -38,10 +37,12 @@ from pz_agents.search.planner import (
 )
 from pz_agents.search.tree import Floats
 from pz_agents.training import checkpoint
+from pz_agents.training._run_files import check_json_format, read_json
 from pz_agents.types import Action, Episode, Ids, Trajectory, Turn
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel, device_names
 from pz_agents.worldmodel.texts import FrozenEncoder, Texts, state_text
+from pz_envs._formats import NewerFormatError
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.seeding import generator
 
@@ -380,6 +381,11 @@ class UniZeroAgent(PriorZeroAgent):
 def make_world_model(settings: UniZeroSettings) -> tuple[WorldModel, Texts]:
     """Return a fresh world model and what numbers the texts that it reads."""
     spec = settings.text_encoder
+    if settings.network.text_width and not spec:
+        raise ConfigError(
+            f"`network.text_width` is {settings.network.text_width}, and there is no "
+            "`text_encoder` that gives such vectors. Name one, or leave the width out"
+        )
     encoder = FrozenEncoder(spec, settings.device) if spec else None
     width = encoder.width if encoder else 0
     # The first weights are drawn on the CPU, so that they are the same on every device.
@@ -389,6 +395,7 @@ def make_world_model(settings: UniZeroSettings) -> tuple[WorldModel, Texts]:
 
 def load_weights(model: WorldModel, policy: Path) -> None:
     """Read a policy's weights into a model of the same sizes."""
+    check_json_format(policy / "config.json")
     path = policy / "model.pt"
     try:
         model.load_state_dict(torch.load(path, weights_only=True, map_location="cpu"))
@@ -413,11 +420,11 @@ def policy_folder(folder: Path) -> Path:
 def read_policy(folder: Path) -> tuple[UniZeroSettings, Mapping[str, Sequence[str]]]:
     """Return a policy's settings, and the commands of each game that was played."""
     try:
-        saved = json.loads((folder / "config.json").read_text("utf-8"))
-        commands = json.loads((folder / "commands.json").read_text("utf-8"))
-    except (OSError, ValueError) as error:
+        saved = read_json(folder / "config.json")
+        commands = read_json(folder / "commands.json")
+    except NewerFormatError:
+        raise
+    except DataError as error:
         raise DataError(f"{folder} is no whole policy: {error}") from None
     kind = load_trainer(saved.get("algorithm", "unizero")).Settings
-    # How an earlier version trained it does not matter to who plays it.
-    values = kind.with_constants(saved) | {"preset": ""}
-    return parse_settings(kind, values, str(folder)), commands
+    return parse_settings(kind, {**saved, "preset": ""}, str(folder)), commands

@@ -17,7 +17,7 @@ from __future__ import annotations
 import json
 import math
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -29,6 +29,7 @@ from numpy.typing import NDArray
 from torch import Tensor
 from torch.nn.utils.rnn import pad_sequence
 
+from pz_agents._legacy.checkpoints import upgrade_priorzero_state
 from pz_agents.algorithms.losses import (
     Loss,
     clipped_policy_loss,
@@ -51,6 +52,7 @@ from pz_agents.priorzero.settings import (
 from pz_agents.search.planner import visit_policy
 from pz_agents.search.tree import Floats
 from pz_agents.training import checkpoint
+from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.policy import reference_of
 from pz_agents.training.settings import RankSettings
 from pz_agents.training.update import Step, Updater, autocast_type, learning_device
@@ -67,9 +69,6 @@ if TYPE_CHECKING:
 
 FOLDER = "language"
 """Where a checkpoint keeps the language model; ``model`` in there is what ``load_model`` takes."""
-
-CLIP = 0.2
-"""How far the clipped policy gradient lets the ratio go from 1, on both sides (PPO, 2017)."""
 
 _MERGED = "start"
 _STATE = "language.pt"
@@ -540,15 +539,13 @@ class LanguageLearner(Updater):
         Of a model with an adapter it is the adapter alone.
         """
         self.model.save(Path(folder) / "model")
-        torch.save(self.checkpoint(Path(folder)), Path(folder) / _STATE)
+        write_tensors(Path(folder) / _STATE, self.checkpoint(Path(folder)))
 
     def load(self, folder: Path) -> None:
         """Go on from ``save``, bit for bit; what the KL is to stays as it was."""
-        saved: Mapping[str, Any] = torch.load(
-            Path(folder) / _STATE, weights_only=True, map_location="cpu"
-        )
-        # An earlier version kept the counters beside the weights.
-        self.resume({"state": saved, **saved}, Path(folder))
+        folder = Path(folder)
+        saved = read_tensors(folder / _STATE)
+        self.resume(upgrade_priorzero_state(saved, self.module, folder), folder)
         self.model.version += 1
 
     def _lessons(self, decisions: Sequence[Decision]) -> list[Lesson]:
@@ -565,7 +562,7 @@ class LanguageLearner(Updater):
             if settings.sft_weight > 0 and np.any(decision.visits):
                 visits = np.asarray(decision.visits, np.float64)
                 # In shares of the most visited, so that `visit_policy` takes counts and shares.
-                shares = visit_policy(visits / visits.max(), 1.0)
+                shares = visit_policy(visits / visits.max(), settings.target_temperature)
             lessons.append(Lesson(decision, shares, float(advantage) if is_paid else None))
         return lessons
 
@@ -686,7 +683,7 @@ def reinforcement(
     old = [lesson.old for lesson in lessons if lesson.old is not None]
     ratios = ratio(played, torch.cat(old) if old else played.detach(), mask)
     if settings.rft == "clipped":
-        losses = clipped_policy_loss(ratios, advantages, mask, CLIP, CLIP)
+        losses = clipped_policy_loss(ratios, advantages, mask, settings.clip, settings.clip)
     else:
         losses = policy_gradient_loss(played, advantages, mask)
     return {

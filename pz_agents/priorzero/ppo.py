@@ -25,6 +25,7 @@ import numpy as np
 import pydantic
 import torch
 
+from pz_agents._legacy.checkpoints import upgrade_priorzero_ppo_state
 from pz_agents.algorithms import load_algorithm
 from pz_agents.algorithms.ppo import CriticSettings
 from pz_agents.config import Settings, accept_names, accepted_names
@@ -39,6 +40,7 @@ from pz_agents.priorzero.trials import AnswerPrior, RewardSettings, State, Trial
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.rollout.programs import single
 from pz_agents.runtime import Resources, Runtime, open_runtime
+from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.critic import Critic, policy_and_critic
 from pz_agents.training.fleet import (
     Fleet,
@@ -364,15 +366,14 @@ class PpoGuidance(Guidance):
         if self._critic:
             self._critic.save(into)
             state["critic"] = self._critic.state()
-        torch.save(state, into / _STATE)
+        write_tensors(into / _STATE, state)
 
     def load(self, folder: Path) -> None:
         """Go on from ``save``, bit for bit."""
         source = folder / FOLDER
-        state = torch.load(source / _STATE, weights_only=True, map_location="cpu")
-        if "policy" not in state:  # an earlier version kept its parts elsewhere
-            optimizer = torch.load(source / "optimizer" / "policy.pt", weights_only=True)
-            state["policy"] = {**state, "optimizer": optimizer, "state": state["learner"]}
+        state = upgrade_priorzero_ppo_state(
+            read_tensors(source / _STATE), self._learner.module, source
+        )
         self._learner.resume(state["policy"], source)
         if self._critic:
             self._critic.load(source, state["critic"])

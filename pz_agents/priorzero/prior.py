@@ -48,13 +48,6 @@ LABEL = "Action:"
 REASONING = "Reasoning:"
 """Stands before the thoughts."""
 
-TOP = 5
-"""Commands that a ranked list is asked for."""
-TRIES = 3
-"""Attempts, each with a seed of its own, before a judgement counts as failed."""
-SECONDS = 30.0
-"""No attempt begins later than this after the first."""
-
 _FLOOR = 1e-9
 """The share of a command that a ranked list leaves out."""
 _MOST_REMEMBERED = 4096
@@ -95,6 +88,12 @@ class LanguageSettings(Settings):
     """Most past turns that the prompt shows; fewer where they do not fit."""
     max_new_tokens: int = Field(default=256, ge=1)
     """Most tokens of a ranked list or of a line of reasoning."""
+    top: int = Field(default=5, ge=1)
+    """Length of the ranked list that kind ``generate`` asks for."""
+    tries: int = Field(default=3, ge=1)
+    """Attempts, each with its own seed, before the prior of a state counts as failed."""
+    seconds: float = Field(default=30.0, gt=0)
+    """No further attempt starts later than this many seconds after the first."""
 
     @property
     def reasoning(self) -> bool:
@@ -198,15 +197,15 @@ class LanguagePrior:
     def judge(self, moments: Sequence[Moment]) -> list[Opinion]:
         """Return one opinion a moment, in order; a failure is an opinion without scores.
 
-        A failed attempt is made again with another seed, at most ``TRIES`` times in all and not
-        after ``SECONDS``. Every moment's ``latency`` is its share of the call's time.
+        A failed attempt is made again with another seed, at most `tries` times in all and not
+        after `seconds`. Every moment's ``latency`` is its share of the call's time.
         """
         began = time.monotonic()
         opinions = [Opinion()] * len(moments)
         retries = [0] * len(moments)
         waiting = list(range(len(moments)))
-        for attempt in range(TRIES):
-            if not waiting or (attempt and time.monotonic() - began > SECONDS):
+        for attempt in range(self.settings.tries):
+            if not waiting or (attempt and time.monotonic() - began > self.settings.seconds):
                 break
             answers = self._attempt([moments[number] for number in waiting], attempt)
             for number, answer in zip(waiting, answers, strict=True):
@@ -349,7 +348,7 @@ class RankingPrior(LanguagePrior):
 
     def prefix(self, moment: Moment) -> Ids:
         """Return the ids of the prompt; see ``LanguagePrior``."""
-        return self._prompt(moment, self.settings.max_new_tokens, top=TOP)
+        return self._prompt(moment, self.settings.max_new_tokens, top=self.settings.top)
 
     def candidates(self, commands: Sequence[str]) -> list[Ids]:
         """Return the ids of each command as the first line of a list."""
@@ -359,7 +358,7 @@ class RankingPrior(LanguagePrior):
         self, prefix: Ids, commands: Sequence[str], visits: Floats, played: int, advantage: float
     ) -> Decision:
         """Return a stored turn with the list of the most visited; see ``LanguagePrior``."""
-        order = np.argsort(-np.asarray(visits), kind="stable")[:TOP]
+        order = np.argsort(-np.asarray(visits), kind="stable")[: self.settings.top]
         best = [commands[place] for place in order if visits[place] > 0]
         lines = "\n".join(f"{rank}. {command}" for rank, command in enumerate(best, start=1))
         return Decision(

@@ -5,12 +5,12 @@ The defaults are UniZero's for text games; PriorZero's are its paper's (``traini
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 import pydantic
 
+from pz_agents._legacy.run_settings import LOSS_SETTINGS, flatten_loss_section
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, make_prior
 from pz_agents.search.planner import PriorSettings, SearchSettings
@@ -20,12 +20,6 @@ from pz_agents.worldmodel.network import NetworkSettings
 from pz_agents.worldmodel.replay import ReplaySettings
 from pz_envs.errors import ConfigError
 
-LOSS = (
-    *("latent_weight", "reward_weight", "policy_weight", "value_weight", "entropy_weight"),
-    *("discount", "td_steps"),
-)
-"""Settings of `learner` that earlier versions had in a section of their own, `learner.loss`."""
-
 
 class UniZeroSettings(RunSettings):
     """What a run with a world model depends on."""
@@ -33,26 +27,6 @@ class UniZeroSettings(RunSettings):
     own_algorithm: ClassVar[str] = "unizero"
 
     free: ClassVar[frozenset[str]] = RunSettings.free | {"device"}
-
-    constants: ClassVar[Mapping[str, Any]] = {
-        "wm_every": 1,
-        "off_policy": 0,
-        "network.text_width": 0,
-        "learner.weight_decay": 1e-4,
-        "learner.max_grad_norm": 10.0,
-        "learner.target_rate": 0.05,
-        "learner.reward_weight": 1.0,
-        "learner.policy_weight": 1.0,
-        "replay.beta": 0.4,
-        "search.c_base": 19652.0,
-        "search.gumbel_scale": 1.0,
-        "search.seconds": None,
-        "root.adaptive_base": 0.3,
-        "root.adaptive_gain": 0.4,
-        "root.noise_alpha": 0.3,
-    }
-    """Settings of earlier versions that have one value now. Files and ids of benchmark cells still
-    name them."""
 
     envs: tuple[str, ...] = ()
     """Further games that the same models play and learn."""
@@ -68,6 +42,12 @@ class UniZeroSettings(RunSettings):
 
     replay_ratio: float = pydantic.Field(default=0.25, gt=0)
     """The world model's updates a collected turn."""
+
+    wm_every: int = pydantic.Field(default=1, ge=1)
+    """The world model learns every so many steps, and then takes the updates of all of them."""
+
+    off_policy: int = pydantic.Field(default=0, ge=0)
+    """Collections that a step's episodes wait for before they enter the replay; 0: none."""
 
     temperature: float = pydantic.Field(default=0.25, ge=0)
     """While collecting, commands are drawn from visits^(1 / temperature)."""
@@ -107,77 +87,20 @@ class UniZeroSettings(RunSettings):
         return tuple(dict.fromkeys((self.env, *self.envs)))
 
     def identity(self) -> dict[str, Any]:
-        """Return the settings that weights depend on, constants included."""
-        values = self.with_constants(super().identity())
+        """Return the settings that weights depend on, in the sections that cell ids have."""
+        values = super().identity()
         learner = values["learner"]
-        # Ids are older than `learner` as one section, and keep the two of before.
-        learner["loss"] = {name: learner.pop(name) for name in LOSS}
-        return values
-
-    @classmethod
-    def with_constants(cls, values: dict[str, Any]) -> dict[str, Any]:
-        """Return ``values``, in which each constant has its value from now on."""
-        values = _flatten_loss(values)
-        for place, constant in cls.constants.items():
-            section, name = _section_of(values, place)
-            if section is not None:
-                section[name] = constant
+        learner["loss"] = {name: learner.pop(name) for name in LOSS_SETTINGS}
         return values
 
     @pydantic.model_validator(mode="before")
     @classmethod
     def _read_loss(cls, values: Any) -> Any:
-        return _flatten_loss(values) if isinstance(values, Mapping) else values
-
-    @classmethod
-    def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:
-        """Leave out what is constant now; refuse another value."""
-        values = copy.deepcopy(values)
-        for place, constant in cls.constants.items():
-            section, name = _section_of(values, place)
-            if section is not None and section.pop(name, constant) != constant:
-                raise ConfigError(f"`{place}` can no longer be set: it is {constant}. Leave it out")
-        return values
-
-
-def _flatten_loss(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return ``values`` with what earlier versions had in `learner.loss` as part of `learner`.
-
-    Raises:
-        ConfigError: a setting has two different values in its two places.
-    """
-    learner = values.get("learner")
-    loss = learner.get("loss") if isinstance(learner, Mapping) else None
-    if not isinstance(learner, Mapping) or not isinstance(loss, Mapping):
-        return dict(values)
-    rest = {name: value for name, value in learner.items() if name != "loss"}
-    for name in sorted(loss.keys() & rest.keys()):
-        if loss[name] != rest[name]:
-            raise ConfigError(
-                f"`learner.loss.{name}` ({loss[name]!r}) and `learner.{name}` ({rest[name]!r}) are "
-                "one setting and differ; leave one out"
-            )
-    return {**values, "learner": {**rest, **loss}}
-
-
-def _section_of(values: Any, place: str) -> tuple[dict[str, Any] | None, str]:
-    """Return the settings that the last word of a dotted place is in, None without them."""
-    *sections, name = place.split(".")
-    for section in sections:
-        values = values.get(section) if isinstance(values, dict) else None
-    return (values if isinstance(values, dict) else None), name
+        return flatten_loss_section(values) if isinstance(values, Mapping) else values
 
 
 class GuidedSettings(RankSettings, UniZeroSettings):
     """UniZero's settings, a language model that guides the search, and when which half learns."""
-
-    constants: ClassVar[Mapping[str, Any]] = {
-        **UniZeroSettings.constants,
-        "llm_every": 1,
-        "language.top": 5,
-        "language.tries": 3,
-        "language.seconds": 30.0,
-    }
 
     language: Annotated[
         LanguageSettings | None,
@@ -196,6 +119,20 @@ class GuidedSettings(RankSettings, UniZeroSettings):
 
     wm_llm_ratio: float = pydantic.Field(default=0.5, gt=0, le=1)
     """The world model's share of all updates."""
+
+    llm_every: int = pydantic.Field(default=1, ge=1)
+    """The language model learns every so many steps, and then takes the updates of all of them.
+    Not in phase ``alternating``."""
+
+    @pydantic.model_validator(mode="after")
+    def _check_llm_every(self) -> Self:
+        if self.phase == "alternating" and self.llm_every != 1:
+            raise ConfigError(
+                f"`llm_every` is {self.llm_every}, but in phase `alternating` the language model "
+                "learns after `phase_updates`. Leave it out, or set `phase` to parallel or "
+                "sequential"
+            )
+        return self
 
     def identity(self) -> dict[str, Any]:
         """Return what weights depend on; ids have ``reason`` as ``score`` with `reasoning`."""
@@ -236,6 +173,10 @@ class LanguageLearnerSettings(WeightSettings):
     """Weight of the policy gradient on the played command's tokens; 0 leaves it out."""
     rft: Literal["reinforce", "clipped"] = "reinforce"
     """Plain policy gradient, or PPO's clipped one."""
+    clip: float = pydantic.Field(default=0.2, gt=0, lt=1)
+    """How far ``clipped`` lets the policy ratio move from 1, on both sides."""
+    target_temperature: float = pydantic.Field(default=1.0, gt=0)
+    """The cross-entropy's target is visits^(1 / target_temperature), normalised."""
     critic: Literal["reward", "world_model"] = "reward"
     """What a decision's advantage is: the turn's reward, turns without one left out (v1); or
     the world model's n-step target less its value, normalised over all decisions of a call (v2)."""
@@ -253,12 +194,6 @@ class PriorZeroSettings(GuidedSettings):
     """A world model guided by a language model, which is trained on what the searches find."""
 
     own_algorithm: ClassVar[str] = "priorzero"
-
-    constants: ClassVar[Mapping[str, Any]] = {
-        **GuidedSettings.constants,
-        "language_learner.clip": 0.2,
-        "language_learner.target_temperature": 1.0,
-    }
 
     language_learner: LanguageLearnerSettings | None = LanguageLearnerSettings()
     """How the language model is trained; None: it stays as it is."""

@@ -19,8 +19,8 @@ from typing import Any, ClassVar, NamedTuple, TypeGuard
 
 import torch
 
-from pz_agents.config import parse_settings
 from pz_agents.models import starting_model
+from pz_agents.priorzero._delay import DelayedBatches
 from pz_agents.priorzero.agent import (
     Actor,
     PriorZeroAgent,
@@ -41,6 +41,7 @@ from pz_agents.priorzero.play import Game, Played, collected_figures, evaluate, 
 from pz_agents.priorzero.settings import GuidedSettings, PriorZeroSettings, UniZeroSettings
 from pz_agents.runtime import open_runtime
 from pz_agents.training import checkpoint
+from pz_agents.training._run_files import read_json, read_tensors, write_json, write_tensors
 from pz_agents.training.ranks import Team
 from pz_agents.training.rewards import load_function
 from pz_agents.training.run import Trainer
@@ -92,6 +93,7 @@ class UniZeroTrainer(Trainer):
         self.learner = WorldModelLearner(model, settings.learner)
         self.replay = Replay(self.texts, settings.replay)
         self.memory = Memory(self.replay, self.texts, read_instruction=settings.read_instruction)
+        self.delayed = DelayedBatches(self.texts, settings.off_policy)
         self.played: list[tuple[Game, list[Played]]] = []
         names = ("env_steps", "episodes", "failed_episodes", "barren_collections")
         self.counters = dict.fromkeys(names, 0)
@@ -214,7 +216,7 @@ class UniZeroTrainer(Trainer):
         counters["env_steps"] += sum(len(segment.actions) for segment in segments)
         if self.guidance is not None:
             counters["failed_priors"] += sum(episode.failed_priors for episode in episodes)
-        for segment in self.alter(segments) if self.alter else segments:
+        for segment in self.delayed.push(self.alter(segments) if self.alter else segments):
             self.replay.add(segment)
             for name in ("wm_turns", "llm_turns"):
                 self.owed[name] += len(segment.actions)
@@ -228,7 +230,7 @@ class UniZeroTrainer(Trainer):
     def _learn(self, step: int) -> dict[str, float]:
         """Do the step's updates of both halves; returns means over the updates."""
         settings, guidance = self.settings, self.guidance
-        due = updates(settings, self.owed)
+        due = updates(settings, self.owed, step)
         if guidance is None or not due.language:
             metrics = self._learn_world(step, due.world)
         else:
@@ -266,9 +268,9 @@ class UniZeroTrainer(Trainer):
         """Write both halves, what is remembered, and the policy that plays."""
         count, commands = self.order
         self.learner.save(folder / "learner.pt")
-        torch.save(self.replay.state(), folder / "replay.pt")
+        write_tensors(folder / "replay.pt", self.replay.state())
         origins = [segment.origin.plain() for segment in self.replay.segments]
-        torch.save({"margins": origins}, folder / "memory.pt")
+        write_tensors(folder / "memory.pt", {"margins": origins, "waiting": self.delayed.state()})
         vectors = {text: vector for text, vector in self.texts.vectors.items() if text < count}
         torch.save(vectors, folder / "vectors.pt")
         state = {
@@ -277,9 +279,9 @@ class UniZeroTrainer(Trainer):
             "texts": self.texts.strings()[:count],
             "commands": commands,
         }
-        write_atomic(folder / "run.json", json.dumps(state))
+        write_json(folder / "run.json", state)
         policy = folder / "policy"
-        write_atomic(policy / "config.json", json.dumps(self.settings.resolved(), indent=1))
+        write_json(policy / "config.json", self.settings.resolved(), indent=1)
         torch.save(self.learner.model.state_dict(), policy / "model.pt")
         listed = {env: list(map(self.texts.string, texts)) for env, texts in commands.items()}
         write_atomic(policy / "commands.json", json.dumps(listed))
@@ -288,15 +290,14 @@ class UniZeroTrainer(Trainer):
 
     def _load(self, resumed: Path) -> Mapping[str, Sequence[int]]:
         """Take over a checkpoint; returns the commands that each game's searches knew."""
-        # Refuse what an earlier version could do and this one cannot.
-        began = checkpoint.read_json(resumed / "policy" / "config.json")
-        parse_settings(type(self.settings), {**began, "preset": ""}, str(resumed))
         self.learner.load(resumed / "learner.pt")
-        state = checkpoint.read_json(resumed / "run.json")
+        state = read_json(resumed / "run.json")
         for text in state["texts"]:
             self.texts.intern(text)
         self.texts.vectors.update(torch.load(resumed / "vectors.pt", weights_only=True))
-        _load_replay(self.replay, resumed)
+        waiting = _load_replay(self.replay, resumed)
+        if self.settings.off_policy:
+            self.delayed.load_state(waiting)
         if self.guidance is not None:
             self.guidance.load(resumed)
         self.counters |= {name: state["counters"][name] for name in self.counters}
@@ -316,10 +317,12 @@ class PriorZeroTrainer(UniZeroTrainer):
         return kind(self.settings, source)
 
 
-def _load_replay(replay: Replay, folder: Path) -> None:
-    saved = torch.load(folder / "memory.pt", weights_only=True)
+def _load_replay(replay: Replay, folder: Path) -> Any:
+    """Fill ``replay`` from a checkpoint; return the state of the batches that wait to enter it."""
+    saved = read_tensors(folder / "memory.pt")
     origins = [Origin.of(*origin) for origin in saved["margins"]]
-    replay.load_state(torch.load(folder / "replay.pt", weights_only=True), origins)
+    replay.load_state(read_tensors(folder / "replay.pt"), origins)
+    return saved.get("waiting")
 
 
 def read_episodes(run: Path) -> Iterator[dict[str, Any]]:
@@ -334,7 +337,7 @@ def read_episodes(run: Path) -> Iterator[dict[str, Any]]:
             f"{run} has no checkpoint of unizero, priorzero or priorzero-ppo. Name the folder "
             "that such a run was given as --out"
         )
-    strings = checkpoint.read_json(newest / "run.json")["texts"]
+    strings = read_json(newest / "run.json")["texts"]
     replay = Replay(Texts(1), ReplaySettings())
     _load_replay(replay, newest)
     for segment in replay.segments:
@@ -374,13 +377,15 @@ def collects(settings: UniZeroSettings, counters: Mapping[str, float]) -> bool:
     return at_once > 0 and _whole(at_once, counters["llm_owed"]) == 0
 
 
-def updates(settings: UniZeroSettings, counters: Mapping[str, float]) -> Updates:
-    """Return what is learned in a step, whose turns are counted already.
+def updates(settings: UniZeroSettings, counters: Mapping[str, float], step: int = 0) -> Updates:
+    """Return what is learned in ``step``, whose turns are counted already.
 
-    A half learns at least once where there are turns to learn from, but for a language model that
-    takes several updates at once: it learns when it is behind by so many.
+    A half is due every `wm_every` or `llm_every` steps. It then learns at least once if there are
+    turns to learn from. A language model that takes several updates at once waits until it is
+    behind by so many.
     """
-    world = _rounded(counters["wm_turns"] * settings.replay_ratio)
+    world_turns = 0 if step % settings.wm_every else counters["wm_turns"]
+    world = _rounded(world_turns * settings.replay_ratio)
     if not _learns_language(settings):
         return Updates(world, 0)
     odds, at_once = _odds(settings), settings.updates_per_rollout
@@ -388,7 +393,7 @@ def updates(settings: UniZeroSettings, counters: Mapping[str, float]) -> Updates
         if at_once:
             return Updates(0, _whole(at_once, counters["llm_owed"]))
         return Updates(0, _rounded(settings.phase_updates * odds))
-    if settings.phase == "alternating":
+    if settings.phase == "alternating" or step % settings.llm_every:
         return Updates(world, 0)
     if at_once:
         return Updates(world, _whole(at_once, counters["llm_owed"] + odds * world))

@@ -27,6 +27,7 @@ from typing import Any, Literal, get_args
 import numpy as np
 
 from pz_agents.types import Ids, LogProbs, Sample, Step, Trajectory
+from pz_envs._formats import NewerFormatError
 from pz_envs.errors import DataError, InfraError
 from pz_envs.files import fsync_folder, locked, take_lock, use_write_ahead_log
 from pz_envs.seeding import derive_seed
@@ -84,6 +85,7 @@ class ExperienceStore:
 
     def __init__(self, path: Path | str, role: Role = "both") -> None:
         self.path = Path(path)
+        check_store_format(self.path)
         self.path.parent.mkdir(parents=True, exist_ok=True)
         self._role = role
         self._locks: list[int] = []
@@ -406,11 +408,32 @@ def _open(path: Path, role: Role) -> sqlite3.Connection:
         raise DataError(_set_aside(path, role, error)) from error
     if written != _SCHEMA_VERSION:
         db.close()
-        raise DataError(
-            f"{path} has schema version {written}; this program writes {_SCHEMA_VERSION}. "
-            "Use the program that wrote it, or another file"
-        )
+        raise _version_error(path, written)
     return db
+
+
+def _version_error(path: Path, written: str) -> DataError:
+    versions = f"{path} has schema version {written}; this program writes {_SCHEMA_VERSION}."
+    if written.isdecimal() and int(written) > int(_SCHEMA_VERSION):
+        return NewerFormatError(f"{versions} Nothing was changed. Upgrade pz to open it.")
+    return DataError(f"{versions} Use the program that wrote it, or another file")
+
+
+def check_store_format(path: Path) -> None:
+    """Refuse a store of a later release without touching it. A missing or damaged one passes.
+
+    Raises:
+        NewerFormatError: the store has a higher schema version.
+    """
+    # As `immutable`, SQLite makes no journal and takes no lock.
+    address = f"{path.resolve().as_uri()}?mode=ro&immutable=1"
+    try:
+        with contextlib.closing(sqlite3.connect(address, uri=True)) as db:
+            row = db.execute("SELECT v FROM meta WHERE k = 'schema_version'").fetchone()
+    except sqlite3.Error:
+        return
+    if row and isinstance(error := _version_error(path, str(row[0])), NewerFormatError):
+        raise error
 
 
 def _schema_version(db: sqlite3.Connection) -> str:
@@ -490,6 +513,11 @@ def decode(blob: bytes) -> Trajectory:
     Raises:
         DataError: the bytes are damaged or no trajectory.
     """
+    if blob[:3] == _MAGIC[:3] and _MAGIC[3:] < blob[3:4] <= b"9":
+        raise NewerFormatError(
+            f"a stored trajectory has format {blob[:4].decode()}, and this pz reads "
+            f"{_MAGIC.decode()}. Upgrade pz to open it."
+        )
     if len(blob) < 12 or blob[:4] != _MAGIC:
         raise DataError(f"these {len(blob)} bytes are no stored trajectory")
     length, checksum = struct.unpack("<II", blob[4:12])

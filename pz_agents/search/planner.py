@@ -31,12 +31,6 @@ from pz_envs.errors import ConfigError
 
 _RULES = {"puct": kernels.PUCT, "lightzero": kernels.LIGHTZERO, "gumbel": kernels.GUMBEL}
 
-C_BASE = 19652.0
-"""Visits after which the prior weighs visibly more (MuZero, 2020)."""
-
-NOISE_ALPHA = 0.3
-"""Concentration of the Dirichlet noise at the root (MuZero, 2020)."""
-
 
 class SearchSettings(Settings):
     """How a search descends and how long."""
@@ -44,7 +38,7 @@ class SearchSettings(Settings):
     simulations: int = Field(default=25, ge=1, le=100_000)
     """Descents a root; each ends at one new leaf, or at a node without actions."""
     rule: Literal["puct", "lightzero", "gumbel"] = "puct"
-    """``puct``: q' + (c_init + log((N + C_BASE + 1) / C_BASE)) sqrt(N + 1) p / (1 + n), where N
+    """``puct``: q' + (c_init + log((N + c_base + 1) / c_base)) sqrt(N + 1) p / (1 + n), where N
     counts the visits of a node's actions and n those of one; q' is q scaled to 0..1 by the tree's
     lowest and highest value, an unvisited action's q the mean of its node's value and its visited
     siblings' q; ties go to the first. ``lightzero``: sqrt(N) instead and random ties, by which the
@@ -56,6 +50,12 @@ class SearchSettings(Settings):
     """The least range of values that is scaled to 0..1."""
     considered: int = Field(default=16, ge=1)
     """Gumbel: the most root actions that take part in sequential halving."""
+    c_base: float = Field(default=19652.0, gt=0.0)
+    """Number of visits after which the prior's weight grows noticeably (MuZero, 2020)."""
+    gumbel_scale: float = Field(default=1.0, ge=0.0)
+    """Gumbel: factor on the root's noise while collecting. Evaluation has no noise."""
+    seconds: float | None = Field(default=None, gt=0.0)
+    """Time limit of one search; None: none. With a limit, results depend on the machine."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -157,18 +157,20 @@ class Planner:
 
     Args:
         settings: how to descend, and how often.
-        seconds: wall clock after which no wave begins; results then depend on the machine.
+        seconds: wall clock after which no wave begins; None: ``settings.seconds``.
     """
 
     def __init__(
         self, settings: SearchSettings | None = None, seconds: float | None = None
     ) -> None:
         self.settings = settings or SearchSettings()
+        seconds = self.settings.seconds if seconds is None else seconds
         self._seconds = math.inf if seconds is None else seconds
         self._rule = _RULES[self.settings.rule]
         done = np.arange(self.settings.simulations + 1, dtype=np.float64)
         under_root = done if self._rule == kernels.LIGHTZERO else done + 1.0
-        growth = np.log((done + C_BASE + 1.0) / C_BASE) + self.settings.c_init
+        c_base = self.settings.c_base
+        growth = np.log((done + c_base + 1.0) / c_base) + self.settings.c_init
         self._factor = growth * np.sqrt(under_root)
         self._considered = np.zeros((1, 1))
         if self._rule == kernels.GUMBEL:
@@ -266,7 +268,8 @@ class Planner:
         perturbed = np.log(np.maximum(roots.prior, 1e-300))
         if streams:
             pairs = zip(roots.counts.tolist(), streams, strict=True)
-            perturbed += np.concatenate([stream.gumbel(size=count) for count, stream in pairs])
+            noise = np.concatenate([stream.gumbel(size=count) for count, stream in pairs])
+            perturbed += self.settings.gumbel_scale * noise
         return perturbed
 
     def _grow(self, needed: int) -> None:
@@ -367,15 +370,21 @@ class PriorSettings(Settings):
 
     mode: Literal["mix", "adaptive", "replace", "off"] = "mix"
     """``mix``: (1 - w) world model + w language model with w = ``llm_prior_weight``; ``adaptive``:
-    w = 0.3 + 0.4 (1 - H / log n), H the entropy of the world model's policy over n actions, so
-    that the surer the world model, the larger w (PriorZero, 2026); ``replace``: w = 1; ``off``:
-    w = 0."""
+    w = adaptive_base + adaptive_gain (1 - H / log n), at most 1, H the entropy of the world model's
+    policy over n actions, so that the surer the world model, the larger w (PriorZero, 2026);
+    ``replace``: w = 1; ``off``: w = 0."""
     llm_prior_weight: float = Field(default=0.5, ge=0.0, le=1.0)
     """The language model's share in mode ``mix``."""
     temperature: float = Field(default=1.0, gt=0.0)
     """The language model's scores are divided by it before the softmax."""
     noise_weight: float = Field(default=0.25, ge=0.0, le=1.0)
     """Share of the noise while collecting; 0 when evaluating."""
+    noise_alpha: float = Field(default=0.3, gt=0.0)
+    """Concentration of the Dirichlet noise at the root (MuZero, 2020)."""
+    adaptive_base: float = Field(default=0.3, ge=0.0, le=1.0)
+    """The language model's smallest share in mode ``adaptive``."""
+    adaptive_gain: float = Field(default=0.4, ge=0.0, le=1.0)
+    """What a fully certain world model adds to that share in mode ``adaptive``."""
 
 
 def softmax(scores: NDArray[np.floating], temperature: float = 1.0) -> Floats:
@@ -416,7 +425,7 @@ def mix_prior(
     weight = 1.0 if settings.mode == "replace" else settings.llm_prior_weight
     if settings.mode == "adaptive":
         certainty = 1.0 - entropy(world) / np.log(len(world)) if len(world) > 1 else 1.0
-        weight = 0.3 + 0.4 * float(certainty)
+        weight = min(settings.adaptive_base + settings.adaptive_gain * float(certainty), 1.0)
     return np.asarray((1.0 - weight) * world + weight * other)
 
 
@@ -425,7 +434,7 @@ def add_noise(prior: Floats, generator: np.random.Generator, settings: PriorSett
     weight = settings.noise_weight
     if weight == 0.0 or len(prior) < 2:
         return prior
-    noise = generator.dirichlet(np.full(len(prior), NOISE_ALPHA))
+    noise = generator.dirichlet(np.full(len(prior), settings.noise_alpha))
     return np.asarray((1.0 - weight) * prior + weight * noise)
 
 

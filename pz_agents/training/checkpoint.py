@@ -3,8 +3,9 @@
 A checkpoint is written beside its final name, made durable, renamed, and only then are older ones
 deleted. Its manifest holds the sha256 of every file; a checkpoint with a damaged or missing file
 is passed over for the next older one, and a run of which none is whole is an error, never a
-silent start from nothing. Weights for another process to play with are published the same way. A
-full disk is noticed before a checkpoint is begun, and named as what it is anywhere else.
+silent start from nothing. A checkpoint of a later release is refused, never passed over. Weights
+for another process to play with are published the same way. A full disk is noticed before a
+checkpoint is begun, and named as what it is anywhere else.
 """
 
 from __future__ import annotations
@@ -23,8 +24,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pz_agents.rollout.store import check_store_format
+from pz_agents.training._run_files import check_json_format, read_json, write_json
+from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import ConfigError, DataError, InfraError
-from pz_envs.files import fsync_folder, sha256_file, write_atomic
+from pz_envs.files import fsync_folder, sha256_file
 
 MANIFEST = "manifest.json"
 LATEST = "latest.json"
@@ -94,7 +98,7 @@ def write_folder(
         "score": score,
         "versions": {name: _version(name) for name in _VERSIONS_OF},
     }
-    write_atomic(temporary / MANIFEST, json.dumps(manifest, indent=1, sort_keys=True))
+    write_json(temporary / MANIFEST, manifest, indent=1, sort_keys=True)
     if durable:
         for path in files:
             _fsync_file(path)
@@ -108,7 +112,11 @@ def write_folder(
 
 
 def problems(folder: Path) -> list[str]:
-    """Return what is wrong with a folder that ``write_folder`` wrote; empty when it is whole."""
+    """Return what is wrong with a folder that ``write_folder`` wrote; empty when it is whole.
+
+    Raises:
+        NewerFormatError: a later release wrote it.
+    """
     try:
         files = _manifest(folder)["files"].items()
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
@@ -181,6 +189,29 @@ def step_of(folder: Path) -> int:
     return int(folder.name.removeprefix("step_"))
 
 
+def check_formats(run: Path) -> None:
+    """Refuse a run's folder if a later release wrote a part of it. Nothing is changed.
+
+    Raises:
+        NewerFormatError: names the file.
+    """
+    folders = [*steps_in(run / "checkpoints"), run / "policy"]
+    manifests = [folder / MANIFEST for folder in folders]
+    for path in (run / "config.json", run / "weights" / LATEST, *manifests):
+        check_json_format(path)
+    check_store_format(run / "experience.db")
+
+
+def candidates(run: Path, resume: str) -> list[Path]:
+    """Return the checkpoints of which ``choose`` takes the first whole one. Nothing is changed."""
+    if resume == "never":
+        return []
+    source = run if resume in ("auto", "must") else Path(resume)
+    if source is not run and _NAME.fullmatch(source.name):
+        return [source]
+    return steps_in(source / "checkpoints")
+
+
 def choose(run: Path, resume: str) -> Path | None:
     """Return the checkpoint that a run goes on from; None begins anew.
 
@@ -243,7 +274,7 @@ def publish(weights: Path, write: Callable[[Path], None], step: int, version: in
     folder = weights / f"{number:08d}"
     write_folder(folder, write, durable=False)
     latest = {"number": number, "step": step, "version": version}
-    write_atomic(weights / LATEST, json.dumps(latest))
+    write_json(weights / LATEST, latest)
     for old in weights.iterdir():
         if old.is_dir() and old.name.isdigit() and int(old.name) <= number - _KEEP_PUBLISHED:
             shutil.rmtree(old)
@@ -252,10 +283,9 @@ def publish(weights: Path, write: Callable[[Path], None], step: int, version: in
 
 def newest_weights(weights: Path) -> Published | None:
     """Return the newest publication; None before the first."""
-    try:
-        latest = json.loads((weights / LATEST).read_text("utf-8"))
-    except FileNotFoundError:
+    if not (weights / LATEST).is_file():
         return None
+    latest = read_json(weights / LATEST)
     return Published(**latest, folder=weights / f"{latest['number']:08d}")
 
 
@@ -292,20 +322,11 @@ def _adopt(source: Path, run: Path) -> Path:
     return target
 
 
-def read_json(path: Path) -> Any:
-    """Return what a file of a checkpoint holds.
-
-    Raises:
-        DataError: it cannot be read.
-    """
-    try:
-        return json.loads(path.read_text("utf-8"))
-    except (OSError, ValueError) as error:
-        raise DataError(f"{path} cannot be read: {error}") from None
-
-
 def _manifest(folder: Path) -> Any:
-    return json.loads((folder / MANIFEST).read_text("utf-8"))
+    manifest = json.loads((folder / MANIFEST).read_text("utf-8"))
+    if isinstance(manifest, dict):
+        check_format(manifest.get(FORMAT_KEY), folder / MANIFEST)
+    return manifest
 
 
 def _free_name(path: Path) -> Path:

@@ -16,6 +16,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from pz_agents._legacy.checkpoints import upgrade_updater_state
 from pz_agents.algorithms import CriticRule, load_algorithm
 from pz_agents.algorithms.losses import Loss
 from pz_agents.algorithms.rows import TrainRow
@@ -27,6 +28,7 @@ from pz_agents.models.architecture import states_at
 from pz_agents.models.chat import without_progress_bars
 from pz_agents.models.protocol import Message, close_reply
 from pz_agents.models.transformers import Origin, TransformersModel
+from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.policy import (
     MicroBatch,
     PolicyUpdater,
@@ -172,14 +174,12 @@ class Critic(RowUpdater):
             weights["score.weight"] = self.module.score.weight
         with without_progress_bars():
             self._origin.save(self.module, folder / "critic", weights)
-        torch.save(self.checkpoint(folder), folder / "optimizer" / "critic.pt")
+        write_tensors(folder / "optimizer" / "critic.pt", self.checkpoint(folder))
 
     def load(self, folder: Path, state: Mapping[str, Any]) -> None:
         """Go on from what ``save`` wrote into ``folder`` and from ``state()``."""
-        saved = torch.load(
-            folder / "optimizer" / "critic.pt", weights_only=True, map_location="cpu"
-        )
-        self.resume({**saved, "state": state}, folder)
+        saved = {**read_tensors(folder / "optimizer" / "critic.pt"), "state": state}
+        self.resume(upgrade_updater_state(saved, self.module, folder / "critic"), folder)
 
     def _add_adapter(self, rank: int | Mapping[str, Any], seed: int) -> None:
         add_adapter(self.module.base_model, rank, seed)

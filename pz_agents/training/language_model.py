@@ -9,19 +9,20 @@ group is lost or trained on twice.
 from __future__ import annotations
 
 import contextlib
-import json
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pz_agents._legacy.checkpoints import upgrade_updater_state
 from pz_agents.models import load_model, starting_model
 from pz_agents.rollout import ExperienceStore, Lease
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.rollout.store import Role, check_free
 from pz_agents.runtime import open_runtime
 from pz_agents.training import checkpoint
+from pz_agents.training._run_files import read_json, read_tensors, write_tensors
 from pz_agents.training.fleet import Fleet, capacity, take_places
 from pz_agents.training.memory import advice
 from pz_agents.training.player import check, episode_figures
@@ -126,7 +127,7 @@ class LanguageModelTrainer(Trainer):
         # Before the first checkpoint only an explorer's episodes bind the trainer.
         begun = wait is not None and resume == "auto" and config.is_file()
         if begun and not checkpoint.steps_in(folder / "checkpoints"):
-            check_resumable(json.loads(config.read_text("utf-8")), settings, str(folder))
+            check_resumable(read_json(config), settings, str(folder))
 
     @staticmethod
     def may_restart(settings: Any, **parts: Any) -> bool:
@@ -274,26 +275,23 @@ class LanguageModelTrainer(Trainer):
 
     def save(self, folder: Path) -> None:
         """Write the policy, the optimizer, the counters, and the episodes that are left to use."""
-        import torch
-
         self.policy.save(folder / "policy")
         (folder / "optimizer").mkdir()
         saved = self.learner.checkpoint(folder)
-        torch.save(saved["optimizer"], folder / "optimizer" / "state.pt")
+        write_tensors(folder / "optimizer" / "state.pt", saved["optimizer"])
         state = {"step": self.done, "trained": saved["trained"], "learner": saved["state"]}
         if self.critic is not None:
             self.critic.save(folder)
             state["critic"] = self.critic.state()
-        torch.save(state, folder / "training_state.pt")
+        write_tensors(folder / "training_state.pt", state)
         self.store.snapshot(folder / "buffer" / "experience.db", unspent=True)
 
     def _load(self, resumed: Path) -> None:
-        import torch
-
-        load = partial(torch.load, weights_only=True, map_location="cpu")
-        state = load(resumed / "training_state.pt")
-        optimizer = load(resumed / "optimizer" / "state.pt")
-        self.learner.resume({**state, "optimizer": optimizer, "state": state["learner"]}, resumed)
+        state = read_tensors(resumed / "training_state.pt")
+        optimizer = read_tensors(resumed / "optimizer" / "state.pt")
+        saved = {**state, "optimizer": optimizer, "state": state["learner"]}
+        module = self.learner.module
+        self.learner.resume(upgrade_updater_state(saved, module, resumed / "policy"), resumed)
         if self.critic is not None:
             self.critic.load(resumed, state["critic"])
         _logger.info("resumed from step %d", self.done)

@@ -21,6 +21,7 @@ from typing import Any
 from pz_agents._settings_file import read_settings_file
 from pz_agents.algorithms import ALGORITHMS, load_algorithm
 from pz_agents.config import accepted_names
+from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import ConfigError, did_you_mean
 
 NONE = "none"
@@ -130,6 +131,7 @@ def read_config(path: Path) -> dict[str, Any]:
             the message has the command that does the same.
     """
     values = read_settings_file(path)
+    check_format(values.pop(FORMAT_KEY, None), path)
     if isinstance(values.get("buffer"), dict):
         raise ConfigError(f"{path} is a file of Trinity's. The same run is: {command(values)}")
     return values

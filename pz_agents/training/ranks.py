@@ -13,7 +13,6 @@ NCCL processes with a GPU each.
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import socket
@@ -39,13 +38,12 @@ from pz_agents.models import load_model
 from pz_agents.models.remote import limit_threads
 from pz_agents.models.transformers import HOST, default_device
 from pz_agents.runtime import Call, Runtime
-from pz_agents.training.checkpoint import read_json
+from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.fleet import rank_count, resources_of
 from pz_agents.training.policy import pack_rows, unpack_rows
 from pz_agents.training.settings import RunSettings, TrainSettings
 from pz_agents.training.update import PACKET, Step, Updater, packets
 from pz_envs.errors import InfraError, PzError
-from pz_envs.files import write_atomic
 
 dist: Any = torch.distributed
 """Not all of what is used here has types."""
@@ -417,7 +415,7 @@ class Team:
         """Write down how much ``updater`` takes at once, for the ranks that replace these."""
         limits = {name: getattr(updater, name) for name in ("budget", "longest", "out_of_memory")}
         known = self._read_limits() | {f"{updater.name} {self._layout}": limits}
-        write_atomic(self._limits, json.dumps(known, indent=1))
+        write_json(self._limits, known, indent=1)
 
     def recall_limits(self, updater: Updater) -> None:
         """Let ``updater`` take as much at once as ranks like these have written down."""

@@ -20,7 +20,6 @@ import contextlib
 import csv
 import gc
 import io
-import json
 import logging
 import math
 import os
@@ -32,6 +31,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
+from pz_agents._legacy.checkpoints import settings_path
 from pz_agents.algorithms import load_trainer
 from pz_agents.config import has_place, parse_settings, set_nested
 from pz_agents.errors import ModelError, PassTooLargeError, is_out_of_memory
@@ -41,6 +41,7 @@ from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.runtime import LostError, open_runtime
 from pz_agents.training import checkpoint
+from pz_agents.training._run_files import check_json_format, read_json, write_json
 from pz_agents.training.checkpoint import explain_full_disk, room_for_another
 from pz_agents.training.fleet import Fleet
 from pz_agents.training.metrics import (
@@ -175,14 +176,16 @@ def train(
 
     Raises:
         ConfigError: a setting is wrong, or differs from those the run in ``folder`` began with.
-        DataError: every checkpoint in ``folder`` is damaged.
+        DataError: every checkpoint in ``folder`` is damaged, or a later release wrote the run.
         InfraError: another process trains in ``folder``, or episodes keep failing.
         ModelError: the model cannot be trained, memory ran out, or its loss is no longer finite.
         LostError: a learner rank died, again and again; the same call resumes the run.
     """
     folder = Path(folder)
     trainer = load_trainer(settings.algorithm)
+    checkpoint.check_formats(folder)
     trainer.check_folder(settings, folder, resume, **parts)
+    _check_resume(settings, folder, resume)
     with _alone_in(folder), _explain_memory(trainer, settings):
         losses: Counter[int] = Counter()
         while True:
@@ -197,6 +200,20 @@ def train(
                 _logger.warning("%s; going on from the last checkpoint (step %d)", error, step)
             resume = "auto"
             gc.collect()  # the model, before it is loaded again
+
+
+def _check_resume(settings: Any, folder: Path, resume: str) -> None:
+    """Refuse settings that do not fit the checkpoint to resume, before the folder is changed."""
+    for candidate in checkpoint.candidates(folder, resume):
+        check_json_format(candidate / checkpoint.MANIFEST)
+        try:
+            check_resumable(read_json(settings_path(candidate)), settings, str(folder))
+        except PzError:
+            # Hashing a checkpoint is slow, so it is done only to see whether this one counts.
+            if not checkpoint.problems(candidate):
+                raise
+        else:
+            return
 
 
 @contextlib.contextmanager
@@ -236,16 +253,18 @@ def _train(
     """Train from the checkpoint there is until the end, or until a learner rank is lost."""
     resumed = checkpoint.choose(folder, resume)
     if resumed:
-        check_resumable(_settings_of(resumed), settings, str(folder))
+        check_resumable(read_json(settings_path(resumed)), settings, str(folder))
     policy = folder / "policy"
     done = checkpoint.step_of(resumed) if resumed else 0
     if resumed and done >= settings.steps and not checkpoint.problems(policy):
         return policy
     with explain_full_disk(folder), log_to(folder / "logs"), Interrupt() as interrupt:
-        write_atomic(folder / "config.json", json.dumps(settings.resolved(), indent=1))
+        if not (folder / "config.json").is_file():
+            _write_settings(folder, settings)  # an explorer may start while the model loads
         with contextlib.closing(kind(settings, folder, resumed, **parts)) as trainer:
             run = _Run(settings, folder, trainer, interrupt, done)
             try:
+                _write_settings(folder, settings)  # only now that nothing was refused
                 if not run.stopper.stopped and not run.finished:
                     run.take_steps(on_progress)
             except LostError as error:
@@ -373,12 +392,8 @@ class _Run:
         shutil.copyfile(self.folder / "config.json", folder / "config.json")
 
 
-def _settings_of(resumed: Path) -> Any:
-    """Return the settings that a checkpoint's run began with."""
-    path = resumed / "config.json"
-    if not path.is_file():
-        path = resumed / "policy" / "config.json"  # UniZero's earlier checkpoints
-    return checkpoint.read_json(path)
+def _write_settings(folder: Path, settings: Any) -> None:
+    write_json(folder / "config.json", settings.resolved(), indent=1)
 
 
 def _draw(folder: Path) -> None:
@@ -404,7 +419,7 @@ def read_settings(folder: Path) -> Any:
     path = folder / "config.json"
     if not path.is_file():
         return None
-    return settings_of({**json.loads(path.read_text("utf-8")), "preset": ""}, str(path))
+    return settings_of({**read_json(path), "preset": ""}, str(path))
 
 
 def resolve_from(run: Path, given: Mapping[str, Any]) -> dict[str, Any]:
@@ -514,11 +529,11 @@ def explore(
         InfraError: another process explores in ``folder``, or episodes keep failing.
     """
     folder = Path(folder)
+    checkpoint.check_formats(folder)
     if (folder / "config.json").is_file():
-        saved = json.loads((folder / "config.json").read_text("utf-8"))
-        check_resumable(saved, settings, str(folder))
+        check_resumable(read_json(folder / "config.json"), settings, str(folder))
     else:
-        write_atomic(folder / "config.json", json.dumps(settings.resolved(), indent=1))
+        _write_settings(folder, settings)
     if checkpoint.last_step(folder) >= settings.steps:
         return 0
     limit = (settings.batches_ahead + 1) * settings.groups_per_step
@@ -566,6 +581,7 @@ def bench(
         ConfigError: there is no checkpoint.
     """
     folder = Path(folder)
+    checkpoint.check_formats(folder)
     folders = list(reversed(checkpoint.steps_in(folder / "checkpoints")))
     if not folders:
         raise ConfigError(

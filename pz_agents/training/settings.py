@@ -12,6 +12,11 @@ from typing import Annotated, Any, ClassVar, Literal
 
 import pydantic
 
+from pz_agents._legacy.run_settings import (
+    MERGED_SETTINGS,
+    merge_schedule_settings,
+    spell_options_as_stored,
+)
 from pz_agents.algorithms import ALGORITHMS, imitates, load_algorithm
 from pz_agents.config import (
     EpisodeCount,
@@ -26,13 +31,11 @@ from pz_agents.training.metrics import MonitorName
 from pz_agents.training.mixture import DATA_ENV, DataSource, load_mixture
 from pz_agents.training.presets import fill_from_presets
 from pz_agents.training.schedules import EarlyStopping
+from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import ConfigError
 
 TRUNCATED_SAMPLING = ("top_p", "top_k", "min_p")
 """Settings of sampling that exist elsewhere and bias training."""
-
-EARLIER = frozenset({"plateau_patience", "kl_horizon"})
-"""Settings that earlier runs have; `TrainSettings` puts them into those that replaced them."""
 
 
 class RunSettings(Settings):
@@ -103,6 +106,7 @@ class RunSettings(Settings):
         if not isinstance(values, Mapping):
             return values
         given = accept_names(cls.own_algorithm, values)
+        check_format(given.pop(FORMAT_KEY, None), "the configuration")  # a run's config.json has it
         sections = {name for name in cls.model_fields if has_section(cls, name)}
         return cls._complete(fill_from_presets(given, cls.own_algorithm, sections))
 
@@ -328,12 +332,7 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
                     "sampled are too high and every policy ratio is too low by exactly the mass "
                     "that was kept. Remove it; `temperature` is allowed."
                 )
-        # Earlier runs had these as settings.
-        patience, horizon = values.pop("plateau_patience", 20), values.pop("kl_horizon", 10_000)
-        if isinstance(values.get("kl_target"), int | float):
-            values["kl_target"] = (values["kl_target"], horizon)
-        if values.get("schedule") == "plateau":
-            values["schedule"] = patience
+        values = merge_schedule_settings(values)
         if not values.get("datasets"):
             return values
         env = values.get("env") or DATA_ENV
@@ -463,7 +462,8 @@ def algorithm_options(settings: TrainSettings) -> Settings:
 
     algorithm = load_algorithm(settings.algorithm)
     defaults = algorithm.defaults
-    values = {**defaults.model_dump(), **accept_names("options", settings.options)}
+    given = spell_options_as_stored(accept_names("options", settings.options))
+    values = {**defaults.model_dump(), **given}
     for key in settings.options:
         if key in type(settings).model_fields and key not in type(defaults).model_fields:
             raise ConfigError(
@@ -488,7 +488,8 @@ def algorithm_options(settings: TrainSettings) -> Settings:
             f"{settings.algorithm} needs an environment's expert to correct the model, and "
             "`datasets` (--data) have none; take `--algorithm sft`, or give `--env` instead"
         )
-    if settings.group_size == 1 and algorithm.critic is None and not imitates(settings.algorithm):
+    compares = algorithm.critic is None and not getattr(options, "singletons", False)
+    if settings.group_size == 1 and compares and not imitates(settings.algorithm):
         raise ConfigError(
             f"`group_size` is 1, and {settings.algorithm} compares the attempts at one task; set "
             "2 or more, or take ppo, whose critic needs no other attempt"
@@ -537,7 +538,7 @@ def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str
     then: dict[str, Any] = {"algorithm": saved.get("algorithm")}
     if then["algorithm"] == settings.algorithm:
         kind = type(settings)
-        known = kind.model_fields.keys() | accepted_names(kind.own_algorithm).keys() | EARLIER
+        known = {*kind.model_fields, *accepted_names(kind.own_algorithm), *MERGED_SETTINGS}
         values = {key: value for key, value in saved.items() if key in known}
         then = parse_settings(kind, {**values, "preset": ""}, folder).resolved()
     free = set(settings.free)

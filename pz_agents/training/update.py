@@ -38,7 +38,6 @@ from pz_agents.errors import ModelError, PassTooLargeError, is_out_of_memory
 from pz_agents.models.adapters import add_adapter
 from pz_agents.models.architecture import decoder_layers
 from pz_agents.training.schedules import Schedule
-from pz_envs.errors import DataError
 from pz_envs.seeding import derive_seed
 
 if TYPE_CHECKING:
@@ -456,17 +455,7 @@ class Updater:
         return {"trained": {}, **saved}
 
     def resume(self, saved: Mapping[str, Any], folder: Path) -> None:
-        """Go on from ``checkpoint(folder)``, bit for bit, however many ranks wrote it.
-
-        Raises:
-            DataError: an earlier version wrote it without the weights.
-        """
-        if "trained" not in saved:
-            raise DataError(
-                "This checkpoint was written by an earlier version of pz-agents, which can finish "
-                "the run. Or begin another run, in another folder, with the checkpoint's policy as "
-                "`model`"
-            )
+        """Go on from ``checkpoint(folder)``, bit for bit, however many ranks wrote it."""
         self.load_state(saved["state"], {**saved["optimizer"], "state": {}})
         write = partial(self.team.scatter, self) if self.team else self.write_tensors
         for kind, tensors in self._saved_tensors(saved, folder):

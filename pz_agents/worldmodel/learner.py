@@ -30,16 +30,20 @@ from pydantic import Field
 
 from pz_agents.algorithms.losses import Loss, Totals
 from pz_agents.config import Settings
+from pz_agents.training._run_files import read_tensors
 from pz_agents.training.update import Step, Updater
 from pz_agents.worldmodel.kernels import IntegerProducts
 from pz_agents.worldmodel.network import (
+    LIMIT,
     LatentNorm,
     WorldModel,
     expectation,
     product_dtype,
+    transform,
     two_hot,
 )
 from pz_agents.worldmodel.replay import Batch, Replay
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.errors import DataError
 from pz_envs.files import write_atomic
 
@@ -50,18 +54,9 @@ ALARMS: Mapping[str, float] = {
 }
 """Beyond these a run is about to collapse; a negative bound is one that must not be undercut."""
 
-TARGET_RATE = 0.05
-"""Share of the new weights that the target network takes over after every update."""
-
-WEIGHT_DECAY = 1e-4
-"""Weight decay of AdamW, on parameters with two dimensions or more."""
-
-MAX_GRAD_NORM = 10.0
-"""Gradients are scaled down to this norm."""
-
 
 class LearnerSettings(Settings):
-    """How the world model is updated, and what its loss is; reward and policy have weight 1."""
+    """How the world model is updated, and what its loss is."""
 
     learning_rate: float = Field(default=1e-4, gt=0)
     """Learning rate of AdamW, betas .9 and .95."""
@@ -87,6 +82,21 @@ class LearnerSettings(Settings):
     td_steps: int = Field(default=5, ge=1)
     """Rewards summed before the bootstrap."""
 
+    reward_weight: float = Field(default=1.0, ge=0)
+    """Weight of the reward's cross-entropy."""
+
+    policy_weight: float = Field(default=1.0, ge=0)
+    """Weight of the policy's cross-entropy to the search's visits."""
+
+    weight_decay: float = Field(default=1e-4, ge=0)
+    """Weight decay of AdamW, on parameters with two dimensions or more."""
+
+    max_grad_norm: float = Field(default=10.0, gt=0)
+    """Gradients are scaled down to this norm."""
+
+    target_rate: float = Field(default=0.05, gt=0, le=1)
+    """Share of the new weights that the target network takes over after every update."""
+
 
 class WorldModelLearner(Updater):
     """Trains a world model, and lets a target network follow it."""
@@ -103,10 +113,10 @@ class WorldModelLearner(Updater):
         super().__init__(
             model,
             learning_rate=settings.learning_rate,
-            max_grad_norm=MAX_GRAD_NORM,
+            max_grad_norm=settings.max_grad_norm,
             autocast=torch.bfloat16 if quick or settings.precision == "bf16" else None,
             parameters=[
-                {"params": matrices, "weight_decay": WEIGHT_DECAY},
+                {"params": matrices, "weight_decay": settings.weight_decay},
                 {"params": vectors, "weight_decay": 0.0},
             ],
             betas=(0.9, 0.95),
@@ -174,6 +184,7 @@ class WorldModelLearner(Updater):
             "target": self.target.state_dict(),
             "optimizer": self.optimizer.state_dict(),
             **self.state(),
+            FORMAT_KEY: FORMAT_VERSION,
         }
         torch.save(state, buffer)
         write_atomic(path, buffer.getvalue())
@@ -185,7 +196,7 @@ class WorldModelLearner(Updater):
             DataError: the file is broken, or of a model of another size.
         """
         try:
-            state = torch.load(path, weights_only=True, map_location="cpu")
+            state = read_tensors(path)
             self.model.load_state_dict(state["model"])
             self.target.load_state_dict(state["target"])
             self.load_state(state, state["optimizer"])
@@ -196,7 +207,7 @@ class WorldModelLearner(Updater):
     def _follow(self) -> None:
         pairs = zip(self.target.parameters(), self.model.parameters(), strict=True)
         for followed, leading in pairs:
-            followed.lerp_(leading, TARGET_RATE)
+            followed.lerp_(leading, self.settings.target_rate)
 
 
 def alarms(metrics: Mapping[str, float]) -> list[str]:
@@ -253,20 +264,22 @@ def loss(model: WorldModel, target: WorldModel, batch: Batch, settings: LearnerS
     }
     total = (
         settings.latent_weight * parts["latent"]
-        + parts["reward"]
+        + settings.reward_weight * parts["reward"]
         + settings.value_weight * parts["value"]
-        + parts["policy"]
+        + settings.policy_weight * parts["policy"]
         - settings.entropy_weight * parts["entropy"]
     )
     with torch.no_grad():
         errors = (expectation(value_logits) - wanted).abs()
         priorities = (errors * alive).sum(1) / steps + 1e-6
+        clipped = transform(torch.maximum(wanted.abs(), rewards.abs())) > LIMIT
         metrics = {name: float(value) for name, value in parts.items()} | {
             "total": float(total),
             "policy_logit_max": float(logits.abs().max()) if len(logits) else 0.0,
             "latent_head_norm": float(imagined.norm(dim=-1).sum() / steps.sum()),
             "latent_std": float(seen.std(0).mean()),
             "value_error": float((errors * alive).sum() / alive.sum().clamp(min=1)),
+            "clipped_targets": float((clipped * alive).sum() / alive.sum().clamp(min=1)),
         }
     return Learned(total, priorities, metrics)
 

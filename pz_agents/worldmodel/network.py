@@ -57,6 +57,10 @@ class NetworkSettings(Settings):
     buckets: int = Field(default=BUCKETS, ge=64)
     """Buckets that the n-grams of texts are hashed into."""
 
+    text_width: int = Field(default=0, ge=0)
+    """Width of the vectors that replace the n-grams of observations; 0: n-grams. A run with a
+    `text_encoder` takes that encoder's width."""
+
     @property
     def window(self) -> int:
         """Tokens that a token attends to, itself included."""
@@ -122,7 +126,7 @@ class WorldModel(nn.Module):
     Args:
         settings: sizes.
         text_width: of a frozen encoder's vectors, which stand in place of the n-grams of
-            observations; 0: there is none.
+            observations; 0: as ``settings.text_width`` says.
 
     Raises:
         ConfigError: heads do not divide the width, or groups of eight do not with ``simnorm``.
@@ -136,7 +140,7 @@ class WorldModel(nn.Module):
             raise ConfigError(
                 f"embed={width} must be a multiple of heads={settings.heads}, and of 8 with simnorm"
             )
-        if text_width:
+        if text_width := text_width or settings.text_width:
             self.observation_features: nn.Module = nn.Linear(text_width, width)
         else:
             self.observation_features = nn.EmbeddingBag(settings.buckets, width, mode="mean")

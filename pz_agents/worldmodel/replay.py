@@ -23,9 +23,6 @@ from pz_agents.config import Settings
 from pz_agents.worldmodel.texts import Bags, Texts
 from pz_envs.errors import ConfigError
 
-BETA = 0.4
-"""How much of what priorities bias is undone by weights (Schaul et al. 2016)."""
-
 
 class ReplaySettings(Settings):
     """How much is kept and how it is drawn."""
@@ -38,6 +35,9 @@ class ReplaySettings(Settings):
 
     alpha: float = Field(default=0.6, ge=0, le=1)
     """How much priorities matter; 0 draws all windows alike."""
+
+    beta: float = Field(default=0.4, ge=0, le=1)
+    """How far importance weights correct the bias of priorities; 1 corrects all of it."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -229,7 +229,7 @@ class Replay:
             raise ConfigError("the replay is empty; play before learning")
         chances = self.probabilities()
         chosen = random.choice(len(chances), size=windows, p=chances)
-        weights = (len(chances) * chances[chosen]) ** -BETA
+        weights = (len(chances) * chances[chosen]) ** -self.settings.beta
         places = self.locate(chosen)
         factors = np.array([self._segments[owner].weight for owner, _ in places])
         batch = self._batch(places, td_steps, weights / weights.max() * factors)

@@ -80,7 +80,7 @@ def test_dapo_refuses_a_punishment_that_begins_before_the_first_token():
     assert dapo.Options(overlong_limit=10, overlong_cache=10).overlong_cache == 10
 
 
-def test_the_factor_of_dapos_punishment_is_one_or_turns_it_off():
+def test_the_factor_of_dapos_punishment_scales_it_or_turns_it_off():
     def options(factor):
         given = {"overlong_factor": factor, "overlong_limit": 10, "overlong_cache": 4}
         return algorithm_options(TrainSettings(algorithm="dapo", env="x", steps=1, options=given))
@@ -89,8 +89,10 @@ def test_the_factor_of_dapos_punishment_is_one_or_turns_it_off():
     assert options(1.0) == options(1)
     assert dapo.credit(played, options(1)).stats["overlong_penalty"] < 0
     assert dapo.credit(played, options(0)).stats["overlong_penalty"] == 0
-    with pytest.raises(ConfigError, match=r"`overlong_factor` is 0\.5; allowed are 1"):
-        options(0.5)
+    for factor in (0.5, 0.2):  # the long rollout earns 1 - factor, the short one 0
+        unscaled = options(factor).model_copy(update={"scale": "none"})
+        advantage = dapo.credit(played, unscaled).rows[0].advantages.max()
+        assert advantage == pytest.approx((1 - factor) / 2)
 
 
 def test_dapo_judges_groups_by_the_reward_before_the_punishment():

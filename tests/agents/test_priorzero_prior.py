@@ -11,7 +11,6 @@ from transformers import Qwen2ForCausalLM
 from pz_agents.errors import ModelError
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.priorzero import prior as priors
 from pz_agents.priorzero.prior import (
     LanguagePrior,
     LanguageSettings,
@@ -229,10 +228,9 @@ def test_a_generated_ranking_is_an_opinion():
     np.testing.assert_allclose(softmax(opinion.scores), [1 / 3, 0, 0, 2 / 3], atol=1e-8)
 
 
-def test_a_list_to_imitate_names_the_most_visited(monkeypatch):
+def test_a_list_to_imitate_names_the_most_visited():
     model = ScriptedModel(["-"])
-    monkeypatch.setattr(priors, "TOP", 2)
-    prior = make_prior(model, LanguageSettings(kind="generate"))
+    prior = make_prior(model, LanguageSettings(kind="generate", top=2))
     decision = prior.decision(prior.prefix(MOMENT), COMMANDS, np.array([1, 0, 5, 3]), 3, 1.0)
     assert model.decode(decision.ranking) == "1. take lamp\n2. look"
     assert decision.ranking[-1] == model.end_of_turn_id
@@ -310,15 +308,14 @@ def test_one_prompt_that_does_not_fit_spoils_no_other(settings):
     assert fine.scores is not None
 
 
-def test_no_attempt_begins_after_the_time_is_up(monkeypatch):
-    monkeypatch.setattr(priors, "SECONDS", 1e-9)
+def test_no_attempt_begins_after_the_time_is_up():
     asked = []
 
     def reply(prompt: str, seed: int) -> str:
         asked.append(seed)
         return "no idea"
 
-    prior = make_prior(ScriptedModel(reply), LanguageSettings(kind="generate"))
+    prior = make_prior(ScriptedModel(reply), LanguageSettings(seconds=1e-9, kind="generate"))
     (opinion,) = prior.judge([MOMENT])
     assert opinion.scores is None
     assert len(asked) == 1

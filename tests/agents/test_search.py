@@ -15,7 +15,7 @@ import pytest
 
 from pz_agents.errors import ModelError
 from pz_agents.search import Expansion, Leaves, Planner, Roots, SearchSettings, visit_policy
-from pz_agents.search.planner import C_BASE, halving_table
+from pz_agents.search.planner import halving_table
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 
@@ -148,7 +148,7 @@ class Reference:
         unseen = (node.state.value + sum(seen)) / (1 + len(seen))
         total = node.visits - 1
         under = total if settings.rule == "lightzero" else total + 1
-        factor = settings.c_init + math.log((total + C_BASE + 1) / C_BASE)
+        factor = settings.c_init + math.log((total + settings.c_base + 1) / settings.c_base)
         scores = []
         for action in range(node.state.count):
             q = node.q(action) if action in node.children else unseen
@@ -265,15 +265,14 @@ class Table:
 
 @pytest.mark.parametrize("simulations", [25, 80])
 @pytest.mark.parametrize("rule", ["puct", "gumbel"])
-def test_visits_agree_with_mctx(rule, simulations, monkeypatch):
+def test_visits_agree_with_mctx(rule, simulations):
     golden = json.loads(MCTX.read_text("utf-8"))
-    monkeypatch.setattr("pz_agents.search.planner.C_BASE", golden["c_base"])
     tables = golden["process"]
     lists = [np.flatnonzero(allowed) for allowed in tables["root_allowed"]]
     planner = Planner(
         SearchSettings(
             rule=rule, simulations=simulations, value_floor=golden["floor"],
-            considered=golden["considered"],
+            considered=golden["considered"], c_base=golden["c_base"],
         )
     )  # fmt: skip
     model = Table(tables, lists, planner.nodes_per_tree)

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
-from learner_cases import RECIPE, network
+from learner_cases import RECIPE
 from safetensors import safe_open
 from transformers import (
     AutoModelForCausalLM,
@@ -31,8 +31,6 @@ from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_agents.training import checkpoint
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
-from pz_agents.training.update import Updater
-from pz_envs.errors import DataError
 
 pytestmark = pytest.mark.timeout(200)
 
@@ -226,11 +224,6 @@ def test_a_run_with_rounded_weights_resumes_as_if_it_was_never_cut_short(tmp_pat
     left, right = (checkpoint.newest(tmp_path / name / "checkpoints") for name in ("cut", "whole"))
     assert (left / "training_state.pt").read_bytes() == (right / "training_state.pt").read_bytes()
     assert (left / "optimizer/state.pt").read_bytes() == (right / "optimizer/state.pt").read_bytes()
-
-
-def test_a_checkpoint_of_an_earlier_version_is_refused_with_what_to_do():
-    with pytest.raises(DataError, match=r"earlier version .* as `model`"):
-        Updater(network(), learning_rate=1, max_grad_norm=1).resume({"step": 1}, Path())
 
 
 def test_an_adapters_folder_has_the_settings_and_a_tokenizer_that_loads_alone(tmp_path):

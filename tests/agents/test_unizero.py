@@ -292,14 +292,22 @@ def test_the_agent_keeps_its_contract(tmp_path):
         agent.start([Episode(str(number), "toy", number) for number in range(4)])
 
 
-def test_a_run_with_a_setting_that_is_gone_is_played_and_not_resumed(tmp_path, monkeypatch):
-    resolved = UniZeroSettings.resolved
-    with monkeypatch.context() as patch:
-        patch.setattr(UniZeroSettings, "resolved", lambda self: resolved(self) | {"wm_every": 2})
-        train(settings(steps=1, eval_episodes=0), tmp_path)
-    UniZeroAgent(folder=str(tmp_path))
-    with pytest.raises(ConfigError, match="`wm_every` can no longer be set: it is 1"):
-        train(settings(steps=2, eval_episodes=0), tmp_path)
+def test_the_world_model_learns_every_few_steps_from_all_their_turns(tmp_path):
+    train(settings(steps=2, eval_episodes=0, wm_every=2, replay_ratio=0.1), tmp_path)
+    first, second = read_metrics(tmp_path / "metrics.jsonl")
+    assert "train/updates" not in first
+    assert second["train/updates"] == max(round(0.1 * second["env_steps"]), 1)
+
+
+def test_delayed_episodes_are_learned_from_later_also_after_a_resume(tmp_path):
+    for name, ends in (("whole", [2]), ("cut", [1, 2])):
+        for steps in ends:
+            given = settings(steps=steps, eval_episodes=0, off_policy=1, replay_ratio=0.1)
+            train(given, tmp_path / name)
+    first, second = read_metrics(tmp_path / "cut" / "metrics.jsonl")
+    assert "train/updates" not in first
+    assert second["train/updates"] == max(round(0.1 * first["env_steps"]), 1)
+    assert [first, second] == read_metrics(tmp_path / "whole" / "metrics.jsonl")
 
 
 def test_an_agent_without_a_trained_folder_says_how_to_train(tmp_path):

@@ -10,7 +10,6 @@ import torch
 
 from pz_agents.search.planner import Leaves, Planner, SearchSettings
 from pz_agents.worldmodel import kernels
-from pz_agents.worldmodel import learner as learning
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.learner import (
     LearnerSettings,
@@ -407,6 +406,42 @@ def batch_of(texts, *segments, horizon=4, windows=8, td_steps=2):
     return replay.draw(windows, td_steps, np.random.default_rng(0)).batch
 
 
+def test_targets_beyond_the_outermost_atoms_are_counted():
+    texts = Texts(SMALL.buckets)
+    for reward, share in ((100.0, 0.0), (-5000.0, 1.0)):
+        batch = batch_of(texts, segment(texts, [reward]))
+        learned = loss(model(), model(), batch, LearnerSettings(td_steps=2))
+        assert learned.metrics["clipped_targets"] == share
+
+
+def test_the_weights_of_reward_and_policy_scale_their_losses():
+    usual, _ = gradients()
+    changed, _ = gradients(reward_weight=0.5, policy_weight=3.0)
+    expected = usual["total"] - 0.5 * usual["reward"] + 2.0 * usual["policy"]
+    assert changed["total"] == pytest.approx(expected, rel=1e-5)
+
+
+def test_decay_and_clipping_reach_the_optimizer():
+    learner = WorldModelLearner(model(), LearnerSettings(weight_decay=0.3, max_grad_norm=2.0))
+    assert [group["weight_decay"] for group in learner.optimizer.param_groups] == [0.3, 0.0]
+    assert learner.max_grad_norm == 2.0
+
+
+def test_beta_says_how_far_weights_undo_the_priorities():
+    texts = Texts(SMALL.buckets)
+    for beta, lightest in ((0.0, 1.0), (0.5, 0.5), (1.0, 0.25)):
+        replay = Replay(texts, ReplaySettings(alpha=1.0, beta=beta))
+        replay.add(segment(texts, [0.0, 0.0]))
+        replay.load_state(replay.state() | {"priorities": torch.tensor([1.0, 4.0])})
+        weights = replay.draw(64, 2, np.random.default_rng(0)).batch.weights
+        assert float(weights.min()) == pytest.approx(lightest)
+
+
+def test_the_settings_may_give_the_width_of_text_vectors():
+    world = WorldModel(SMALL.model_copy(update={"text_width": 7}))
+    assert world.encode_observations(torch.zeros(3, 7)).shape == (3, SMALL.embed)
+
+
 def gradients(**weights):
     """Return the learned numbers, and each parameter's gradient by the loss with these weights."""
     texts = Texts(SMALL.buckets)
@@ -570,11 +605,10 @@ def test_bfloat16_loses_little():
     assert totals[1] == pytest.approx(totals[0], rel=0.03)
 
 
-def test_the_target_follows_and_everything_is_saved_and_restored(tmp_path, monkeypatch):
-    monkeypatch.setattr(learning, "TARGET_RATE", 0.5)
+def test_the_target_follows_and_everything_is_saved_and_restored(tmp_path):
     texts = Texts(SMALL.buckets)
     batch = batch_of(texts, segment(texts, [0.0, 1.0, 0.0, 2.0]), td_steps=5)
-    learner = WorldModelLearner(model(), LearnerSettings(precision="fp32"))
+    learner = WorldModelLearner(model(), LearnerSettings(precision="fp32", target_rate=0.5))
     before = learner.target.value_head[0].weight.clone()
     learner.update(batch)
     middle = (before + learner.model.value_head[0].weight) / 2

@@ -1,0 +1,61 @@
+"""Translates training settings that earlier releases had under another name or in another place."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from pz_envs.errors import ConfigError
+
+LOSS_SETTINGS = (
+    *("latent_weight", "reward_weight", "policy_weight", "value_weight", "entropy_weight"),
+    *("discount", "td_steps"),
+)
+"""Settings of `learner` that release 85e0d64 had in the section `learner.loss`."""
+
+MERGED_SETTINGS = frozenset({"plateau_patience", "kl_horizon"})
+"""Settings of release 85e0d64 that are now a part of `schedule` and `kl_target`."""
+
+
+def merge_schedule_settings(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return ``values`` with `plateau_patience` in `schedule` and `kl_horizon` in `kl_target`."""
+    merged = dict(values)
+    patience, horizon = merged.pop("plateau_patience", 20), merged.pop("kl_horizon", 10_000)
+    if isinstance(merged.get("kl_target"), int | float):
+        merged["kl_target"] = (merged["kl_target"], horizon)
+    if merged.get("schedule") == "plateau":
+        merged["schedule"] = patience
+    return merged
+
+
+def flatten_loss_section(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return ``values`` with the settings of `learner.loss` moved into `learner`.
+
+    Raises:
+        ConfigError: a setting has two different values in its two places.
+    """
+    learner = values.get("learner")
+    loss = learner.get("loss") if isinstance(learner, Mapping) else None
+    if not isinstance(learner, Mapping) or not isinstance(loss, Mapping):
+        return dict(values)
+    rest = {name: value for name, value in learner.items() if name != "loss"}
+    for name in sorted(loss.keys() & rest.keys()):
+        if loss[name] != rest[name]:
+            raise ConfigError(
+                f"`learner.loss.{name}` ({loss[name]!r}) and `learner.{name}` ({rest[name]!r}) are "
+                "one setting and differ; leave one out"
+            )
+    return {**values, "learner": {**rest, **loss}}
+
+
+def spell_options_as_stored(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an algorithm's options in the form that runs and cells of release bd5dc47 have.
+
+    That release stored DAPO's `overlong_factor` 0 as a limit that no rollout reaches. Both forms
+    train alike, and using one of them lets those runs resume.
+    """
+    spelled = dict(options)
+    if spelled.get("overlong_factor") == 0:
+        del spelled["overlong_factor"]
+        spelled["overlong_limit"] = 1_000_000_000
+    return spelled

@@ -1,0 +1,47 @@
+"""Holds collected episodes back for some steps before they enter the replay (`off_policy`)."""
+
+from __future__ import annotations
+
+import itertools
+import sys
+from collections import deque
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from pz_agents.priorzero.language import Origin
+from pz_agents.worldmodel.replay import Replay, ReplaySettings, Segment
+from pz_agents.worldmodel.texts import Texts
+
+
+class DelayedBatches:
+    """A queue of batches of episodes. A batch comes out after ``delay`` later ones went in."""
+
+    def __init__(self, texts: Texts, delay: int) -> None:
+        self._texts, self._delay = texts, delay
+        self._batches: deque[Sequence[Segment]] = deque()
+
+    def push(self, batch: Sequence[Segment]) -> Sequence[Segment]:
+        """Add a batch and return the one that is due; it is empty while the queue fills."""
+        self._batches.append(batch)
+        return self._batches.popleft() if len(self._batches) > self._delay else ()
+
+    def state(self) -> dict[str, Any]:
+        """Return the waiting batches as tensors and plain values."""
+        replay = self._empty_replay()
+        for segment in itertools.chain.from_iterable(self._batches):
+            replay.add(segment)
+        return {
+            "segments": replay.state(),
+            "margins": [segment.origin.plain() for segment in replay.segments],
+            "sizes": [len(batch) for batch in self._batches],
+        }
+
+    def load_state(self, state: Mapping[str, Any]) -> None:
+        """Replace the waiting batches by those that ``state`` returned."""
+        replay = self._empty_replay()
+        replay.load_state(state["segments"], [Origin.of(*origin) for origin in state["margins"]])
+        segments = iter(replay.segments)
+        self._batches = deque(list(itertools.islice(segments, size)) for size in state["sizes"])
+
+    def _empty_replay(self) -> Replay:
+        return Replay(self._texts, ReplaySettings(capacity=sys.maxsize))

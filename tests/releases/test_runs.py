@@ -1,0 +1,156 @@
+"""Runs that earlier releases stored resume whole; runs of later releases are refused untouched.
+
+Each archive holds runs of two steps that its release wrote, with their untrained model and reward.
+"""
+
+import json
+import sqlite3
+import tarfile
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+import torch
+from safetensors.torch import load_file
+
+from pz_agents.algorithms import load_trainer
+from pz_agents.training import checkpoint
+from pz_agents.training.metrics import read_metrics
+from pz_agents.training.presets import read_config
+from pz_agents.training.run import read_settings, train
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
+from pz_envs.errors import ConfigError, DataError
+from pz_envs.files import sha256_file
+
+RUNS = ["grpo", "ppo", "ppo-lora", "unizero", "priorzero", "priorzero-ppo"]
+LAST = Path("checkpoints/step_000002")
+
+
+@pytest.fixture
+def unpack(tmp_path, monkeypatch):
+    """Unpacks a release's runs into the working folder; their settings have relative paths."""
+    monkeypatch.chdir(tmp_path)
+
+    def unpack(release, name):
+        with tarfile.open(Path(__file__).with_name(f"runs-{release}.tar.xz")) as archive:
+            for member in archive:
+                if member.isfile() and member.name.split("/")[0] in (name, "micro", "reward.py"):
+                    Path(member.name).parent.mkdir(parents=True, exist_ok=True)
+                    Path(member.name).write_bytes(archive.extractfile(member).read())
+        return Path(name)
+
+    return unpack
+
+
+def longer(run, **changes):
+    return read_settings(run).model_copy(update={"steps": 3, **changes})
+
+
+def content(folder):
+    return {path: path.is_file() and path.read_bytes() for path in folder.rglob("*")}
+
+
+def find_moments(value):
+    """Yield AdamW's moments from anywhere in a saved state."""
+    if isinstance(value, dict):
+        if "exp_avg" in value:
+            yield from (value[name] for name in ("step", "exp_avg", "exp_avg_sq"))
+        for part in value.values():
+            yield from find_moments(part)
+
+
+def learned(folder):
+    """Return the bytes of all weights and optimizer moments in a checkpoint, wherever they are."""
+    tensors = [t for path in folder.rglob("*.safetensors") for t in load_file(path).values()]
+    for path in folder.rglob("*.pt"):
+        saved = torch.load(path, weights_only=True)
+        tensors += saved.values() if path.name == "model.pt" else find_moments(saved)
+    return sorted(tensor.numpy().tobytes() for tensor in tensors)
+
+
+@pytest.mark.parametrize("name", RUNS)
+@pytest.mark.parametrize("release", ["85e0d64", "bd5dc47"])
+def test_a_stored_run_resumes_with_its_weights_and_optimizer(unpack, release, name):
+    run = unpack(release, name)
+    settings, before = longer(run), read_metrics(run / "metrics.jsonl")
+    Path("again").mkdir()
+    with closing(load_trainer(settings.algorithm)(settings, run, run / LAST)) as trainer:
+        trainer.save(Path("again"))
+    assert learned(Path("again")) == learned(run / LAST)
+
+    train(settings, run, resume="must")
+    *kept, added = read_metrics(run / "metrics.jsonl")
+    assert (kept, added["step"]) == (before, 3)
+    newest = checkpoint.newest(run / "checkpoints")
+    unversioned = {"model.pt", "vectors.pt"}  # plain tensors; config.json is beside them
+    states = [torch.load(p) for p in newest.rglob("*.pt") if p.name not in unversioned]
+    for path in (run / "config.json", newest / "config.json", newest / "manifest.json"):
+        states.append(json.loads(path.read_text()))
+    assert {state[FORMAT_KEY] for state in states} == {FORMAT_VERSION}
+    assert type(settings)(**states[-2]).resolved() == settings.resolved()
+
+
+@pytest.mark.parametrize("resume", ["auto", "never"])
+@pytest.mark.parametrize(
+    "name", ["config.json", f"{LAST}/manifest.json", "weights/latest.json", "experience.db"]
+)
+def test_a_file_of_a_later_release_is_refused_and_nothing_changes(unpack, name, resume):
+    run = unpack("bd5dc47", "grpo")
+    settings, path = longer(run), run / name
+    if name == "experience.db":
+        with closing(sqlite3.connect(path, isolation_level=None)) as db:
+            db.execute("UPDATE meta SET v = '3' WHERE k = 'schema_version'")
+    else:
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(json.dumps({FORMAT_KEY: FORMAT_VERSION + 1}))
+    before = content(run)
+    with pytest.raises(NewerFormatError, match=f"{name} has .* version 3"):
+        train(settings, run, resume=resume)
+    assert content(run) == before
+
+
+def test_every_reader_refuses_a_later_release(unpack):
+    run = unpack("bd5dc47", "unizero")
+    for path in (run / "config.json", run / LAST / "manifest.json"):
+        path.write_text(json.dumps({FORMAT_KEY: FORMAT_VERSION + 1}))
+    for read in (
+        lambda: read_settings(run),
+        lambda: read_config(run / "config.json"),
+        lambda: checkpoint.newest(run / "checkpoints"),
+        lambda: load_trainer("unizero").player(run),
+    ):
+        with pytest.raises(NewerFormatError, match=r"unizero/.*json has format version"):
+            read()
+
+
+def test_a_later_optimizer_state_is_refused_and_the_settings_stay(unpack):
+    run = unpack("bd5dc47", "grpo")
+    state, manifest = run / LAST / "optimizer/state.pt", run / LAST / "manifest.json"
+    torch.save({FORMAT_KEY: FORMAT_VERSION + 1}, state)
+    listed = json.loads(manifest.read_text())
+    entry = {"bytes": state.stat().st_size, "sha256": sha256_file(state)}
+    listed["files"]["optimizer/state.pt"] = entry
+    manifest.write_text(json.dumps(listed))
+    before = (run / "config.json").read_bytes()
+    with pytest.raises(NewerFormatError, match=r"state\.pt has format version"):
+        train(longer(run), run)
+    assert (run / "config.json").read_bytes() == before
+
+
+def test_changed_settings_are_refused_before_anything_is_written(unpack):
+    run = unpack("85e0d64", "grpo")
+    before = content(run)
+    for folder, resume in ((run, "auto"), (Path("other"), str(run / LAST))):
+        with pytest.raises(ConfigError, match="`seed` was 0"):
+            train(longer(run, seed=1), folder, resume=resume)
+    assert content(run) == before
+    assert not Path("other").exists()
+
+
+def test_old_weights_of_another_shape_are_refused(unpack):
+    from pz_agents._legacy.checkpoints import upgrade_updater_state
+
+    run = unpack("85e0d64", "ppo-lora")
+    saved = {"optimizer": torch.load(run / LAST / "optimizer/state.pt")}
+    with pytest.raises(DataError, match=r"does not fit the model of this run \(`weight` differs"):
+        upgrade_updater_state(saved, torch.nn.Linear(1, 1), run / LAST / "policy")
