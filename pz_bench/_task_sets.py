@@ -17,6 +17,16 @@ EARLIER_TASKS = "85e0d64"
 EARLIER_TASKS_NOTE = "measured by release 85e0d64, which evaluated on other tasks"
 """What to tell users about a cell of ``EARLIER_TASKS``."""
 
+UNSPLIT_TASKS = "bd5dc47"
+"""The task set of release bd5dc47 on a user's own file: all its rows, with none held out."""
+
+
+def describe_task_set(name: str) -> str:
+    """Return what to tell users about cells of a task set other than ``CURRENT_TASKS``."""
+    if name == UNSPLIT_TASKS:
+        return "measured by release bd5dc47, which evaluated on the whole file"
+    return EARLIER_TASKS_NOTE
+
 
 def task_set(cell: CellResult) -> str:
     """Return the task set that a cell played; ``CURRENT_TASKS`` for one that was never started."""

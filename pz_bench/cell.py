@@ -2,8 +2,8 @@
 
 A cell is one (algorithm, environment, model, seed) with its budget. Its id is a hash of everything
 that can change the number: the settings, the weights' and the data's identity, the package
-versions and the source of an agent that comes from a file. Titles, job counts and folders are not
-in it. Two machines that would measure the same number give the cell the same id.
+versions and the source of an agent that comes from a file. Titles, job counts, folders and pz's own
+version are not in it. Two machines that would measure the same number give the cell the same id.
 
 A further evaluation of what a cell has trained, on other tasks or of its best checkpoint, is a cell
 too. It trains nothing; the cell whose weights it plays with is its ``source``. A cell with ``sft``
@@ -28,7 +28,9 @@ import pydantic
 from pz_agents import algorithms
 from pz_agents.config import EpisodeCount, Settings, parse_settings
 from pz_agents.models import change_folder, model_identity
+from pz_agents.rollout.evaluate import MAX_EPISODES
 from pz_agents.sdk.loading import PREFIX, agent_names, installed_agent, needs_model
+from pz_bench._legacy.ids import ID_VERSION, drop_new_defaults
 from pz_bench.contents import (
     command_content,
     content,
@@ -43,6 +45,8 @@ from pz_bench.contents import (
     map_texts,
     texts_in,
 )
+from pz_envs._editions import edition_of
+from pz_envs._version import PACKAGES
 from pz_envs.catalog import engine_module, find, rows
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import short_name
@@ -100,6 +104,8 @@ class CellSettings(Settings):
     def _check_some(cls, value: int | str) -> int | str:
         if value == 0:
             raise ValueError("a cell plays at least one episode")
+        if isinstance(value, int) and value > MAX_EPISODES:
+            raise ValueError(f"a cell plays at most {MAX_EPISODES:,} episodes")
         return value
 
 
@@ -189,8 +195,20 @@ class CellSpec(CellSettings):
     @property
     def title(self) -> str:
         """One line that names the cell to a person."""
+        return self._title_on(short_name(self.env))
+
+    def _title_with(self, data_hashes: Mapping[str, str] | None) -> str:
+        """Return the title, with a stand-in for a benchmark under its own name.
+
+        Args:
+            data_hashes: ``data`` of the cell's identity; None looks at this machine's files.
+        """
+        edition = edition_of(self.env, self.env_kwargs, data_hashes)
+        return self.title if edition is None else self._title_on(edition.name)
+
+    def _title_on(self, env_name: str) -> str:
         model = f" {short_model(self.model)}" if self.model else ""
-        return f"{self.player}{model} on {short_name(self.env)}, seed {self.seed}"
+        return f"{self.player}{model} on {env_name}, seed {self.seed}"
 
     @property
     def slot(self) -> tuple[str, ...]:
@@ -285,7 +303,9 @@ def _map_read(spec: CellSpec, value: Any, change: Callable[[str], str]) -> Any:
 
 def _training(spec: CellSpec) -> tuple[dict[str, Any], list[str]]:
     """Return what of the training settings can change a weight, and the environments it plays."""
-    settings = training_settings(spec).identity()
+    training = training_settings(spec)
+    settings = training.identity()
+    drop_new_defaults(settings, training)
     env_kwargs = data_contents(spec.env, settings.pop("env_kwargs"))
     read = {key: value for key, value in settings.items() if key not in _decided(spec)}
     played = {spec.env, *({row.id for row in rows()} & set(texts_in(read)))}
@@ -400,11 +420,11 @@ def _source_hash(algorithm: str, player: str, entry: EntryPoint | None) -> str |
 @functools.cache
 def _versions(env_id: str, with_model: bool, trained: bool) -> Mapping[str, str]:
     engine = engine_module(find(env_id))
-    packages = ["pz-envs", "pz-agents", "pz-bench", *([engine] if engine else [])]
+    packages = [engine] if engine else []
     packages += ["torch", "transformers"] if with_model else []
     packages += ["trl"] if trained else []
     versions = dict.fromkeys(packages, "not installed")
     for package in packages:
         with contextlib.suppress(importlib.metadata.PackageNotFoundError):
             versions[package] = importlib.metadata.version(package)
-    return versions
+    return dict.fromkeys(PACKAGES, ID_VERSION) | versions

@@ -119,7 +119,7 @@ def _spending_kept(folder: Path, model: LanguageModel | None) -> Iterator[None]:
 
 
 def measure(folder: Path) -> int:
-    """Measure what the cell in ``folder`` still owes and seal it; returns DONE or TRAINED.
+    """Finish measuring the cell in ``folder`` and seal it; returns DONE or TRAINED.
 
     Raises:
         PzError: the cell cannot be measured.
@@ -329,7 +329,10 @@ def _seal(folder: Path, status: store.Status, reason: str | None, began: float) 
     if metrics is not None and steps.is_file():
         metrics = {**metrics, **checkpoint.read_json(steps)}
     seconds = time.monotonic() - began
-    store.finish_cell(folder, status, reason=reason, seconds=seconds, train_metrics=metrics)
+    gpus = len(os.environ[CUDA].replace(",", " ").split()) if CUDA in os.environ else None
+    store.finish_cell(
+        folder, status, reason=reason, seconds=seconds, train_metrics=metrics, gpus=gpus
+    )
 
 
 def _summarize(lines: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:

@@ -174,8 +174,9 @@ def _holds_model(folder: Path) -> bool:
 
 
 def note_writes(agent: str, texts: Iterable[str]) -> None:
-    """Note from now on which of the files and folders in ``texts`` this process writes."""
+    """Note from now on which of the files, folders and globs in ``texts`` this process writes."""
     named = {_real_path(text) for text in texts if text}
+    patterns = [text for text in named if "*" in text]
 
     def notice(event: str, arguments: tuple[Any, ...]) -> None:
         if event != "open" or not named or not isinstance(arguments[0], str):
@@ -183,6 +184,8 @@ def note_writes(agent: str, texts: Iterable[str]) -> None:
         if not (arguments[2] or 0) & _WRITING:
             return
         path = Path(_real_path(arguments[0]))
+        if any(map(path.match, patterns)):
+            named.add(str(path))
         for written in named.intersection(map(str, (path, *path.parents))):
             named.discard(written)
             note = _note(agent, written)

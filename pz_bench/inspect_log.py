@@ -37,7 +37,7 @@ def to_inspect(cell: CellResult) -> str:
             "dataset": {"name": spec.env, "samples": len(epochs)},
             "model": spec.model or "none/none",
             "config": {"epochs": max(epochs.values(), default=1)},
-            "packages": dict(cell.identity.get("versions", {})),
+            "packages": dict(cell.versions),
         },
         "results": {
             "total_samples": spec.episodes,

@@ -1,9 +1,9 @@
 """From a matrix file to cells: algorithms x environments x models x seeds, row by row.
 
-A matrix is a small YAML or TOML file. Each row multiplies its lists; what a row leaves out comes
-from ``defaults``, then from the environment's catalogue row. Environment ids may be globs. Models
-multiply only algorithms that play with one, and training settings reach only trained algorithms,
-so a row may mix them. Built-in matrices are files in ``pz_bench/matrices``, chosen by name.
+A matrix is a small YAML, TOML or JSON file. Each row multiplies its lists; what a row leaves out
+comes from ``defaults``, then from the environment's catalogue row. Environment ids may be globs.
+Models multiply only algorithms that play with one, and training settings reach only trained
+algorithms, so a row may mix them. Built-in matrices are the files in ``pz_bench/matrices``.
 """
 
 from __future__ import annotations
@@ -13,16 +13,18 @@ import fnmatch
 import functools
 import itertools
 import json
-import tomllib
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import pydantic
-import yaml
 
+from pz_agents._settings_file import SUFFIXES, read_settings_file, read_settings_value
 from pz_agents.config import EpisodeCount, Settings, parse_settings
+from pz_agents.sdk.loading import complete_name
 from pz_agents.training.presets import merge_settings
+from pz_agents.training.settings import TrainSettings
 from pz_bench.cell import (
     CellSettings,
     CellSpec,
@@ -42,6 +44,9 @@ from pz_envs import catalog
 from pz_envs.errors import ConfigError, did_you_mean
 
 BUILT_IN = Path(__file__).parent / "matrices"
+
+_MAX_CELLS = 100_000
+"""The most cells of one matrix, counted before `exclude` takes any away."""
 
 
 class FurtherTests(Settings):
@@ -81,6 +86,10 @@ class Row(SeededSettings):
 
     models: tuple[str, ...] = ()
     """Language models, for the algorithms that need one."""
+
+    optional: bool = False
+    """Leave out each environment of this row that lacks its data or its package. `pz-bench run`
+    first fetches data that are freely licensed. Without it, such cells are listed as not run."""
 
 
 class Exclude(Settings):
@@ -130,6 +139,13 @@ class Matrix(Settings):
     prices: Mapping[str, Price] = {}
     """Dollars for a million tokens, by glob over models."""
 
+    @classmethod
+    def _keys_in_mappings(cls, values: Mapping[str, Any]) -> Mapping[str, str]:
+        sections = ("rows", "defaults", "adjust")
+        return {
+            f"{part}.train.{key}": "" for part in sections for key in TrainSettings.model_fields
+        }
+
 
 def matrix_names() -> tuple[str, ...]:
     """Return the names of the built-in matrices."""
@@ -140,13 +156,14 @@ def load_matrix(source: str, overrides: Sequence[str] = ()) -> Matrix:
     """Read a matrix by built-in name or file path, then apply ``--set`` overrides.
 
     Args:
-        source: a name of ``matrix_names()`` or a ``.yaml``, ``.yml`` or ``.toml`` file.
+        source: a name of ``matrix_names()`` or a ``.yaml``, ``.yml``, ``.toml`` or ``.json`` file.
         overrides: ``path=value`` texts, see ``apply_override``.
 
     Raises:
         ConfigError: no such matrix, not readable, or a key or value in it is wrong.
     """
-    return parse_matrix(_read(_locate(source)), overrides, source)
+    path = _locate(source)
+    return parse_matrix({"name": path.stem} | read_settings_file(path), overrides, source)
 
 
 def parse_matrix(values: Mapping[str, Any], overrides: Sequence[str], source: str) -> Matrix:
@@ -175,17 +192,16 @@ def apply_override(values: Mapping[str, Any], override: str) -> dict[str, Any]:
     keys = path.strip().split(".")
     if not equals or not all(keys):
         raise ConfigError(f"--set {override}: write it as path=value, e.g. --set episodes=8")
-    try:
-        value = yaml.safe_load(text)
-    except yaml.YAMLError as error:
-        raise ConfigError(f"--set {override}: the value is not YAML ({error})") from None
+    value = read_settings_value(text, f"--set {override}")
     result = copy.deepcopy(dict(values))
+    for key in ("rows", "adjust"):
+        if isinstance(result.get(key), dict):  # one entry stands for a list of one
+            result[key] = [result[key]]
     if keys[0] in Matrix.model_fields:
         _put(result, keys, value, override)
         if keys == ["seeds"]:
-            for part in (*(result.get("rows") or ()), *(result.get("adjust") or ())):
-                if isinstance(part, dict):
-                    part.pop("seeds", None)
+            for part in (*_entries(result, "rows"), *_entries(result, "adjust")):
+                part.pop("seeds", None)
         return result
     if keys[0] not in Row.model_fields:
         known = (*Matrix.model_fields, *Row.model_fields)
@@ -193,23 +209,31 @@ def apply_override(values: Mapping[str, Any], override: str) -> dict[str, Any]:
         raise ConfigError(
             f"--set {override}: unknown key `{keys[0]}`.{hint} Known: {', '.join(known)}"
         )
-    for row in result.get("rows", ()):
+    for row in _entries(result, "rows"):
         _put(row, keys, value, override)
-    for entry in result.get("adjust", ()):
+    for entry in _entries(result, "adjust"):
         held = entry.get(keys[0])
         if isinstance(held, dict) and len(keys) == 1 and isinstance(value, dict):
             held.update(value)
-        elif held is not None and (len(keys) == 1 or keys[1] in held):
+        elif held is not None and (len(keys) == 1 or (isinstance(held, dict) and keys[1] in held)):
             _put(entry, keys, value, override)
     return result
+
+
+def _entries(values: Mapping[str, Any], key: str) -> list[dict[str, Any]]:
+    """Return the mappings in the list at ``key``; validation reports anything else there."""
+    items = values.get(key)
+    return [item for item in items if isinstance(item, dict)] if isinstance(items, list) else []
 
 
 def expand(matrix: Matrix) -> list[CellSpec]:
     """Return the matrix's cells in reading order, each once.
 
     Raises:
-        ConfigError: an algorithm, environment or model is wrong, or nothing is left.
+        ConfigError: an algorithm, environment or model is wrong, nothing is left, or the matrix has
+            too many cells.
     """
+    _check_size(matrix)
     cells: dict[str, CellSpec] = {}
     for number, row in enumerate(matrix.rows):
         for spec in _expand_row(matrix, row, f"{matrix.name}: rows.{number}"):
@@ -218,9 +242,61 @@ def expand(matrix: Matrix) -> list[CellSpec]:
                 for needed in (spec.start, spec) if spec.sft else (spec,):
                     full = located(needed)  # so that it can be resumed from any folder
                     cells.setdefault(full.model_dump_json(), full)
+    if not cells and (absent := _absent_environments(matrix)):
+        raise ConfigError(f"{matrix.name}: no cell can be run. {next(iter(absent.values()))}")
     if not cells:
         raise ConfigError(f"{matrix.name}: every cell is excluded; drop some of `exclude`")
     return list(cells.values())
+
+
+def _check_size(matrix: Matrix) -> None:
+    """Raise ConfigError if the matrix may have more than ``_MAX_CELLS``; no cell is built."""
+
+    def count_evaluations(part: SeededSettings) -> int:
+        tests = sum(len(_environments(test.environments, matrix.name)) for test in part.tests)
+        return (1 + tests) * (1 + part.best)
+
+    adjusted_seeds = max((len(part.seeds or ()) for part in matrix.adjust), default=0)
+    adjusted_evaluations = max(map(count_evaluations, matrix.adjust), default=1)
+    total = 0
+    for number, row in enumerate(matrix.rows):
+        where = f"{matrix.name}: rows.{number}"
+        factors = {
+            "algorithms": len(row.algorithms),
+            "environments": len(_environments(row.environments, where)),
+            "models": len(row.models),
+            "seeds": max(len(row.seeds or matrix.seeds), adjusted_seeds),
+            "evaluations": max(count_evaluations(row), adjusted_evaluations),
+        }
+        total += math.prod(filter(None, factors.values()))
+        if total > _MAX_CELLS:
+            product = " x ".join(f"{n:,} {name}" for name, n in factors.items() if n > 1)
+            raise ConfigError(
+                f"{where} ({product or 'one cell'}) brings the matrix to {total:,} cells, and the "
+                f"limit is {_MAX_CELLS:,}. Use shorter lists, or split it into several matrices."
+            )
+
+
+def _needed_environments(matrix: Matrix) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """Yield the id and arguments of each environment that the rows and their tests name."""
+    _check_size(matrix)
+    excluded = [part.env for part in matrix.exclude if part.algorithm == part.model == "*"]
+    for number, row in enumerate(matrix.rows):
+        named = [(row.environments, {**matrix.defaults.env_kwargs, **row.env_kwargs})]
+        named += [(test.environments, dict(test.env_kwargs)) for test in row.tests]
+        for patterns, kwargs in named:
+            for env in _environments(patterns, f"{matrix.name}: rows.{number}"):
+                if not any(fnmatch.fnmatchcase(env, glob) for glob in excluded):
+                    yield env, kwargs
+
+
+def _absent_environments(matrix: Matrix) -> dict[str, str]:
+    """Return id -> what it lacks, for each environment that an optional row leaves out."""
+    patterns = [pattern for row in matrix.rows if row.optional for pattern in row.environments]
+    lacks = {
+        env: catalog.missing(catalog.find(env)) for env in _environments(patterns, matrix.name)
+    }
+    return {env: lack for env, lack in lacks.items() if lack is not None}
 
 
 def has_models(matrix: Matrix, patterns: Sequence[str]) -> bool:
@@ -247,6 +323,7 @@ def select(
         model_of(spec, training_settings(spec) if is_trained(spec.algorithm) else None)
         for spec in cells
     ]
+    algorithms = [name if "*" in name else complete_name(name) for name in algorithms]
     players = _match("--algorithms", algorithms, {spec.algorithm for spec in cells})
     envs = _match("--environments", environments, {spec.env for spec in cells})
     named = _match("--models", models, set(filter(None, played)))
@@ -281,8 +358,12 @@ def _match(option: str, patterns: Sequence[str], known: set[str]) -> set[str]:
 
 
 def _expand_row(matrix: Matrix, row: Row, where: str) -> Iterator[CellSpec]:
-    environments = _environments(row.environments, where)
-    for algorithm in row.algorithms:
+    environments = {
+        env: turns
+        for env, turns in _environments(row.environments, where).items()
+        if not row.optional or catalog.missing(catalog.find(env)) is None
+    }
+    for algorithm in map(complete_name, row.algorithms):
         check_algorithm(algorithm)
         models = _models(algorithm, row.models, where)
         for (env, max_turns), model in itertools.product(environments.items(), models):
@@ -343,7 +424,7 @@ def _merge_settings(*levels: CellSettings) -> dict[str, Any]:
 def _environments(patterns: Sequence[str], where: str) -> dict[str, int]:
     """Return id -> the catalogue's turns of every environment that a pattern names."""
     turns: dict[str, int] = {}
-    for pattern in patterns:
+    for pattern in dict.fromkeys(patterns):
         family = pattern.removeprefix("family:")
         if family != pattern:
             known = catalog.families()
@@ -401,26 +482,15 @@ def _covers(entry: Exclude, algorithm: str, env: str, model: str | None) -> bool
 
 
 def _locate(source: str) -> Path:
-    is_file = Path(source).suffix in {".yaml", ".yml", ".toml"}
+    is_file = Path(source).suffix.lower() in SUFFIXES
     path = Path(source) if is_file else BUILT_IN / f"{source}.yaml"
     if path.is_file():
         return path
     kind, hint = ("file ", "") if is_file else ("", did_you_mean(source, matrix_names()))
     raise ConfigError(
         f"No matrix {kind}`{source}`.{hint} Built in: {', '.join(matrix_names())}, e.g. "
-        "pz-bench plan --matrix core; or give a .yaml or .toml file."
+        "pz-bench plan --matrix core; or give a .yaml, .toml or .json file."
     )
-
-
-def _read(path: Path) -> dict[str, Any]:
-    try:
-        text = path.read_text("utf-8")
-        values = tomllib.loads(text) if path.suffix == ".toml" else yaml.safe_load(text)
-    except (OSError, UnicodeDecodeError, yaml.YAMLError, tomllib.TOMLDecodeError) as error:
-        raise ConfigError(f"{path}: cannot be read: {error}") from None
-    if not isinstance(values, dict):
-        raise ConfigError(f"{path}: a matrix is a mapping with `name` and `rows`")
-    return {"name": path.stem} | values
 
 
 def _put(values: Any, keys: Sequence[str], value: Any, override: str) -> None:

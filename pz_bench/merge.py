@@ -41,6 +41,8 @@ def merge(runs: Path, other: Path) -> Merged:
         raise ConfigError(f"{other} holds no cells; merge needs another folder of runs")
     if runs.exists() and os.path.samefile(runs, other):
         raise ConfigError(f"{other} is this store; merge needs another folder of runs")
+    for folder in (other, runs):
+        store._refuse_newer_files(folder)
     problems = store.verify(other) + store.verify(runs)
     if problems:
         raise DataError("; ".join(problems))
@@ -112,4 +114,4 @@ def _unite_suites(old: store.Suite | None, new: store.Suite) -> store.Suite:
     ours = [theirs.get(cell.id, cell) if cell.reason is not None else cell for cell in old.cells]
     known = {cell.id for cell in ours}
     others = (cell for cell in new.cells if cell.id not in known)
-    return store.Suite(old.name, old.title or new.title, (*ours, *others))
+    return store.Suite(old.name, old.title or new.title, (*ours, *others), old.unselected)

@@ -16,8 +16,10 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.rollout.evaluate import list_held_out
+from pz_envs._editions import edition_of
+from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.catalog import make_env
-from pz_envs.errors import ConfigError, did_you_mean
+from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.webshop.sources import open_shop
 
 FOLDER = Path(__file__).parent / "panels"
@@ -45,6 +47,7 @@ def read_text(name: str) -> str:
 def read_panel(name: str) -> Panel:
     """Return a panel; ``read_text`` parsed."""
     panel: Panel = json.loads(read_text(name))
+    check_format(panel.get(FORMAT_KEY), f"The panel `{name}`")
     return panel
 
 
@@ -54,7 +57,14 @@ def hash_tasks(tasks: Sequence[Mapping[str, Any]]) -> str:
 
 
 def list_tasks(panel: Panel) -> Iterator[dict[str, Any]]:
-    """Yield the tasks of a panel as its environments, which need their data, give them now."""
+    """Yield the tasks of a panel as its environments, which need their data, give them now.
+
+    Raises:
+        DataError: this machine would play a stand-in, or the panel is from a later release.
+    """
+    check_format(panel.get(FORMAT_KEY), f"The panel `{panel.get('name')}`")
+    if problem := _find_stand_in(panel):
+        raise DataError(problem)
     for env_id in panel["environments"]:
         with closing(make_env(env_id, purpose="eval", **panel["env_kwargs"])) as env:
             for episode in list_held_out(env_id, range(panel["episodes"])):
@@ -63,6 +73,19 @@ def list_tasks(panel: Panel) -> Iterator[dict[str, Any]]:
                 reset = {"seed": seed, "options": options}
                 details = _describe(env.family, panel["env_kwargs"], options, observation, info)
                 yield {"id": info["task_id"], "env": env_id, "reset": reset, **details}
+
+
+def _find_stand_in(panel: Panel) -> str | None:
+    """Return a message if this machine would play other tasks than the panel lists."""
+    for env_id in panel["environments"]:
+        edition = edition_of(env_id, panel["env_kwargs"])
+        # A panel that names its source lists that source's tasks, and its title says so.
+        if edition and "source" not in panel["env_kwargs"]:
+            return (
+                f"The panel `{panel.get('name')}` cannot be played here: {env_id} would play "
+                f"`{edition.name}`, which has other tasks. {edition.remedy}"
+            ).strip()
+    return None
 
 
 def _describe(

@@ -1,4 +1,4 @@
-"""The runner: which cells are owed, and a pool of child processes that measures them.
+"""The runner: which cells are pending, and a pool of child processes that measures them.
 
 Every cell has its own process and its own folder, so a crash costs one cell and ``kill -9`` at any
 moment costs at most the episode that was being written. A cell whose process crashes is tried once
@@ -61,6 +61,8 @@ class Job:
     is what a done cell took, 0 for the others. ``fresh``: what the store has of it goes when it is
     started, and not before. ``trains``: its next process trains. ``need`` and ``memory`` are what
     it takes of a node, ``fits`` whether the node has that, ``devices`` the GPUs it was last given.
+    ``changed`` says why it is measured although the store has a finished result. The state of a
+    pending cell is ``owed``.
     """
 
     spec: CellSpec
@@ -80,6 +82,12 @@ class Job:
     memory: Plan | None = None
     fits: bool = True
     devices: tuple[str, ...] = ()
+    changed: str | None = None
+
+    @property
+    def title(self) -> str:
+        """One line that names the cell; a stand-in for a benchmark has its own name."""
+        return self.spec._title_with(self.parts.get("data"))
 
     @property
     def source(self) -> str:
@@ -153,6 +161,7 @@ def _job(runs: Path, spec: CellSpec, retry_failed: bool) -> Job:
                 or any(episode.status == "failed" for episode in store.read_episodes(folder))
             ):
                 job.state, job.reason = "owed", None
+                job.changed = "--retry-failed plays the failed episodes again"
     return job
 
 
@@ -177,6 +186,9 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
         if not {"all", job.id, *_ancestors(job.parts)}.intersection(names):
             continue
         if (why := unavailable(job.spec)) is None:
+            if job.state == "done":
+                named = "it" if {"all", job.id} & set(names) else "the cell whose weights it uses"
+                job.changed = f"--fresh names {named}"
             job.state, job.reason, job.fresh, job.trains = "owed", None, True, job.spec.trains
         elif job.id in names:
             command = f" Get it: {why[1]}" if why[1] else ""

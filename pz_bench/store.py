@@ -6,6 +6,9 @@ The files are the truth. ``RUNS/<id>/cell.json`` says what the cell is and how i
 and its episode played again. A finished cell records the sha256 of its episodes.
 ``RUNS/suites/<name>.json`` lists the cells of a table in order, those that could not be run among
 them, so that a report needs the store alone.
+
+Cells, suites and each episode line hold the format version. A file from a later release raises
+``NewerFormatError``; it is never treated as damaged.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ import functools
 import json
 import math
 import os
+import re
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
@@ -27,6 +31,8 @@ from pydantic_core import from_json
 from pz_agents.config import parse_settings
 from pz_agents.types import Ids, Step, Trajectory
 from pz_bench.cell import CellSpec, canonical, cell_id, code_version
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError, check_format
+from pz_envs._version import PACKAGES, VERSION
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.files import is_taken, sha256_file, take_lock, write_atomic
 
@@ -39,6 +45,9 @@ COMMANDS = "admissible_commands"
 
 Status = Literal["done", "partial", "failed", "not_run"]
 Parsed = TypeVar("Parsed")
+
+_VERSIONED = {FORMAT_KEY: FORMAT_VERSION}
+_VERSION_IN_FILE = re.compile(rf'"{FORMAT_KEY}":\s*(\d+)'.encode())
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +177,7 @@ def commands_of(turns: Iterable[Mapping[str, Any]]) -> list[list[str] | None]:
 
 def to_line(episode: EpisodeRecord) -> str:
     """Return the record as one line of JSON, newline included."""
-    return canonical(asdict(episode)) + "\n"
+    return canonical(asdict(episode) | _VERSIONED) + "\n"
 
 
 def from_line(line: str | bytes) -> EpisodeRecord:
@@ -178,10 +187,19 @@ def from_line(line: str | bytes) -> EpisodeRecord:
         DataError: the line is no complete record.
     """
     try:
-        values = _parse_json(line)
+        values = _parse_versioned(line, "the episode")
         return EpisodeRecord(**{**values, "steps": tuple(values["steps"])})
     except (ValueError, TypeError, KeyError) as error:
         raise DataError(f"broken episode line: {error}") from None
+
+
+def _parse_versioned(text: str | bytes, source: Path | str) -> dict[str, Any]:
+    """Return a stored JSON object without its format version, which is checked first."""
+    values = _parse_json(text)
+    if not isinstance(values, dict):
+        raise ValueError("it is not a JSON object")
+    check_format(values.pop(FORMAT_KEY, None), source)
+    return values
 
 
 def _parse_json(text: str | bytes) -> Any:
@@ -189,7 +207,10 @@ def _parse_json(text: str | bytes) -> Any:
     try:
         return from_json(text, cache_strings="keys")
     except ValueError:  # also for half a surrogate pair, which a reply may hold
-        return json.loads(text)
+        try:
+            return json.loads(text)
+        except RecursionError:
+            raise ValueError("it is nested too deeply") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,7 +221,9 @@ class CellResult:
     ``command`` what to type about it. ``sha256`` is that of ``episodes.jsonl`` once the cell is
     done or failed. ``seconds`` sums the wall clock of all its processes. ``code`` has
     ``code_version`` of those processes, in order, one a change. ``episodes`` are in order of their
-    number.
+    number. ``release`` is the version of pz that last measured it; empty before 0.2.0.
+    ``gpu_seconds`` sums seconds times GPUs of its processes; None where that was not recorded.
+    ``on_training_data``: the cell was scored on the rows of a user's file that it was trained on.
     """
 
     spec: CellSpec
@@ -214,11 +237,20 @@ class CellResult:
     train_metrics: Mapping[str, Any] | None = None
     code: tuple[str, ...] = ()
     episodes: tuple[EpisodeRecord, ...] = ()
+    release: str = ""
+    gpu_seconds: float | None = None
+    on_training_data: bool = False
+
+    @property
+    def title(self) -> str:
+        """One line that names the cell; a stand-in for a benchmark has its own name."""
+        return self.spec._title_with(self.identity.get("data"))
 
     @property
     def versions(self) -> Mapping[str, str]:
         """Versions of the packages that the cell was measured with."""
-        return dict(self.identity.get("versions", {}))
+        own = dict.fromkeys(PACKAGES, self.release) if self.release else {}
+        return {**self.identity.get("versions", {}), **own}
 
     @property
     def data(self) -> Mapping[str, str]:
@@ -243,11 +275,21 @@ class SuiteCell:
 
 @dataclass(frozen=True, slots=True)
 class Suite:
-    """The cells of one leaderboard, in order."""
+    """The cells of one leaderboard, in order.
+
+    After a run of a part of a matrix, ``unselected`` has one cell for each player, model and
+    environment of the rest.
+    """
 
     name: str
     title: str = ""
     cells: tuple[SuiteCell, ...] = ()
+    unselected: tuple[CellSpec, ...] = ()
+
+
+def _state_name(state: str) -> str:
+    """Return a cell's state as people read it; files and JSON say ``owed`` for pending."""
+    return "pending" if state == "owed" else state.replace("_", " ")
 
 
 def cell_folder(runs: Path, identifier: str) -> Path:
@@ -318,6 +360,7 @@ def write_cell(folder: Path, cell: CellResult) -> None:
     """Write ``cell.json`` at once or not at all; episodes have a file of their own."""
     values = {item.name: getattr(cell, item.name) for item in fields(cell)}
     del values["episodes"]
+    values |= _VERSIONED
     values |= {"spec": cell.spec.model_dump(mode="json"), "seconds": round(cell.seconds, 3)}
     write_atomic(folder / CELL, json.dumps(values, indent=2, sort_keys=True) + "\n")
 
@@ -330,7 +373,7 @@ def read_cell(folder: Path) -> CellResult:
     """
     path = folder / CELL
     try:
-        values = json.loads(path.read_bytes())
+        values = _parse_versioned(path.read_bytes(), path)
         spec = parse_settings(CellSpec, values.pop("spec"), str(path))
         return CellResult(spec, **{**values, "code": tuple(values.get("code", ()))})
     except (OSError, ValueError, TypeError, KeyError, AttributeError, ConfigError) as error:
@@ -345,9 +388,10 @@ def peek_status(runs: Path, identifier: str) -> Status | None:
     Raises:
         DataError: ``cell.json`` is broken.
     """
+    path = os.path.join(runs, identifier, CELL)
     try:
-        with open(os.path.join(runs, identifier, CELL), "rb", buffering=0) as file:
-            status: Status = json.loads(file.read())["status"]
+        with open(path, "rb", buffering=0) as file:
+            status: Status = _parse_versioned(file.read(), path)["status"]
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError, KeyError):
@@ -368,7 +412,7 @@ def begin_cell(folder: Path) -> None:
     """Note with which code the cell is measured from now on."""
     cell, code = read_cell(folder), code_version()
     if cell.code[-1:] != (code,):
-        write_cell(folder, replace(cell, code=(*cell.code, code)))
+        write_cell(folder, replace(cell, code=(*cell.code, code), release=VERSION))
 
 
 def finish_cell(
@@ -378,9 +422,14 @@ def finish_cell(
     reason: str | None = None,
     seconds: float = 0.0,
     train_metrics: Mapping[str, Any] | None = None,
+    gpus: int | None = None,
 ) -> CellResult:
-    """Set how a cell ended, sealing its episodes, and add to its seconds."""
+    """Set how a cell ended, sealing its episodes, and add ``seconds`` on so many ``gpus``."""
     cell = read_cell(folder)
+    gpu_seconds = cell.gpu_seconds
+    if gpus is not None:  # seconds of an earlier release count as taken on the same GPUs
+        before = gpus * cell.seconds if gpu_seconds is None else gpu_seconds
+        gpu_seconds = round(before + gpus * seconds, 3)
     path = folder / EPISODES
     sealed = replace(
         cell,
@@ -388,6 +437,7 @@ def finish_cell(
         reason=reason,
         sha256=sha256_file(path) if path.exists() else None,
         seconds=cell.seconds + seconds,
+        gpu_seconds=gpu_seconds,
         train_metrics=train_metrics or cell.train_metrics,
     )
     write_cell(folder, sealed)
@@ -395,7 +445,7 @@ def finish_cell(
 
 
 def reopen_cell(folder: Path) -> None:
-    """Make a failed cell, or one with failed episodes, owed again; good episodes are kept."""
+    """Make a failed cell, or one with failed episodes, pending again; good episodes are kept."""
     cell = read_cell(folder)
     kept = [to_line(episode) for episode in read_episodes(folder) if episode.status != "failed"]
     write_cell(folder, replace(cell, status="partial", reason=None, command=None, sha256=None))
@@ -509,6 +559,18 @@ def verify(runs: Path) -> list[str]:
     return problems
 
 
+def _refuse_newer_files(runs: Path) -> None:
+    """Raise NewerFormatError if a later release wrote to the store; ignore damaged files."""
+    files = [*runs.glob(f"*/{CELL}"), *runs.glob("suites/*.json"), *runs.glob(f"*/{EPISODES}")]
+    for path in files:
+        with contextlib.suppress(OSError, ValueError):
+            data = path.read_bytes()
+            if all(int(number) <= FORMAT_VERSION for number in _VERSION_IN_FILE.findall(data)):
+                continue
+            for text in data.splitlines() if path.name == EPISODES else (data,):
+                _parse_versioned(text, path)
+
+
 def suite_names(runs: Path) -> tuple[str, ...]:
     """Return the names of the store's suites."""
     return tuple(sorted(path.stem for path in (runs / "suites").glob("*.json")))
@@ -529,11 +591,14 @@ def read_suite(runs: Path, name: str) -> Suite:
             f"There: {', '.join(known) or 'none yet; pz-bench run --matrix starts one'}"
         )
     try:
-        values = json.loads(path.read_bytes())
+        values = _parse_versioned(path.read_bytes(), path)
         for cell in values["cells"]:  # in place, so that not both forms of all are held
             cell["spec"] = parse_settings(CellSpec, cell["spec"], str(path))
         cells = tuple(SuiteCell(**cell) for cell in values["cells"])
-        return Suite(values["name"], values["title"], cells)
+        unselected = (
+            parse_settings(CellSpec, spec, str(path)) for spec in values.get("unselected", ())
+        )
+        return Suite(values["name"], values["title"], cells, tuple(unselected))
     except (OSError, ValueError, TypeError, KeyError, ConfigError) as error:
         raise DataError(
             f"{path} cannot be read ({error}). To write it anew, run its matrix again."
@@ -547,7 +612,14 @@ def write_suite(runs: Path, suite: Suite) -> None:
         | {"spec": cell.spec.model_dump(mode="json")}
         for cell in suite.cells
     ]
-    values = {"name": suite.name, "title": suite.title, "cells": cells}
+    unselected = [spec.model_dump(mode="json") for spec in suite.unselected]
+    values = {
+        "name": suite.name,
+        "title": suite.title,
+        "cells": cells,
+        "unselected": unselected,
+        **_VERSIONED,
+    }
     write_atomic(_suite_path(runs, suite.name), json.dumps(values, indent=1, sort_keys=True) + "\n")
 
 
@@ -636,6 +708,8 @@ def parse_lines(
     for number, line in enumerate(lines, start=1):
         try:
             parsed = parse(line)
+        except NewerFormatError as error:
+            raise NewerFormatError(f"{path}, line {number}: {error}") from None
         except (ValueError, DataError) as error:
             if number == len(lines) and data.endswith(b"\n"):
                 return

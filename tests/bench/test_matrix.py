@@ -132,7 +132,7 @@ def test_an_algorithm_that_needs_a_model_says_so(tmp_path):
         (SMALL.replace("Countdown-v0", "Countdwn-v0"), "Did you mean `pz/Countdown-v0`"),
         (SMALL.replace("episodes: 4", "episodes: 0"), "defaults.episodes"),
         ("rows: []", "rows"),
-        ("- 1", "a matrix is a mapping"),
+        ("- 1", "must be KEY: VALUE lines"),
         ("a: [", "cannot be read"),
     ],
 )
@@ -166,7 +166,7 @@ def test_set_reaches_the_matrix_a_row_or_every_row(tmp_path):
         ("episodes", "path=value"),
         ("episods=3", "Did you mean `episodes`"),
         ("rows.7.episodes=3", "no index below 1"),
-        ("episodes=[", "not YAML"),
+        ("episodes=[", "not a YAML value"),
         ("name.a=3", "holds no keys"),
     ],
 )

@@ -1,0 +1,50 @@
+"""Keeps the cell ids of release bd5dc47 valid in later releases.
+
+An id is a hash of the cell's training settings and of package versions. Neither a new release of pz
+nor a new setting at its default may change it. ``id_settings.json`` lists, by trainer, the settings
+that ids had in that release. Never add to that list.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+from pathlib import Path
+from typing import Any
+
+import pydantic
+
+ID_VERSION = "0.1.0"
+"""Stands for the version of pz's own packages in every id. Changing it makes all cells new."""
+
+
+def drop_new_defaults(values: dict[str, Any], settings: Any) -> None:
+    """Remove from ``values`` each setting that is newer than bd5dc47 and has its default.
+
+    Args:
+        values: what ``settings.identity()`` returned.
+        settings: the training settings of a cell.
+    """
+    if (known := _known_settings().get(settings.own_algorithm)) is not None:
+        _drop(values, settings, frozenset(known), "")
+
+
+def _drop(values: Any, section: Any, known: frozenset[str], prefix: str) -> None:
+    if isinstance(section, tuple | list) and isinstance(values, list):
+        for item_values, item in zip(values, section, strict=False):
+            _drop(item_values, item, known, prefix)
+    if not (isinstance(section, pydantic.BaseModel) and isinstance(values, dict)):
+        return
+    for name, field in type(section).model_fields.items():
+        value = getattr(section, name)
+        if prefix + name not in known and value == field.get_default(call_default_factory=True):
+            values.pop(name, None)
+        else:
+            _drop(values.get(name), value, known, f"{prefix}{name}.")
+
+
+@functools.cache
+def _known_settings() -> dict[str, list[str]]:
+    path = Path(__file__).with_name("id_settings.json")
+    known: dict[str, list[str]] = json.loads(path.read_bytes())
+    return known
