@@ -7,7 +7,7 @@ the assumptions named below, which ``pz-bench plan`` prints beside its figures. 
 A done cell costs what its files say: tokens at the model's price, or GPU hours. A running cell
 costs its estimate, or what it has spent if that is more. A cell is started only while all of that
 and its own estimate fit the limits of the matrix. Estimates can be too low, so running cells are
-stopped as soon as what was really spent reaches a limit; they keep their episodes and stay owed.
+stopped as soon as what was really spent reaches a limit; they keep their episodes and stay pending.
 """
 
 from __future__ import annotations
@@ -27,7 +27,9 @@ from pz_agents.algorithms import load_algorithm
 from pz_agents.config import Settings
 from pz_agents.sdk.loading import BUILT_IN, load_object
 from pz_agents.training.memory import OBSERVATION_TOKENS, size_text
+from pz_agents.training.settings import TrainSettings
 from pz_bench import store
+from pz_bench._training_time import DECODE_FLOPS, LEARN_FLOPS, PREFILL_FLOPS, estimate_training
 from pz_bench.cell import CellSpec, is_trained, training_settings
 from pz_bench.cell_process import keeps_checkpoints, read_spending
 from pz_bench.node import Need, Node, Schedule, model_of, need_of, parameters
@@ -37,7 +39,7 @@ if TYPE_CHECKING:
     from pz_bench.runner import Job
 
 USED_TURNS = 0.5
-"""Share of the turns an episode may take that it takes."""
+"""Share of the turns an episode may take that it takes. A language model in training takes all."""
 
 USED_REPLY = 0.3
 """Share of the longest reply that a reply has."""
@@ -48,12 +50,11 @@ EVALUATED_REPLY = 128
 REFLECTION = 1.3
 """Reports and guided retries of algorithms that reflect, beside the tokens of their attempts."""
 
-GENERATE_FLOPS = 6e13
+GENERATE_FLOPS = DECODE_FLOPS
 """FLOPs a second of one 80 GB data-centre GPU while sampling (2 a parameter a token)."""
 
-TRAIN_FLOPS = 2e14
-"""FLOPs a second of one 80 GB data-centre GPU while learning (6 a parameter a token) or reading a
-prompt (2)."""
+TRAIN_FLOPS = PREFILL_FLOPS
+"""FLOPs a second of one 80 GB data-centre GPU while reading a prompt (2 a parameter a token)."""
 
 CPU_FLOPS = 1e10
 """FLOPs a second of one CPU core, for models small enough to be run on it."""
@@ -118,7 +119,10 @@ def estimate(
     hours, alone = None, 0.0
     if size is not None:
         alone = _hours(size, Need(players=need.players), *evaluated, 0.0)
-        hours = alone + _hours(size, need, reads, writes, learns)
+        if spec.trains and need.gpus and isinstance(settings, TrainSettings):
+            hours = alone + estimate_training(size, settings, need, reads, writes).seconds / 3600
+        else:
+            hours = alone + _hours(size, need, reads, writes, learns)
     if sister_seconds is not None:
         hours = sister_seconds / 3600
     elif spec.model is None:
@@ -163,9 +167,12 @@ def sister_key(spec: CellSpec) -> str:
 def assumptions() -> str:
     """Return, for people, what the figures rest on."""
     return (
-        f"estimated from {USED_TURNS:.0%} of the turns, {USED_REPLY:.0%} of the longest reply, "
-        f"{OBSERVATION_TOKENS} tokens an observation; a GPU samples at {GENERATE_FLOPS / 1e12:.0f} "
-        f"and learns at {TRAIN_FLOPS / 1e12:.0f} TFLOP/s; measured where a sister cell was run (*)"
+        "These figures are arithmetic, not measurements, except hours marked *, which another seed "
+        f"took. Assumed: all turns in training and {USED_TURNS:.0%} in evaluation, "
+        f"{USED_REPLY:.0%} of the longest reply, {OBSERVATION_TOKENS} tokens an observation, and "
+        f"prompts that stay in the cache; a GPU samples at {DECODE_FLOPS / 1e12:.0f} and learns at "
+        f"{LEARN_FLOPS / 1e12:.0f} TFLOP/s. Training on GPUs counts attention, recomputation, the "
+        "reference model, the critic, moving weights and saving."
     )
 
 
@@ -175,7 +182,7 @@ def _evaluated(spec: CellSpec, settings: Any) -> tuple[float, float]:
         return 0.0, 0.0
     longest = EVALUATED_REPLY if settings is None else settings.max_new_tokens
     reply = float(spec.agent_kwargs.get("max_new_tokens", longest))
-    return _play(spec.episodes, spec.max_turns, reply)
+    return _play(spec.episodes, max(1.0, USED_TURNS * spec.max_turns), reply)
 
 
 def _trained(spec: CellSpec, settings: Any) -> tuple[float, float, float]:
@@ -203,9 +210,8 @@ def _trained(spec: CellSpec, settings: Any) -> tuple[float, float, float]:
     return reads, writes, (reads + writes) * settings.iterations
 
 
-def _play(episodes: float, turns: int, reply: float) -> tuple[float, float]:
-    used = max(1.0, USED_TURNS * turns)
-    return episodes * used * OBSERVATION_TOKENS, episodes * used * USED_REPLY * reply
+def _play(episodes: float, turns: float, reply: float) -> tuple[float, float]:
+    return episodes * turns * OBSERVATION_TOKENS, episodes * turns * USED_REPLY * reply
 
 
 def _hours_without_model(spec: CellSpec, settings: Any) -> float | None:
@@ -231,7 +237,7 @@ def _hours(size: float, need: Need, reads: float, writes: float, learns: float) 
     if need.gpus == 0:
         return 2 * size * (reads + writes + 3 * learns) / CPU_FLOPS / 3600
     sampling = 2 * size * (reads / TRAIN_FLOPS + writes / GENERATE_FLOPS)
-    learning = 6 * size * learns / TRAIN_FLOPS
+    learning = 8 * size * learns / LEARN_FLOPS  # with recomputation
     # Engines and ranks work one after the other.
     return (sampling / max(need.engines, 1) + learning / max(need.ranks, 1)) / 3600
 
@@ -328,11 +334,12 @@ def spent(runs: Path, job: Job, guess: Estimate, price: Price | None, gpu_price:
     finished = store.read_totals(folder)
     asked = read_spending(folder)
     reads, writes = max(finished.prompt_tokens, asked[0]), max(finished.sampled_tokens, asked[1])
-    hours = store.read_cell(folder).seconds / 3600
-    if job.state == "running":
-        hours += job.seconds / 3600
-    usd = _usd(reads, writes, guess.gpus * hours, price, gpu_price)
-    return Cost(usd, float(reads + writes), float(finished.turns), hours)
+    cell = store.read_cell(folder)
+    running = job.seconds if job.state == "running" else 0.0
+    is_recorded = cell.gpu_seconds is not None and job.need.gpus
+    gpu_seconds = (cell.gpu_seconds or 0.0) if is_recorded else guess.gpus * cell.seconds
+    usd = _usd(reads, writes, (gpu_seconds + guess.gpus * running) / 3600, price, gpu_price)
+    return Cost(usd, float(reads + writes), float(finished.turns), (cell.seconds + running) / 3600)
 
 
 def gate(
@@ -341,6 +348,7 @@ def gate(
     limits: Limits,
     prices: Mapping[str, Price],
     gpu_price: float,
+    on_cpu: bool = False,
 ) -> Callable[[Job], str | None]:
     """Return a function that says why a job of ``jobs`` may not be started, or go on, else None.
 
@@ -353,6 +361,7 @@ def gate(
         limits: of all of them together.
         prices: of models, by glob.
         gpu_price: dollars for one GPU and one hour.
+        on_cpu: the machine has no GPU, so cells that would take one cost no GPU hours.
 
     Raises:
         ConfigError: dollars are limited, and a model behind a server has no price.
@@ -370,7 +379,8 @@ def gate(
 
     def cost(job: Job, *, estimated: bool) -> Cost:
         """Return what a job has taken; if ``estimated``, its estimate where that is more."""
-        guess, price = estimate(job.spec, need=job.need), price_of(job.spec.model, prices)
+        guess = estimate(job.spec, need=Need() if on_cpu else job.need)
+        price = price_of(job.spec.model, prices)
         so_far = spent(runs, job, guess, price, gpu_price)
         if not estimated or (job.spec.trains and not job.trains):  # the costly part is over
             return so_far
@@ -491,12 +501,12 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
         rows.append(
             layout.format(
                 line.job.id,
-                line.job.state.replace("_", " "),
+                store._state_name(line.job.state),
                 f"{spec.episodes} x {spec.max_turns}",
                 _count_text(guess.prompt_tokens + guess.sampled_tokens),
                 guess.gpus or "-",
                 _hours_text(guess),
-                spec.title,
+                line.job.title,
                 *_node_texts(line),
             )
         )
@@ -504,7 +514,8 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     sums = _sum_unfinished(found, gpu_price)
     further = f", with {sums['evaluations']} further evaluations" if sums["evaluations"] else ""
     rows.append(
-        f"{owed} of {len(cells)} cells are owed; all {sums['cells']} that are not done{further}: "
+        f"{owed} of {len(cells)} cells are pending; "
+        f"all {sums['cells']} that are not done{further}: "
         f"at most {sums['turns']:,} turns of evaluation, "
         f"about {_count_text(sums['tokens'])} tokens, "
         f"{sums['gpu_hours']:,.0f} GPU hours, {sums['core_hours']:,.2f} core hours, "
@@ -560,6 +571,8 @@ def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
             "state": line.job.state,
             "reason": line.job.reason,
             "command": line.job.command,
+            "changed": line.job.changed,
+            "title": line.job.title,
             "algorithm": line.job.spec.player,
             "env": line.job.spec.env,
             "model": line.job.spec.model,

@@ -92,13 +92,13 @@ def test_tokens_follow_from_the_budget():
         | {"max_new_tokens": 100, "preset": "8x80gb-7b"},
     )
     found = plan.estimate(spec)
-    episodes = 10 + 5 * 4 * 8  # evaluated and trained on, one of two turns used in each
-    assert found.prompt_tokens == pytest.approx(episodes * plan.OBSERVATION_TOKENS)
-    assert found.sampled_tokens == pytest.approx(episodes * 100 * plan.USED_REPLY)
-    assert found.trained_tokens == pytest.approx(160 * (150 + 30))
+    turns = 10 + 2 * 5 * 4 * 8  # one of two turns in evaluation, both in training
+    assert found.prompt_tokens == pytest.approx(turns * plan.OBSERVATION_TOKENS)
+    assert found.sampled_tokens == pytest.approx(turns * 100 * plan.USED_REPLY)
+    assert found.trained_tokens == pytest.approx(2 * 160 * (150 + 30))
     assert found.gpus == 8
     twice = plan.estimate(spec.model_copy(update={"train": {**spec.train, "steps": 10}}))
-    assert 1.8 < twice.hours / found.hours < 2.0
+    assert found.hours < twice.hours < 2 * found.hours  # one checkpoint in both
 
 
 def test_evaluation_s_tokens_are_told_apart_from_training_s():

@@ -1,0 +1,104 @@
+"""How long a language model trains on GPUs, by arithmetic. None of it was measured on a GPU.
+
+A forward pass takes 2 FLOPs a parameter and token, plus attention over the episode so far. A
+backward pass takes twice that. The speeds are those of one 80 GB data-centre GPU. The arithmetic
+assumes that an engine's cache holds all its live episodes, so each token is read once.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+from pz_agents.algorithms import imitates, load_algorithm
+from pz_agents.training.settings import TrainSettings, algorithm_options
+from pz_bench.node import Need
+
+PREFILL_FLOPS = 2e14
+"""FLOPs a second while a prompt is read."""
+
+DECODE_FLOPS = 6e13
+"""FLOPs a second while a large batch of replies is sampled."""
+
+LEARN_FLOPS = 1.7e14
+"""FLOPs a second of a learner rank."""
+
+MEMORY_BYTES_PER_SECOND = 1.5e12
+"""How fast a GPU reads its weights, which it does once for each token of a turn's longest reply."""
+
+TRANSFER_BYTES_PER_SECOND = 1.4e8
+"""How fast weights and checkpoints pass from learner ranks to engines or to the disk."""
+
+DISK_BYTES_PER_SECOND = 1e9
+"""How fast a learner in the run's own process writes a checkpoint."""
+
+LONGEST_REPLY = 0.6
+"""The longest reply of a turn, as a share of ``max_new_tokens``."""
+
+_WEIGHT_BYTES = 2
+_CHECKPOINT_BYTES = 12  # float32 weights and both moments of AdamW
+_WIDTH_PER_LAYER = 128
+
+
+class TrainingTime(NamedTuple):
+    """Seconds of a whole training, by what is done; ``overlaps``: it samples while it learns."""
+
+    sampling: float
+    learning: float
+    moving: float
+    saving: float
+    overlaps: bool
+
+    @property
+    def seconds(self) -> float:
+        """The wall clock of all parts."""
+        parts = (self.sampling, self.learning)
+        return (max(parts) if self.overlaps else sum(parts)) + self.moving + self.saving
+
+
+def estimate_training(
+    parameters: float, settings: TrainSettings, need: Need, reads: float, writes: float
+) -> TrainingTime:
+    """Return the time of all steps of a training.
+
+    Args:
+        parameters: the size of the model.
+        settings: of the training.
+        need: its learner ranks and engines.
+        reads: tokens of observations in all its episodes.
+        writes: tokens of replies in all its episodes.
+    """
+    episodes = settings.steps * settings.groups_per_step * settings.group_size
+    forward = _forward_flops(parameters, (reads + writes) / episodes)
+    samplers, ranks = max(need.engines, 1), max(need.ranks, 1)
+    weights = _WEIGHT_BYTES * parameters
+    # Each turn waits for its longest reply.
+    waiting = settings.steps * settings.max_turns * LONGEST_REPLY * settings.max_new_tokens
+    sampling = forward * (reads / PREFILL_FLOPS + writes / DECODE_FLOPS) / samplers
+    sampling += waiting * weights / MEMORY_BYTES_PER_SECOND
+    if imitates(settings.algorithm) and not hasattr(algorithm_options(settings), "own_share"):
+        sampling = 0.0  # only the expert plays
+    learning = forward * _count_passes(settings) * (reads + writes) / LEARN_FLOPS / ranks
+    moving = settings.steps * weights / TRANSFER_BYTES_PER_SECOND if need.engines else 0.0
+    networks = 1 + bool(load_algorithm(settings.algorithm).critic)
+    checkpoint = weights if settings.lora_rank else networks * _CHECKPOINT_BYTES * parameters
+    speed = TRANSFER_BYTES_PER_SECOND if settings.sharded else DISK_BYTES_PER_SECOND
+    saving = math.ceil(settings.steps / settings.save_every) * checkpoint / speed
+    overlaps = bool(settings.batches_ahead and need.engines and not need.shared)
+    return TrainingTime(sampling, learning, moving, saving, overlaps)
+
+
+def _forward_flops(parameters: float, episode_tokens: float) -> float:
+    """Return the mean FLOPs of one token's forward pass, for a transformer of usual proportions."""
+    layers = math.cbrt(parameters / (12 * _WIDTH_PER_LAYER**2))  # 12 x width^2 weights a layer
+    width = _WIDTH_PER_LAYER * layers
+    return 2 * parameters + 2 * layers * width * episode_tokens
+
+
+def _count_passes(settings: TrainSettings) -> float:
+    """Return what learning from a token costs, in forward passes."""
+    recomputes = settings.gradient_checkpointing is not False
+    update = 1 + (1 if settings.lora_rank else 2) + recomputes
+    has_critic = bool(load_algorithm(settings.algorithm).critic)
+    has_reference = bool(getattr(algorithm_options(settings), "beta", 0.0) or settings.kl_reward)
+    return settings.iterations * update * (1 + has_critic) + has_critic + has_reference
