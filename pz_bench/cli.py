@@ -1,4 +1,4 @@
-"""The ``pz-bench`` command line. Imports wait until a command runs, so that ``--help`` is quick.
+"""The commands of ``pz-bench``. Imports wait until a command runs, so that ``--help`` is quick.
 
 Exit codes: 0 all is well, 1 some cells failed or a check did, 2 wrong usage, 3 some cells are not
 measured yet, 130 interrupted, 143 interrupted by SIGTERM.
@@ -10,130 +10,88 @@ import atexit
 import contextlib
 import gc
 import os
-import shutil
 import signal
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from pz_bench import _options as options
+from pz_bench._legacy.cli import add_old_commands, add_old_compare_keys, add_old_status_keys
+from pz_bench._options import examples
+
 if TYPE_CHECKING:
-    from pz_bench.cell import CellSpec
-    from pz_bench.matrix import Matrix
     from pz_bench.node import Node
     from pz_bench.runner import Job, Launch
 
 OK, FAILED, USAGE, INCOMPLETE, INTERRUPTED, TERMINATED = 0, 1, 2, 3, 130, 143
 
-_RUNS = Path("runs")
 _OUT = Path("leaderboards")
-_GPU_PRICE = 2.5
-_LEAST_FREE_GB = 1.0
 _STATUS_LINES = 20
-
-_RENAMED = {
-    "ls": "pz-bench status",
-    "watch": "pz-bench status --watch",
-    "--dry-run": "pz-bench plan, with the options of `run`",
-}
-
-_MatrixOption = Annotated[
-    str | None,
-    typer.Option("--matrix", "-m", help="A built-in matrix or a file; alone it means `starter`."),
-]
-_AgentOption = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--agent",
-        "--algorithms",
-        "-a",
-        help="Who plays: a name, package.module:Name or file.py:Name. Repeatable, or a,b.",
-    ),
-]
-_EnvOption = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--env",
-        "--environments",
-        "-e",
-        help="An id, a pattern like 'pz/Zork*', or your own: ./my_env.py:Mine. Repeatable, or a,b.",
-    ),
-]
-_EpisodesOption = Annotated[
-    str | None,
-    typer.Option(
-        "--episodes", "-n", metavar="N|all", help="Episodes of each cell; all: each task once."
-    ),
-]
-_ModelOption = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--model",
-        "--models",
-        help="Language models, for agents that need one: a,b. Those of a matrix, or a pattern "
-        "like '*7B*', choose its cells; others take the place of its models.",
-    ),
-]
-_SeedsOption = Annotated[str | None, typer.Option("--seeds", help="Seeds, e.g. 0,1,2.")]
-_SetOption = Annotated[
-    list[str] | None,
-    typer.Option("--set", help="Change the matrix, e.g. episodes=8 or rows.0.max_turns=50."),
-]
-_SuiteOption = Annotated[str | None, typer.Option("--suite", help="Name of the leaderboard.")]
-_RunsOption = Annotated[Path, typer.Option("--runs", help="Folder where results are kept.")]
-_OutOption = Annotated[Path, typer.Option("--out", help="Folder for the leaderboards.")]
-_JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
-_RetryOption = Annotated[
-    bool, typer.Option("--retry-failed", help="Measure failed cells and failed episodes again.")
-]
-_FreshOption = Annotated[
-    list[str] | None,
-    typer.Option("--fresh", help="Measure this cell again from nothing (its id, or `all`)."),
-]
-_PriceOption = Annotated[
-    list[str] | None,
-    typer.Option("--price", help="MODEL=READ,WRITE: dollars for a million tokens."),
-]
-_GpusOption = Annotated[
-    str | None,
-    typer.Option(
-        "--gpus", metavar="COUNTxGB", help="The GPUs of a node, e.g. 8x80; default: those found."
-    ),
-]
-_GpuPriceOption = Annotated[
-    float, typer.Option("--gpu-price", min=0, help="Dollars for one GPU for one hour.")
-]
 
 app = typer.Typer(
     name="pz-bench",
     help="Measure agents on text environments and write leaderboards. A cell is one agent on one "
-    "environment with one seed; what is measured is kept, and never measured twice.",
+    "environment with one seed. Results are kept: a finished cell is measured again only if "
+    "something that decides its score has changed.",
+    epilog=examples("run --matrix"),
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
 )
-init_app = typer.Typer(help="Write a working template.", no_args_is_help=True)
+init_app = typer.Typer(
+    help="Write a working template.", epilog=examples("init agent my-agent"), no_args_is_help=True
+)
 app.add_typer(init_app, name="init")
 
 
-@app.command()
+def _print_version(wanted: bool) -> None:
+    if wanted:
+        from pz_envs._version import version_line
+
+        _say(version_line("pz-bench"))
+        raise typer.Exit
+
+
+@app.callback()
+def _read_main_options(
+    version: Annotated[
+        bool,
+        typer.Option(
+            "--version", callback=_print_version, is_eager=True, help="Print the version."
+        ),
+    ] = False,
+) -> None:
+    pass
+
+
+@app.command(
+    epilog=examples(
+        "run --matrix",
+        "run -a ./my_agent.py:MyAgent -e pz/Countdown-v0 -n 20",
+        "run -a zeroshot --model tiny --data questions.csv",
+    )
+)
 def run(
-    matrix: _MatrixOption = None,
-    agent: _AgentOption = None,
-    env: _EnvOption = None,
-    episodes: _EpisodesOption = None,
-    model: _ModelOption = None,
-    seeds: _SeedsOption = None,
-    set_: _SetOption = None,
-    suite: _SuiteOption = None,
-    runs: _RunsOption = _RUNS,
-    out: _OutOption = _OUT,
+    matrix: options.MatrixOption = None,
+    agent: options.AgentOption = None,
+    env: options.EnvOption = None,
+    episodes: options.EpisodesOption = None,
+    model: options.ModelOption = None,
+    seeds: options.SeedsOption = None,
+    set_: options.SetOption = None,
+    suite: options.SuiteOption = None,
+    runs: options.RunsOption = options.RUNS,
+    out: options.OutOption = None,
     jobs: Annotated[
-        int | None, typer.Option("--jobs", "-j", min=1, help="Most cells at once; default: cores.")
+        int | None,
+        typer.Option(
+            "--jobs", "-j", metavar="N", min=1, help="Most cells at once; default: cores."
+        ),
     ] = None,
     ray: Annotated[
         str | None,
@@ -141,41 +99,57 @@ def run(
             metavar="auto|local|ADDRESS", help="Measure on a Ray cluster; local: start one here."
         ),
     ] = None,
-    gpus: _GpusOption = None,
+    gpus: options.GpusOption = None,
     limit: Annotated[
-        int | None, typer.Option("--limit", min=1, help="Measure at most this many cells now.")
+        int | None,
+        typer.Option("--limit", metavar="N", min=1, help="Measure at most this many cells now."),
     ] = None,
-    retry_failed: _RetryOption = False,
-    fresh: _FreshOption = None,
+    retry_failed: options.RetryOption = False,
+    fresh: options.FreshOption = None,
     max_usd: Annotated[
         float | None,
-        typer.Option("--max-usd", min=0, help="Stop when this many dollars are spent."),
+        typer.Option(
+            "--max-usd", metavar="USD", min=0, help="Stop when this many dollars are spent."
+        ),
     ] = None,
-    price: _PriceOption = None,
-    gpu_price: _GpuPriceOption = _GPU_PRICE,
-    as_json: _JsonOption = False,
+    price: options.PriceOption = None,
+    gpu_price: options.GpuPriceOption = options.GPU_PRICE,
+    as_json: options.JsonOption = False,
+    data: options.DataOption = None,
 ) -> None:
-    """Measure what is not measured yet and write the leaderboard.
+    """Measure the pending cells and write the leaderboard.
 
-    What to measure: a matrix (--matrix), or agents and environments (-a, -e). Beside
-    --matrix, --algorithms, --environments and --models choose a part of it.
+    Name a matrix (--matrix), or agents (-a) and their environments (-e) or questions (--data).
+    With --matrix, the options -a, -e and --model select a part of it. Freely licensed games that
+    are missing are downloaded first, unless PZ_OFFLINE=1.
     """
-    from pz_bench import runner
+    from pz_bench import _notes, runner, store
     from pz_bench import status as listing
+    from pz_bench._selection import read_options
+    from pz_bench._suites import update_suite
     from pz_bench.node import fit_jobs
     from pz_bench.plan import gate
 
-    chosen, specs, others = _choose(
-        matrix, agent, env, episodes, model, seeds, set_, suite, price, max_usd
-    )
-    cells = _plan(specs, runs, retry_failed, fresh)
+    selection = read_options(
+        matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
+        seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd,
+    )  # fmt: skip
+    chosen = selection.matrix
+    store._refuse_newer_files(runs)
+    selection.fetch_data()
+    _warn(_notes.list_left_out(chosen, has_fetched=True))
+    specs, others = selection.split_cells()
+    cells = selection.plan_jobs(runs, specs, retry_failed, fresh or ())
     # Limits are those of the whole matrix, whichever part of it runs.
     limited = chosen.limits.model_dump(exclude_none=True)
     counted = [*cells, *runner.plan(runs, others if limited else ())]
     with _open_node(ray, gpus, runner.first_owed(cells, None)) as (node, cores, launch):
         fit_jobs(cells, node.machine)
         owed = runner.first_owed(cells, limit)
-        _remember(runs, chosen, cells, by_hand=matrix is None, part=bool(others))
+        on_cpu = not node.devices and any(cell.need.gpus for cell in owed)
+        may_not = gate(runs, counted, chosen.limits, chosen.prices, gpu_price, on_cpu=on_cpu)
+        _warn(_notes.list_warnings(cells))
+        update_suite(runs, chosen.name, chosen.title, cells, others, by_hand=selection.by_hand)
         if owed:
             with listing.show_run(_console(err=as_json), runs) as view:
                 board = runner.run_jobs(
@@ -184,57 +158,68 @@ def run(
                     workers=jobs or cores,
                     view=view,
                     launch=launch,
-                    may_not=gate(runs, counted, chosen.limits, chosen.prices, gpu_price),
+                    may_not=may_not,
                     node=node,
                 )
     if owed:
-        typer.echo(listing.head(board.jobs), err=as_json)
+        _say(listing.head(board.jobs), err=as_json)
     else:
         done = sum(cell.state == "done" for cell in cells)
-        typer.echo(f"nothing to do: {done} of {len(cells)} cells are done", err=as_json)
-    _explain(cells)
+        _say(f"nothing to do: {done} of {len(cells)} cells are done", err=as_json)
+    published = (_OUT / f"{chosen.name}.tar.gz").exists()
+    out = out or (runs / _OUT if published else _OUT)
     problems, written = _publish(runs, [chosen.name], out, show=not as_json)
+    _warn(_notes.list_problems(runs, cells))
     if as_json:
-        names = ("id", "state", "reason", "command")
-        listed = [
-            {"title": cell.spec.title, **{name: getattr(cell, name) for name in names}}
-            for cell in cells
-        ]
+        names = ("title", "id", "state", "reason", "command", "changed")
+        listed = [{name: getattr(cell, name) for name in names} for cell in cells]
         _print_json(
             {"suite": chosen.name, "cells": listed, "written": written, "problems": problems}
         )
+    elif written:
+        _say(f"open: {out / f'{chosen.name}.html'}")
+        _say(f"next: {_notes.suggest_next(runs, cells)}")
     raise typer.Exit(FAILED if problems else _exit_code(cells))
 
 
-@app.command()
+@app.command(epilog=examples("plan --matrix r3l --gpus 8x80"))
 def plan(
-    matrix: _MatrixOption = None,
-    agent: _AgentOption = None,
-    env: _EnvOption = None,
-    episodes: _EpisodesOption = None,
-    model: _ModelOption = None,
-    seeds: _SeedsOption = None,
-    set_: _SetOption = None,
-    suite: _SuiteOption = None,
-    runs: _RunsOption = _RUNS,
-    gpus: _GpusOption = None,
-    retry_failed: _RetryOption = False,
-    fresh: _FreshOption = None,
-    price: _PriceOption = None,
-    gpu_price: _GpuPriceOption = _GPU_PRICE,
-    as_json: _JsonOption = False,
+    matrix: options.MatrixOption = None,
+    agent: options.AgentOption = None,
+    env: options.EnvOption = None,
+    episodes: options.EpisodesOption = None,
+    model: options.ModelOption = None,
+    seeds: options.SeedsOption = None,
+    set_: options.SetOption = None,
+    suite: options.SuiteOption = None,
+    runs: options.RunsOption = options.RUNS,
+    gpus: options.GpusOption = None,
+    retry_failed: options.RetryOption = False,
+    fresh: options.FreshOption = None,
+    price: options.PriceOption = None,
+    gpu_price: options.GpuPriceOption = options.GPU_PRICE,
+    as_json: options.JsonOption = False,
+    data: options.DataOption = None,
 ) -> None:
-    """Say what `run` would measure, and what it would cost.
+    """Estimate what `run` would measure and what it would cost.
 
     It takes the options of `run` and lists cells, tokens, hours, dollars, GPUs, memory and disk.
-    Nothing is started. A machine without GPUs plans for 8x80.
+    Nothing is started or downloaded. A machine without GPUs plans for 8x80.
     """
     from pz_agents.training.memory import Machine
+    from pz_bench import _notes, store
     from pz_bench import plan as planning
+    from pz_bench._selection import read_options
     from pz_bench.node import USUAL, Node, find_node, fit_jobs
 
-    chosen, specs, _ = _choose(matrix, agent, env, episodes, model, seeds, set_, suite, price)
-    cells = _plan(specs, runs, retry_failed, fresh)
+    selection = read_options(
+        matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
+        seeds=seeds, overrides=set_, suite=suite, prices=price,
+    )  # fmt: skip
+    chosen = selection.matrix
+    store._refuse_newer_files(runs)
+    _warn(_notes.list_left_out(chosen, has_fetched=False))
+    cells = selection.plan_jobs(runs, selection.split_cells()[0], retry_failed, fresh or ())
     found = Node.of(Machine.parse(gpus)) if gpus else find_node(cells)
     node = found if found.devices else Node.of(USUAL)
     fit_jobs(cells, node.machine)
@@ -242,48 +227,51 @@ def plan(
     if as_json:
         _print_json(planning.as_data(lines, gpu_price))
     else:
-        typer.echo(planning.to_text(lines, gpu_price, node, runs))
+        _say(planning.to_text(lines, gpu_price, node, runs))
         if not found.devices and any(cell.need.gpus for cell in cells):
-            typer.echo(
+            _say(
                 f"this machine has no GPU, so the estimates are for {USUAL}. Here those cells run "
                 "on the CPU and take far longer: run one seed, and the plan has its time"
             )
-        _explain(cells)
+        for line in _notes.list_warnings(cells):
+            _say(line)
+        _warn(_notes.list_problems(runs, cells))
 
 
-@app.command()
+@app.command(epilog=examples("finish 3f2a"))
 def finish(
     cell: Annotated[str, typer.Argument(help="The first letters of a cell's id.")],
-    runs: _RunsOption = _RUNS,
+    runs: options.RunsOption = options.RUNS,
 ) -> None:
     """End a cell's training early and keep its result.
 
-    The step under way is its last; of a cell that is not running, the last one that was saved.
+    A running cell stops after its current step. Any other cell ends at its last checkpoint.
     """
     from pz_bench import cell_process, store
     from pz_bench.view import find
 
     result = find(runs, cell)
     if cell_process.finish(store.cell_folder(runs, result.id)):
-        typer.echo(f"{result.spec.title}: ends after this step, and is then evaluated")
+        _say(f"{result.title}: ends after this step, and is then evaluated")
     else:
-        typer.echo(f"{result.spec.title}: the next `pz-bench run` evaluates its last checkpoint")
+        _say(f"{result.title}: the next `pz-bench run` evaluates its last checkpoint")
 
 
-@app.command()
+@app.command(epilog=examples("status --suite starter --watch"))
 def status(
-    suite: _SuiteOption = None,
-    runs: _RunsOption = _RUNS,
+    suite: options.SuiteOption = None,
+    runs: options.RunsOption = options.RUNS,
     watch: Annotated[
-        bool, typer.Option("--watch", "-w", help="Show it again and again until all is measured.")
+        bool, typer.Option("--watch", "-w", help="Refresh the list until all cells are done.")
     ] = False,
     every: Annotated[
-        float, typer.Option("--every", min=0.1, help="Seconds between two looks of --watch.")
+        float,
+        typer.Option("--every", metavar="SECONDS", min=0.1, help="How often --watch refreshes."),
     ] = 2.0,
     all_: Annotated[
         bool, typer.Option("--all", help=f"List every cell, not the first {_STATUS_LINES}.")
     ] = False,
-    as_json: _JsonOption = False,
+    as_json: options.JsonOption = False,
 ) -> None:
     """List the cells: state, progress, scores, time left.
 
@@ -301,9 +289,9 @@ def status(
         while True:
             cells = listing.list_cells(runs, suite)
             if as_json:
-                _print_json(listing.as_data(runs, cells))
+                _print_json(add_old_status_keys(listing.as_data(runs, cells)))
             elif not cells:
-                typer.echo(f"{runs} holds no cell yet; pz-bench run --matrix starts some")
+                _say(f"{runs} holds no cell yet; pz-bench run --matrix starts some")
             elif live is None:
                 screen.print(listing.frame(runs, cells, len(cells) if all_ else _STATUS_LINES))
             else:
@@ -313,16 +301,16 @@ def status(
             time.sleep(every)
 
 
-@app.command()
+@app.command(epilog=examples("report --suite starter --out tables"))
 def report(
-    suite: _SuiteOption = None,
-    runs: _RunsOption = _RUNS,
-    out: _OutOption = _OUT,
+    suite: options.SuiteOption = None,
+    runs: options.RunsOption = options.RUNS,
+    out: options.OutOption = None,
     check: Annotated[
         bool,
-        typer.Option("--check", help="Write nothing; fail where results or tables were changed."),
+        typer.Option("--check", help="Write nothing; fail if results or tables were changed."),
     ] = False,
-    as_json: _JsonOption = False,
+    as_json: options.JsonOption = False,
 ) -> None:
     """Write the leaderboards again; nothing is measured."""
     from pz_bench import store
@@ -331,6 +319,8 @@ def report(
     names = store.suite_names(runs) if suite is None else (suite,)
     if not names:
         raise ConfigError(f"{runs} holds no suite yet. Begin with: pz-bench run --matrix")
+    if out is None:  # where `run` wrote them
+        out = runs / _OUT if any((runs / _OUT / f"{n}.json").exists() for n in names) else _OUT
     problems, written = _publish(runs, names, out, show=not as_json, check=check)
     if as_json:
         _print_json({"suites": names, "written": written, "problems": problems})
@@ -339,16 +329,19 @@ def report(
     if check and not as_json:
         cells = len(store.cell_folders(runs))
         named = ", ".join(names)
-        typer.echo(f"ok: {cells} cells and the tables of {named} are as they were written")
+        _say(f"ok: {cells} cells and the tables of {named} are as they were written")
 
 
-@app.command()
+@app.command(epilog=examples("merge other-machine/runs"))
 def merge(
-    other: Annotated[list[Path], typer.Argument(help="Result folders of other machines.")],
-    runs: _RunsOption = _RUNS,
-    as_json: _JsonOption = False,
+    other: Annotated[list[Path], typer.Argument(metavar="FOLDER", hidden=True)],
+    runs: options.RunsOption = options.RUNS,
+    as_json: options.JsonOption = False,
 ) -> None:
-    """Copy the cells of other result folders into this one."""
+    """Copy the cells of other result folders into this one.
+
+    Each FOLDER is the --runs folder of another machine. It is only read.
+    """
     from dataclasses import asdict
 
     from pz_bench.merge import merge as merge_stores
@@ -358,12 +351,12 @@ def merge(
         _print_json({str(folder): asdict(cells) for folder, cells in merged.items()})
     for folder, cells in merged.items():
         if not as_json:
-            typer.echo(
+            _say(
                 f"{folder}: {len(cells.copied)} cells copied, {len(cells.replaced)} replaced by "
                 f"fuller ones, {len(cells.equal)} here already"
             )
         for cell in cells.conflicts:
-            typer.echo(
+            _say(
                 f"{runs / cell} and {folder / cell} are both done and differ; ours was kept. "
                 f"To take theirs: rm -r {runs / cell}, then merge again",
                 err=True,
@@ -371,13 +364,13 @@ def merge(
     raise typer.Exit(FAILED if any(cells.conflicts for cells in merged.values()) else OK)
 
 
-@app.command()
+@app.command(epilog=examples("compare expert random --suite starter"))
 def compare(
     left: Annotated[str, typer.Argument(metavar="A", help="A row's label, an agent, or a cell.")],
     right: Annotated[str, typer.Argument(metavar="B", help="What it is compared with.")],
-    suite: _SuiteOption = None,
-    runs: _RunsOption = _RUNS,
-    as_json: _JsonOption = False,
+    suite: options.SuiteOption = None,
+    runs: options.RunsOption = options.RUNS,
+    as_json: options.JsonOption = False,
 ) -> None:
     """Say how much better A is than B, and how sure that is.
 
@@ -390,49 +383,57 @@ def compare(
 
     compared = comparing.compare(runs, left, right, suite)
     if as_json:
-        _print_json(asdict(compared))
+        _print_json(add_old_compare_keys(asdict(compared)))
         return
     title = f"A: {compared.left}   B: {compared.right}   (percent)"
     _console().print(fit_table(title, comparing.table(compared), always=5))
     for name in compared.not_shared:
-        typer.echo(f"not compared: {name}: nothing there that both played")
+        _say(f"not compared: {name}: they played no task in common there")
 
 
-@app.command()
+@app.command(epilog=examples("view", "view 3f2a:0", "view 3f2a --html episodes.html"))
 def view(
     episode: Annotated[
-        list[str],
-        typer.Argument(help="CELL or CELL:EPISODE; two episodes are shown side by side."),
-    ],
-    runs: _RunsOption = _RUNS,
+        list[str] | None, typer.Argument(metavar="CELL[:EPISODE]", hidden=True)
+    ] = None,
+    runs: options.RunsOption = options.RUNS,
     failed: Annotated[bool, typer.Option("--failed", help="Leave out what succeeded.")] = False,
     full: Annotated[
         bool, typer.Option("--full", help="Show all of the reasoning and of the commands.")
     ] = False,
     html: Annotated[
-        Path | None, typer.Option("--html", help="Write a web page to this file instead.")
+        Path | None,
+        typer.Option("--html", metavar="FILE", help="Write a web page to this file instead."),
     ] = None,
     inspect: Annotated[
-        Path | None, typer.Option("--inspect", help="Write a log for Inspect AI to this file.")
+        Path | None,
+        typer.Option("--inspect", metavar="FILE", help="Write a log for Inspect AI to this file."),
     ] = None,
-    as_json: _JsonOption = False,
+    as_json: options.JsonOption = False,
 ) -> None:
-    """Show a cell's episodes, or one of them turn by turn."""
+    """Show a cell's episodes, or one of them turn by turn.
+
+    CELL is the first letters of a cell's id; without it, the cell that played last is shown.
+    Two episodes are shown side by side.
+    """
     from pz_bench import view as viewing
+    from pz_bench._notes import command
     from pz_envs.errors import ConfigError
     from pz_envs.files import write_atomic
 
+    is_default = not episode
+    episode = episode or [viewing._latest_cell(runs)]
     shown = [viewing.find(runs, name, failed_only=failed) for name in episode]
     if html is not None:
         write_atomic(html, viewing.to_html(shown))
-        typer.echo(f"written: {html}")
+        _say(f"written: {html}")
     elif inspect is not None:
         from pz_bench.inspect_log import to_inspect
 
         if len(shown) != 1:
             raise ConfigError(f"--inspect writes one cell a log; {len(shown)} are named")
         write_atomic(inspect, to_inspect(shown[0]))
-        typer.echo(f"written: {inspect}")
+        _say(f"written: {inspect}")
     elif as_json:
         typer.echo("\n".join(map(viewing.to_json, shown)))
     elif len(shown) == 2 and all(":" in name for name in episode):
@@ -441,55 +442,63 @@ def view(
         for name, cell in zip(episode, shown, strict=True):
             turns = viewing.turn_by_turn(cell, full=full) if ":" in name else None
             _console().print(turns or viewing.overview(cell))
+        if is_default:
+            _say(f"turn by turn: {command(runs, 'view', f'{episode[0]}:0')}")
+            _say(f"other cells:  {command(runs, 'status')}")
 
 
-@app.command()
+@app.command(epilog=examples("panel sokoban > sokoban.json"))
 def panel(
     name: Annotated[str | None, typer.Argument(help="Without it, all are listed.")] = None,
 ) -> None:
-    """Print a panel as JSON: a fixed list of held-out tasks that any trainer can load."""
+    """List the panels, or print one as JSON.
+
+    A panel is a fixed list of held-out tasks that any trainer can load.
+    """
     from pz_bench import panel as panels
 
-    if name is not None:
-        typer.echo(panels.read_text(name), nl=False)
-        return
-    for known in map(panels.read_panel, panels.panel_names()):
-        typer.echo(f"{known['name']:<13}{known['title']}; sha256 {known['sha256'][:12]}")
+    for known in map(panels.read_panel, [name] if name else panels.panel_names()):
+        if name:
+            typer.echo(panels.read_text(name), nl=False)
+        else:
+            _say(f"{known['name']:<13}{known['title']}; sha256 {known['sha256'][:12]}")
+        if problem := panels._find_stand_in(known):
+            _warn([problem])
 
 
-@app.command()
+@app.command(epilog=examples("doctor --quick"))
 def doctor(
-    runs: _RunsOption = _RUNS,
+    runs: options.RunsOption = options.RUNS,
     quick: Annotated[
         bool, typer.Option("--quick", help="Do not try the GPUs, vLLM, Ray and wandb.")
     ] = False,
-    as_json: _JsonOption = False,
+    as_json: options.JsonOption = False,
 ) -> None:
     """Say what is installed and what is missing.
 
     What is missing is listed with the command that installs it.
     """
-    from pz_agents.doctor import examine
+    from pz_bench._doctor import run_checks
 
-    findings = [*_look_at_packages(), _look_at_folder(runs), *_look_at_environments()]
-    for name, state, detail in () if quick else examine():
-        findings.append(_Finding(state == "ok", f"{name}: {detail}"))
+    findings = run_checks(runs, quick=quick)
     if as_json:
         _print_json([finding._asdict() for finding in findings])
     else:
         for finding in findings:
-            typer.echo(f"{'ok     ' if finding.ok else 'missing'} {finding.text}")
+            _say(f"{'ok     ' if finding.ok else 'missing'} {finding.text}")
     raise typer.Exit(FAILED if any(finding.fatal for finding in findings) else OK)
 
 
-@init_app.command("agent")
+@init_app.command("agent", epilog=examples("init agent my-agent --with-model"))
 def init_agent(
     name: Annotated[str, typer.Argument(help="Name of the agent, e.g. my-agent.")],
     with_model: Annotated[
         bool, typer.Option("--with-model", help="Make an agent that prompts a language model.")
     ] = False,
-    parent: Annotated[Path, typer.Option("--in", help="Where its folder goes.")] = Path(),
-    as_json: _JsonOption = False,
+    parent: Annotated[
+        Path, typer.Option("--in", metavar="FOLDER", help="Where its folder goes.")
+    ] = Path(),
+    as_json: options.JsonOption = False,
 ) -> None:
     """Write the folder of an agent that works.
 
@@ -502,17 +511,16 @@ def init_agent(
         _print_json({"written": [str(file) for file in files]})
         return
     for file in files:
-        typer.echo(f"written: {file}")
-    typer.echo(f"next: cd {files[0].parent} && pytest")
+        _say(f"written: {file}")
+    _say(f"next: cd {files[0].parent} && pytest")
+
+
+add_old_commands(app)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line; returns the exit code."""
     words = list(sys.argv[1:] if arguments is None else arguments)
-    old = next((word for word in words if word in _RENAMED), None)
-    if old is not None and old in (words[0], "--dry-run"):
-        typer.echo(f"pz-bench: `{old}` has another name now: {_RENAMED[old]}", err=True)
-        return USAGE
     atexit.register(gc.freeze)  # else Python looks through all modules for garbage as it ends
     terminated = False
 
@@ -526,7 +534,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         app(args=name_the_matrix(words), prog_name="pz-bench")
     except SystemExit as end:
         if end.code == INTERRUPTED:
-            typer.echo("interrupted; the same command goes on from here", err=True)
+            _say("interrupted; the same command goes on from here", err=True)
             return TERMINATED if terminated else INTERRUPTED
         return end.code if isinstance(end.code, int) else OK
     except Exception as error:  # the process ends here; importing our errors costs time
@@ -535,7 +543,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
         if not isinstance(error, PzError):
             raise
-        typer.echo(f"pz-bench: {error}", err=True)
+        _say(f"pz-bench: {error}", err=True)
         wrong = isinstance(error, ConfigError | AgentError | ModelError)
         return USAGE if wrong else FAILED
     finally:
@@ -551,113 +559,6 @@ def name_the_matrix(words: Sequence[str]) -> list[str]:
         if word in ("--matrix", "-m") and following.startswith("-"):
             named.append("starter")
     return named
-
-
-def _choose(
-    matrix: str | None,
-    agents: list[str] | None,
-    envs: list[str] | None,
-    episodes: str | None,
-    models: list[str] | None,
-    seeds: str | None,
-    overrides: list[str] | None,
-    suite: str | None,
-    prices: list[str] | None,
-    max_usd: float | None = None,
-) -> tuple[Matrix, list[CellSpec], list[CellSpec]]:
-    """Return the matrix that the options mean, its cells that they choose, and its other cells.
-
-    The matrix is one by name or file, or one row made of the options.
-    """
-    from pz_bench.matrix import expand, has_models, load_matrix, parse_matrix, select
-    from pz_bench.plan import parse_price
-    from pz_envs.errors import ConfigError
-
-    changes = list(overrides or ())
-    agents, envs, models = map(_split_names, (agents, envs, models))
-    changes += [f"episodes={episodes}"] if episodes is not None else []
-    changes += [f"seeds=[{seeds}]"] if seeds is not None else []
-    if matrix is not None:
-        changes += [f"name={suite}"] if suite is not None else []
-        chosen = load_matrix(matrix, changes)
-        if not has_models(chosen, models):
-            chosen, models = load_matrix(matrix, [*changes, f"models=[{','.join(models)}]"]), []
-    elif agents and envs:
-        row = {"algorithms": agents, "environments": envs, "models": models}
-        values = {"name": suite or "adhoc", "title": "By hand", "rows": [row]}
-        chosen = parse_matrix(values, changes, "the command line")
-    else:
-        raise ConfigError(
-            "say what to run: --matrix (the starter matrix), --matrix NAME or FILE, or "
-            "-a AGENT -e ENV, e.g. pz-bench run -a random -e pz/Countdown-v0 -n 5"
-        )
-    limits = chosen.limits
-    if max_usd is not None:
-        limits = limits.model_copy(update={"usd": max_usd})
-    given = dict(map(parse_price, prices or ()))
-    # The first glob that matches decides, so those of the command line come first.
-    merged = {**given, **chosen.prices, **given}
-    chosen = chosen.model_copy(update={"limits": limits, "prices": merged})
-    cells = expand(chosen)
-    if matrix is None or not (agents or envs or models):
-        return chosen, cells, []
-    return chosen, *select(cells, agents, envs, models)
-
-
-def _split_names(options: list[str] | None) -> list[str]:
-    """Return the names in options like ``a,b``; a program's command line stays whole."""
-    parts = ([text] if text.startswith("external:") else text.split(",") for text in options or ())
-    return [name for names in parts for name in names]
-
-
-def _plan(
-    specs: Sequence[CellSpec], runs: Path, retry_failed: bool, fresh: list[str] | None
-) -> list[Job]:
-    from pz_bench import runner
-
-    cells = runner.plan(runs, specs, retry_failed=retry_failed)
-    runner.renew(cells, fresh or ())
-    return cells
-
-
-def _explain(cells: Sequence[Job]) -> None:
-    """Print, each reason once, why cells failed or could not be run."""
-    reasons: dict[str, int] = {}
-    unfinished = {cell.id for cell in cells if cell.state != "done"}
-    for cell in cells:
-        if cell.parent in unfinished and cell.state != "failed":
-            continue
-        if cell.state in ("failed", "not_run", "locked") or (cell.state == "owed" and cell.reason):
-            where = cell.spec.env if cell.state == "not_run" else cell.spec.title
-            command = f" Get it: {cell.command}" if cell.command else ""
-            text = f"{cell.state.replace('_', ' ')}: {where}: {cell.reason}{command}"
-            reasons[text] = reasons.get(text, 0) + 1
-    for text, times in reasons.items():
-        typer.echo(text + (f" ({times} cells)" if times > 1 else ""), err=True)
-    if any(cell.state == "failed" for cell in cells):
-        typer.echo("try the failed cells again: the same command with --retry-failed", err=True)
-
-
-def _remember(
-    runs: Path, chosen: Matrix, cells: Sequence[Job], *, by_hand: bool, part: bool
-) -> None:
-    """Note in the store which cells the suite's table has."""
-    from pz_bench import store
-
-    listed = tuple(
-        store.SuiteCell(
-            cell.id,
-            cell.spec,
-            added=by_hand,
-            reason=cell.reason if cell.state == "not_run" else None,
-            command=cell.command if cell.state == "not_run" else None,
-        )
-        for cell in cells
-    )
-    known = chosen.name in store.suite_names(runs)
-    old = store.read_suite(runs, chosen.name) if known else None
-    new = store.Suite(chosen.name, chosen.title, listed)
-    store.write_suite(runs, store.merge_suite(old, new, part=part))
 
 
 def _publish(
@@ -680,57 +581,10 @@ def _publish(
             files = [str(path) for path in report.write(board, out)]
             if show:
                 _console().print(report.render_terminal(board))
-                typer.echo("written: " + ", ".join(files))
+                _say(f"written: {len(files)} files in {out}")
             written += files
-    for problem in problems:
-        typer.echo(problem, err=True)
+    _warn(problems)
     return problems, written
-
-
-class _Finding(NamedTuple):
-    """One thing that `doctor` looked at; ``fatal`` when no benchmark can run because of it."""
-
-    ok: bool
-    text: str
-    fatal: bool = False
-
-
-def _look_at_packages() -> Iterator[_Finding]:
-    import importlib.metadata
-
-    version, cores = sys.version.split()[0], len(os.sched_getaffinity(0))
-    yield _Finding(True, f"Python {version}, {cores} cores")
-    extras = {"trl": "pz-agents[train]", "jericho": "pz-envs[jericho]"}
-    for name in ("pz-envs", "pz-agents", "pz-bench", "torch", "transformers", "trl", "jericho"):
-        try:
-            yield _Finding(True, f"{name} {importlib.metadata.version(name)}")
-        except importlib.metadata.PackageNotFoundError:
-            text = f"{name}: pip install '{extras.get(name, name)}'"
-            yield _Finding(False, text, fatal=name.startswith("pz-"))
-
-
-def _look_at_folder(runs: Path) -> _Finding:
-    folder = next(path for path in (runs.absolute(), *runs.absolute().parents) if path.exists())
-    if not os.access(folder, os.W_OK):
-        return _Finding(False, f"{folder} cannot be written; choose another --runs", fatal=True)
-    free = shutil.disk_usage(folder).free / 1e9
-    enough = free >= _LEAST_FREE_GB
-    advice = " for runs" if enough else "; make room or choose another --runs"
-    return _Finding(enough, f"{folder} has {free:.1f} GB free{advice}")
-
-
-def _look_at_environments() -> Iterator[_Finding]:
-    """Yield a finding for each family, and one for each missing environment of the starter."""
-    from pz_bench.matrix import expand, load_matrix
-    from pz_envs import catalog
-
-    for family in catalog.families().values():
-        playable = sum(catalog.missing(row) is None for row in family.rows)
-        text = f"{family.title}: {playable} of {len(family.rows)} playable"
-        yield _Finding(playable > 0, text)
-    for env_id in dict.fromkeys(spec.env for spec in expand(load_matrix("starter"))):
-        if reason := catalog.missing(catalog.find(env_id)):
-            yield _Finding(False, f"{env_id}: {reason}")
 
 
 def _exit_code(cells: Sequence[Job]) -> int:
@@ -769,6 +623,18 @@ def _console(*, err: bool = False) -> Any:
     from rich.console import Console
 
     return Console(stderr=err)
+
+
+def _say(text: str, *, err: bool = False) -> None:
+    """Print a line. Control characters from users' files and agents are spelled out."""
+    from pz_envs._terminal import printable
+
+    typer.echo(printable(text), err=err)
+
+
+def _warn(lines: Iterable[str]) -> None:
+    for line in lines:
+        _say(line, err=True)
 
 
 def _print_json(value: Any) -> None:

@@ -128,7 +128,7 @@ def _side(cells: Sequence[CellResult], name: str) -> tuple[str, list[CellResult]
     if len(name) >= _LEAST_LETTERS and (begin := [c for c in cells if c.id.startswith(name)]):
         if len(begin) > 1:
             raise ConfigError(f"{len(begin)} cells begin with `{name}`; give more of the id")
-        return f"{begin[0].spec.title} ({begin[0].id})", begin
+        return f"{begin[0].title} ({begin[0].id})", begin
     played_by = [title for title, row in rows.items() if row[0].spec.player == name]
     if len(played_by) == 1:
         return played_by[0], rows[played_by[0]]

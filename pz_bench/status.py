@@ -13,7 +13,7 @@ import textwrap
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, fields
 from itertools import zip_longest
 from pathlib import Path
@@ -28,7 +28,10 @@ from rich.style import Style
 from rich.text import Text
 
 from pz_bench import store
+from pz_bench._task_sets import EARLIER_TASKS, EARLIER_TASKS_NOTE, task_set
 from pz_bench.texttable import Fitted
+from pz_envs._formats import NewerFormatError
+from pz_envs._terminal import printable
 from pz_envs.errors import DataError
 
 if TYPE_CHECKING:
@@ -43,6 +46,11 @@ _ORDER = ("running", "failed", "locked", "owed", "done", "not_run")
 _COLUMNS = ("id", "state", "cell", "progress", "left", "score %", "success %", "training")
 _LESS = ("training", "success %", "left", "score %", "id")
 _METRICS = ("score", "success", "reward", "loss", "kl")
+_OLD_TASKS, _NO_TABLE = "old tasks", "in no table"
+_MARKS = {
+    _OLD_TASKS: f"{EARLIER_TASKS_NOTE}; never ranked against newer cells",
+    _NO_TABLE: "replaced by a newer cell, or no longer in its matrix",
+}
 
 
 class Entry(NamedTuple):
@@ -51,6 +59,7 @@ class Entry(NamedTuple):
     cell: store.SuiteCell
     state: str
     suites: Sequence[str] = ()
+    is_listed: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +71,9 @@ class CellStatus:
     phase at the speed so far. ``score`` is the mean normalised score and ``success`` the success
     rate of the episodes so far, None before the first or where they are not told. ``seconds`` is
     the wall clock that its finished processes took, ``code`` the versions of pz's code that
-    measured it, ``metrics`` the last line of its training metrics.
+    measured it, ``metrics`` the last line of its training metrics. ``mark`` is set for an old
+    cell: ``old tasks`` if it played the tasks of release 85e0d64, ``in no table`` if it is finished
+    and no suite lists it.
     """
 
     id: str
@@ -79,6 +90,7 @@ class CellStatus:
     seconds: float
     code: tuple[str, ...]
     metrics: Mapping[str, Any]
+    mark: str = ""
 
 
 def list_cells(runs: Path, suite: str | None = None) -> list[Entry]:
@@ -98,7 +110,10 @@ def list_cells(runs: Path, suite: str | None = None) -> list[Entry]:
     for name in sorted(os.listdir(runs)) if suite is None and runs.is_dir() else ():
         if name not in listed and (runs / name / store.CELL).exists():
             listed[name] = store.SuiteCell(name, store.read_cell(runs / name).spec)
-    return [Entry(cell, _state(runs, cell), suites.get(cell.id, ())) for cell in listed.values()]
+    return [
+        Entry(cell, _state(runs, cell), suites.get(cell.id, ()), cell.id in suites)
+        for cell in listed.values()
+    ]
 
 
 def _state(runs: Path, cell: store.SuiteCell) -> str:
@@ -123,9 +138,12 @@ def frame(runs: Path, entries: Sequence[Entry], lines: int) -> Group:
     ] or [_count_text(Counter(entry.state for entry in entries))]
     shown = sorted(entries, key=lambda entry: _ORDER.index(entry.state))[:lines]
     more = len(entries) - len(shown)
+    cells = [read_status(runs, entry) for entry in shown]
+    marks = sorted({cell.mark for cell in cells if cell.mark})
     return Group(
-        *(Text(head, style="bold") for head in heads),
-        table([read_status(runs, entry) for entry in shown]),
+        *(Text(printable(head), style="bold") for head in heads),
+        table(cells),
+        *(Text(f"[{mark}]: {_MARKS[mark]}") for mark in marks),
         *([Text(f"and {more} more: pz-bench status --all")] if more else []),
     )
 
@@ -163,10 +181,10 @@ def _print_end(console: Console, board: Board, ended: Job | None) -> None:
         counts = board.counts()
         settled = len(board.jobs) - counts["owed"] - counts["running"]
         reason = "" if ended.reason is None else f": {ended.reason}"
-        state = ended.state.replace("_", " ")
-        text = f"{state:7} {ended.spec.title} ({ended.seconds:.1f} s){reason}"
+        state = store._state_name(ended.state)
+        text = f"{state:7} {ended.title} ({ended.seconds:.1f} s){reason}"
         line = f"[{settled}/{len(board.jobs)}] {text}"
-        console.print(line, markup=False, highlight=False, soft_wrap=True)
+        console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
 
 
 def _counts(cells: Sequence[Entry]) -> dict[str, dict[str, int]]:
@@ -176,7 +194,7 @@ def _counts(cells: Sequence[Entry]) -> dict[str, dict[str, int]]:
 
 
 def _count_text(counts: Counter[str]) -> str:
-    parts = [f"{counts[name]} {name.replace('_', ' ')}" for name in _ORDER if counts[name]]
+    parts = [f"{counts[name]} {store._state_name(name)}" for name in _ORDER if counts[name]]
     return f"{counts.total()} cells: {', '.join(parts) or 'none yet'}"
 
 
@@ -232,8 +250,8 @@ def _texts(cell: CellStatus) -> tuple[str, ...]:
     metrics = {name: cell.metrics.get(name) for name in _METRICS}
     return (
         cell.id,
-        cell.state.replace("_", " "),
-        cell.title,
+        store._state_name(cell.state),
+        printable(f"{cell.title} [{cell.mark}]" if cell.mark else cell.title),
         f"{cell.phase} {cell.done}/{cell.total}".strip(),
         _duration(cell.seconds_left),
         "" if cell.score is None else f"{100 * cell.score:.1f}",
@@ -244,23 +262,27 @@ def _texts(cell: CellStatus) -> tuple[str, ...]:
 
 def read_status(runs: Path, entry: Entry) -> CellStatus:
     """Return all that a cell's files say of how it stands."""
-    cell, state, suites = entry
+    cell, state, suites, is_listed = entry
     folder = store.cell_folder(runs, cell.id)
     if (folder / store.CELL).exists():
         known = store.read_cell(folder)
     else:
         known = store.CellResult(cell.spec, reason=cell.reason)
     progress = store.read_progress(folder) if state == "running" else {}
-    played = store.Totals()
-    with suppress(DataError):
+    try:
         played = store.read_totals(folder)
+    except NewerFormatError:
+        raise
+    except DataError:
+        played = store.Totals()
+    mark = _NO_TABLE if state == "done" and not is_listed else ""
     done = int(progress.get("done", played.episodes))
     total = int(progress.get("total", cell.spec.episodes))
     since, seconds = int(progress.get("from", 0)), float(progress.get("seconds", 0.0))
     left = seconds * (total - done) / (done - since) if done > since and seconds > 0 else None
     return CellStatus(
         id=cell.id,
-        title=cell.spec.title,
+        title=known.title,
         suites=tuple(suites),
         state=state,
         reason=known.reason,
@@ -273,6 +295,7 @@ def read_status(runs: Path, entry: Entry) -> CellStatus:
         seconds=known.seconds,
         code=known.code,
         metrics=_last_line(folder / "train" / "metrics.jsonl"),
+        mark=_OLD_TASKS if task_set(known) == EARLIER_TASKS else mark,
     )
 
 

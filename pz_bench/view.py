@@ -23,6 +23,7 @@ from rich.text import Text
 
 from pz_bench import store
 from pz_bench.store import COMMANDS, CellResult, EpisodeRecord, commands_of
+from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.replies import parse_reply
 
@@ -64,9 +65,27 @@ def find(runs: Path, reference: str, *, failed_only: bool = False) -> CellResult
     return replace(store.read_cell(begin[0]), episodes=episodes)
 
 
+def _latest_cell(runs: Path) -> str:
+    """Return the id of the cell that played an episode last.
+
+    Raises:
+        ConfigError: the store has no episode.
+    """
+    logs = (folder / store.EPISODES for folder in store.cell_folders(runs))
+    played = [log for log in logs if log.exists() and log.stat().st_size]
+    if not played:
+        raise ConfigError(f"{runs} holds no episode yet. Play some: pz-bench run --matrix")
+    return max(played, key=lambda log: log.stat().st_mtime_ns).parent.name
+
+
+def _text(text: str, style: str = "") -> Text:
+    """Return text from a game or an agent for a terminal: no markup, no control characters."""
+    return Text(printable(text), style=style)
+
+
 def overview(cell: CellResult) -> RenderableType:
     """Return the list of a cell's episodes for a terminal."""
-    table = Table(title=Text(cell.spec.title), box=box.SIMPLE_HEAD, title_justify="left")
+    table = Table(title=_text(cell.title), box=box.SIMPLE_HEAD, title_justify="left")
     for head in ("episode", "task", "outcome", "score", "turns", "invalid", "tokens", "ended by"):
         table.add_column(head)
     for episode in cell.episodes:
@@ -74,13 +93,13 @@ def overview(cell: CellResult) -> RenderableType:
         ending = "the game" if episode.terminated else episode.error or ""
         table.add_row(
             str(episode.episode),
-            Text(episode.task_id),
+            _text(episode.task_id),
             Text(outcome(episode), style=style),
             f"{episode.score:g} of {episode.max_score:g}",
             str(episode.turns),
             str(episode.invalid),
             str(episode.sampled_tokens),
-            Text(episode.truncated or ending),
+            _text(episode.truncated or ending),
         )
     return table
 
@@ -96,13 +115,13 @@ def turn_by_turn(cell: CellResult, *, full: bool = False) -> RenderableType:
     """Return the shown episodes for a terminal; ``full`` unfolds reasoning and commands."""
     parts: list[RenderableType] = []
     for episode in cell.episodes:
-        title = f"{cell.spec.title}, episode {episode.episode}: {outcome(episode)}"
-        parts.append(Rule(Text(title)))
+        title = f"{cell.title}, episode {episode.episode}: {outcome(episode)}"
+        parts.append(Rule(_text(title)))
         for number, commands in enumerate(commands_of(episode.steps)):
             parts += _step(number, episode.steps[number], commands, full)
-        parts.append(Panel(Text(episode.final_observation), title="end", box=box.ROUNDED))
+        parts.append(Panel(_text(episode.final_observation), title="end", box=box.ROUNDED))
         if episode.error:
-            parts.append(Text(episode.error, style="red"))
+            parts.append(_text(episode.error, style="red"))
     return Group(*parts)
 
 
@@ -151,7 +170,7 @@ def _as_data(cell: CellResult) -> Mapping[str, Any]:
     spec = cell.spec
     return {
         "id": cell.id,
-        "title": spec.title,
+        "title": cell.title,
         "env": spec.env,
         "spec": spec.model_dump(mode="json") | {"algorithm": spec.player},
         "episodes": episodes,
@@ -163,7 +182,7 @@ def _step(
 ) -> list[RenderableType]:
     thought, action = read_reply(str(step["action"]))
     parts: list[RenderableType] = [
-        Panel(Text(str(step["observation"])), title=f"turn {number}", box=box.ROUNDED)
+        Panel(_text(str(step["observation"])), title=f"turn {number}", box=box.ROUNDED)
     ]
     if commands is not None:
         parts.append(_commands(commands, action, full))
@@ -171,18 +190,18 @@ def _step(
         words = thought.split()
         kept = words if full else words[:_FOLDED_WORDS]
         more = f" … ({len(words)} words)" if len(kept) < len(words) else ""
-        parts.append(Text(f"  thinks: {' '.join(kept)}{more}", style="dim italic"))
+        parts.append(_text(f"  thinks: {' '.join(kept)}{more}", style="dim italic"))
     if step.get("pieces"):
         parts.append(_heat(step["pieces"], step["log_probs"]))
     marks = [] if step["valid"] else ["not valid"]
     marks += ["cannot be read"] if step["format_error"] else []
     left_out = step.get("notes", {}).get("left_out_tokens")
     marks += [f"{left_out} tokens of the message did not fit the model"] if left_out else []
-    line = Text(f"> {action}", style="bold cyan")
+    line = _text(f"> {action}", style="bold cyan")
     tokens = f", {step['tokens']} tokens" if step.get("tokens") else ""
     line.append(f"   reward {step['reward']:+g}, score {step['score']:g}{tokens}", style="dim")
     if marks:
-        line.append(f"   {', '.join(marks)}", style="yellow")
+        line.append(printable(f"   {', '.join(marks)}"), style="yellow")
     parts.append(line)
     visits = step.get("notes", {}).get("visits")
     if isinstance(visits, Mapping):
@@ -196,7 +215,7 @@ def _commands(commands: Sequence[str], action: str, full: bool) -> Text:
     kept = commands if full else commands[:_FOLDED_COMMANDS]
     for number, command in enumerate(kept):
         line.append(" · " if number else "")
-        line.append(command, style="bold cyan" if command == action else "")
+        line.append(printable(command), style="bold cyan" if command == action else "")
     if len(kept) < len(commands):
         line.append(f" … and {len(commands) - len(kept)} more")
     return line
@@ -211,7 +230,7 @@ def _visits(visits: Mapping[str, int], prior: Mapping[str, float], action: str) 
             chosen = command == action
             table.add_row(
                 Text("  ▸" if chosen else "   ", style="cyan"),
-                Text(command, style="bold cyan" if chosen else ""),
+                _text(command, style="bold cyan" if chosen else ""),
                 Text("█" * max(1, round(_BAR * count / most[0][1])), style="cyan"),
                 Text(str(count)),
                 Text(f"prior {prior[command]:.2f}" if command in prior else "", style="dim"),
@@ -227,5 +246,5 @@ def _heat(pieces: Sequence[str], log_probs: Sequence[float | None]) -> Text:
     text = Text("  ")
     for piece, log_prob in zip(pieces, log_probs, strict=True):
         surprise = 0.0 if log_prob is None else min(1.0, log_prob / _COLD)
-        text.append(piece.replace("\n", "⏎"), style=f"on rgb({int(200 * surprise)},0,0)")
+        text.append(printable(piece.replace("\n", "⏎")), style=f"on rgb({int(200 * surprise)},0,0)")
     return text

@@ -9,6 +9,7 @@ import pytest
 
 from pz_bench import cli, store
 from pz_bench.cli import main, name_the_matrix
+from pz_envs._version import VERSION
 
 AGENT = """
 import os, time
@@ -138,7 +139,7 @@ def test_a_fresh_cell_keeps_its_result_until_it_is_measured_again(here, capsys):
 
     capsys.readouterr()
     assert main(["plan", "--matrix", "m.yaml", "--fresh", "all"]) == 0
-    assert "4 of 4 cells are owed" in capsys.readouterr().out
+    assert "4 of 4 cells are pending" in capsys.readouterr().out
     assert len(unchanged()) == 4
     small = ["run", "--matrix", "m.yaml", "--fresh", "all", "--set", "limits.steps=1"]
     assert main(small) == cli.INCOMPLETE
@@ -149,6 +150,7 @@ def test_a_fresh_cell_keeps_its_result_until_it_is_measured_again(here, capsys):
     assert main(["run", "--matrix", "m.yaml"]) == 0
 
 
+@pytest.mark.data
 def test_a_fresh_cell_that_cannot_be_run_here_is_refused_and_kept(here, capsys, monkeypatch):
     (here / "empty").mkdir()
     game = ["run", "-a", "random", "-e", "pz/Detective-v0", "-n", "1", "--set", "max_turns=2"]
@@ -169,24 +171,11 @@ def test_an_empty_store_names_the_next_command(here, capsys):
         assert "pz-bench run --matrix starts" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize(
-    ("words", "new"),
-    [
-        (["ls"], "pz-bench status"),
-        (["watch", "--once"], "pz-bench status --watch"),
-        (["run", "--matrix", "--dry-run"], "pz-bench plan"),
-    ],
-)
-def test_a_command_of_old_names_the_new_one(here, capsys, words, new):
-    assert main(words) == cli.USAGE
-    assert new in capsys.readouterr().err
-
-
 def test_one_suite_s_status_can_be_asked_for(here, capsys):
     assert main(["run", "--matrix", "m.yaml", "--limit", "1"]) == cli.INCOMPLETE
     capsys.readouterr()
     assert main(["status", "--suite", "small"]) == 0
-    assert "small: 4 cells: 3 owed, 1 done\n" in capsys.readouterr().out
+    assert "small: 4 cells: 3 pending, 1 done\n" in capsys.readouterr().out
     assert main(["status", "--suite", "smal"]) == 2
     assert "small" in capsys.readouterr().err
 
@@ -235,7 +224,7 @@ def test_wrong_usage_is_explained(here, capsys, words, message):
 
 def test_a_plan_leaves_no_trace(here, capsys):
     assert main(["plan", "--matrix", "m.yaml"]) == 0
-    assert "4 of 4 cells are owed" in capsys.readouterr().out
+    assert "4 of 4 cells are pending" in capsys.readouterr().out
     assert not (here / "runs").exists()
 
 
@@ -293,7 +282,7 @@ def test_interrupting_ends_with_130_and_the_same_command_goes_on(here, capsys):
 def test_doctor_looks_at_packages_space_and_data(here, capsys):
     assert main(["doctor"]) == 0
     printed = capsys.readouterr().out
-    assert "pz-bench 0.1.0" in printed
+    assert f"pz-bench {VERSION}" in printed
     assert all(f" {name}: " in printed for name in ("gpu", "vllm", "wandb"))
     assert "started an actor" in printed
     assert "Countdown number puzzles: 1 of 1 playable" in printed

@@ -19,7 +19,7 @@ COUNTDOWN, DETECTIVE = "pz/Countdown-v0", "pz/Detective-v0"
 
 def keep(runs, result):
     """Write a synthetic result into a store; returns its cell's folder."""
-    parts = {"spec": result.spec.model_dump(mode="json"), "versions": {}}
+    parts = {"spec": result.spec.model_dump(mode="json"), "first_env_seed": 0, "versions": {}}
     folder = store.create_cell(runs, result.spec, parts)
     log = store.EpisodeLog(folder)
     for episode in result.episodes:
@@ -47,7 +47,10 @@ def runs(tmp_path, make_cell):
     for cell in cells:
         keep(tmp_path, cell)
     listed = tuple(
-        store.SuiteCell(cell_id({"spec": c.spec.model_dump(mode="json"), "versions": {}}), c.spec)
+        store.SuiteCell(
+            cell_id({"spec": c.spec.model_dump(mode="json"), "first_env_seed": 0, "versions": {}}),
+            c.spec,
+        )
         for c in cells
     )
     store.write_suite(tmp_path, store.Suite("small", "Small", listed))
@@ -193,7 +196,7 @@ def test_the_status_shows_scores_and_states_from_the_files(runs, make_cell, caps
     after = next(cell for cell in statuses(runs, "small") if cell.id == folder.name)
     assert (after.state, after.done, after.total) == ("owed", 3, 6)
     assert main(["status", "--runs", str(runs)]) == 0
-    assert "small: 11 cells: 1 owed, 10 done" in capsys.readouterr().out
+    assert "small: 11 cells: 1 pending, 10 done" in capsys.readouterr().out
     assert main(["status", "--json", "--runs", str(runs)]) == 0
     assert json.loads(capsys.readouterr().out)["suites"] == {"small": {"done": 10, "owed": 1}}
 

@@ -1,0 +1,104 @@
+"""Says why a finished cell is measured again: what differs between its id and the new one."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from pz_bench import store
+from pz_bench._task_sets import EARLIER_TASKS, EARLIER_TASKS_NOTE, task_set
+from pz_bench.cell import CellSpec, short_model
+from pz_bench.runner import Job
+from pz_envs._formats import NewerFormatError
+from pz_envs.errors import DataError
+from pz_envs.families import short_name
+
+_SHOWN_CHANGES = 4
+_HASHES = {
+    "agent": "the agent's code, or a file that it reads, changed",
+    "model": "the model's files changed",
+    "first_env_seed": "the evaluation tasks changed",
+    "spec.sft": "the cell of `sft` that it starts from changed",
+    "spec.trained_on": "the cell whose weights it evaluates changed",
+}
+
+
+def table_key(spec: CellSpec) -> tuple[str, str, str, int]:
+    """Return who plays what with which seed, without any folder or setting."""
+    return spec.player, short_model(spec.model or ""), short_name(spec.env), spec.seed
+
+
+def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = ()) -> None:
+    """Set ``changed`` of each pending job that follows a finished cell with another id.
+
+    Args:
+        runs: the store.
+        jobs: the plan.
+        listed: ids of the cells that the same matrix had when it last ran. A job follows one of
+            these even if its arguments differ; it follows another cell only if they are equal.
+
+    Raises:
+        NewerFormatError: a cell is from a later release.
+    """
+    pending = [job for job in jobs if job.state == "owed" and job.changed is None]
+    if not pending:
+        return
+    finished: dict[tuple[str, str, str, int], list[store.CellResult]] = {}
+    for cell in _finished_cells(runs, {job.id for job in jobs}):
+        finished.setdefault(table_key(cell.spec), []).append(cell)
+    for job in pending:
+        candidates = [
+            (task_set(cell) == EARLIER_TASKS, cell.id not in listed, list_changes(cell, job.parts))
+            for cell in finished.get(table_key(job.spec), ())
+            if cell.id in listed or cell.spec.slot[-1] == job.spec.slot[-1]
+        ]
+        if candidates:
+            changes = min(candidates, key=lambda item: (*item[:2], len(item[2])))[2]
+            more = len(changes) - _SHOWN_CHANGES
+            job.changed = "; ".join(changes[:_SHOWN_CHANGES] + [f"{more} more"] * (more > 0))
+
+
+def list_changes(cell: store.CellResult, identity: Mapping[str, Any]) -> list[str]:
+    """Return a phrase for each difference between a stored cell and the ``identity`` of another."""
+    if task_set(cell) == EARLIER_TASKS:
+        return [f"the stored result was {EARLIER_TASKS_NOTE}; it stays in the table, marked"]
+    old, new = dict(_flatten(cell.identity)), dict(_flatten(identity))
+    changed = (key for key in sorted(old.keys() | new.keys()) if old.get(key) != new.get(key))
+    return [_describe(key, old.get(key), new.get(key)) for key in changed]
+
+
+def _finished_cells(runs: Path, skipped: Collection[str]) -> Iterator[store.CellResult]:
+    for folder in store.cell_folders(runs):
+        if folder.name in skipped:
+            continue
+        try:
+            cell = store.read_cell(folder)
+        except NewerFormatError:
+            raise
+        except DataError:
+            continue  # `store.verify` reports it before any table is written
+        if cell.status == "done":
+            yield cell
+
+
+def _flatten(values: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the dotted key and the JSON text of each value in nested mappings."""
+    for key, value in values.items():
+        if isinstance(value, Mapping):
+            yield from _flatten(value, f"{prefix}{key}.")
+        else:
+            yield f"{prefix}{key}", json.dumps(value, sort_keys=True, ensure_ascii=False)
+
+
+def _describe(key: str, old: str | None, new: str | None) -> str:
+    if key in _HASHES:
+        return _HASHES[key]
+    section, _, name = key.partition(".")
+    if section == "data":
+        verb = "is new" if old is None else "is gone" if new is None else "changed"
+        return f"the file `{name}` {verb}"
+    before, now = ((text or "not set").strip('"')[:40] for text in (old, new))
+    subject = name if section == "versions" else f"`{name or section}`"
+    return f"{subject} was {before} and is {now}"

@@ -1,0 +1,78 @@
+"""What ``pz-bench doctor`` checks: packages, disk space, and which environments can be played."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import os
+import shutil
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from pz_agents.doctor import examine
+from pz_bench._notes import describe_stand_in
+from pz_bench.matrix import _needed_environments, load_matrix
+from pz_envs import catalog
+from pz_envs._editions import edition_of
+from pz_envs._version import PACKAGES, VERSION
+from pz_envs.errors import install_command
+
+_LEAST_FREE_GB = 1.0
+_REQUIREMENTS = {
+    "torch": "torch",
+    "transformers": "transformers",
+    "trl": "pz-agents[train]",
+    "jericho": "pz-envs[jericho]",
+}
+
+
+class Finding(NamedTuple):
+    """The result of one check; ``fatal`` when no benchmark can run because of it."""
+
+    ok: bool
+    text: str
+    fatal: bool = False
+
+
+def run_checks(runs: Path, *, quick: bool) -> list[Finding]:
+    """Return all findings; unless ``quick``, also try the GPUs, vLLM, Ray and wandb."""
+    findings = [*_check_packages(), _check_folder(runs), *_check_environments()]
+    for name, state, detail in () if quick else examine():
+        findings.append(Finding(state == "ok", f"{name}: {detail}"))
+    return findings
+
+
+def _check_packages() -> Iterator[Finding]:
+    version, cores = sys.version.split()[0], len(os.sched_getaffinity(0))
+    yield Finding(True, f"Python {version}, {cores} cores")
+    yield from (Finding(True, f"{name} {VERSION}") for name in PACKAGES)
+    for name, requirement in _REQUIREMENTS.items():
+        try:
+            yield Finding(True, f"{name} {importlib.metadata.version(name)}")
+        except importlib.metadata.PackageNotFoundError:
+            yield Finding(False, f"{name}: {install_command(requirement)}")
+
+
+def _check_folder(runs: Path) -> Finding:
+    folder = next(path for path in (runs.absolute(), *runs.absolute().parents) if path.exists())
+    if not os.access(folder, os.W_OK):
+        return Finding(False, f"{folder} cannot be written; choose another --runs", fatal=True)
+    free = shutil.disk_usage(folder).free / 1e9
+    enough = free >= _LEAST_FREE_GB
+    advice = " for runs" if enough else "; make room or choose another --runs"
+    return Finding(enough, f"{folder} has {free:.1f} GB free{advice}")
+
+
+def _check_environments() -> Iterator[Finding]:
+    """Yield a finding for each family, each stand-in, and each missing game of the starter."""
+    for family in catalog.families().values():
+        editions = {row.id: edition_of(row.id) for row in family.rows if not catalog.missing(row)}
+        stand_ins = {env: edition for env, edition in editions.items() if edition is not None}
+        text = f"{family.title}: {len(editions)} of {len(family.rows)} playable"
+        text += f", {len(stand_ins)} only as a stand-in" if stand_ins else ""
+        yield Finding(len(editions) > len(stand_ins), text)
+        yield from (Finding(False, describe_stand_in(*item)) for item in stand_ins.items())
+    for env_id in dict(_needed_environments(load_matrix("starter"))):
+        if reason := catalog.missing(catalog.find(env_id)):
+            yield Finding(False, f"{env_id}: {reason}")

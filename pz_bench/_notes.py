@@ -1,0 +1,94 @@
+"""The lines that ``run`` and ``plan`` print about their cells, before and after measuring."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sys
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from pz_bench import store
+from pz_bench._options import RUNS
+from pz_bench.matrix import Matrix, _absent_environments
+from pz_bench.runner import Job
+from pz_envs._editions import Edition, describe, edition_of
+from pz_envs._fetching import comes_at_first_use
+from pz_envs.catalog import find
+
+
+def describe_stand_in(env_id: str, edition: Edition) -> str:
+    """Return one line that says what is played under a benchmark's id."""
+    return f"{env_id} is played as `{edition.name}`. {describe(edition)}"
+
+
+def list_left_out(matrix: Matrix, *, has_fetched: bool) -> Iterator[str]:
+    """Yield a line for each environment that an optional row of the matrix leaves out."""
+    for env, lack in _absent_environments(matrix).items():
+        if not has_fetched and comes_at_first_use(find(env)):
+            yield f"not in this plan: {env}, which `run` plays too if it can download the game"
+        else:
+            yield f"left out: {env}: {lack}"
+
+
+def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
+    """Yield a line for each stand-in, and for each reason to measure a finished cell again."""
+    stand_ins = (
+        describe_stand_in(job.spec.env, edition)
+        for job in jobs
+        if job.state != "not_run"
+        if (edition := edition_of(job.spec.env, job.spec.env_kwargs, job.parts["data"]))
+    )
+    yield from dict.fromkeys(stand_ins)
+    titles: dict[str, list[str]] = {}
+    for job in jobs:
+        if job.changed and job.state == "owed":
+            titles.setdefault(job.changed, []).append(job.title)
+    for cause, (first, *others) in titles.items():
+        more = f" and {len(others)} more" if others else ""
+        yield f"to be measured again: {first}{more}: {cause}"
+
+
+def list_problems(runs: Path, jobs: Sequence[Job]) -> Iterator[str]:
+    """Yield why cells failed or could not be run, each reason once."""
+    lines: Counter[str] = Counter()
+    unfinished = {job.id for job in jobs if job.state != "done"}
+    for job in jobs:
+        if job.parent in unfinished and job.state != "failed":
+            continue
+        if job.state in ("failed", "not_run", "locked") or (job.state == "owed" and job.reason):
+            where = job.spec.env if job.state == "not_run" else job.title
+            text = f"{store._state_name(job.state)}: {where}: {job.reason}"
+            text += f" Get it: {job.command}" if job.command else ""
+            log = store.cell_folder(runs, job.id) / "log.txt"
+            if job.state == "failed" and log.exists() and str(log) not in text:
+                text += f"\n  log: {log}"
+            lines[text] += 1
+    for text, times in lines.items():
+        yield text + (f" ({times} cells)" if times > 1 else "")
+    if any(job.state == "failed" for job in jobs):
+        yield "try the failed cells again: the same command with --retry-failed"
+
+
+def suggest_next(runs: Path, jobs: Sequence[Job]) -> str:
+    """Return the command to type after a run, with a comment that says what it does."""
+    done = [job for job in jobs if job.state == "done"]
+    failed = [job for job in jobs if job.state == "failed"]
+    if failed and store.read_totals(store.cell_folder(runs, failed[0].id)).episodes:
+        return f"{command(runs, 'view', failed[0].id)}  # the episodes of a failed cell"
+    if len(done) < sum(job.state != "not_run" for job in jobs):
+        return f"{command(runs, 'status')}  # which cells are not finished"
+    if not done:
+        return f"{command(runs, 'doctor', '--quick')}  # what is missing"
+    job = max(done, key=lambda job: (job.spec.max_turns > 1, job.spec.trains, bool(job.spec.model)))
+    return f"{command(runs, 'view', f'{job.id}:0')}  # an episode, turn by turn"
+
+
+def command(runs: Path, *words: str) -> str:
+    """Return a command of pz-bench that works as typed, also where it is not on the PATH."""
+    program = "pz-bench"
+    if shutil.which(program) is None and Path(sys.argv[0]).name == program:
+        program = os.path.join(os.curdir, os.path.relpath(sys.argv[0]))
+    return shlex.join([program, *words, *(("--runs", str(runs)) if runs != RUNS else ())])

@@ -1,0 +1,121 @@
+"""The options that several commands of ``pz-bench`` share. It imports nothing slow."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+RUNS = Path("runs")
+GPU_PRICE = 2.5
+
+MatrixOption = Annotated[
+    str | None,
+    typer.Option(
+        "--matrix",
+        "-m",
+        metavar="[NAME|FILE]",
+        help="A built-in matrix, or a YAML, TOML or JSON file. Without a value: `starter`.",
+    ),
+]
+AgentOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--agent",
+        "--algorithms",
+        "-a",
+        metavar="NAME",
+        help="An agent or algorithm: a name, package.module:Name or file.py:Name. Several: a,b.",
+    ),
+]
+EnvOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--env",
+        "--environments",
+        "-e",
+        metavar="ID",
+        help="An id, a pattern like 'pz/Zork*', or your own: ./my_env.py:Mine. Several: a,b.",
+    ),
+]
+DataOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--data",
+        metavar="FILE",
+        help="Your own questions and answers, in place of --env. Can be repeated.",
+    ),
+]
+EpisodesOption = Annotated[
+    str | None,
+    typer.Option(
+        "--episodes", "-n", metavar="N|all", help="Episodes of each cell; all: each task once."
+    ),
+]
+ModelOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--model",
+        "--models",
+        metavar="MODEL",
+        help="Language models, for agents that need one: a,b. With --matrix, one of its models or "
+        "a pattern like '*7B*' selects those cells; any other model replaces its models.",
+    ),
+]
+SeedsOption = Annotated[
+    str | None, typer.Option("--seeds", metavar="N,N", help="Seeds, e.g. 0,1,2.")
+]
+SetOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--set",
+        metavar="KEY=VALUE",
+        help="Change the matrix, e.g. episodes=8 or rows.0.max_turns=50.",
+    ),
+]
+SuiteOption = Annotated[
+    str | None, typer.Option("--suite", metavar="NAME", help="Name of the leaderboard.")
+]
+RunsOption = Annotated[
+    Path, typer.Option("--runs", metavar="FOLDER", help="Folder where results are kept.")
+]
+OutOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--out",
+        metavar="FOLDER",
+        help="Folder for the leaderboards. Default: leaderboards, or RUNS/leaderboards where a "
+        "published table of the same name would be overwritten.",
+    ),
+]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+RetryOption = Annotated[
+    bool, typer.Option("--retry-failed", help="Measure failed cells and failed episodes again.")
+]
+FreshOption = Annotated[
+    list[str] | None,
+    typer.Option("--fresh", metavar="ID|all", help="Measure this cell again from the start."),
+]
+PriceOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--price", metavar="MODEL=READ,WRITE", help="Dollars for a million tokens of a model."
+    ),
+]
+GpusOption = Annotated[
+    str | None,
+    typer.Option(
+        "--gpus", metavar="COUNTxGB", help="The GPUs of a node, e.g. 8x80; default: those found."
+    ),
+]
+GpuPriceOption = Annotated[
+    float,
+    typer.Option("--gpu-price", metavar="USD", min=0, help="Dollars for one GPU for one hour."),
+]
+
+
+def examples(*commands: str) -> str:
+    """Return the end of a command's help: whole commands, which are not wrapped."""
+    heading = "Examples:" if len(commands) > 1 else "Example:"
+    return "\n".join(["\b", heading, *(f"  pz-bench {command}" for command in commands)])

@@ -1,0 +1,134 @@
+"""From the options of ``run`` and ``plan`` to a matrix, and to the cells of it that they select."""
+
+from __future__ import annotations
+
+import fnmatch
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from pz_bench import runner, store
+from pz_bench._changes import explain_changes
+from pz_bench._suites import find_suite
+from pz_bench.cell import CellSpec
+from pz_bench.matrix import (
+    Matrix,
+    _environments,
+    _needed_environments,
+    expand,
+    has_models,
+    load_matrix,
+    parse_matrix,
+    select,
+)
+from pz_bench.plan import parse_price
+from pz_envs._fetching import fetch_if_free
+from pz_envs.errors import ConfigError
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """A matrix, and the names or globs that select a part of it; none selects all."""
+
+    matrix: Matrix
+    algorithms: Sequence[str] = ()
+    environments: Sequence[str] = ()
+    models: Sequence[str] = ()
+    by_hand: bool = False
+    """The matrix was made of command-line options."""
+
+    def fetch_data(self) -> None:
+        """Download the freely licensed data that the selected environments lack, if possible."""
+        families = [name for name in self.environments if name.startswith("family:")]
+        patterns = [*self.environments, *_environments(families, "--environments")] or ["*"]
+        for env, kwargs in _needed_environments(self.matrix):
+            if any(fnmatch.fnmatchcase(env, pattern) for pattern in patterns):
+                fetch_if_free(env, kwargs)
+
+    def split_cells(self) -> tuple[list[CellSpec], list[CellSpec]]:
+        """Return the selected cells and the matrix's other cells."""
+        cells = expand(self.matrix)
+        if not (self.algorithms or self.environments or self.models):
+            return cells, []
+        return select(cells, self.algorithms, self.environments, self.models)
+
+    def plan_jobs(
+        self, runs: Path, specs: Sequence[CellSpec], retry_failed: bool, fresh: Sequence[str]
+    ) -> list[runner.Job]:
+        """Compare cells with the store, and note why any finished cell is measured again."""
+        jobs = runner.plan(runs, specs, retry_failed=retry_failed)
+        runner.renew(jobs, fresh)
+        suite = None if self.by_hand else find_suite(runs, self.matrix.name)
+        listed: Sequence[store.SuiteCell] = suite.cells if suite else ()
+        explain_changes(runs, jobs, {cell.id for cell in listed if not cell.added})
+        return jobs
+
+
+def read_options(
+    *,
+    matrix: str | None,
+    agents: Sequence[str] | None,
+    envs: Sequence[str] | None,
+    data: Sequence[str] | None,
+    episodes: str | None,
+    models: Sequence[str] | None,
+    seeds: str | None,
+    overrides: Sequence[str] | None,
+    suite: str | None,
+    prices: Sequence[str] | None,
+    max_usd: float | None = None,
+) -> Selection:
+    """Return what the options mean: a matrix by name or file, or one made of the options.
+
+    Raises:
+        ConfigError: they do not say what to run, or a value is wrong.
+    """
+    agents, envs, models = map(_split_names, (agents, envs, models))
+    changes = list(overrides or ())
+    changes += [f"episodes={episodes}"] if episodes is not None else []
+    changes += [f"seeds=[{seeds}]"] if seeds is not None else []
+    if matrix is not None and data:
+        raise ConfigError(
+            "--data goes with --agent, not with --matrix, e.g. "
+            f"pz-bench run -a zeroshot --model tiny --data {data[0]}"
+        )
+    if matrix is not None:
+        loaded = load_matrix(matrix, changes)
+        if not has_models(loaded, models):
+            loaded, models = load_matrix(matrix, [*changes, f"models=[{','.join(models)}]"]), []
+        loaded = loaded.model_copy(update={"name": suite or loaded.name})
+        return Selection(_with_costs(loaded, prices, max_usd), agents, envs, models)
+    if not agents or not (envs or data):
+        raise ConfigError(
+            "say what to run: --matrix (the starter matrix), --matrix NAME or FILE, or "
+            "-a AGENT with -e ENV or --data FILE, e.g. "
+            "pz-bench run -a random -e pz/Countdown-v0 -n 5"
+        )
+    tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
+    tasks += map(_tasks_of_file, data or ())
+    rows = [{"algorithms": agents, "models": models, **row} for row in tasks]
+    values = {"name": suite or "adhoc", "title": "By hand", "rows": rows}
+    made = parse_matrix(values, changes, "the command line")
+    return Selection(_with_costs(made, prices, max_usd), by_hand=True)
+
+
+def _tasks_of_file(path: str) -> dict[str, Any]:
+    """Return the keys of a matrix row that plays the questions in a user's file."""
+    return {"environments": ["pz/Math-v0"], "env_kwargs": {"path": path}}
+
+
+def _with_costs(matrix: Matrix, prices: Sequence[str] | None, max_usd: float | None) -> Matrix:
+    limits = matrix.limits
+    if max_usd is not None:
+        limits = limits.model_copy(update={"usd": max_usd})
+    given = dict(map(parse_price, prices or ()))
+    # The first glob that matches decides, so those of the command line come first.
+    merged = {**given, **matrix.prices, **given}
+    return matrix.model_copy(update={"limits": limits, "prices": merged})
+
+
+def _split_names(options: Sequence[str] | None) -> list[str]:
+    """Return the names in options like ``a,b``; a program's command line stays whole."""
+    parts = ([text] if text.startswith("external:") else text.split(",") for text in options or ())
+    return [name for names in parts for name in names]

@@ -1,0 +1,140 @@
+"""Stores written by both releases open whole, and files of a later release are refused."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from pz_bench import report, store
+from pz_bench.cli import main
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
+from pz_envs._version import VERSION
+
+SAMPLES = Path(__file__).parent / "cells"
+AGENT = 'def up(observation, info):\n    return "+"\n'
+MATRIX = """
+name: mine
+defaults: {episodes: 3, max_turns: 4}
+rows:
+  - {algorithms: [random, "./mine.py:up"], environments: [pz/NumberLine-v0]}
+"""
+RUN = ["run", "--matrix", "mine.yaml"]
+PLAN = ["plan", "--matrix", "mine.yaml"]
+
+
+@pytest.fixture
+def open_sample(tmp_path, monkeypatch):
+    """Return a function that copies a release's store beside the matrix that it was made of."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("COLUMNS", "200")
+    monkeypatch.setattr(report, "write", lambda board, out: [])  # plots take seconds
+    (tmp_path / "mine.py").write_text(AGENT)
+    (tmp_path / "mine.yaml").write_text(MATRIX)
+    return lambda release: Path(shutil.copytree(SAMPLES / release, tmp_path / "runs"))
+
+
+def files_in(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def listed(runs):
+    return [cell.id for cell in store.read_suite(runs, "mine").cells]
+
+
+def test_finished_cells_of_bd5dc47_are_not_measured_again(open_sample, capsys):
+    runs = open_sample("bd5dc47")
+    ids = listed(runs)
+    before = [files_in(runs / name) for name in ids]
+    assert main(RUN) == 0
+    assert "nothing to do: 2 of 2 cells are done" in capsys.readouterr().out
+    assert listed(runs) == ids
+    assert [files_in(runs / name) for name in ids] == before
+    assert store.read_cell(runs / ids[0]).versions["pz-bench"] == "0.1.0"
+
+
+def test_cells_of_85e0d64_stay_in_their_table_beside_the_new_ones(open_sample, capsys):
+    runs = open_sample("85e0d64")
+    old = listed(runs)
+    assert main(PLAN) == 0
+    assert "seed 0 and 1 more: the stored result was measured by release 85e0d64" in (
+        capsys.readouterr().out
+    )
+    assert main(RUN) == 0
+    assert "to be measured again" in capsys.readouterr().err
+    assert main(RUN) == 0
+    assert "to be measured again" not in capsys.readouterr().err
+    *new, first, second = listed(runs)
+    assert (len(new), [first, second]) == (2, old)
+    assert main(["status", "--json"]) == 0
+    marks = {cell["id"]: cell["mark"] for cell in json.loads(capsys.readouterr().out)["cells"]}
+    assert marks == dict.fromkeys(new, "") | dict.fromkeys(old, "old tasks")
+    assert main(["status"]) == 0
+    assert capsys.readouterr().out.count("seed 0 [old tasks]") == 2
+
+    folder = runs / new[0]
+    assert store.read_cell(folder).versions["pz-bench"] == VERSION
+    texts = [(folder / store.CELL).read_text(), (runs / "suites" / "mine.json").read_text()]
+    texts += (folder / store.EPISODES).read_text().splitlines()
+    assert [json.loads(text)[FORMAT_KEY] for text in texts] == [FORMAT_VERSION] * 5
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        (["-n", "5"], "`episodes` was 3 and is 5"),
+        (["--set", "env_kwargs.max_position=9"], "`env_kwargs.max_position` was not set and is 9"),
+        (["--fresh", "all"], "--fresh names it"),
+        (["--seeds", "1"], None),
+    ],
+)
+def test_a_plan_says_why_a_finished_cell_is_measured_again(open_sample, capsys, options, cause):
+    open_sample("bd5dc47")
+    assert main([*PLAN, *options, "--json"]) == 0
+    cells = json.loads(capsys.readouterr().out)["cells"]
+    assert [(cell["state"], cell["changed"]) for cell in cells] == [("owed", cause)] * 2
+
+
+def test_an_edited_agent_is_named_as_the_cause_and_its_old_cell_is_marked(open_sample, capsys):
+    open_sample("bd5dc47")
+    Path("mine.py").write_text(AGENT.replace("+", "-"))
+    assert main(RUN) == 0
+    assert "mine.py:up on pz/NumberLine-v0, seed 0: the agent's code" in capsys.readouterr().err
+    assert main(["status"]) == 0
+    assert capsys.readouterr().out.count("seed 0 [in no table]") == 1
+
+
+@pytest.mark.parametrize("pattern", ["*/cell.json", "suites/mine.json", "*/episodes.jsonl"])
+def test_a_newer_file_is_refused_by_name_and_nothing_changes(open_sample, capsys, pattern):
+    runs = open_sample("bd5dc47")
+    shutil.copytree(SAMPLES / "bd5dc47", "other")
+    path = next(runs.glob(pattern))
+    *before, last = path.read_text().splitlines() if path.suffix == ".jsonl" else [path.read_text()]
+    newer = json.loads(last) | {FORMAT_KEY: FORMAT_VERSION + 1, "unknown": 1}
+    path.write_text("\n".join([*before, json.dumps(newer), ""]))
+    files = files_in(runs)
+    for words in (
+        PLAN,
+        RUN,
+        [*RUN, "--fresh", "all"],
+        [*RUN, "-n", "4"],
+        ["status"],
+        ["report"],
+        ["merge", "other"],
+    ):
+        assert main(words) == 1, words
+        message = capsys.readouterr().err
+        assert str(path.relative_to(Path.cwd())) in message, words
+        assert f"format version {FORMAT_VERSION + 1}" in message
+        assert "rm -r" not in message
+    assert files_in(runs) == files
+
+
+def test_a_newer_last_episode_is_not_dropped_as_a_torn_line(open_sample):
+    folder = store.cell_folders(open_sample("bd5dc47"))[0]
+    with open(folder / store.EPISODES, "a") as file:
+        file.write(json.dumps({FORMAT_KEY: FORMAT_VERSION + 1}) + "\n")
+    files = files_in(folder)
+    with pytest.raises(NewerFormatError, match="line 4"):
+        store.EpisodeLog(folder)
+    assert files_in(folder) == files
