@@ -1,40 +1,40 @@
 # A real chat model as it is, after imitating the expert, and after RL on top of that.
-# docs/bench.md says which cells have been run; the budgets of the others are first guesses.
+# These are the 54 cells of the published table, leaderboards/laptop.md.
 # First: pz-agents models get smollm2. With `--models tiny` it checks the machinery.
 # On a CPU without instructions for bfloat16, add: --set train.precision=float32
 name: laptop
 title: A small chat model, imitation, then RL
-seeds: [0, 1, 2]
 defaults:
   episodes: 100
   max_turns: 30
   agent_kwargs: {max_new_tokens: 32, temperature: 0.4}
   sft: {preset: sft, steps: 100, groups_per_step: 3, max_turns: 50, max_tokens_per_microbatch: 2048}
-  train: {max_turns: 30, max_new_tokens: 32, max_tokens_per_microbatch: 2048}
+  train: {steps: 18, groups_per_step: 4, group_size: 4, learning_rate: 5.0e-5, schedule: linear,
+          warmup_updates: 2, max_turns: 20, max_new_tokens: 32, max_tokens_per_microbatch: 2048,
+          save_every: 6}
 rows:
-  - algorithms: [zeroshot, sft, dagger]
+  - environments: [pz/ALFWorld-v0]
+    algorithms: [zeroshot, sft, more-sft, gigpo, r3l]
     models: [smollm2]
-    environments: &environments
-      - pz/ALFWorld-v0
-      - pz/TextWorldCoin-v0
-      - pz/ScienceWorld-FindNonLivingThing-v0
-      - pz/WebShop-v0
-      - pz/Countdown-v0
-      - pz/Detective-v0
-      - pz/EZPoints-v0
-      - pz/NumberLine-v0
-      - pz/Math-v0
-      - pz/Sokoban-v0
-  - algorithms: [grpo, dapo, opmd, opmd-reweight, raft, r3l, gigpo, grpo-shuffled]
+  - environments: [pz/TextWorldCoin-v0]
+    algorithms: [zeroshot, sft, grpo, gigpo]
     models: [smollm2]
-    environments: *environments
-    train: &rl {steps: 18, groups_per_step: 4, group_size: 4, learning_rate: 5.0e-5,
-                schedule: linear, warmup_updates: 2, max_turns: 20, save_every: 6}
-  # The expert's episodes in place of RL, with about as many tokens of replies.
-  - algorithms: [more-sft]
+  - environments: [pz/ScienceWorld-FindNonLivingThing-v0, pz/EZPoints-v0]
+    algorithms: [zeroshot, sft, grpo]
     models: [smollm2]
-    environments: [pz/ALFWorld-v0, pz/Countdown-v0]
-    train: {<<: *rl, groups_per_step: 16, group_size: 1, learning_rate: 1.0e-4}
+  - environments: [pz/WebShop-v0]
+    algorithms: [zeroshot, sft, grpo, grpo-shuffled]
+    models: [smollm2]
+  - environments: [pz/Countdown-v0]
+    algorithms: [zeroshot, sft, grpo, raft, grpo-shuffled]
+    models: [smollm2]
+  - environments: [pz/Detective-v0]
+    algorithms: [zeroshot, sft, gigpo]
+    models: [smollm2]
+  - environments: [pz/NumberLine-v0]
+    algorithms: [zeroshot, sft, grpo, dapo, opmd, opmd-reweight, raft, r3l, grpo-shuffled]
+    models: [smollm2]
+    seeds: [0, 1, 2]
 adjust:
   - env: pz/ALFWorld-v0
     episodes: 140
@@ -71,14 +71,6 @@ adjust:
     sft: {steps: 40, groups_per_step: 8, max_turns: 1}
     train: {steps: 30, groups_per_step: 12, group_size: 8, max_turns: 1, max_new_tokens: 16,
             save_every: 15}
-  - env: pz/Math-v0
-    env_kwargs: {level: 1}
-    episodes: 400
-    max_turns: 1
-    agent_kwargs: {max_new_tokens: 16}
-    sft: {steps: 40, groups_per_step: 8, max_turns: 1}
-    train: {steps: 24, groups_per_step: 12, group_size: 8, max_turns: 1, max_new_tokens: 16,
-            save_every: 12}
   - env: pz/EZPoints-v0
     episodes: 200
     max_turns: 6
@@ -101,19 +93,7 @@ adjust:
     sft: {steps: 8, groups_per_step: 3, max_turns: 6, learning_rate: 1.0e-4, warmup_updates: 2}
     train: {steps: 20, groups_per_step: 3, group_size: 4, max_turns: 5, max_new_tokens: 8,
             learning_rate: 3.0e-5, warmup_updates: 4, save_every: 20, precision: bfloat16}
-  - env: pz/Sokoban-v0
-    env_kwargs: {size: 5, boxes: 1, min_pushes: 1}
-    episodes: 200
-    max_turns: 6
-    agent_kwargs: {max_new_tokens: 4}
-    sft: {steps: 30, groups_per_step: 6}
-    train: {steps: 20, groups_per_step: 4, group_size: 6, max_turns: 6, max_new_tokens: 4,
-            save_every: 10}
-  - algorithm: dagger
-    train: {preset: sft, steps: 32, groups_per_step: 3, group_size: 1, learning_rate: 1.0e-4,
-            save_every: 20, options: {own_share: 0.5}}
-  - {algorithm: dagger, env: pz/ALFWorld-v0, train: {max_turns: 30, precision: auto}}
-  - {algorithm: more-sft, env: pz/Countdown-v0, train: {groups_per_step: 96, group_size: 1}}
+  # More of the expert's episodes in place of RL, with about as many tokens of replies.
   - algorithm: more-sft
     env: pz/ALFWorld-v0
     train: {groups_per_step: 23, group_size: 1, max_turns: 50, learning_rate: 1.0e-4}

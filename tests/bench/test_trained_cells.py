@@ -123,7 +123,7 @@ def laptop(runs, *changes):
 def test_algorithms_share_one_sft_cell_and_wait_for_it(tmp_path):
     sft, grpo, raft = jobs = laptop(tmp_path)
     assert [job.spec.player for job in jobs] == ["sft", "sft+grpo", "sft+raft"]
-    assert [job.id for job in laptop(tmp_path, "rows.0.algorithms=[zeroshot]")] == [
+    assert [job.id for job in laptop(tmp_path, "algorithms=[grpo, raft]")] == [
         job.id for job in jobs
     ]
     assert laptop(tmp_path, "sft.steps=3")[1].id != grpo.id

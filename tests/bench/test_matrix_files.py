@@ -1,0 +1,78 @@
+"""Matrix files as people save them, and the limits on what they may ask for."""
+
+import json
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from pz_bench import matrix
+from pz_bench.cell import CellSpec, canonical
+from pz_bench.matrix import expand, load_matrix, parse_matrix
+from pz_envs.errors import ConfigError
+
+ROW = {"algorithms": ["random"], "environments": ["pz/Countdown-v0"]}
+YAML = "seeds: [3]\nrows:\n  - {algorithms: [random], environments: [pz/Countdown-v0]}\n"
+TOML = 'seeds = 3\n[[rows]]\nalgorithms = "random"\nenvironments = ["pz/Countdown-v0"]\n'
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        ("My matrix (1).YAML", YAML.encode()),
+        ("m.Yml", YAML.replace("\n", "\r\n").encode("utf-16")),
+        ("m.TOML", TOML.encode("utf-8-sig")),
+        ("m.json", json.dumps({"seeds": [3], "rows": [ROW]}).encode()),
+        ("m.yaml", b"seeds: 3\nrows: {algorithms: random, environments: pz/Countdown-v0}"),
+    ],
+)
+def test_a_matrix_gives_the_same_cells_however_it_is_saved(tmp_path, name, content):
+    (tmp_path / name).write_bytes(content)
+    (cell,) = expand(load_matrix(str(tmp_path / name), ["episodes=7"]))
+    assert (cell.algorithm, cell.env, cell.seed) == ("random", "pz/Countdown-v0", 3)
+    assert cell.episodes == 7
+
+
+def test_a_missing_dash_does_not_lose_a_row(tmp_path):
+    row = "    algorithms: [random]\n    environments: [pz/Countdown-v0]\n"
+    (tmp_path / "m.yaml").write_text(f"rows:\n  -\n{row}{row}")
+    with pytest.raises(ConfigError, match="line 5: the key `algorithms` is repeated"):
+        load_matrix(str(tmp_path / "m.yaml"))
+
+
+def test_a_training_setting_in_a_row_is_sent_to_train():
+    with pytest.raises(ConfigError, match=r"train\.learning_rate"):
+        parse_matrix({"name": "m", "rows": [ROW | {"learning_rate": 0.1}]}, [], "m")
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"seeds": list(range(1000)), "rows": [ROW | {"environments": ["pz/*"]}]},
+        {"seeds": list(range(1000)), "rows": [ROW] * 101},
+        {"rows": [ROW | {"environments": ["pz/*"]}], "adjust": [{"seeds": list(range(1000))}]},
+        {"seeds": list(range(1000)), "rows": [ROW | {"tests": [{"environments": ["pz/*"]}]}]},
+    ],
+)
+def test_too_many_cells_are_refused_before_one_is_built(values, monkeypatch):
+    monkeypatch.delattr(matrix, "_expand_row")
+    with pytest.raises(ConfigError, match=r"1,000 seeds.* the limit is 100,000"):
+        expand(parse_matrix({"name": "m", **values}, [], "m"))
+
+
+def test_too_many_episodes_are_refused():
+    with pytest.raises(ConfigError, match="at most 1,000,000"):
+        parse_matrix({"name": "m", "rows": [ROW]}, ["episodes=1000000000"], "m")
+
+
+def test_the_laptop_matrix_is_the_cells_of_its_published_table():
+    with tarfile.open(Path(__file__).parents[2] / "leaderboards" / "laptop.tar.gz") as archive:
+        (member,) = (item for item in archive if item.name.endswith("suites/laptop.json"))
+        published = [
+            CellSpec(**cell["spec"]) for cell in json.load(archive.extractfile(member))["cells"]
+        ]
+    cells = expand(load_matrix("laptop"))
+    assert len(cells) == 54
+    assert {canonical(c.model_dump()) for c in cells} == {
+        canonical(c.model_dump()) for c in published
+    }
