@@ -15,8 +15,9 @@ if TYPE_CHECKING:
 class Agent(Protocol):
     """Plays: one action for each turn, batched over live episodes, in the turns' order.
 
-    Optional class attributes:
-        needs_admissible_commands: True asks for environments that list them in ``info``.
+    Optional attributes, which a function agent may have too:
+        needs_admissible_commands: True asks the environment to list them in ``info``. Where it is
+            absent, ``load_agent`` sets it for an agent whose code reads them.
         reset_options: options for ``env.reset`` (the expert uses ``{"expert": True}``).
     """
 

@@ -16,7 +16,11 @@ from pz_agents.rollout.episode import EpisodeSpec, MakeEnv
 from pz_agents.rollout.loop import run_episodes
 from pz_agents.types import Trajectory, drop_untold, share_cut
 from pz_envs import catalog
+from pz_envs.errors import ConfigError
 from pz_envs.seeding import evaluation_seed
+
+MAX_EPISODES = 1_000_000
+"""The most episodes of one evaluation."""
 
 _Z = 1.959963984540054
 """A normal variable lies within so many standard deviations 95 times in 100."""
@@ -45,7 +49,8 @@ def play_held_out(
         **options: of ``run_episodes``; the episodes do not depend on the ``seed`` among them.
 
     Raises:
-        ConfigError: the environment cannot be made so, or ``all`` its tasks cannot be counted.
+        ConfigError: the environment cannot be made so, ``all`` its tasks cannot be counted, or
+            there are more than ``MAX_EPISODES`` episodes.
         FailureBudgetError: so many episodes failed that the evaluation is broken.
     """
     kwargs = env_kwargs or {}
@@ -55,9 +60,18 @@ def play_held_out(
         make = partial(catalog.make_env, purpose="eval", **settings)
     if episodes == "all":
         episodes = catalog.count_tasks(env_id, **kwargs)
+    check_episodes(episodes if isinstance(episodes, int) else len(episodes))
     numbers = range(episodes) if isinstance(episodes, int) else episodes
     specs = list_held_out(env_id, numbers, first_seed)
     return run_episodes(agent, specs, make_env=make, **options)
+
+
+def check_episodes(count: int) -> None:
+    """Raise ConfigError if one evaluation is to play more than ``MAX_EPISODES`` episodes."""
+    if count > MAX_EPISODES:
+        raise ConfigError(
+            f"{count:,} episodes are too many for one evaluation; the limit is {MAX_EPISODES:,}"
+        )
 
 
 def list_held_out(

@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from queue import Empty
 from typing import TypeVar
 
+from pz_agents._user_code import describe_error
 from pz_agents.errors import AgentError, FailureBudgetError
 from pz_agents.protocols import Agent, EndsEpisodes, PlaysEpisodes, StartsEpisodes
 from pz_agents.rollout.episode import (
@@ -38,6 +39,9 @@ from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
 from pz_envs.foreign import FullError
 
 __all__ = ["EpisodeSpec", "Limits", "MakeEnv", "run_episodes"]
+
+MAX_REPLY_CHARS = 2_000_000
+"""The longest reply of an agent; a longer one fails its episode and is not stored."""
 
 _IN_A_ROW = 20
 """So many failed episodes in a row mean that the run is broken."""
@@ -320,12 +324,25 @@ class _Rollout:
         for live, answer in zip(ready, answers, strict=True):
             action = _as_action(answer)
             if isinstance(action, Exception):
-                ended.append(self._end(live, error=action))
+                ended.append(self._end(live, error=self._blame_missing_commands(live, action)))
                 continue
             live.turn, live.action = None, action
             live.asked = self._now()
             live.slot.step(action.text)
         return ended
+
+    def _blame_missing_commands(self, live: LiveEpisode, error: Exception) -> Exception:
+        """Return the agent's error, with its likely cause if that is a missing list of commands."""
+        asked = getattr(self.agent, "needs_admissible_commands", False)
+        is_missing = asked and live.info.get("admissible_commands") is None
+        about_none = isinstance(error, TypeError) or "NoneType" in str(error)
+        if not (is_missing and about_none) or isinstance(error, PzError):
+            return error
+        return AgentError(
+            f"the agent needs admissible commands, and {live.spec.env_id} lists none. Choose an "
+            "environment that does, such as pz/NumberLine-v0, or let the agent handle "
+            f'info["admissible_commands"] being None. It raised {describe_error(error)}'
+        )
 
     def _tell_starts(self, lives: list[LiveEpisode]) -> list[Trajectory]:
         for live in lives:
@@ -359,7 +376,7 @@ class _Rollout:
             self._idle.append(live.slot)
         text = None
         if error is not None:
-            text = f"{type(error).__name__}: {error}"
+            text = describe_error(error)
             told = None if isinstance(error, PzError) else error  # ours say what is needed
             _logger.warning("episode %s failed: %s", live.spec.key, text, exc_info=told)
         now = self._now()
@@ -371,7 +388,7 @@ class _Rollout:
                 raise
             except Exception as problem:  # the agent's fault is this episode's alone
                 _logger.warning("end() raised for %s", live.spec.key, exc_info=True)
-                text = text or f"end() raised {type(problem).__name__}: {problem}"
+                text = text or f"end() raised {describe_error(problem)}"
                 trajectory = live.trajectory(
                     now, terminated=terminated, truncated=truncated, error=text
                 )
@@ -380,13 +397,17 @@ class _Rollout:
 
 def _as_action(answer: object) -> Action | Exception:
     """Return what the agent answered as an action, or why its episode fails."""
-    if isinstance(answer, str):
-        return Action(answer)
     if isinstance(answer, Exception):
         return answer
-    if isinstance(answer, Action) and isinstance(answer.text, str):
-        return answer
-    return AgentError(f"act() must return Action or str; got {answer!r:.200}")
+    action = Action(answer) if isinstance(answer, str) else answer
+    if not (isinstance(action, Action) and isinstance(action.text, str)):
+        return AgentError(f"act() must return Action or str; got {answer!r:.200}")
+    if len(action.text) > MAX_REPLY_CHARS:
+        return AgentError(
+            f"the agent's reply has {len(action.text):,} characters; the limit is "
+            f"{MAX_REPLY_CHARS:,}. It begins with {action.text[:40]!r}"
+        )
+    return action
 
 
 def _batched(

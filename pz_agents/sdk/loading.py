@@ -9,13 +9,16 @@ expert. Their place in a table is the floor and the ceiling that other agents ar
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from pz_agents._user_code import describe_error
 from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.protocols import Agent, AgentFunction
+from pz_agents.sdk.commands import reads_commands
 from pz_agents.types import Action, Turn
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, PzError, did_you_mean
@@ -72,7 +75,8 @@ def load_agent(
         spec: a name of ``agent_names()``, ``"package.module:Name"``, ``"path/file.py:Name"``, or
             ``"external:COMMAND"`` for a program of its own (``pz_agents.sdk.proxy``).
             A class or factory is called; a function whose two required parameters are the
-            observation and the info dictionary is an agent by itself.
+            observation and the info dictionary is an agent by itself. ``:Name`` may be left out
+            where the file has one agent.
         model: given to a class or factory that takes a parameter ``model``.
         kwargs: further arguments of the class or factory.
 
@@ -93,7 +97,38 @@ def load_agent(
     if not hasattr(agent, "act") and inspect.isroutine(agent) and _is_plain(agent):
         agent = _FunctionAgent(agent)
     _check_act(spec, agent)
+    _ask_for_commands(agent)
     return agent  # type: ignore[no-any-return]  # _check_act saw to it
+
+
+def complete_name(spec: str) -> str:
+    """Return ``path/file.py`` with the name of the file's only agent; any other spec as it is.
+
+    Raises:
+        AgentError: the file cannot be loaded, or it has no agent or several.
+    """
+    if not spec.endswith(".py") or spec.startswith(PREFIX):
+        return spec
+    module = _load(f"{spec}:__dict__")
+    defined = {
+        name: value
+        for name, value in module.items()
+        if not name.startswith("_") and getattr(value, "__module__", None) == module["__name__"]
+    }
+    # A helper with two parameters is no agent beside a class with `act`, or beside one with `info`.
+    functions = [name for name, f in defined.items() if inspect.isfunction(f) and _is_plain(f)]
+    clear = [name for name, value in defined.items() if callable(getattr(value, "act", None))]
+    clear += [name for name in functions if "info" in _required(defined[name])[1].name]
+    agents = clear or functions
+    if len(agents) == 1:
+        return f"{spec}:{agents[0]}"
+    if agents:
+        choices = " or ".join(f"{spec}:{name}" for name in agents)
+        raise WrongAgentError(f"{spec} has several agents. Name one: {choices}")
+    raise WrongAgentError(
+        f"Name the agent: {spec}:NAME. The file has no class with `act` and no function "
+        f"(observation, info). It has: {', '.join(defined) or 'no class or function'}"
+    )
 
 
 def needs_model(spec: str) -> bool:
@@ -165,13 +200,26 @@ class ExpertAgent:
 
 
 class _FunctionAgent:
-    """A plain function as an agent."""
+    """A plain function as an agent; it may have the optional attributes of an ``Agent``."""
 
     def __init__(self, function: AgentFunction) -> None:
         self._function = function
+        for name in ("needs_admissible_commands", "reset_options"):
+            if hasattr(function, name):
+                setattr(self, name, getattr(function, name))
 
     def act(self, turns: Sequence[Turn]) -> list[str]:
         return [self._function(turn.observation, turn.info) for turn in turns]
+
+
+def _ask_for_commands(agent: Any) -> None:
+    """Ask for admissible commands on behalf of an agent that reads them and does not say so."""
+    if hasattr(agent, "needs_admissible_commands"):
+        return
+    code = agent._function if isinstance(agent, _FunctionAgent) else type(agent)
+    if reads_commands(getattr(code, "__func__", code)):
+        with contextlib.suppress(AttributeError, TypeError):  # it has slots, and no room for it
+            object.__setattr__(agent, "needs_admissible_commands", True)
 
 
 def _installed() -> dict[str, EntryPoint]:
@@ -192,13 +240,18 @@ def load_object(spec: str) -> Any:
         spec = BUILT_IN[spec]
     elif (installed := installed_agent(spec)) is not None:
         spec = installed.value
+    spec = complete_name(spec)
     place, _, name = spec.rpartition(":")
-    if not (place and name) and not spec.endswith(".py"):
+    if not (place and name):
         known = agent_names()
         raise WrongAgentError(
             f"No agent `{spec}`.{did_you_mean(spec, known)} Known: {', '.join(known)}; "
             "or give package.module:Name, path/file.py:Name or external:COMMAND"
         )
+    return _load(spec)
+
+
+def _load(spec: str) -> Any:
     try:
         return catalog.load_object(spec)
     except ConfigError as error:
@@ -258,7 +311,7 @@ def _construct(
     except AgentError:
         raise
     except Exception as error:  # foreign code: whatever it raises, there is no agent
-        message = f"agent {spec} could not be made: {type(error).__name__}: {error}"
+        message = f"agent {spec} could not be made: {describe_error(error)}"
         raise AgentError(message) from error
 
 

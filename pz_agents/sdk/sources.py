@@ -1,25 +1,25 @@
 """Which files a piece of Python code is made of: its own, those that it imports, those it names.
 
-Imports and names are read from the source, nothing is run. Of a module in a package, every file of
-the package counts. What is installed counts no further, and neither does pz: their versions say
-what they are.
+Imports and names, computed ones too, are read from the source; nothing is run. Of a module in a
+package, every file of the package counts. What is installed counts no further, and neither does pz:
+their versions say what they are.
 """
 
 from __future__ import annotations
 
 import ast
-import functools
+import glob
 import hashlib
 import importlib.util
 import os
 import re
-import sysconfig
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from pz_agents._user_code import is_pz_module, library_folders
+from pz_agents.sdk.computed_paths import matching_files, path_patterns
 from pz_envs.datasets import hash_file
 
-_OURS = ("pz_envs", "pz_agents", "pz_bench")
 _FILE_NAME = re.compile(r"[^\n]{0,200}\w\.\w{1,12}")
 
 
@@ -51,9 +51,16 @@ def named_paths(place: str) -> list[str]:
     """Return the paths that the code at ``place`` may read or write, there or not.
 
     These are the texts in it that look like a file's name, from the code's folder and from the
-    working folder.
+    working folder. A name that the code computes is given as a glob pattern too.
     """
-    return list(_named(*_files(place)))
+    root, files = _files(place)
+    patterns = (
+        os.path.normpath(os.path.join(glob.escape(str(folder)), os.path.expanduser(pattern)))
+        for file in _users_files(root, files)
+        for pattern in path_patterns(_parsed(file), file.name)
+        for folder in (file.parent, Path.cwd())
+    )
+    return [*_named(root, files), *(pattern for pattern in patterns if "*" in pattern)]
 
 
 def _files(place: str) -> tuple[Path, list[Path]]:
@@ -66,27 +73,37 @@ def _files(place: str) -> tuple[Path, list[Path]]:
     if not in_file:
         top, *inner = place.split(".")
         root = path.parents[len(inner) + (path.name == "__init__.py")]
-        if (root / top).is_dir() and top not in _OURS:
+        if (root / top).is_dir() and not is_pz_module(top):
             files = sorted((root / top).rglob("*.py"))
-    if root not in _installed_folders():
+    if root not in library_folders():
         files = _with_imports(files, root)
     return root, sorted(files)
 
 
+def _users_files(root: Path, files: list[Path]) -> list[Path]:
+    """Return the files that are neither installed nor pz's own."""
+    if root in library_folders():
+        return []
+    return [file for file in files if not is_pz_module(file.relative_to(root).parts[0])]
+
+
 def _named(root: Path, files: list[Path]) -> dict[str, str]:
-    """Return path -> text for each text in the files that looks like a file's name."""
-    found: dict[str, str] = {}
-    if root in _installed_folders():
-        return found
-    for file in files:
-        if file.relative_to(root).parts[0] in _OURS:
-            continue
-        for node in ast.walk(_parsed(file)):
-            text = node.value if isinstance(node, ast.Constant) else None
+    """Return path -> name of each file that the code names, in a text or by computing the name."""
+    written: dict[str, str] = {}
+    computed: dict[str, str] = {}
+    for file in _users_files(root, files):
+        tree = _parsed(file)
+        texts = [node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)]
+        folders = dict.fromkeys((file.parent, Path.cwd()))
+        for text in texts:
             if isinstance(text, str) and _FILE_NAME.fullmatch(text):
-                for folder in (file.parent, Path.cwd()):
-                    found.setdefault(os.path.normpath(folder / text), text)
-    return {path: text for path, text in found.items() if Path(path) not in files}
+                for folder in folders:
+                    written.setdefault(os.path.normpath(folder / text), text)
+        for pattern in path_patterns(tree, file.name):
+            for folder in folders:
+                for name in matching_files(pattern, folder):
+                    computed.setdefault(os.path.normpath(folder / name), name)
+    return {path: name for path, name in (computed | written).items() if Path(path) not in files}
 
 
 def _module_file(name: str) -> Path | None:
@@ -94,13 +111,9 @@ def _module_file(name: str) -> Path | None:
         found = importlib.util.find_spec(name)
     except (ImportError, ValueError):
         return None
+    if found is not None and not found.has_location and isinstance(found.loader_state, str):
+        return _module_file(found.loader_state)  # a module of an earlier release, and its successor
     return None if found is None or not found.has_location else Path(str(found.origin)).resolve()
-
-
-@functools.cache
-def _installed_folders() -> set[Path]:
-    names = ("stdlib", "platstdlib", "purelib", "platlib")
-    return {Path(sysconfig.get_path(name)).resolve() for name in names}
 
 
 def _with_imports(files: list[Path], root: Path) -> list[Path]:
@@ -133,7 +146,7 @@ def _imported(file: Path, root: Path) -> Iterator[Path]:
             continue
         for name in names:
             parts = name.split(".")
-            if base == root and parts[0] in _OURS:
+            if base == root and is_pz_module(parts[0]):
                 continue
             for count in range(1, len(parts) + 1):
                 place = base.joinpath(*parts[:count])

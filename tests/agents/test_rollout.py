@@ -332,7 +332,8 @@ def test_a_step_that_raises_fails_its_episode_alone_and_every_failure_is_counted
     failed = [item for item in trajectories if item.status == "failed"]
     assert len(trajectories) == 60
     assert 15 < len(failed) < 45
-    assert {item.error for item in failed} == {"RuntimeError: the floor gave way"}
+    (error,) = {item.error for item in failed}
+    assert error.startswith("RuntimeError: the floor gave way (test_rollout.py, line ")
     assert all(item.score_norm == 0 and not item.success for item in failed)
     assert faults.made == faults.closed
     assert faults.made <= 4 + len(failed)
@@ -348,7 +349,8 @@ def test_a_reset_that_raises_fails_its_episode():
 
     trajectories = play(Scripted(), 3, make_env=lambda env_id: Locked())
     statuses = {item.key: (item.status, item.error) for item in trajectories}
-    assert statuses["e1"] == ("failed", "OSError: the door is locked")
+    assert statuses["e1"][0] == "failed"
+    assert statuses["e1"][1].startswith("OSError: the door is locked (test_rollout.py, line ")
     assert statuses["e0"][0] == statuses["e2"][0] == "ok"
 
 
@@ -476,7 +478,7 @@ def test_an_agents_exception_fails_only_the_culprit():
     agent = Scripted(reply)
     trajectories = {item.key: item for item in play(agent, 5)}
     assert trajectories["e2"].status == "failed"
-    assert trajectories["e2"].error == "ValueError: cannot think"
+    assert trajectories["e2"].error.startswith("ValueError: cannot think (test_rollout.py, line ")
     assert len(trajectories["e2"].steps) == 3
     assert all(trajectories[f"e{number}"].success for number in (0, 1, 3, 4))
     assert not agent.open

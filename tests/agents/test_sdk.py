@@ -182,7 +182,7 @@ def test_what_is_no_agent_is_explained(source, name, kwargs, message):
 def test_a_missing_file_or_name_or_module_is_explained(source):
     with pytest.raises(AgentError, match=r"No file .*Did you mean `my agent.py`"):
         load_agent(f"{source.parent}/my_agent.py:Walker")
-    with pytest.raises(AgentError, match=r"needs a `:Name`\. It has: Walker"):
+    with pytest.raises(AgentError, match=r"has several agents\. Name one: .*:Walker or "):
         load_agent(str(source))
     with pytest.raises(AgentError, match=r"No agent `randm`\. Did you mean `random`\? Known:"):
         load_agent("randm")
