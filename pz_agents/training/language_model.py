@@ -96,6 +96,13 @@ class LanguageModelTrainer(Trainer):
             # what an explorer played with the weights that the run begins with.
             self.store.rollback(self.done if resumed or wait is not None else -1)
             self._opened = stack.pop_all()
+        self._has_own_rewards = bool(settings.reward_function or settings.reward_model)
+        if self._has_own_rewards and hasattr(self.actor.options, "max_rounds"):
+            _logger.warning(
+                "%s's dynamic sampling is off: `reward_function` and `reward_model` pay after a "
+                "step's episodes are played. Groups with equal rewards are left out, not replaced",
+                settings.algorithm,
+            )
         self.whole = [updater.state() for updater in self.updaters]
         self.policy.version = self.learner.updates
         self.lease: Lease | None = None
@@ -179,7 +186,8 @@ class LanguageModelTrainer(Trainer):
         # a program played in place of others.
         count = self.store.unspent() if self.in_turn else settings.groups_per_step
         self.lease = self.store.lease(count, settings.sampling, seed=step)
-        played = self.actor.pay([item for group in self.lease.groups for item in group])
+        unpaid = [item for group in self.lease.groups for item in group]
+        played = self.actor.pay(unpaid)
         rows, metrics = self._give_credit(step, played)
         self.metrics = {
             "version": float(self.policy.version),
@@ -189,6 +197,8 @@ class LanguageModelTrainer(Trainer):
             "rows": float(len(rows)),
             "stale_groups": float(self.stale),
         }
+        if self._has_own_rewards:
+            self.metrics["env_reward"] = episode_figures(unpaid, self.policy.version)["reward"]
         return rows
 
     def _complete(self, step: int) -> None:

@@ -199,13 +199,15 @@ _CRITIC_LINE = (
 )
 _LINE = (
     *("turns {env_steps:.0f}", "reward {reward:.3f}", "success {success:.3f}"),
-    *("usable {usable_groups:.0f}/{groups:.0f}", "loss {loss:z.4f}", "entropy {entropy:.3f}"),
+    *("usable {usable_groups:.0f}/{groups:.0f}", "retries {retries:.0f}"),
+    *("loss {loss:z.4f}", "entropy {entropy:.3f}"),
     *("visit entropy {collector_iter/visit_entropy_mean:.2f}", "loss {train/wm_total_loss:.3f}"),
     *("llm loss {train/llm_total_loss:.3f}", "| llm PL {train/llm_policy_loss:.4f}"),
     *("VL {train/llm_value_loss:.4f}", "R {train/llm_reward_mean:.3f}"),
     "valid {train/llm_valid:.2f}",
 )
 _UNLESS_ZERO = {
+    "env_success": "env success {env_success:.3f}",
     "stale_groups": "stale {stale_groups:.0f}",
     "failed_episodes": "failed episodes {failed_episodes:.0f}",
     "failed_priors": "failed priors {failed_priors:.0f}",
@@ -232,9 +234,13 @@ def step_line(metrics: Mapping[str, float]) -> str:
     shown = {**metrics, "cut": _share_cut(metrics)}
     if "sampled_tokens" in metrics:
         shown["speed"] = metrics["sampled_tokens"] / max(metrics["seconds"], 1e-9)
-    unless_zero = [text for name, text in _UNLESS_ZERO.items() if shown.get(name)]
     line = _CRITIC_LINE if "value_loss" in metrics else _LINE
-    reward = () if "eval_success" in metrics else ("eval reward {eval_reward:.3f}",)
+    if "env_reward" in metrics:
+        # A function or a model pays. Success is the environment's view, and not what is trained.
+        shown["env_success"] = shown.pop("success", 0.0)
+        shown.pop("eval_success", None)
+    unless_zero = [text for name, text in _UNLESS_ZERO.items() if shown.get(name)]
+    reward = () if "eval_success" in shown else ("eval reward {eval_reward:.3f}",)
     return " ".join(_fill((*line, *unless_zero, *_END, *reward), shown))
 
 
@@ -280,7 +286,7 @@ def epoch_text(metrics: Mapping[str, float], step: int, steps: int) -> str:
 
 
 class Warnings:
-    """Says once, plainly, that hardly anything is learned, or that many replies are cut.
+    """Warns once each of little learning, cut replies, missing retries and clipped values.
 
     A group of attempts that all earned the same teaches nothing. What a reply that was cut meant to
     answer is lost, and it is paid as a wrong one.
@@ -293,6 +299,15 @@ class Warnings:
     def observe(self, metrics: Mapping[str, float]) -> None:
         """Take note of a step's metrics."""
         self._last.append(metrics)
+        self._check_retries(metrics)
+        if "clipped" not in self._given and metrics.get("train/clipped_targets"):
+            self._given.add("clipped")
+            _logger.warning(
+                "%.2g%% of the world model's reward or value targets are beyond about 2,400 in "
+                "size and are clipped, so the search cannot tell them apart. Scale the "
+                "environment's rewards down, or lower `learner.discount`",
+                100 * metrics["train/clipped_targets"],
+            )
         cut = sum(map(_share_cut, self._last)) / _LOOK_BACK
         if "cut" not in self._given and cut >= _MANY_CUT:
             self._given.add("cut")
@@ -305,7 +320,7 @@ class Warnings:
         if "usable" in self._given or groups < _FEWEST_GROUPS or usable >= _HARDLY_ANY * groups:
             return
         self._given.add("usable")
-        figure = "success" if "success" in metrics else "reward"
+        figure = "success" if "success" in metrics and "env_reward" not in metrics else "reward"
         if self._sum("success") / len(self._last) >= _SOLVED:
             hint = "nearly all attempts succeed: take harder tasks, or end the run"
         elif (cut := self._sum("cut_replies") / len(self._last)) >= _MANY_CUT:
@@ -325,6 +340,23 @@ class Warnings:
             figure,
             self._sum(figure) / len(self._last),
             hint,
+        )
+
+    def _check_retries(self, metrics: Mapping[str, float]) -> None:
+        """Warn if R3L has not retried anything so far although attempts fail."""
+        if metrics.get("retries"):
+            self._given.add("retries")
+        if "retries" in self._given or "retries" not in metrics or metrics.get("success") == 1:
+            return
+        self._given.add("retries")
+        _logger.warning(
+            "no attempt was retried in this step: %.0f of %.0f reflections could not be read, and "
+            "%.0f found nothing to improve. Without retries R3L learns only from first attempts. "
+            "Take a model that can write the reflection's JSON, or raise "
+            "`options.reflection_tokens`",
+            metrics.get("reflection_failures", 0),
+            metrics.get("reflections", 0),
+            metrics.get("reflection_perfect", 0),
         )
 
     def _sum(self, name: str) -> float:

@@ -2,7 +2,7 @@
 
 ``presets.toml`` holds them by layer. A run takes at most one of each layer; later layers win over
 earlier ones, a configuration file over presets, and the command line over all. A file of
-Trinity-RFT is answered with the command that does the same.
+Trinity-RFT is answered with the nearest command.
 """
 
 from __future__ import annotations
@@ -10,8 +10,6 @@ from __future__ import annotations
 import functools
 import itertools
 import os
-import re
-import shlex
 import tomllib
 from collections.abc import Collection, Mapping
 from fnmatch import fnmatchcase
@@ -19,8 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents._settings_file import read_settings_file
-from pz_agents.algorithms import ALGORITHMS, load_algorithm
-from pz_agents.config import accepted_names
+from pz_agents.training._trinity import explain_trinity_file
 from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import ConfigError, did_you_mean
 
@@ -128,12 +125,12 @@ def read_config(path: Path) -> dict[str, Any]:
 
     Raises:
         ConfigError: there is no such file, or it is no table of settings. For a file of Trinity's
-            the message has the command that does the same.
+            the message has the nearest command, and what that leaves out.
     """
     values = read_settings_file(path)
     check_format(values.pop(FORMAT_KEY, None), path)
     if isinstance(values.get("buffer"), dict):
-        raise ConfigError(f"{path} is a file of Trinity's. The same run is: {command(values)}")
+        raise ConfigError(f"{path} is a file of Trinity's. {explain_trinity_file(values)}")
     return values
 
 
@@ -194,62 +191,3 @@ def _family(env_id: str) -> str:
         return find(env_id).family
     except ConfigError:
         return ""
-
-
-_ALGORITHMS = {"opmd_reweight_adv": "opmd-reweight"}
-_ENVIRONMENTS = {"dapo": "math"}
-_OPTIONS = ("model", "steps")
-_VARIABLE = re.compile(r"\$\{oc\.env:([^,}]+),?([^}]*)\}")
-
-
-def command(file: Mapping[str, Any]) -> str:
-    """Return the ``pz-agents train`` that does what a file of Trinity's describes.
-
-    Length and environment come from presets: Trinity counts passes over a file of tasks, and names
-    its tasks by a workflow. What has no counterpart is left out.
-    """
-    algorithm = _algorithm(file)
-    tasks = str(_value(file, "buffer.explorer_input.taskset.name") or "").lower()
-    tasks = _ENVIRONMENTS.get(tasks, tasks)
-    presets = ["study", *({tasks} & layers()["env"].keys())]
-    words = ["pz-agents", "train", "--preset", ",".join(presets), "--algorithm", algorithm]
-    options = (
-        type(load_algorithm(algorithm).defaults).model_fields if algorithm in ALGORITHMS else ()
-    )
-    for place, name in accepted_names("Trinity").items():
-        value = _value(file, place)
-        section, _, option = name.rpartition(".")
-        if value is None or (section and option not in options):
-            continue
-        if name == "group_size" and value == 1:
-            continue  # most algorithms compare attempts; the preset has 8
-        words += [f"--{name}", str(value)] if name in _OPTIONS else ["--set", f"{name}={value}"]
-    engines = _value(file, "explorer.rollout_model.engine_num")
-    gpus = _value(file, "cluster.gpu_per_node")
-    if engines and gpus and gpus > engines:
-        words += ["--workers", str(engines), "--set", f"engines={engines}"]
-        words += ["--set", f"learner_ranks={gpus - engines}"]
-    return shlex.join(words)
-
-
-def _algorithm(file: Mapping[str, Any]) -> str:
-    """Return our name of the algorithm: Trinity has some as a workflow or as a loss."""
-    workflow = str(_value(file, "buffer.explorer_input.default_workflow_type") or "").lower()
-    if workflow.startswith("r3l"):
-        return "r3l-trinity-fork"
-    if workflow.startswith("dapo"):
-        return "dapo"
-    if _value(file, "algorithm.policy_loss_fn") == "gspo":
-        return "gspo"
-    kind = str(_value(file, "algorithm.algorithm_type") or "grpo")
-    return _ALGORITHMS.get(kind, kind)
-
-
-def _value(file: Mapping[str, Any], place: str) -> Any:
-    """Return what stands at a dotted place, variables of the environment filled in, or None."""
-    value: Any = file
-    for key in place.split("."):
-        value = value.get(key) if isinstance(value, Mapping) else None
-    if not isinstance(value, str):
-        return value
-    return _VARIABLE.sub(lambda match: os.environ.get(match[1], match[2]), value)

@@ -464,6 +464,9 @@ def algorithm_options(settings: TrainSettings) -> Settings:
     defaults = algorithm.defaults
     given = spell_options_as_stored(accept_names("options", settings.options))
     values = {**defaults.model_dump(), **given}
+    if "max_rounds" in values and (settings.reward_function or settings.reward_model):
+        # Dynamic sampling happens during play, where only the environment's reward is known.
+        values |= {"max_rounds": 1, "when_short": "train"}
     for key in settings.options:
         if key in type(settings).model_fields and key not in type(defaults).model_fields:
             raise ConfigError(

@@ -99,7 +99,7 @@ def test_an_option_that_train_does_not_have_is_refused_with_the_right_one(word, 
 
 TRINITY = """
 algorithm:
-  algorithm_type: grpo
+  algorithm_type: {kind}
   policy_loss_fn: {loss}
   repeat_times: {times}
   optimizer: {{lr: 2e-6}}
@@ -130,16 +130,20 @@ explorer:
             ("gspo", "pz/Countdown-v0", 8),
         ),
         ("ppo", 8, "dapo", "dapo_dapo_workflow", ("dapo", "pz/DAPOMath-v0", 8)),
-        ("ppo", 8, "webshop", "R3L_webshop_workflow", ("r3l-trinity-fork", "pz/WebShop-v0", 8)),
+        ("opmd", 8, "webshop", "R3L_webshop_workflow", ("r3l-trinity-fork", "pz/WebShop-v0", 8)),
     ],
 )
 def test_a_file_of_trinitys_is_answered_with_the_command_for_the_same_run(
     tmp_path, loss, times, tasks, workflow, expected
 ):
     path = tmp_path / "trinity.yaml"
-    path.write_text(TRINITY.format(loss=loss, times=times, tasks=tasks, workflow=workflow))
+    kind = "opmd_reweight_adv" if loss == "opmd" else "grpo"
+    path.write_text(
+        TRINITY.format(kind=kind, loss=loss, times=times, tasks=tasks, workflow=workflow)
+    )
     with pytest.raises(ConfigError, match="The same run is: pz-agents train ") as error:
         read_config(path)
+    assert "`total_epochs` 20: the run takes 740 steps" in str(error.value)
     words = shlex.split(str(error.value).partition("pz-agents ")[2])
     shown = CliRunner().invoke(app, [*words, "--print-config"])
     settings = json.loads(shown.stdout)
