@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from typing import Literal, NamedTuple
 
 from pz_agents.runtime import open_runtime
-from pz_envs.errors import ConfigError, InfraError, PzError
+from pz_envs.errors import ConfigError, InfraError, PzError, install_command
 
 SECONDS = {"gpu": 120.0, "vllm": 600.0, "ray": 120.0, "wandb": 120.0}
 """What can be tried, and how long each may take. All but ``gpu`` are extras of pz-agents."""
@@ -41,7 +41,8 @@ def examine(names: Sequence[str] = ()) -> Iterator[Finding]:
     for name in names or SECONDS:
         package = "torch" if name == "gpu" else name
         if not (version := _version(package)):
-            yield Finding(name, "absent", f"not installed: pip install 'pz-agents[{name}]'")
+            command = install_command("torch" if name == "gpu" else f"pz-agents[{name}]")
+            yield Finding(name, "absent", f"not installed: {command}")
             continue
         try:
             with contextlib.closing(open_runtime("local")) as runtime:

@@ -34,6 +34,7 @@ from pz_agents.models.protocol import (
     GenerateRequest,
     LanguageModel,
     Message,
+    begin_reply,
     close_reply,
     encode_after,
 )
@@ -188,7 +189,7 @@ class LanguagePrior:
     def __init__(self, model: LanguageModel, settings: LanguageSettings) -> None:
         self.model, self.settings = model, settings
         self._writes = settings.reasoning
-        self._label = model.encode(LABEL)
+        self._label = begin_reply(model, LABEL)
         self._closing = model.encode(f"\n{LABEL}")
         self._remembered: dict[tuple[bytes, tuple[str, ...]], Floats] = {}
         self._version = model.version
@@ -289,7 +290,7 @@ class LanguagePrior:
         """Return what the model reads before it writes or is scored."""
         if not self.settings.reasoning:
             return self.prefix(moment)
-        opening = self.model.encode(REASONING)
+        opening = begin_reply(self.model, REASONING)
         room = self.settings.max_new_tokens + len(opening) + len(self._closing)
         prompt = self._prompt(moment, room + self._longest(moment.commands))
         return np.concatenate([prompt, opening])
@@ -348,7 +349,9 @@ class RankingPrior(LanguagePrior):
 
     def prefix(self, moment: Moment) -> Ids:
         """Return the ids of the prompt; see ``LanguagePrior``."""
-        return self._prompt(moment, self.settings.max_new_tokens, top=self.settings.top)
+        opening = begin_reply(self.model, "")
+        room = self.settings.max_new_tokens + len(opening)
+        return np.concatenate([self._prompt(moment, room, top=self.settings.top), opening])
 
     def candidates(self, commands: Sequence[str]) -> list[Ids]:
         """Return the ids of each command as the first line of a list."""

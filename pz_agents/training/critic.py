@@ -26,7 +26,7 @@ from pz_agents.models import is_hub_id, model_folder
 from pz_agents.models.adapters import add_adapter, merged_state
 from pz_agents.models.architecture import states_at
 from pz_agents.models.chat import without_progress_bars
-from pz_agents.models.protocol import Message, close_reply
+from pz_agents.models.protocol import Message, past_reply
 from pz_agents.models.transformers import Origin, TransformersModel
 from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.policy import (
@@ -197,7 +197,7 @@ class Critic(RowUpdater):
         """Return a row whose last token alone is valued: the first of the reply that never came."""
         policy = self._policy
         message: Message = {"role": "user", "content": self._shown(observation)}
-        before = close_reply(policy, row.ids)
+        before = past_reply(policy, row.ids)
         after = policy.render([message], continuation=True)
         ids = np.concatenate([before, after, np.zeros(1, np.int32)])
         ids = ids[-policy.max_context :].astype(np.int32)

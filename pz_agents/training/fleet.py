@@ -35,8 +35,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from pz_agents.errors import EngineMissing
-from pz_agents.models import model_folder, starting_model
-from pz_agents.models.chat import ChatTokenizer
+from pz_agents.models import starting_model
+from pz_agents.models._loading import load_tokenizer
 from pz_agents.models.remote import ModelHost, SharedModel, limit_threads, pack_files
 from pz_agents.rollout.store import decode, encode
 from pz_agents.runtime import Call, Handle, LostError, Resources, Runtime, connect
@@ -224,7 +224,7 @@ class Worker:
         self._host: ModelHost | None = None
         if engines:
             limit_threads(threads)
-            chat = ChatTokenizer(model_folder(model))
+            chat = load_tokenizer(model).chat
             self.model: Any = SharedModel(connect(engines[number % len(engines)]), chat)
         else:
             self._host = ModelHost(model, number, threads, sleeps=sleeps)

@@ -117,7 +117,7 @@ def shape_of(model: str) -> Shape:
     """
     name = model.removeprefix("vllm:").partition("?")[0]
     try:
-        folder = model_folder(name)
+        folder = model_folder(name, weights=False)
     except WrongModelError:
         for beginning, shape in SHAPES.items():
             if Path(name).name.lower().startswith(beginning):

@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
-from pz_envs.errors import require
+from pz_envs.errors import install_command, require
 from pz_envs.files import write_atomic
 
 MonitorName = Literal["none", "tensorboard", "wandb", "trackio"]
@@ -462,7 +462,7 @@ def plot_bench(rows: Sequence[Mapping[str, float]], path: Path) -> list[Path]:
 def _has_matplotlib() -> bool:
     installed = importlib.util.find_spec("matplotlib") is not None
     if not installed:
-        _logger.warning("no plots: matplotlib is not installed (pip install 'pz-agents[train]')")
+        _logger.warning("no plots: matplotlib is not installed (%s)", install_command("matplotlib"))
     return installed
 
 

@@ -36,7 +36,7 @@ from torch.utils.checkpoint import checkpoint
 from pz_agents.algorithms.losses import Loss
 from pz_agents.errors import ModelError, PassTooLargeError, is_out_of_memory
 from pz_agents.models.adapters import add_adapter
-from pz_agents.models.architecture import decoder_layers
+from pz_agents.models.architecture import decoder_layers, split_at_switch
 from pz_agents.training.schedules import Schedule
 from pz_envs.seeding import derive_seed
 
@@ -221,7 +221,9 @@ class Updater:
 
     def together(self, rows: Sequence[Any]) -> list[Numbers]:
         """Return which of ``rows`` make a micro-batch; none of several rows exceeds the budget."""
-        return micro_batches([*map(self.length, rows)], self.budget, cost_on(self.device))
+        lengths = [*map(self.length, rows)]
+        batches = micro_batches(lengths, self.budget, cost_on(self.device))
+        return split_at_switch(self.module, lengths, batches)
 
     def size(self, rows: Sequence[Any]) -> int:
         """Return how much a micro-batch of ``rows`` takes of the budget, padding included."""
