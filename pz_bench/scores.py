@@ -21,7 +21,8 @@ import numpy as np
 
 from pz_agents.rollout.evaluate import wilson
 from pz_bench import stats
-from pz_bench.cell import canonical
+from pz_bench._task_sets import UNSPLIT_TASKS, task_set
+from pz_bench.cell import canonical, is_trained
 from pz_bench.store import CellResult, EpisodeRecord
 from pz_bench.texttable import (
     ABSENT,
@@ -51,6 +52,7 @@ ANCHORS = ("random", "expert")
 STARTING_POINT = "zeroshot"
 
 Metric = Literal["success", "score_norm"]
+_Method = Literal["wilson", "bootstrap", "constant"]
 ComparisonKind = Literal["trained", "controls", "anchors", "asked"]
 
 
@@ -60,7 +62,8 @@ class Score:
 
     ``value``, ``low`` and ``high`` are the environment's metric in 0..1 with its 95 % interval
     (none for a single episode); ``interval`` is how it was made (``wilson`` also of points that
-    are all equal, as if they were successes). ``success_rate`` and
+    are all equal, as if they were successes; ``constant``, with no width, where the expert or a
+    player of a single game had the same result in every episode). ``success_rate`` and
     ``invalid_share`` (of turns), ``format_error_share`` (of turns) are in 0..1. ``score`` is the
     mean in the family's own units and ``max_score`` the most that can be had; where an environment
     does not tell that, it is None, and so are ``value`` and ``success_rate``. ``turns``,
@@ -74,6 +77,7 @@ class Score:
     finished game begins anew; None where steps were not recorded. ``pass_at`` has (k, unbiased
     pass@k) of mathematics, each seed a sample of the instances that all seeds played. Numbers are
     None where no episode was played. ``planned`` is the number of episodes a seed.
+    ``on_training_data`` says that the row was trained on the game or tasks that it is scored on.
     """
 
     environment: str
@@ -84,7 +88,7 @@ class Score:
     value: float | None = None
     low: float | None = None
     high: float | None = None
-    interval: Literal["wilson", "bootstrap"] | None = None
+    interval: _Method | None = None
     success_rate: float | None = None
     score: float | None = None
     max_score: float | None = None
@@ -106,6 +110,7 @@ class Score:
     seeds: tuple[int, ...] = ()
     planned: int = 0
     max_turns: int = 0
+    on_training_data: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +132,7 @@ def _amount(value: Callable[[Score], float | None]) -> Callable[[Score], Cell]:
 
 
 def _interval_cell(score: Score) -> Cell:
-    if score.low is None or score.high is None:
+    if score.low is None or score.high is None or score.interval == "constant":
         return number(ABSENT, score.low)
     return number(f"{percent(score.low)} to {percent(score.high)}", score.low)
 
@@ -310,7 +315,10 @@ def score(
     if not episodes:
         return result
     values = matrix(cells, row.metric)
-    interval, method = _interval(values, row.metric, name)
+    tasks = len({episode.task_id for episode in episodes if episode.task_id})
+    is_game = tasks == 1 and row.metric == "score_norm"
+    can_repeat = is_game or cells[0].spec.algorithm == "expert"
+    interval, method = _interval(values, row.metric, name, can_repeat=can_repeat)
     most = max(episode.max_score for episode in episodes)
     told = most > 0 or _failures(episodes) == len(episodes)
     result = replace(
@@ -334,12 +342,35 @@ def score(
         pass_at=_pass_at(_samples(cells, row.metric)) if row.family == "math" else (),
         cut_replies=_share(episodes, "cut_replies", "replies"),
         truncated=_truncated(episodes),
-        tasks=len({episode.task_id for episode in episodes if episode.task_id}),
+        tasks=tasks,
         episodes=len(episodes),
         failures=_failures(episodes),
         seeds=tuple(cell.spec.seed for cell in cells if cell.episodes),
+        on_training_data=any(_is_on_training_data(cell, row, is_game=is_game) for cell in cells),
     )
     return result if told else _without_maximum(result)
+
+
+def _is_on_training_data(cell: CellResult, row: EnvRow, *, is_game: bool) -> bool:
+    """Return whether a cell is scored on the very tasks that it was trained on.
+
+    That is so with the same arguments in training and evaluation, where these name a split, a
+    data set or a single game. Other environments draw new tasks from new seeds.
+    """
+    spec, source = cell.spec, cell.spec.source
+    if cell.on_training_data:
+        return True
+    if not is_trained(spec.algorithm) or source.env != spec.env:
+        return False
+    trained = {**row.kwargs, **row.train_kwargs, **spec.train.get("env_kwargs", source.env_kwargs)}
+    evaluated = {**row.kwargs, **row.eval_kwargs, **spec.env_kwargs}
+    if "split" in evaluated:
+        has_split = task_set(cell) != UNSPLIT_TASKS
+        keys = ("dataset", "path", "source", *(["split"] if has_split else []))
+        return all(trained.get(key) == evaluated.get(key) for key in keys)
+    if row.family == "jericho":  # its arguments change how the one game is shown
+        return True
+    return trained == evaluated and (is_game or row.dataset is not None or "path" in evaluated)
 
 
 def _without_maximum(score: Score) -> Score:
@@ -490,20 +521,24 @@ def _samples(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
 
 
 def _interval(
-    values: stats.Floats, metric: Metric, stream: str
-) -> tuple[stats.Interval | None, Literal["wilson", "bootstrap"] | None]:
+    values: stats.Floats, metric: Metric, stream: str, *, can_repeat: bool
+) -> tuple[stats.Interval | None, _Method | None]:
     """Return the interval of the mean and how it was made; None for a single value.
 
     Points that are all equal have a bootstrap without width, which would say that nothing else can
     happen. They get Wilson's interval as if their mean were a rate of successes: of all numbers in
-    0..1 with one mean, zeros and ones vary most.
+    0..1 with one mean, zeros and ones vary most. With ``can_repeat`` (the expert, or one game
+    played again and again) equal results are expected, and their interval has no width.
     """
     if np.count_nonzero(~np.isnan(values)) < 2:
         return None, None
     mean = min(1.0, max(0.0, float(np.nanmean(values))))
+    is_constant = np.nanmax(values) - np.nanmin(values) < _SAME
+    if is_constant and can_repeat:
+        return stats.Interval(mean, mean), "constant"
     if metric == "success":
         trials = stats.effective_trials(values)
-    elif np.nanmax(values) - np.nanmin(values) < _SAME:
+    elif is_constant:
         trials = stats.units(values)
     else:
         low, high = stats.bootstrap_interval(values, stream=stream)

@@ -6,6 +6,7 @@ decimal; CSV and JSON hold the plain numbers instead.
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Literal
@@ -16,14 +17,24 @@ from rich.measure import Measurement
 from rich.table import Table as RichTable
 from rich.text import Text
 
+from pz_envs._terminal import printable
+
 ABSENT = "–"
 TEXT_WIDTH = 18
 """Characters that the column of names keeps on the narrowest terminal."""
 
+_HEAD_WIDTH = 10
 _AMPLE = 100_000
-_STYLES = {"label": "bold", "value": "", "unranked": "yellow", "missing": "dim", "text": ""}
+_STYLES = {
+    "label": "bold",
+    "value": "",
+    "unranked": "yellow",
+    "missing": "dim",
+    "text": "",
+    "reference": "dim",
+}
 
-Kind = Literal["label", "value", "unranked", "missing", "text"]
+Kind = Literal["label", "value", "unranked", "missing", "text", "reference"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +109,7 @@ def p_value(p: float) -> str:
 
 def mean_text(mean: float, low: float | None, high: float | None) -> str:
     """Return ``62.5 ± 4.2``: percent, and the larger side of the interval where there is one."""
-    if low is None or high is None:
+    if low is None or high is None or low == high:
         return percent(mean)
     return f"{percent(mean)} ± {percent(max(mean - low, high - mean, 0.0))}"
 
@@ -116,6 +127,8 @@ def interval_title(low: float | None, high: float | None) -> str:
     """Return the interval in words."""
     if low is None or high is None:
         return "One episode: no interval"
+    if low == high:
+        return "Every episode had the same result"
     return f"95 % interval {percent(low)} to {percent(high)}"
 
 
@@ -160,24 +173,41 @@ class Fitted:
 
 def fit_table(title: str, table: Table, always: int) -> Fitted:
     """Return the table for a terminal; the first ``always`` columns are never left out."""
-    names = tuple(header.text for header in table.headers)
+    names = tuple(printable(header.text) for header in table.headers)
     labels = (n for n in range(len(names)) if all(row[n].kind == "label" for row in table.rows))
     text = next(labels, 0)
 
+    texts = [[printable(cell.text) for cell in row] for row in table.rows]
+    heads = [
+        name if column == text else _wrap(name, [row[column] for row in texts])
+        for column, name in enumerate(names)
+    ]
+
     def build(kept: Sequence[int], width: int) -> RichTable:
-        shown = RichTable(title=Text(title), box=box.SIMPLE_HEAD, title_justify="left")
+        shown = RichTable(
+            title=Text(printable(title)),
+            box=box.SIMPLE_HEAD,
+            title_justify="left",
+            padding=(0, 0, 0, 1),
+            pad_edge=False,
+        )
         for column in kept:
             shown.add_column(
-                Text(names[column]),
+                Text(heads[column]),
                 justify="right" if table.is_numeric(column) else "left",
                 no_wrap=column != text,
                 overflow="fold",
                 max_width=width if column == text else None,
             )
-        for row in table.rows:
-            cells = [row[column] for column in kept]
-            styles = ("bold green" if cell.strong else _STYLES[cell.kind] for cell in cells)
-            shown.add_row(*(Text(c.text, style=s) for c, s in zip(cells, styles, strict=True)))
+        for row, words in zip(table.rows, texts, strict=True):
+            styles = ["bold green" if cell.strong else _STYLES[cell.kind] for cell in row]
+            shown.add_row(*(Text(words[column], style=styles[column]) for column in kept))
         return shown
 
     return Fitted(names, tuple(range(len(names) - 1, always - 1, -1)), build)
+
+
+def _wrap(head: str, cells: Sequence[str]) -> str:
+    """Return a column's head in lines about as wide as its cells; words stay whole."""
+    width = max([_HEAD_WIDTH, *map(len, cells)])
+    return "\n".join(textwrap.wrap(head, width, break_long_words=False))

@@ -1,4 +1,4 @@
-"""The tables and sentences of a leaderboard; Markdown, HTML and the terminal lay out the same ones.
+"""The tables that a leaderboard folds away; Markdown and HTML lay out the same ones.
 
 The columns of an environment's own table are ``pz_bench.scores.COLUMNS``.
 """
@@ -6,18 +6,23 @@ The columns of an environment's own table are ``pz_bench.scores.COLUMNS``.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from pz_bench import scores
-from pz_bench.report.leaderboard import (
-    Environment,
-    FamilyMean,
-    Leaderboard,
-    Macro,
-    Row,
-    read_sources,
+from pz_bench.report._board import Environment, Leaderboard, Row
+from pz_bench.report._headline import (
+    best_scores,
+    headline,
+    headline_columns,
+    link,
+    mean_cell,
+    metric_name,
+    row_label,
+    score_cell,
+    turn,
 )
-from pz_bench.scores import Comparison, Score
+from pz_bench.report._published import read_sources
+from pz_bench.scores import Comparison
 from pz_bench.stats import ENOUGH_SEEDS, Aggregate
 from pz_bench.texttable import (
     ABSENT,
@@ -25,7 +30,6 @@ from pz_bench.texttable import (
     Header,
     Table,
     amount,
-    interval_title,
     label,
     mean_text,
     number,
@@ -33,39 +37,9 @@ from pz_bench.texttable import (
     share,
 )
 
-MANY_CUT = 0.05
-"""Share of cut replies or episodes from which a table warns."""
-
-_RAISE = {"tokens": "max_tokens", "time": "max_seconds"}
-_NAMED = 6
+_UNSELECTED = "It is in the matrix, and no run has chosen it."
 _PLACE = (Header("Environment"), Header("Algorithm · model"))
 _MISSING = Cell(ABSENT, kind="missing")
-
-
-def headline(board: Leaderboard) -> Table:
-    """Return rows = algorithm x model, columns = rank, macro mean, environments."""
-    heads = [
-        Header("#", "Rank by macro mean, among complete rows that are no anchors"),
-        Header("Algorithm · model"),
-        Header("Macro mean", "Mean over families, percent", "score-macro"),
-    ]
-    for environment in board.environments:
-        title = f"{environment.name}: {metric_name(environment).lower()}, percent"
-        heads.append(Header(environment.short, title, link(environment)))
-    best = _best(board)
-    lines = (
-        (
-            _rank(row),
-            row_label(row),
-            _macro(row, best.get("macro")),
-            *(
-                _score(row.score(environment.name), best.get(environment.name), row)
-                for environment in board.environments
-            ),
-        )
-        for row in board.rows
-    )
-    return Table(tuple(heads), tuple(lines))
 
 
 def aggregates(board: Leaderboard) -> Table:
@@ -81,7 +55,7 @@ def aggregates(board: Leaderboard) -> Table:
     lines = (
         (
             row_label(row),
-            _macro(row, None),
+            mean_cell(row.macro),
             share(row.task_mean),
             _iqm(row.aggregate),
             *_standing(row),
@@ -94,7 +68,7 @@ def aggregates(board: Leaderboard) -> Table:
 
 def details(board: Leaderboard, environment: Environment) -> Table:
     """Return everything known of each row on one environment."""
-    best = _best(board).get(environment.name)
+    best = best_scores(board).get(environment.name)
     results = board.results(environment)
     columns = [c for c in scores.COLUMNS if any(c.shown(score) for _, score in results)]
     metric = "Percent, ± the larger side of the 95 % interval"
@@ -108,7 +82,7 @@ def details(board: Leaderboard, environment: Environment) -> Table:
     lines = (
         (
             row_label(row),
-            _score(score, best, row),
+            score_cell(row, environment.name, best),
             *(column.cell(score) if score.episodes else _MISSING for column in columns),
         )
         for row, score in results
@@ -199,6 +173,9 @@ def not_run(board: Leaderboard) -> Table:
     for name, score in board.not_run:
         key = (short[score.environment], score.reason or "", score.command or "")
         groups.setdefault(key, []).append(name)
+    for row in board.rows:
+        for name in row.unselected:
+            groups.setdefault((short[name], _UNSELECTED, ""), []).append(row.label)
     return _reasons(
         (environment, names, reason, command)
         for (environment, reason, command), names in groups.items()
@@ -226,10 +203,11 @@ def settings(board: Leaderboard) -> Table:
         results = [score for _, score in board.results(environment)]
         lines.append(
             (
-                label(environment.name),
+                label(environment.short),
+                Cell(environment.name, environment.name),
                 Cell(", ".join(map(str, environment.seeds)), kind="value"),
-                Cell(_range([score.planned for score in results]), kind="value"),
-                Cell(_range([score.max_turns for score in results]), kind="value"),
+                Cell(number_range([score.planned for score in results]), kind="value"),
+                Cell(number_range([score.max_turns for score in results]), kind="value"),
                 Cell("; ".join(environment.data) or ABSENT, "; ".join(environment.data)),
             )
         )
@@ -237,8 +215,24 @@ def settings(board: Leaderboard) -> Table:
         "Files that the tasks came from and the beginning of each one's hash; – where the program "
         "makes all of them"
     )
-    heads = map(Header, ("Environment", "Seeds", "Episodes a seed", "Turns at most"))
+    heads = map(Header, ("Column", "Environment", "Seeds", "Episodes a seed", "Turns at most"))
     return Table((*heads, Header("Data", data)), tuple(lines))
+
+
+def row_settings(board: Leaderboard) -> Table:
+    """Return each row's settings, with the environments on which it had them."""
+    short = board.short_names
+    lines = []
+    for row in board.rows:
+        places: dict[str, list[str]] = {}
+        for name, text in row.settings_by_environment:
+            places.setdefault(text, []).append(short[name])
+        lines += [
+            (row_label(row), Cell(", ".join(names), names[0]), Cell(text, text))
+            for text, names in places.items()
+        ]
+    heads = ("Algorithm · model", "Environments", "Settings")
+    return Table(tuple(map(Header, heads)), tuple(lines))
 
 
 def samples(board: Leaderboard) -> Table:
@@ -279,7 +273,7 @@ def families(board: Leaderboard) -> Table:
     for row in board.rows:
         means = {mean.family: mean for mean in row.families}
         if means:
-            lines.append((row_label(row), *(_mean(means.get(name)) for name in names)))
+            lines.append((row_label(row), *(mean_cell(means.get(name)) for name in names)))
     heads = (Header(titles[name], "Mean of its environments", f"score-{name}") for name in names)
     return Table((Header("Algorithm · model"), *heads), tuple(lines))
 
@@ -326,35 +320,6 @@ def published_sources(board: Leaderboard) -> list[str]:
     ]
 
 
-def _best(board: Leaderboard) -> dict[str, float]:
-    """Return the best ranked number of each column in which two or more rows compete.
-
-    Anchors do not compete.
-    """
-    columns: dict[str, list[float]] = {}
-    for row in board.rows:
-        if row.anchor:
-            continue
-        if row.macro is not None:
-            columns.setdefault("macro", []).append(row.macro.mean)
-        for score in row.scores:
-            if score.status == "ranked" and score.value is not None:
-                columns.setdefault(score.environment, []).append(score.value)
-    return {column: max(values) for column, values in columns.items() if len(values) > 1}
-
-
-def _rank(row: Row) -> Cell:
-    if row.anchor:
-        return Cell("anchor", 1e6, "Shows the range; has no rank", "missing")
-    if row.rank is None:
-        return Cell(ABSENT, 1e9, row.reason or "", "missing")
-    if row.standing is None:
-        return number(str(row.rank), row.rank)
-    low, high, group = row.standing
-    title = f"95 % interval of the rank {low} to {high}; tie group {group}"
-    return Cell(str(row.rank), row.rank, title, "value")
-
-
 def _iqm(aggregate: Aggregate) -> Cell:
     mark, note = ("*", ": provisional") if aggregate.provisional else ("", "")
     text = mean_text(aggregate.iqm, aggregate.low, aggregate.high)
@@ -363,181 +328,42 @@ def _iqm(aggregate: Aggregate) -> Cell:
 
 def _standing(row: Row) -> tuple[Cell, Cell]:
     if row.standing is None:
-        return Cell("anchor" if row.anchor else ABSENT, kind="missing"), _MISSING
+        return _MISSING, _MISSING
     low, high, group = row.standing
-    return number(_range([low, high]), low), number(str(group), group)
+    return number(number_range([low, high]), low), number(str(group), group)
 
 
-def row_label(row: Row) -> Cell:
-    """Return the cell that names a row, with its settings for a pointer over it."""
-    notes = [scores.TINY_LABEL] if row.tiny else []
-    notes += [f"settings: {row.settings}"] if row.settings else []
-    return Cell(row.label, row.label, "; ".join(notes), "label")
-
-
-def _macro(row: Row, best: float | None) -> Cell:
-    strong = row.macro is not None and not row.anchor and row.macro.mean == best
-    return _mean(row.macro, row.reason or "", strong=strong)
-
-
-def _mean(mean: Macro | FamilyMean | None, reason: str = "", *, strong: bool = False) -> Cell:
-    """Return the cell of a mean over environments; ``reason`` says why there is none."""
-    if mean is None:
-        return Cell("not ranked", None, reason, "missing")
-    text, title = mean_text(mean.mean, mean.low, mean.high), interval_title(mean.low, mean.high)
-    return Cell(text, mean.mean, title, "value", strong and mean.mean > 0)
-
-
-def _score(score: Score | None, best: float | None, row: Row) -> Cell:
-    if score is None:
-        return Cell(ABSENT, None, "Not in the suite for this row", "missing")
-    if score.status == "not_run":
-        return Cell("not run", None, score.reason or "", "missing")
-    if score.value is None:
-        text = "not told" if score.episodes else "no result"
-        return Cell(text, None, score.reason or "", "missing")
-    text = mean_text(score.value, score.low, score.high)
-    if score.status == "unranked":
-        return Cell(f"({text})", score.value, score.reason or "", "unranked")
-    strong = not row.anchor and score.value == best and score.value > 0
-    return Cell(text, score.value, interval_title(score.low, score.high), "value", strong)
-
-
-def _range(numbers: Sequence[int]) -> str:
+def number_range(numbers: Sequence[int]) -> str:
+    """Return "3" or "3 to 5": the lowest and the highest of the numbers."""
     low, high = min(numbers), max(numbers)
     return amount(low) if low == high else f"{amount(low)} to {amount(high)}"
 
 
-def definitions(board: Leaderboard) -> list[tuple[str, str, str]]:
-    """Return (link, title, text) of the macro mean, of each family's score and of statistics."""
-    macro = (
-        "Mean over families of the mean over each family's environments, so that a family counts "
-        "once however many environments it has. Only rows that are complete over the whole suite "
-        "have one."
+@dataclass(frozen=True, slots=True)
+class Section:
+    """A table that a page folds away; columns in ``code`` are set as code."""
+
+    anchor: str
+    title: str
+    table: Table
+    note: str = ""
+    code: tuple[int, ...] = ()
+
+
+def sections(board: Leaderboard) -> list[Section]:
+    """Return the tables over all environments that have any line, in the order of the page."""
+    is_provisional = any(row.aggregate and row.aggregate.provisional for row in board.rows)
+    provisional = f"*: provisional, from fewer than {ENOUGH_SEEDS} seeds." if is_provisional else ""
+    is_cut = len(headline_columns(board)) < len(board.environments)
+    every = turn(headline(board, board.environments)) if is_cut else Table((), ())
+    candidates = (
+        Section("all", f"All {len(board.environments)} environments", every),
+        Section("comparisons", "Comparisons", comparisons(board)),
+        Section("aggregates", "Over the whole suite", aggregates(board), provisional),
+        Section("families", "By family", families(board)),
+        Section("retries", "Success, steps, attempts, improvement", retries(board)),
+        Section("samples", "Mathematics by samples", samples(board)),
+        Section("not-run", "Not run", not_run(board), code=(3,)),
+        Section("not-ranked", "Not ranked", unranked(board), code=(3,)),
     )
-    families = []
-    for family in board.families:
-        members = [column for column in board.environments if column.family == family]
-        metrics = " and ".join(sorted({metric_name(column).lower() for column in members}))
-        text = (
-            f"Shown: {metrics}. Score: {members[0].score_definition} "
-            f"Success: {members[0].success_definition}"
-        )
-        families.append((link(members[0]), members[0].family_title, text))
-    statistics = " ".join(_statistics(board))
-    return [
-        ("score-macro", "Macro mean", macro),
-        *families,
-        ("statistics", "Statistics", statistics),
-    ]
-
-
-def warnings(board: Leaderboard) -> list[str]:
-    """Return a sentence on each number that a limit, and not the player alone, has decided."""
-    short = board.short_names
-    sentences = []
-    for row in board.rows:
-        for score in row.scores:
-            result = f"{row.label} on {short[score.environment]}"
-            replies = score.cut_replies or 0.0
-            if replies >= MANY_CUT:
-                sentences.append(
-                    f"{result}: {percent(replies)} % of the replies were cut at their greatest "
-                    "length, before the model had ended them (raise `max_new_tokens`)."
-                )
-            sentences += [
-                f"{result}: {percent(episodes)} % of the episodes ended at `{_RAISE[limit]}`."
-                for limit, episodes in score.truncated
-                if limit in _RAISE and episodes >= MANY_CUT
-            ]
-    return sentences
-
-
-def tasks(board: Leaderboard) -> str:
-    """Return on how many different tasks the numbers of each environment stand."""
-    names: dict[str, list[str]] = {}
-    for environment in board.environments:
-        counts = [score.tasks for _, score in board.results(environment) if score.tasks]
-        if counts:
-            names.setdefault(_range(counts), []).append(environment.short)
-    parts = (
-        f"{count} ({', '.join(group) if len(group) <= _NAMED else f'{len(group)} environments'})"
-        for count, group in names.items()
-    )
-    return f"Different tasks played: {'; '.join(parts)}." if names else ""
-
-
-def notes(board: Leaderboard) -> list[str]:
-    """Return the sentences that stand under the headline table."""
-    sentences = [
-        "Numbers are percent, ± the larger side of the 95 % interval.",
-        "A failed episode counts as 0.",
-        *filter(None, [tasks(board)]),
-        *(f"Cut short: {warning}" for warning in warnings(board)),
-    ]
-    if any(score.status == "unranked" for row in board.rows for score in row.scores):
-        sentences.append("In parentheses: not ranked, for the reasons listed below.")
-    if board.not_run:
-        sentences.append("Not run is not zero: the commands that would run it are listed below.")
-    if any(len(row.scores) < len(board.environments) for row in board.rows):
-        sentences.append(f"{ABSENT}: not in the suite for this row.")
-    if any(row.aggregate is not None and row.aggregate.provisional for row in board.rows):
-        sentences.append(f"*: provisional, from fewer than {ENOUGH_SEEDS} seeds.")
-    if any(row.anchor for row in board.rows):
-        sentences.append(
-            "Anchors show the range and have no rank: random acts at random, expert plays the "
-            "known solution."
-        )
-    if board.published:
-        sentences.append(
-            "Figures marked published are other people's, under their own protocols; they stand "
-            "under each environment's table and have no rank."
-        )
-    sentences += [
-        f"{column.short} is {column.name}."
-        for column in board.environments
-        if column.name != column.id
-    ]
-    if any(row.tiny for row in board.rows):
-        sentences.append(f"Rows marked {scores.TINY_LABEL}.")
-    return sentences
-
-
-def metric_name(environment: Environment) -> str:
-    """Return what the number of a column is called."""
-    return "Success rate" if environment.metric == "success" else "Normalised score"
-
-
-def link(environment: Environment) -> str:
-    """Return the name of the definition of the environment's score."""
-    return f"score-{environment.family}"
-
-
-def _statistics(board: Leaderboard) -> list[str]:
-    return [
-        "All rows and seeds of an environment play the same instances; a row that played other "
-        "tasks, as its data files differed, is not ranked and its instances are not paired. "
-        "A finite set of tasks is gone through once before any comes again; a task that was played "
-        "several times is one instance, with the mean of its episodes.",
-        "Success rates have Wilson intervals over seeds × instances; because seeds share "
-        "instances, the trials are divided by the design effect of instances or seeds as "
-        "clusters, whichever is larger. Outcomes that are all equal count once an instance.",
-        "Other means have percentile intervals of a bootstrap that draws seeds, then instances "
-        f"shared by the drawn seeds ({board.resamples} replicates, fixed streams), stretched about "
-        "the mean as Student's interval is wider than the normal one. Points that are all equal "
-        "have Wilson's interval, as if their mean were a success rate over the instances.",
-        "The interval of a mean over environments combines theirs: distances to each end are added "
-        "in squares.",
-        "Comparisons are paired: the difference on shared instances, with Student's interval over "
-        "the variances of instances and of each side's seeds and Satterthwaite's degrees of "
-        "freedom; p is the two-sided sign-flip permutation p-value over instances, "
-        "corrected by Holm's method over all comparisons of one kind; "
-        "P(better) counts a tie as one half; the detectable difference is (z.975 + z.8) standard "
-        "errors. A difference is bold when its interval excludes 0 and the corrected p is below "
-        "0.05; it has no interval when all paired differences are equal.",
-        "Rank intervals are of the rank of the macro mean over the same bootstrap draws; the IQM "
-        "is the mean of the middle half of all seed means, with a bootstrap stratified by "
-        "environment.",
-        "A score is not ranked when seeds or episodes are missing or when more than "
-        f"{100 * scores.MAX_FAILURES:.0f} % of its episodes failed.",
-    ]
+    return [section for section in candidates if section.table.rows]

@@ -1,0 +1,235 @@
+"""The values that a leaderboard is made of: columns, rows, curves and published figures.
+
+They are plain data. Every file and the terminal show them, and the JSON file holds all of them.
+A new field goes at the end of its class and has a default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from pz_bench.scores import Comparison, Metric, Score
+from pz_bench.stats import Aggregate, Standing
+
+THRESHOLDS = tuple(round(0.02 * step, 2) for step in range(51))
+"""Scores at which a performance profile is taken."""
+
+
+@dataclass(frozen=True, slots=True)
+class Environment:
+    """A column: one environment of the suite and what its number means.
+
+    ``data`` says what was played, one entry for each difference: files by name with the beginning
+    of their hash, ``generated`` in place of published files, or nothing where none are published.
+    ``stand_in`` says what was played in place of the benchmark; it is None for the benchmark.
+    """
+
+    name: str
+    id: str
+    short: str
+    family: str
+    family_title: str
+    metric: Metric
+    score_definition: str
+    success_definition: str
+    turns_name: str
+    seeds: tuple[int, ...]
+    data: tuple[str, ...] = ()
+    stand_in: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Macro:
+    """The mean over families (each family the mean of its environments), in 0..1.
+
+    Its interval combines those of the environments; there is none where one of them has none.
+    """
+
+    mean: float
+    low: float | None
+    high: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class FamilyMean:
+    """The mean over the environments of one family that has several, in 0..1."""
+
+    family: str
+    mean: float
+    low: float | None
+    high: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One line of the table.
+
+    Attributes:
+        anchor: the row is a reference (``random``, ``expert``) and has no rank.
+        rank: 1 plus the number of rows that are ahead on the environments they share. None for
+            references, rows of earlier tasks and rows without a finished score.
+        reason: why the row is not complete over the whole suite. ``macro``, ``task_mean``,
+            ``aggregate`` and ``profile`` are then None.
+        scores: one for each environment that the row has cells on, in the order of the columns.
+        standing: how sure the rank is; None unless all ranked rows share their environments.
+        task_mean: the mean in which each environment counts once.
+        families: one for each family with several environments, all of them finished.
+        shared_mean: the macro mean over ``Leaderboard.shared``.
+        wins: how many of its ``rivals`` the row is ahead of.
+        rivals: how many ranked rows share an environment with it.
+        earlier_tasks: the release whose tasks it played, where these are not the other rows' tasks.
+        unselected: environments that the matrix has for this row and that no run has chosen.
+        settings_by_environment: (environment, the player's settings there).
+    """
+
+    label: str
+    algorithm: str
+    model: str | None
+    settings: str
+    anchor: bool
+    trained: bool
+    tiny: bool
+    rank: int | None
+    reason: str | None
+    macro: Macro | None
+    scores: tuple[Score, ...]
+    standing: Standing | None = None
+    task_mean: float | None = None
+    aggregate: Aggregate | None = None
+    families: tuple[FamilyMean, ...] = ()
+    profile: tuple[float, ...] | None = None
+    shared_mean: Macro | None = None
+    wins: int = 0
+    rivals: int = 0
+    earlier_tasks: str = ""
+    unselected: tuple[str, ...] = ()
+    settings_by_environment: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def competes(self) -> bool:
+        """Whether the row can have a rank and a best score."""
+        return not self.anchor and not self.earlier_tasks
+
+    def score(self, environment: str) -> Score | None:
+        """Return the score on the environment of that name, None when it was never planned."""
+        return next((score for score in self.scores if score.environment == environment), None)
+
+
+@dataclass(frozen=True, slots=True)
+class Curve:
+    """One row's training on one environment, a mean over ``seeds`` seeds.
+
+    ``values`` are success rates in 0..1 (``measure`` ``success``), rewards an episode in the
+    environment's units (``reward``), or the probability that the model gave an expert's token
+    before it learned from it (``imitation``, a geometric mean). Each is the mean over the steps up
+    to its place in ``steps``. ``tokens`` (sampled) and ``hours`` (wall clock) are cumulative; empty
+    where they were not recorded. ``low`` and ``high`` are the lowest and the highest seed at each
+    point. ``evaluations`` has (step, value) of the evaluations, in the unit of ``values``.
+    ``turn_limit`` is set where a training episode had fewer turns than an evaluated one.
+    """
+
+    row: str
+    environment: str
+    measure: str
+    seeds: int
+    steps: tuple[float, ...]
+    tokens: tuple[float, ...]
+    hours: tuple[float, ...]
+    values: tuple[float, ...]
+    low: tuple[float, ...] = ()
+    high: tuple[float, ...] = ()
+    evaluations: tuple[tuple[float, float], ...] = ()
+    turn_limit: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Published:
+    """One published figure: ``value`` is a share of one, ``printed`` as its source has it.
+
+    ``success`` is the success rate where the source gives one; ``value`` is None where it gives
+    that alone. Values below 0 (points lost) stay below 0.
+    """
+
+    environment: str
+    system: str
+    value: float | None
+    printed: str
+    source: str
+    success: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Lead:
+    """How far a row of the first rank is ahead of its closest rival, ``against``.
+
+    ``mean`` is the row's macro mean over the ``environments`` that the two share, in 0..1.
+    ``low`` and ``high`` are the 95 % interval of the ``difference``; None where nothing varied.
+    ``seeds`` is the fewest seeds that either has on one of these environments.
+    """
+
+    row: str
+    against: str
+    environments: tuple[str, ...]
+    mean: float
+    difference: float
+    low: float | None
+    high: float | None
+    seeds: int
+
+
+@dataclass(frozen=True, slots=True)
+class Leaderboard:
+    """Everything a report shows; made of plain values, ready for ``dataclasses.asdict``.
+
+    ``published`` are other people's figures on these environments, ``curves`` what training
+    measured. ``Row.profile`` has the share of runs above each of ``thresholds``. ``shared`` names
+    the environments on which all ranked rows are compared; it is empty where that differs from
+    pair to pair. ``task_sets`` names the earlier releases whose tasks any cell played.
+    """
+
+    suite: str
+    title: str
+    level: float
+    resamples: int
+    environments: tuple[Environment, ...]
+    rows: tuple[Row, ...]
+    comparisons: tuple[Comparison, ...]
+    left_out: tuple[str, ...]
+    versions: Mapping[str, tuple[str, ...]]
+    thresholds: tuple[float, ...] = THRESHOLDS
+    published: tuple[Published, ...] = ()
+    curves: tuple[Curve, ...] = ()
+    shared: tuple[str, ...] = ()
+    leads: tuple[Lead, ...] = ()
+    task_sets: tuple[str, ...] = ()
+
+    @property
+    def not_run(self) -> tuple[tuple[str, Score], ...]:
+        """(row's label, score) of everything that was planned and not run."""
+        return tuple(
+            (row.label, score)
+            for row in self.rows
+            for score in row.scores
+            if score.status == "not_run"
+        )
+
+    @property
+    def short_names(self) -> Mapping[str, str]:
+        """What the tables call each environment, by its name."""
+        return {environment.name: environment.short for environment in self.environments}
+
+    def results(self, environment: Environment) -> list[tuple[Row, Score]]:
+        """Return the rows that were planned on ``environment``, each with its score there."""
+        scored = ((row, row.score(environment.name)) for row in self.rows)
+        return [(row, score) for row, score in scored if score is not None]
+
+    @property
+    def averaged_families(self) -> list[str]:
+        """Families that have a mean of their own in some row."""
+        return list(dict.fromkeys(mean.family for row in self.rows for mean in row.families))
+
+    @property
+    def families(self) -> tuple[str, ...]:
+        """Families of the suite, in the order of the catalogue."""
+        return tuple(dict.fromkeys(environment.family for environment in self.environments))

@@ -1,0 +1,232 @@
+"""How every plot is drawn and saved: colours, sheets of panels, SVG and PNG.
+
+The same figure gives the same bytes: no dates, a fixed salt for SVG ids, matplotlib's own font and
+defaults, no global state.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import itertools
+import math
+import re
+import warnings
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import matplotlib
+from matplotlib.figure import Figure
+
+from pz_bench.report._board import Leaderboard, Row
+from pz_envs._terminal import printable
+
+MOST_ROWS = 12
+"""Rows drawn in one panel, references apart; the best are, the tables hold all."""
+
+MOST_PANELS = 12
+"""Environments that have plots; the tables hold all."""
+
+INK = "#1f2933"
+RULE = "#8a94a0"
+WIDTH = 4.6
+HEIGHT = 2.6
+
+# Colours that can be seen on white and on black. These algorithms have theirs in every table.
+_COLOURS = {
+    "grpo": "#0a72c4",
+    "r3l": "#d9480f",
+    "unizero": "#009e73",
+    "priorzero": "#a347d1",
+    "zeroshot": "#e69f00",
+    "sft": "#9c6b4e",
+    "gigpo": "#e64980",
+    "dapo": "#17b3c9",
+    "opmd": "#74b816",
+    "raft": "#b5a400",
+    "ppo": "#5f5fe0",
+    "opmd-reweight": "#2b7a3b",
+    "priorzero-ppo": "#e08ee0",
+    "mcts": "#c2253c",
+    "grpo-shuffled": "#8ab8e6",
+    "more-sft": "#f29d7e",
+}
+_REFERENCES = {"random": "#a7afb8", "expert": "#6b7580"}
+_DASHES = ("solid", (0, (5, 2)), (0, (1.5, 1.5)), (0, (6, 2, 1.5, 2)))
+_LONGEST_NAME = 44
+_LETTER = 0.063
+"""Inches that a letter of a name takes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Panel:
+    """One small plot as an ``<svg>`` element, and what it shows, for those who cannot see it."""
+
+    svg: str
+    alt: str
+
+
+def panel(salt: str, alt: str, draw: Callable[[], Figure]) -> Panel:
+    """Return the figure that ``draw`` makes as a part of a page; ``salt`` keeps its ids apart."""
+    with style(salt):
+        return Panel(element(draw()), alt)
+
+
+def drawable(text: str) -> str:
+    """Return a user's text as one line that a font and an SVG file can hold."""
+    return " ".join(printable(text).split()).encode("utf-8", "backslashreplace").decode("utf-8")
+
+
+def name(text: str) -> str:
+    """Return a name as a plot writes it; a long one loses its middle."""
+    text, half = drawable(text), _LONGEST_NAME // 2
+    return text if len(text) <= _LONGEST_NAME else f"{text[:half]}…{text[1 - half :]}"
+
+
+def text_width(names: Sequence[str]) -> float:
+    """Return the inches that the longest of the names takes."""
+    return _LETTER * max(len(name(text)) for text in names)
+
+
+def _algorithm(row: Row) -> str:
+    return row.algorithm.removeprefix("sft+").removesuffix(" (best)")
+
+
+def colours(board: Leaderboard) -> dict[str, str]:
+    """Return label -> colour: one an algorithm. Others take colours that the table has left."""
+    algorithms = {_algorithm(row) for row in board.rows}
+    unused = [colour for known, colour in _COLOURS.items() if known not in algorithms]
+    others = sorted(algorithms - _COLOURS.keys() - _REFERENCES.keys())
+    spare = itertools.cycle(unused or _COLOURS.values())
+    palette = _COLOURS | _REFERENCES | dict(zip(others, spare, strict=False))
+    return {row.label: palette[_algorithm(row)] for row in board.rows}
+
+
+def line_styles(board: Leaderboard, labels: Sequence[str]) -> dict[str, dict[str, Any]]:
+    """Return label -> the style of its line; rows of one colour differ in their dashes."""
+    ink, uses = colours(board), Counter[str]()
+    styles = {}
+    for label in sorted(labels):
+        dashes = _DASHES[uses[ink[label]] % len(_DASHES)]
+        styles[label] = {"color": ink[label], "linestyle": dashes, "linewidth": 1.7}
+        uses[ink[label]] += 1
+    return styles
+
+
+def sheet(
+    panels: int, columns: int, height: float, *, left: float, right: float, bottom: float
+) -> tuple[Figure, list[Any]]:
+    """Return a figure with axes of one size, placed without a layout engine; margins in inches."""
+    lines = math.ceil(panels / columns)
+    wide, high = WIDTH * columns, height * lines
+    figure = Figure(figsize=(wide, high), facecolor="white")
+    size = ((WIDTH - left - right) / wide, (height - bottom - 0.36) / high)
+    corners = (
+        (
+            (panel % columns * WIDTH + left) / wide,
+            ((lines - 1 - panel // columns) * height + bottom) / high,
+        )
+        for panel in range(panels)
+    )
+    return figure, [figure.add_axes((*corner, *size)) for corner in corners]
+
+
+def _legend_columns(labels: Sequence[str]) -> int:
+    return 2 if text_width(labels) < WIDTH / 2 - 0.6 else 1
+
+
+def line_sheet(legends: Sequence[Sequence[str]]) -> tuple[Figure, list[Any]]:
+    """Return a figure with a panel for each list of names, and room for these under its axes."""
+    legend = 0.17 * max(math.ceil(len(labels) / _legend_columns(labels)) for labels in legends)
+    columns = 2 if len(legends) == 4 else min(len(legends), 3)
+    return sheet(len(legends), columns, HEIGHT + legend, left=0.55, right=0.2, bottom=0.52 + legend)
+
+
+def legend(axes: Any, lines: Sequence[Any], labels: Sequence[str]) -> None:
+    """Write the names of the lines under the axes."""
+    height = axes.get_position().height * axes.figure.get_size_inches()[1]
+    axes.legend(
+        lines,
+        [name(label) for label in labels],
+        loc="upper left",
+        bbox_to_anchor=(-0.1, -0.4 / height),
+        ncols=_legend_columns(labels),
+        frameon=False,
+        fontsize=8,
+        borderaxespad=0.0,
+        columnspacing=1.2,
+        handlelength=2.0,
+        labelspacing=0.3,
+    )
+
+
+def finish(axes: Any, title: str, grid: str) -> None:
+    """Give axes a title and a quiet grid along ``grid``."""
+    box = axes.get_position()
+    left = (box.x0 * axes.figure.get_size_inches()[0]) % WIDTH
+    start = (0.1 - left) / (box.width * axes.figure.get_size_inches()[0])
+    axes.set_title(title, loc="left", x=start, y=1.0, fontsize=9.5, fontweight="bold")
+    axes.grid(axis=grid)
+    axes.patch.set_alpha(0)
+
+
+@contextlib.contextmanager
+def style(salt: str) -> Iterator[None]:
+    """Draw with matplotlib's own defaults, whatever this machine's configuration says."""
+    defaults = {key: value for key, value in matplotlib.rcParamsDefault.items() if key != "backend"}
+    changes = {
+        "svg.hashsalt": drawable(salt),
+        "svg.fonttype": "none",
+        "font.family": "DejaVu Sans",
+        "font.size": 8.5,
+        "text.color": INK,
+        "text.parse_math": False,  # a `$` in a name is a `$`
+        "hatch.linewidth": 0.8,
+        "axes.axisbelow": True,
+        "axes.edgecolor": RULE,
+        "axes.labelcolor": INK,
+        "axes.labelsize": 8.5,
+        "axes.spines.left": False,
+        "axes.spines.right": False,
+        "axes.spines.top": False,
+        "grid.alpha": 0.3,
+        "grid.color": RULE,
+        "grid.linewidth": 0.7,
+    }
+    for axis in ("xtick", "ytick"):
+        changes |= {f"{axis}.color": INK, f"{axis}.labelsize": 8.5, f"{axis}.major.size": 0}
+    with matplotlib.rc_context(defaults | changes), warnings.catch_warnings():
+        # A browser draws the SVG's text with its own fonts; only the PNG lacks such a letter.
+        warnings.filterwarnings("ignore", "Glyph .* missing from")
+        yield
+
+
+def svg(figure: Figure) -> bytes:
+    """Return the figure as SVG, without date and version."""
+    buffer = io.BytesIO()
+    figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "pz-bench"})
+    return buffer.getvalue().replace(b"'DejaVu Sans'", b"system-ui, sans-serif")
+
+
+def png(figure: Figure) -> bytes:
+    """Return the figure as PNG, without date and version."""
+    buffer = io.BytesIO()
+    figure.savefig(buffer, format="png", dpi=120, metadata={"Software": None})
+    return buffer.getvalue()
+
+
+def element(figure: Figure) -> str:
+    """Return a figure as an element of a page: its ink is the page's, its size the column's.
+
+    To be called inside ``style``.
+    """
+    figure.patch.set_alpha(0)
+    text = svg(figure).decode("utf-8")
+    text = text[text.index("<svg") :]
+    text = re.sub(r"<metadata>.*?</metadata>", "", text, flags=re.DOTALL)
+    text = re.sub(r' xmlns(:xlink)?="[^"]*"', "", text)
+    text = re.sub(r'(<svg[^>]*?) width="[^"]*" height="[^"]*"', r"\1", text)
+    text = re.sub(r'<g id="[^"]*"', "<g", text)
+    return text.replace(INK, "currentColor")

@@ -1,0 +1,110 @@
+"""Plots of learning curves: one panel an environment, one smoothed line a row.
+
+A band goes from the lowest to the highest seed, and diamonds mark evaluations. Curves by sampled
+tokens and by hours are in the leaderboard's JSON.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+from matplotlib.figure import Figure
+from matplotlib.ticker import MaxNLocator
+
+from pz_bench import stats
+from pz_bench.report import _canvas
+from pz_bench.report._board import Curve, Leaderboard
+from pz_bench.report.tables import number_range
+
+_MEASURES = {
+    "success": "success, %",
+    "reward": "reward per episode",
+    "imitation": "chance of the expert's token, %",
+}
+_FEWEST_TO_SMOOTH = 8
+
+
+def trained_environments(board: Leaderboard) -> list[str]:
+    """Return the environments whose curves are drawn."""
+    return list(dict.fromkeys(curve.environment for curve in board.curves))[: _canvas.MOST_PANELS]
+
+
+def training_panels(board: Leaderboard) -> list[_canvas.Panel]:
+    """Return a panel of learning curves for each environment that has any."""
+    panels = []
+    for name in trained_environments(board):
+        curves = _curves(board, name)
+        rows = ", ".join(curve.row for curve in curves)
+        alt = f"{board.short_names[name]}: {_MEASURES[curves[0].measure]} by step: {rows}"
+        draw = functools.partial(training_figure, board, [name])
+        panels.append(_canvas.panel(f"{board.suite} {name} training", alt, draw))
+    return panels
+
+
+def training_figure(board: Leaderboard, environments: Sequence[str]) -> Figure:
+    """Return a figure with a panel for each environment."""
+    panels = [_curves(board, name) for name in environments]
+    figure, grid = _canvas.line_sheet([[curve.row for curve in curves] for curves in panels])
+    for axes, curves in zip(grid, panels, strict=True):
+        _draw(axes, board, curves)
+    return figure
+
+
+def _curves(board: Leaderboard, environment: str) -> list[Curve]:
+    """Return the curves of one panel, best end first.
+
+    They have one unit: curves of imitation are drawn only where there are no others.
+    """
+    curves = [curve for curve in board.curves if curve.environment == environment]
+    measure = min((curve.measure for curve in curves), key=list(_MEASURES).index)
+    alike = (curve for curve in curves if curve.measure == measure)
+    return sorted(alike, key=lambda curve: (-_end(curve), curve.row))[: _canvas.MOST_ROWS]
+
+
+def _end(curve: Curve) -> float:
+    return curve.evaluations[-1][1] if curve.evaluations else curve.values[-1]
+
+
+def _draw(axes: Any, board: Leaderboard, curves: Sequence[Curve]) -> None:
+    measure, labels = curves[0].measure, [curve.row for curve in curves]
+    scale = 1.0 if measure == "reward" else 100.0
+    styles = _canvas.line_styles(board, labels)
+    lines = []
+    for curve in curves:
+        style = styles[curve.row]
+        colour, marker = style["color"], "." if len(curve.steps) == 1 else ""
+        lines += axes.plot(curve.steps, scale * smooth(curve.values), marker=marker, **style)
+        if curve.seeds > 1:
+            low, high = (scale * smooth(values) for values in (curve.low, curve.high))
+            axes.fill_between(curve.steps, low, high, color=colour, alpha=0.17, linewidth=0)
+        if curve.evaluations:
+            steps, values = np.transpose(curve.evaluations)
+            axes.plot(steps, scale * values, "D", color=colour, markersize=4.5, clip_on=False)
+    low, high = min(axes.dataLim.y0, 0.0), max(axes.dataLim.y1, 0.0)
+    room = 0.08 * (high - low) or scale
+    top = high + room if measure == "reward" else min(high + room, 102.0)
+    axes.set_ylim(low - 0.02 * (top - low), top)
+    axes.set_xlim(left=0)
+    axes.xaxis.set_major_locator(MaxNLocator(5, integer=True))
+    axes.yaxis.set_major_locator(MaxNLocator(5, steps=[1, 2, 2.5, 5, 10]))
+    limits = [curve.turn_limit for curve in curves if curve.turn_limit]
+    cut = f" (turn limit {number_range(limits)}, less than in evaluation)" if limits else ""
+    axes.set_xlabel(f"training steps{cut}")
+    axes.set_ylabel(_MEASURES[measure])
+    _canvas.finish(axes, _canvas.name(board.short_names[curves[0].environment]), grid="both")
+    _canvas.legend(axes, lines, labels)
+
+
+def smooth(values: Sequence[float]) -> stats.Floats:
+    """Return a centred moving average over about a fifth of the points; few points stay as is."""
+    points = np.asarray(values, dtype=np.float64)
+    if len(points) < _FEWEST_TO_SMOOTH:
+        return points
+    window = np.ones(2 * max(1, len(points) // 10) + 1)
+    smoothed: stats.Floats = np.convolve(points, window, "same") / np.convolve(
+        np.ones_like(points), window, "same"
+    )
+    return smoothed

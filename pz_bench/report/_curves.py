@@ -1,0 +1,145 @@
+"""Learning curves, from the metrics that training wrote into the store."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+
+from pz_agents import algorithms
+from pz_bench import stats, store
+from pz_bench.report._board import Curve
+from pz_bench.scores import Metric, Score, rounded
+from pz_bench.store import CellResult
+
+MOST_POINTS = 24
+"""Points of a learning curve; a longer training is averaged over equal runs of steps."""
+
+Training = Sequence[Mapping[str, float]]
+"""One mapping a step: ``step``, ``reward``, and where known ``success``, ``sampled_tokens`` and
+``seconds``."""
+
+# What language models and world models call a measure in an evaluation during training.
+_EVALUATED = {
+    "success": ("eval_success", "evaluator_step/success"),
+    "reward": ("eval_reward", "evaluator_step/reward_mean"),
+}
+
+
+def read_training(folder: Path) -> list[dict[str, float]]:
+    """Return the steps of a cell's training, empty where nothing was trained.
+
+    Raises:
+        DataError: a line that is not the last is broken.
+    """
+    metrics, timings = (
+        [line for line, _ in store.parse_lines(folder / "train" / name, folder, json.loads)]
+        for name in ("metrics.jsonl", "timings.jsonl")
+    )
+    steps: dict[int, dict[str, float]] = {int(line["step"]): line for line in metrics}
+    for line in timings:
+        if int(line["step"]) in steps:
+            steps[int(line["step"])]["seconds"] = line.get("seconds", 0.0)
+    return [steps[step] for step in sorted(steps)]
+
+
+def learning_curve(
+    label: str, cells: Sequence[CellResult], score: Score, training: Mapping[str, Training]
+) -> Curve | None:
+    """Return one row's curve on one environment, ending with the evaluation in the table.
+
+    Args:
+        label: the row's label.
+        cells: its cells on the environment, one a seed.
+        score: what the table shows of them.
+        training: cell id -> the steps of its training.
+    """
+    seeds = [training.get(cell.id, ()) for cell in cells]
+    imitates = any(algorithms.imitates(cell.spec.algorithm) for cell in cells)
+    curve = average_curves(label, score.environment, score.metric, seeds, imitates=imitates)
+    if curve is None or curve.measure == "imitation":
+        return curve
+    evaluations = dict(curve.evaluations)
+    rewards = [episode.reward for cell in cells for episode in cell.episodes]
+    if score.status == "ranked" and score.value is not None:
+        final = score.value if curve.measure == "success" else rounded(float(np.mean(rewards)))
+        evaluations[curve.steps[-1]] = final
+    turns = cells[0].spec.train.get("max_turns")
+    is_shorter = isinstance(turns, int) and turns < score.max_turns
+    return replace(
+        curve, evaluations=tuple(evaluations.items()), turn_limit=turns if is_shorter else None
+    )
+
+
+def average_curves(
+    row: str, environment: str, metric: Metric, seeds: Sequence[Training], *, imitates: bool = False
+) -> Curve | None:
+    """Return the curve of one row on one environment; None where no seed has one.
+
+    Seeds are averaged step by step as far as all of them went.
+
+    Args:
+        row: the row's label.
+        environment: the column's name.
+        metric: what the column shows; a success rate is drawn only where it is one.
+        seeds: the trainings, one a seed; those without a step are left out.
+        imitates: an expert played in training, so that successes say nothing of the model.
+    """
+    trained = [seed for seed in seeds if seed]
+    length = min((len(seed) for seed in trained), default=0)
+    if length == 0:
+        return None
+    ends = np.unique(np.linspace(0, length, min(length, MOST_POINTS) + 1).round().astype(int))[1:]
+    starts = np.concatenate([[0], ends[:-1]])
+
+    def by_seed(name: str) -> stats.Floats | None:
+        """Return [seeds, steps] of a figure, None unless every step of every seed has it."""
+        lines = [[line.get(name) for line in seed[:length]] for seed in trained]
+        values = np.array(lines, np.float64)
+        return values if np.isfinite(values).all() else None
+
+    def at_ends(name: str, *, cumulative: bool, unit: float = 1.0) -> tuple[float, ...]:
+        values = by_seed(name)
+        if values is None:
+            return ()
+        means = np.cumsum(values.mean(axis=0)) if cumulative else values.mean(axis=0)
+        return tuple(map(rounded, means[ends - 1] / unit))
+
+    measure = "success" if metric == "success" and by_seed("success") is not None else "reward"
+    values = by_seed("loss" if imitates else measure)
+    if values is None:
+        return None
+    means = values.mean(axis=0)
+    if imitates:
+        measure, values, means = "imitation", np.exp(-values), np.exp(-means)
+    points = np.add.reduceat(values, starts, axis=1) / (ends - starts)
+    return Curve(
+        row,
+        environment,
+        measure,
+        len(trained),
+        steps=at_ends("step", cumulative=False),
+        tokens=at_ends("sampled_tokens", cumulative=True),
+        hours=at_ends("seconds", cumulative=True, unit=3600),
+        values=tuple(map(rounded, np.add.reduceat(means, starts) / (ends - starts))),
+        low=tuple(map(rounded, points.min(axis=0))),
+        high=tuple(map(rounded, points.max(axis=0))),
+        evaluations=_evaluations(trained, _EVALUATED.get(measure, ())),
+    )
+
+
+def _evaluations(
+    seeds: Sequence[Training], names: Sequence[str]
+) -> tuple[tuple[float, float], ...]:
+    """Return (step, mean over seeds) of the steps at which every seed was evaluated."""
+    evaluations = []
+    for lines in zip(*seeds, strict=False):
+        values = [next((line[name] for name in names if name in line), None) for line in lines]
+        known = [value for value in values if value is not None and math.isfinite(value)]
+        if len(known) == len(seeds):
+            evaluations.append((rounded(lines[0]["step"]), rounded(sum(known) / len(known))))
+    return tuple(evaluations)

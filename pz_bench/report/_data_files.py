@@ -1,0 +1,74 @@
+"""A leaderboard for programs: JSON and CSV, with shares in 0..1.
+
+No key and no column ever goes, and CSV columns keep their positions: new ones are added at the end.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+from dataclasses import asdict, fields
+from typing import Any
+
+from pz_bench.report._board import Leaderboard
+from pz_bench.scores import Score
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
+from pz_envs._terminal import printable
+
+_ROW_COLUMNS = ("rank", "label", "algorithm", "model", "anchor", "trained", "tiny")
+_SCORE_COLUMNS = [field.name for field in fields(Score)]
+_FORMAT_1_SCORES = _SCORE_COLUMNS.index("max_turns") + 1
+_COLUMNS = (
+    *_ROW_COLUMNS,
+    *_SCORE_COLUMNS[:_FORMAT_1_SCORES],
+    *(FORMAT_KEY, "stand_in", "earlier_tasks"),
+    *_SCORE_COLUMNS[_FORMAT_1_SCORES:],
+)
+_FORMULA_SIGNS = ("=", "+", "-", "@")
+
+
+def as_json(board: Leaderboard) -> str:
+    """Return all of the leaderboard as JSON."""
+    values = {FORMAT_KEY: FORMAT_VERSION, **asdict(board)}
+    return json.dumps(values, indent=1, ensure_ascii=False, allow_nan=False) + "\n"
+
+
+def as_csv(board: Leaderboard) -> str:
+    """Return one line for each row and environment, and one for each macro mean.
+
+    What has no number is empty. The macro mean's environment is ``macro mean``; it is over the
+    whole suite, so a ranked row can be without one. Text that a spreadsheet would run as a formula
+    begins with an apostrophe.
+    """
+    stand_ins = {column.name: column.stand_in for column in board.environments}
+    lines: list[dict[str, Any]] = []
+    for row in board.rows:
+        head = {column: getattr(row, column) for column in (*_ROW_COLUMNS, "earlier_tasks")}
+        head[FORMAT_KEY] = FORMAT_VERSION
+        macro: dict[str, Any] = {"environment": "macro mean", "reason": row.reason}
+        if row.macro is None:
+            macro["status"] = "unranked"
+        else:
+            macro |= {"value": row.macro.mean, "low": row.macro.low, "high": row.macro.high}
+            macro |= {"status": "ranked", "interval": "bootstrap"}
+        lines.append(head | macro)
+        for score in row.scores:
+            line = asdict(score) | {"stand_in": stand_ins[score.environment]}
+            line["seeds"] = " ".join(map(str, score.seeds))
+            for name in ("pass_at", "truncated"):
+                line[name] = " ".join(f"{key}:{share}" for key, share in line[name])
+            lines.append(head | line)
+    buffer = io.StringIO()
+    writer = csv.DictWriter(buffer, _COLUMNS, lineterminator="\n")
+    writer.writeheader()
+    writer.writerows({column: _inert(value) for column, value in line.items()} for line in lines)
+    return buffer.getvalue()
+
+
+def _inert(value: object) -> object:
+    """Return a value that neither a spreadsheet nor a terminal takes as a command."""
+    if not isinstance(value, str):
+        return value
+    text = printable(value)
+    return f"'{text}" if text.lstrip().startswith(_FORMULA_SIGNS) else text

@@ -1,0 +1,162 @@
+"""The first table of a leaderboard: a line a row, a column an environment."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pz_bench import scores
+from pz_bench.report._board import Environment, FamilyMean, Leaderboard, Macro, Row
+from pz_bench.texttable import ABSENT, Cell, Header, Table, interval_title, label, mean_text
+
+MOST_COLUMNS = 9
+"""Environments in a page's first table; so many fit a window of 1,280 pixels."""
+
+REFERENCE = "ref"
+NOT_RUN = "not run"
+TRAINING_DATA_MARK = "†"
+
+
+def headline_columns(board: Leaderboard) -> Sequence[Environment]:
+    """Return the environments of a page's first table: of many, those that most rows played."""
+
+    def players(column: Environment) -> tuple[int, int]:
+        rows = [row for row, score in board.results(column) if score.value is not None]
+        return sum(row.competes for row in rows), len(rows)
+
+    kept = sorted(board.environments, key=players, reverse=True)[:MOST_COLUMNS]
+    return [column for column in board.environments if column in kept]
+
+
+def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -> Table:
+    """Return each row's rank, name, overall result and scores.
+
+    The overall result is the macro mean where all ranked rows share their environments, and else
+    how many rows each is ahead of. A table of one environment needs neither.
+
+    Args:
+        board: what to show.
+        columns: the environments to show; ``headline_columns`` by default.
+    """
+    columns = headline_columns(board) if columns is None else columns
+    best = best_scores(board)
+    overall_head, overall = _overall(board)
+    heads = [
+        Header("#", "Rank, on the environments that rows share", "rank"),
+        Header("Algorithm · model"),
+        *overall_head,
+    ]
+    for column in columns:
+        title = f"{column.name}: {metric_name(column).lower()}, percent"
+        heads.append(Header(column.short, title, link(column)))
+    lines = (
+        (
+            _rank(row),
+            row_label(row),
+            *cells,
+            *(score_cell(row, column.name, best.get(column.name)) for column in columns),
+        )
+        for row, cells in zip(board.rows, overall, strict=True)
+    )
+    return Table(tuple(heads), tuple(lines))
+
+
+def turn(table: Table) -> Table:
+    """Return the first table with a line an environment and a column a row."""
+    heads = (Header("Environment"), *(Header(row[1].text) for row in table.rows))
+    names = {0: "Rank"} | {n: head.text for n, head in enumerate(table.headers) if n > 1}
+    lines = ((label(name), *(row[column] for row in table.rows)) for column, name in names.items())
+    return Table(heads, tuple(lines))
+
+
+def is_pairwise(board: Leaderboard) -> bool:
+    """Return whether ranks come from pairs of rows that share different environments."""
+    return not board.shared and any(row.rivals for row in board.rows)
+
+
+def _overall(board: Leaderboard) -> tuple[list[Header], list[list[Cell]]]:
+    """Return the head of the overall result and each row's cell, or no column at all."""
+    if is_pairwise(board):
+        title = "Rows that it beats, of those that share an environment with it"
+        return [Header("Ahead of", title, "rank")], [[_wins(row)] for row in board.rows]
+    if len(board.shared) < 2:
+        return [], [[] for _ in board.rows]
+    is_whole = len(board.shared) == len(board.environments)
+    names = ", ".join(board.short_names[name] for name in board.shared)
+    text = "Macro mean" if is_whole else f"Mean of {len(board.shared)} shared"
+    head = Header(text, f"Mean over the families of {names}; percent", "score-macro")
+    return [head], [
+        [mean_cell(row.shared_mean, strong=row.rank == 1 and row.rivals > 0)] for row in board.rows
+    ]
+
+
+def _wins(row: Row) -> Cell:
+    if not row.rivals:
+        return Cell("", kind="missing")
+    return Cell(f"{row.wins} of {row.rivals}", row.wins / row.rivals, kind="value")
+
+
+def _rank(row: Row) -> Cell:
+    if row.anchor:
+        return Cell(REFERENCE, 1e6, "A reference: it shows the range and has no rank", "reference")
+    if row.earlier_tasks:
+        return Cell(ABSENT, 1e9, "It played other tasks than the ranked rows", "missing")
+    if row.rank is None:
+        return Cell(ABSENT, 1e5, row.reason or "", "missing")
+    title = ""
+    if row.standing is not None:
+        low, high, group = row.standing
+        title = f"95 % interval of the rank {low} to {high}; tie group {group}"
+    return Cell(str(row.rank), row.rank, title, "value")
+
+
+def best_scores(board: Leaderboard) -> dict[str, float]:
+    """Return the best score of each environment on which ranked rows differ."""
+    columns: dict[str, set[float]] = {}
+    for row in board.rows:
+        for score in row.scores:
+            if row.competes and score.status == "ranked" and score.value is not None:
+                columns.setdefault(score.environment, set()).add(score.value)
+    return {name: max(values) for name, values in columns.items() if len(values) > 1}
+
+
+def row_label(row: Row) -> Cell:
+    """Return the cell that names a row."""
+    return Cell(row.label, row.label, scores.TINY_LABEL if row.tiny else "", "label")
+
+
+def mean_cell(mean: Macro | FamilyMean | None, *, strong: bool = False) -> Cell:
+    """Return the cell of a mean over environments."""
+    if mean is None:
+        return Cell("", None, "The row has not finished all of these environments", "missing")
+    text, title = mean_text(mean.mean, mean.low, mean.high), interval_title(mean.low, mean.high)
+    return Cell(text, mean.mean, title, "value", strong and mean.mean > 0)
+
+
+def score_cell(row: Row, environment: str, best: float | None) -> Cell:
+    """Return the cell of a row on an environment; it is strong where it has the ``best`` score."""
+    score = row.score(environment)
+    if score is None and environment in row.unselected:
+        return Cell(NOT_RUN, None, "In the matrix, and no run has chosen it", "missing")
+    if score is None:
+        return Cell(ABSENT, None, "Not in the matrix for this row", "missing")
+    if score.status == "not_run":
+        return Cell(NOT_RUN, None, score.reason or "", "missing")
+    if score.value is None:
+        text = "not told" if score.episodes else "no result"
+        return Cell(text, None, score.reason or "", "missing")
+    text = mean_text(score.value, score.low, score.high)
+    mark = TRAINING_DATA_MARK if score.on_training_data else ""
+    if score.status == "unranked":
+        return Cell(f"{mark}({text})", score.value, score.reason or "", "unranked")
+    title = interval_title(score.low, score.high)
+    return Cell(f"{mark}{text}", score.value, title, "value", row.competes and score.value == best)
+
+
+def metric_name(environment: Environment) -> str:
+    """Return what the number of a column is called."""
+    return "Success rate" if environment.metric == "success" else "Normalised score"
+
+
+def link(environment: Environment) -> str:
+    """Return the name of the definition of the environment's score."""
+    return f"score-{environment.family}"

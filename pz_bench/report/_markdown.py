@@ -1,0 +1,125 @@
+"""The Markdown page: findings, the first table and the learning curves; the rest folds away."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from urllib.parse import quote
+
+from pz_bench.report import _sentences, tables
+from pz_bench.report._board import Leaderboard
+from pz_bench.report._definitions import definitions
+from pz_bench.report._headline import headline, headline_columns
+from pz_bench.texttable import Cell, Table
+from pz_envs._terminal import printable
+
+_OTHER_PLOTS = {
+    "scores": "Scores with intervals",
+    "cost": "Score by sampled tokens",
+    "profiles": "Performance profiles",
+}
+
+
+def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
+    """Return the Markdown page.
+
+    Args:
+        board: what to show.
+        pictures: file names of plots beside the page.
+    """
+    columns = headline_columns(board)
+    parts = [
+        f"# {_escape(board.title)}",
+        _bullets(_sentences.findings(board)),
+        _table(headline(board, columns)),
+        _bullets(_sentences.notes(board, columns)),
+    ]
+    if curves := _images(pictures, {"training": "Learning curves"}):
+        parts += ["## Learning curves", *curves, _escape(_sentences.curves_caption(board))]
+    parts.append("## Details")
+    if images := _images(pictures, _OTHER_PLOTS):
+        parts.append(_fold("Plots", images))
+    for section in tables.sections(board):
+        content = [_table(section.table, section.code), _escape(section.note)]
+        parts.append(_fold(section.title, content))
+    parts.append(_fold("Each environment", _environments(board)))
+    parts.append(_fold("Settings and versions", _settings(board)))
+    if board.left_out:
+        parts.append(_fold("Left out", [_bullets(board.left_out)]))
+    parts.append(_fold("Definitions", _definitions(board)))
+    return "\n\n".join(parts) + "\n"
+
+
+def _environments(board: Leaderboard) -> Iterator[str]:
+    for environment in board.environments:
+        yield f"### {_escape(environment.short)}"
+        yield _table(tables.details(board, environment))
+        published = tables.published(board, environment)
+        if published.rows:
+            yield _fold("Published figures, not ranked", [_table(published)])
+
+
+def _settings(board: Leaderboard) -> Iterator[str]:
+    yield _table(tables.settings(board))
+    if (rows := tables.row_settings(board)).rows:
+        yield _table(rows)
+    if board.versions:
+        versions = (f"{name} {', '.join(texts)}" for name, texts in board.versions.items())
+        yield _escape(f"Versions: {'; '.join(versions)}.")
+
+
+def _definitions(board: Leaderboard) -> Iterator[str]:
+    for link, title, text in definitions(board):
+        yield f'<a id="{html.escape(link)}"></a>**{_escape(title)}.** {_escape(text)}'
+    if sources := tables.published_sources(board):
+        yield '<a id="published"></a>**Published figures.** Conditions differ from ours.'
+        yield _bullets(sources)
+
+
+def _images(pictures: Sequence[str], plots: dict[str, str]) -> list[str]:
+    return [
+        f"![{text}]({quote(name)})"
+        for name in pictures
+        for plot, text in plots.items()
+        if name.endswith(f"-{plot}.svg")
+    ]
+
+
+def _fold(title: str, parts: Iterable[str]) -> str:
+    head = f"<details>\n<summary>{html.escape(title)}</summary>"
+    return "\n\n".join([head, *filter(None, parts), "</details>"])
+
+
+def _bullets(lines: Iterable[str]) -> str:
+    """Return a list; a line that begins like a list item of its own stays text."""
+    texts = (re.sub(r"^(\d*)([-+.)])", r"\1\\\2", _escape(line)) for line in lines)
+    return "\n".join(f"- {text}" for text in texts)
+
+
+def _table(table: Table, code: Sequence[int] = ()) -> str:
+    """Return a pipe table; columns in ``code`` are set as code."""
+    heads = [
+        f"[{_escape(head.text)}](#{quote(head.link)})" if head.link else _escape(head.text)
+        for head in table.headers
+    ]
+    align = ["---:" if table.is_numeric(column) else "---" for column in range(len(heads))]
+    rows = [[_cell(cell, column in code) for column, cell in enumerate(row)] for row in table.rows]
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in (heads, align, *rows))
+
+
+def _cell(cell: Cell, code: bool) -> str:
+    if code and cell.text:
+        text = _one_line(cell.text).replace("`", "").replace("|", "\\|")
+        return f"`{text}`"
+    text = _escape(cell.text)
+    return f"**{text}**" if cell.strong else text
+
+
+def _escape(text: str) -> str:
+    """Return ``text`` as one line in which no character is markup."""
+    return re.sub(r"([\\|<*_`\[\]&~$]|^>|(?<!\S)#(?=#*(?:\s|$)))", r"\\\1", _one_line(text))
+
+
+def _one_line(text: str) -> str:
+    return " ".join(printable(text).split())

@@ -1,0 +1,236 @@
+"""Which row and column of a table a cell belongs to, and what they are called.
+
+A row is an algorithm with a model. A column is an environment with its arguments. A stand-in for a
+benchmark has a column of its own, and cells that played an earlier release's tasks have rows of
+their own. No name holds a folder or a server of this machine.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from pz_bench import scores
+from pz_bench._task_sets import CURRENT_TASKS, task_set
+from pz_bench.cell import CellSpec, canonical, short_model
+from pz_bench.store import CellResult
+from pz_envs import catalog
+from pz_envs._editions import edition_of
+from pz_envs.families import _Edition
+
+EARLIER_MARK = "[earlier tasks]"
+
+_TEST_SPLITS = {"valid_seen": "seen", "valid_unseen": "unseen"}
+
+
+def group_cells(
+    cells: Sequence[CellResult], key: Callable[[CellResult], str]
+) -> dict[str, list[CellResult]]:
+    """Return the cells by key, each group and the groups in the order in which they came."""
+    groups: dict[str, list[CellResult]] = {}
+    for cell in cells:
+        groups.setdefault(key(cell), []).append(cell)
+    return groups
+
+
+def choose_fullest(results: Sequence[CellResult]) -> tuple[list[CellResult], list[str]]:
+    """Return one cell a place in the table, the fullest, and a sentence for each left out."""
+    column, tasks = column_namer(results), task_set_namer(results)
+    slots = group_cells(
+        results, lambda cell: canonical([cell.spec.slot, column(cell), tasks(cell)])
+    )
+    kept, left_out = [], []
+    for slot in sorted(slots):
+        first, *others = sorted(slots[slot], key=_fullness)
+        kept.append(first)
+        left_out += [
+            f"{scores.portable(cell.title)}: {cell.status}, {len(cell.episodes)} episodes, "
+            f"left out for {first.id}, a cell of the same place that is "
+            + ("fuller" if _fullness(first)[:2] < _fullness(cell)[:2] else "as full")
+            for cell in others
+        ]
+    return kept, left_out
+
+
+def _fullness(cell: CellResult) -> tuple[Any, ...]:
+    status = ("done", "partial", "failed", "not_run").index(cell.status)
+    return status, -len(cell.episodes), not cell.data, cell.id, cell.spec.model_dump_json()
+
+
+def task_set_namer(cells: Sequence[CellResult]) -> Callable[[CellResult], str]:
+    """Return ``task_set`` for one table: empty for a set that meets no other in any column."""
+    columns: dict[str, set[str]] = {}
+    for cell in cells:
+        if cell.identity:
+            columns.setdefault(environment_name(cell.spec), set()).add(task_set(cell))
+    mixed = {name for names in columns.values() if len(names) > 1 for name in names}
+    return lambda cell: name if (name := task_set(cell)) in mixed else CURRENT_TASKS
+
+
+def stand_in(cell: CellResult) -> _Edition | None:
+    """Return what a cell played in place of the benchmark; None also if it never started."""
+    return edition_of(cell.spec.env, cell.spec.env_kwargs, cell.data) if cell.identity else None
+
+
+def environment_name(spec: CellSpec) -> str:
+    """Return the environment's id, and its arguments if it has any."""
+    arguments = settings_text(_task_arguments(spec))
+    name = catalog.find(spec.env).name
+    return f"{name} ({arguments})" if arguments else name
+
+
+def column_name(cell: CellResult) -> str:
+    """Return the name of the cell's column: the environment, and the stand-in if it played one."""
+    name, edition = environment_name(cell.spec), stand_in(cell)
+    return name if edition is None else f"{name} [{edition.name}]"
+
+
+def column_namer(cells: Sequence[CellResult]) -> Callable[[CellResult], str]:
+    """Return ``column_name`` for one table.
+
+    A cell that never started has no data yet. It joins the started cells of its environment, those
+    of the benchmark itself if there are any.
+    """
+    started: dict[str, set[str]] = {}
+    for cell in cells:
+        if cell.identity:
+            started.setdefault(environment_name(cell.spec), set()).add(column_name(cell))
+
+    def name(cell: CellResult) -> str:
+        own = column_name(cell)
+        return own if cell.identity else min(started.get(own, {own}))
+
+    return name
+
+
+def short_name(cell: CellResult, only_one: bool) -> str:
+    """Return the heading of a column: without arguments when ``only_one`` column has its id.
+
+    It names the test split where there are two, and a stand-in by its own name.
+    """
+    row, edition = catalog.find(cell.spec.env), stand_in(cell)
+    arguments = _task_arguments(cell.spec)
+    split = ""
+    if edition is None:
+        name = row.name.removeprefix("pz/").removesuffix("-v0")
+        split = _TEST_SPLITS.get(
+            {**row.kwargs, **row.eval_kwargs, **arguments}.get("split", ""), ""
+        )
+        if split:
+            arguments.pop("split", None)
+    else:
+        name = edition.name
+        arguments = {
+            key: value
+            for key, value in arguments.items()
+            if f"({Path(str(value)).name})" not in name
+        }
+    name = name.removeprefix("pz_agents.data:")  # the environment of `--data FILE`
+    extra = "" if only_one else settings_text(arguments)
+    return " ".join(filter(None, (name, split, f"({extra})" if extra else "")))
+
+
+def _task_arguments(spec: CellSpec) -> dict[str, Any]:
+    """Return the environment's arguments but those that say which commands a player is shown."""
+    arguments = spec.env_kwargs
+    return {key: value for key, value in arguments.items() if not key.startswith("admissible_")}
+
+
+def label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
+    """Return the table's rows by label; rows of an earlier task set are marked."""
+    sets = group_cells(cells, task_set_namer(cells))
+    rows = _label_rows(sets.pop(CURRENT_TASKS, []))
+    for name in sorted(sets):
+        mark = EARLIER_MARK if len(sets) == 1 else f"[earlier tasks of {name}]"
+        rows += [(f"{label} {mark}", row) for label, row in _label_rows(sets[name])]
+    return rows
+
+
+def _label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
+    """Return rows by label; models that differ only by folder or server get a mark."""
+    players = group_cells(cells, lambda cell: canonical([cell.spec.player, cell.spec.model]))
+    rows = [(label, key, row) for key in players for label, row in _variants(players[key])]
+    counts = Counter(label for label, _, _ in rows)
+    marks = {key: hashlib.blake2b(key.encode(), digest_size=2).hexdigest() for key in players}
+    return [
+        (label if counts[label] == 1 else f"{label} #{marks[key]}", row) for label, key, row in rows
+    ]
+
+
+def _variants(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
+    """Return (label, cells) of one player and model; R3L helped by the expert stands apart."""
+    player, model = cells[0].spec.player, model_name(cells[0].spec.model)
+    helped = {canonical(cell.spec.train) for cell in cells if _expert_reflects(cell)}
+    names = group_cells(
+        cells,
+        lambda cell: (
+            f"{player} (expert reflector)" if canonical(cell.spec.train) in helped else player
+        ),
+    )
+    return [
+        variant
+        for name, group in names.items()
+        for variant in _by_settings(scores.portable(f"{name} · {model}" if model else name), group)
+    ]
+
+
+def _expert_reflects(cell: CellResult) -> bool:
+    """Return whether the expert, and not the model, said where to retry in training."""
+    resolved = cell.identity.get("spec", {}).get("train", {})  # with presets applied
+    options = (train.get("options") for train in (cell.spec.train, resolved))
+    return any(
+        isinstance(values, Mapping) and values.get("reflector") == "expert" for values in options
+    )
+
+
+def _by_settings(label: str, cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
+    """Return (label, cells); several only when one place was played with two settings."""
+
+    def key(cell: CellResult) -> str:
+        return canonical(player_settings(cell))
+
+    slots = group_cells(cells, lambda cell: f"{environment_name(cell.spec)} {cell.spec.seed}")
+    if all(len(set(map(key, slot))) == 1 for slot in slots.values()):
+        return [(label, list(cells))]
+    variants = list(group_cells(cells, key).values())
+    settings = [player_settings(variant[0]) for variant in variants]
+    differing = {
+        name
+        for name in set().union(*settings)
+        if len({canonical(values.get(name)) for values in settings}) > 1
+    }
+    texts = (
+        settings_text({name: value for name, value in values.items() if name in differing})
+        for values in settings
+    )
+    return [
+        (f"{label} ({text or 'default settings'})", variant)
+        for text, variant in zip(texts, variants, strict=True)
+    ]
+
+
+def model_name(model: str | None) -> str | None:
+    """Return the model as a table shows it: no server's address, no machine's folders."""
+    return None if model is None else short_model(model.partition("@")[0])
+
+
+def player_settings(cell: CellResult) -> dict[str, Any]:
+    """Return the training settings and the agent's arguments, and other tasks it was trained on."""
+    spec = cell.spec
+    source = environment_name(spec.source) if spec.trained_on else None
+    trained_on = {"trained_on": source} if source and source != environment_name(spec) else {}
+    sft = {"sft": spec.sft} if spec.sft else {}
+    return {**spec.train, **spec.agent_kwargs, **trained_on, **sft}
+
+
+def settings_text(values: Mapping[str, Any]) -> str:
+    """Return ``key=value`` pairs in order of their keys."""
+    texts = {
+        key: value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+        for key, value in values.items()
+    }
+    return scores.portable(", ".join(f"{key}={texts[key]}" for key in sorted(texts)))
