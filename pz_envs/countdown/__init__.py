@@ -1,10 +1,12 @@
 """Countdown: make the target from the numbers, each used exactly once."""
 
+import contextlib
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
 from pz_envs.datasets import find_files, named_file
+from pz_envs.errors import PzError
 from pz_envs.families import DataFile, Dataset, EnvRow, Family, Kwargs, Prompt
 
 FILES = {
@@ -19,11 +21,19 @@ _SOURCE = (
 )
 
 
-def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
+def _played_files(kwargs: Kwargs) -> Mapping[str, Path | str]:
+    from pz_envs._records.splits import SPLIT_RULE
+    from pz_envs.countdown.puzzles import select_puzzles
+
     source = kwargs.get("source", "generated")
     if source == "tasks":
         return find_files("countdown", FILES.values())
-    return {} if source == "generated" else named_file(source)
+    if source == "generated":
+        return {}
+    with contextlib.suppress(PzError):  # making the environment reports a broken file
+        if not select_puzzles(str(source), kwargs.get("split") or "all").is_whole:
+            return {**named_file(source), **SPLIT_RULE}
+    return named_file(source)
 
 
 def _rewrite(content: bytes, rows: int) -> bytes:

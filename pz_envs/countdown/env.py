@@ -11,10 +11,11 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from fractions import Fraction
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 
 import numpy as np
 
+from pz_envs._records.splits import check_split, describe_too_small, warn_once
 from pz_envs.countdown.expression import ExpressionError, parse_expression
 from pz_envs.countdown.puzzles import (
     Knobs,
@@ -22,9 +23,10 @@ from pz_envs.countdown.puzzles import (
     Split,
     generate,
     load_tasks,
+    select_puzzles,
     solve,
 )
-from pz_envs.errors import ConfigError, did_you_mean
+from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
 
@@ -42,7 +44,8 @@ class CountdownEnv(TextEnv):
     ``info["instruction"]``.
 
     Args:
-        split: ``"train"`` or ``"test"``; generated puzzles of the two never coincide.
+        split: ``"train"`` or ``"test"``; the two never share a puzzle. By default train. A file
+            is taken whole by default and with ``"all"``; its test split is a fifth of its puzzles.
         numbers: how many numbers a generated puzzle has: one count, or several to choose from.
         max_number: generated numbers are 1 to this.
         min_target: smallest target of generated puzzles.
@@ -52,7 +55,7 @@ class CountdownEnv(TextEnv):
         format_reward: paid once an episode for the first well-formed expression that came in a
             reply, right or wrong; added to the reward, never to the score.
         source: ``"generated"``, ``"tasks"`` (the published Countdown-Tasks rows of ``split``) or
-            the path of a JSONL or Parquet file. ``reset(options={"index": i})`` picks a row, else
+            a file of puzzles (see ``puzzles``). ``reset(options={"index": i})`` picks a row, else
             the seed.
         admissible_commands: accepted for uniformity; there is no list of commands.
         reply_format: see ``TextEnv``.
@@ -70,7 +73,7 @@ class CountdownEnv(TextEnv):
     def __init__(
         self,
         *,
-        split: Split = "train",
+        split: Split | Literal["all"] | None = None,
         numbers: int | Sequence[int] = (3, 4),
         max_number: int = 99,
         min_target: int = 10,
@@ -84,17 +87,23 @@ class CountdownEnv(TextEnv):
         render_mode: str | None = None,
     ) -> None:
         super().__init__(reply_format=reply_format, render_mode=render_mode)
-        if split not in ("train", "test"):
-            near = did_you_mean(split, ("train", "test"))
-            raise ConfigError(f"No split {split!r}.{near} Allowed: train, test")
+        check_split(split)
+        is_file = source not in ("generated", "tasks")
+        if split == "all" and not is_file:
+            raise ConfigError("split='all' is for a file in `source`. Allowed here: train, test")
         if not 1 <= tries <= 100:
             raise ConfigError(f"tries={tries}: allowed are 1 to 100")
         counts = (numbers,) if isinstance(numbers, int) else tuple(numbers)
-        self._split: Split = split
+        self._split: Split = "test" if split == "test" else "train"
         self._knobs = Knobs(counts, max_number, min_target, max_target, operators)
         self._tries = tries
         self._format_reward = format_reward
-        self._tasks = None if source == "generated" else load_tasks(str(source), split)
+        self._tasks = load_tasks(source, self._split) if source == "tasks" else None
+        if is_file:
+            selection = select_puzzles(str(source), split or "all")
+            if split == "test" and selection.is_whole:
+                warn_once(describe_too_small(str(source)))
+            self._tasks = selection.items
         # Seeds then choose a task, and `_start` finds its number in options["index"].
         self.task_range = None if self._tasks is None else range(len(self._tasks))
         self._puzzle = Puzzle((), 0)

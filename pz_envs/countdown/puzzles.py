@@ -4,9 +4,9 @@ A puzzle is drawn by joining its numbers with random operations and taking the r
 target, so a solution exists. Train and test are disjoint for every setting of the knobs: which
 side a puzzle is on depends on its sorted numbers and its target alone.
 
-Files are JSON lines or Parquet, as Countdown-Tasks are published: a row has its numbers in ``nums``
-or ``numbers`` and its target in ``target``, or both in ``reward_model.ground_truth``, where
-trainers keep them.
+A file may be any container that ``pz_envs._records`` reads. A row has its numbers in ``nums`` or
+``numbers`` and its target in ``target``, or both in ``reward_model.ground_truth``, where trainers
+keep them. A user's file is split by the same rule as generated puzzles.
 
 The solver tries everything. Values are integer pairs (numerator, denominator), an order of
 magnitude quicker than ``fractions.Fraction``. The order of the search is fixed and puts ``+`` and
@@ -17,20 +17,26 @@ from __future__ import annotations
 
 import functools
 import io
+import itertools
 import json
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fractions import Fraction
-from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, cast
 
 import numpy as np
 
+from pz_envs._records import sources
+from pz_envs._records.columns import Columns
+from pz_envs._records.messages import parse_nested
+from pz_envs._records.record import Record, RowError, excerpt
+from pz_envs._records.splits import Selection, select_split
+from pz_envs._records.tables import scan_parquet
 from pz_envs.countdown import FILES
 from pz_envs.countdown.expression import combine
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError
-from pz_envs.files import read_parquet, read_rows
 from pz_envs.seeding import derive_seed
 
 Split = Literal["train", "test"]
@@ -38,6 +44,8 @@ Split = Literal["train", "test"]
 
 _TEST_SHARE = 5  # one puzzle in five is a test puzzle
 _ATTEMPTS = 20_000
+_COLUMNS = ("nums", "numbers", "target")
+_WHOLE = re.compile(r"([-+]?[0-9]{1,30})(?:\.0*)?")
 _PRECEDENCE = {"+": 1, "-": 1, "*": 2, "/": 2, "": 3}
 
 
@@ -86,8 +94,11 @@ class Knobs:
 
 def split_of(puzzle: Puzzle) -> Split:
     """Return the side that a puzzle is on; the order of its numbers does not matter."""
-    key = derive_seed("countdown-split", *sorted(puzzle.numbers), puzzle.target)
-    return "test" if key % _TEST_SHARE == 0 else "train"
+    return "test" if _split_key(puzzle) % _TEST_SHARE == 0 else "train"
+
+
+def _split_key(puzzle: Puzzle) -> int:
+    return derive_seed("countdown-split", *sorted(puzzle.numbers), puzzle.target)
 
 
 def generate(rng: np.random.Generator, split: Split, knobs: Knobs) -> Puzzle:
@@ -127,29 +138,44 @@ def load_tasks(source: str, split: Split) -> tuple[Puzzle, ...]:
     """Return every puzzle of a file.
 
     Args:
-        source: ``"tasks"`` for the published rows of ``split``, or the path of a ``.jsonl``,
-            ``.jsonl.gz`` or ``.parquet`` file, which is taken whole.
+        source: ``"tasks"`` for the published rows of ``split``, or a user's file, taken whole.
         split: which published file.
 
     Raises:
-        DataError: there is no such file, or a line in it is no puzzle.
+        DataError: there is no such file, or a row in it is no puzzle.
     """
-    if source == "tasks":
-        path = find_file("countdown", FILES[split])
-        if path is None:
-            raise DataError(
-                f"{FILES[split]} is not here. Get it: pz-envs data get countdown   or set PZ_DATA "
-                f"to a folder that holds countdown/{FILES[split]}"
-            )
-    else:
-        path = Path(source).expanduser()
-        if not path.is_file():
-            raise DataError(
-                f"No Countdown file at {source}. Allowed: 'generated', 'tasks', or the path of a "
-                ".jsonl, .jsonl.gz or .parquet file with `nums` and `target` in each row"
-            )
-    status = path.stat()
-    return _load(path, status.st_size, status.st_mtime_ns)
+    if source != "tasks":
+        return select_puzzles(source, "all").items
+    path = find_file("countdown", FILES[split])
+    if path is None:
+        raise DataError(
+            f"{FILES[split]} is not here. Get it: pz-envs data get countdown   or set PZ_DATA "
+            f"to a folder that holds countdown/{FILES[split]}"
+        )
+    return _load(cast(sources.Source, sources.find_source(str(path))))
+
+
+def select_puzzles(name: str, split: sources.Split) -> Selection[Puzzle]:
+    """Return the puzzles of one split of a user's file.
+
+    Raises:
+        DataError: there is no such file, or a row in it is no puzzle.
+    """
+    source = sources.find_source(name, split)
+    if source is None:
+        raise DataError(
+            f"No Countdown file at {name}.{sources.suggest_file(name)} Allowed: 'generated', "
+            f"'tasks', or {sources.CONTAINERS}, with `nums` and `target` in each row"
+        )
+    return _select(source, split)
+
+
+@functools.lru_cache(maxsize=8)
+def _select(source: sources.Source, split: sources.Split) -> Selection[Puzzle]:
+    puzzles = _load(source)
+    if source.is_published_split:
+        return Selection(puzzles, 0)
+    return select_split(puzzles, [_split_key(puzzle) for puzzle in puzzles], split, _TEST_SHARE)
 
 
 def jsonl_from_parquet(content: bytes, rows: int) -> bytes:
@@ -159,37 +185,55 @@ def jsonl_from_parquet(content: bytes, rows: int) -> bytes:
         ConfigError: pyarrow is not installed.
         DataError: a row is no puzzle.
     """
-    table = read_parquet(io.BytesIO(content))[:rows]
     lines = []
-    for index, row in enumerate(table):
-        puzzle = _read_puzzle(f"row {index} of the Parquet file", row)
-        record = {"nums": list(puzzle.numbers), "target": puzzle.target, "row": index}
-        lines.append(json.dumps(record) + "\n")
+    for index, record in enumerate(itertools.islice(scan_parquet(io.BytesIO(content)), rows)):
+        puzzle = _read_record(record._replace(file="the Parquet file"))
+        row = {"nums": list(puzzle.numbers), "target": puzzle.target, "row": index}
+        lines.append(json.dumps(row) + "\n")
     return "".join(lines).encode()
 
 
 @functools.lru_cache(maxsize=8)
-def _load(path: Path, size: int, mtime_ns: int) -> tuple[Puzzle, ...]:
-    """Read a file once a version; ``size`` and ``mtime_ns`` are part of the cache's key."""
-    puzzles = tuple(_read_puzzle(f"{path}, {place}", row) for place, row in read_rows(path))
+def _load(source: sources.Source) -> tuple[Puzzle, ...]:
+    puzzles = tuple(map(_read_record, source.scan(_COLUMNS)))
     if not puzzles:
-        raise DataError(f"{path} holds no puzzles")
+        raise DataError(f"{source.name} holds no puzzles")
     return puzzles
 
 
-def _read_puzzle(place: str, row: Mapping[str, Any]) -> Puzzle:
-    truth: Any = row if "target" in row else (row.get("reward_model") or {}).get("ground_truth")
+def _read_record(record: Record) -> Puzzle:
     try:
-        truth = json.loads(truth) if isinstance(truth, str) else truth
-        numbers = truth["nums"] if "nums" in truth else truth["numbers"]
-        puzzle = Puzzle(tuple(int(number) for number in numbers), int(truth["target"]))
-    except (ValueError, TypeError, KeyError) as error:
-        raise DataError(
-            f'{place}: {str(row)[:80]} is not {{"nums": [...], "target": ...}} ({error!r})'
-        ) from error
-    if not puzzle.numbers or min(puzzle.numbers) < 0:
-        raise DataError(f"{place}: numbers must be whole and not negative")
+        if record.problem is not None:
+            raise RowError(record.problem)
+        return _read_puzzle(record.row)
+    except RowError as error:
+        raise DataError(f"{record.place}: {error}") from None
+
+
+def _read_puzzle(row: Mapping[str, Any]) -> Puzzle:
+    columns = Columns(row)
+    if "target" not in columns:
+        truth = parse_nested(columns.get("reward_model.ground_truth"), "ground_truth")
+        columns = Columns(truth) if isinstance(truth, dict) else columns
+    numbers, target = columns.first(("nums", "numbers"))[1], columns.first(("target",))[1]
+    if numbers is None or target is None:
+        raise RowError(f"`nums` and `target` must both be filled. {columns.present()}")
+    items = numbers
+    if isinstance(numbers, str):  # a table's cell: "[19, 35, 44]" or "19 35 44"
+        items = numbers.strip("[]() ").replace(",", " ").replace(";", " ").split()
+    if not isinstance(items, list) or (items is not numbers and len(items) < 2):
+        raise RowError(f"`nums` must be a list such as [19, 35, 44]; got {excerpt(numbers)}")
+    puzzle = Puzzle(tuple(map(_read_whole, items)), _read_whole(target))
+    if min(puzzle.numbers) < 0:
+        raise RowError(f"numbers must be whole and not negative; got {excerpt(numbers)}")
     return puzzle
+
+
+def _read_whole(value: Any) -> int:
+    match = _WHOLE.fullmatch(str(value).strip())
+    if match is None:
+        raise RowError(f"numbers and target must be whole numbers; got {excerpt(value)}")
+    return int(match[1])
 
 
 class _Term(NamedTuple):

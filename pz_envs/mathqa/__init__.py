@@ -1,12 +1,13 @@
 """Mathematics questions with one right answer: published sets and a procedural one."""
 
+import contextlib
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from pz_envs.datasets import find_file, find_files, named_file
+from pz_envs.errors import PzError
 from pz_envs.families import DataFile, Dataset, EnvRow, Family, Kwargs, Prompt
-from pz_envs.mathqa.sets import SETS, advice
 
 _GITHUB = "https://raw.githubusercontent.com"
 _HARNESS = f"{_GITHUB}/Zhuofeng-Li/math-evaluation-harness"
@@ -52,6 +53,8 @@ _PUBLISHED = {
 
 
 def _missing(row: EnvRow) -> str | None:
+    from pz_envs.mathqa.sets import SETS, advice
+
     if row.dataset is None:
         return None
     chosen = SETS[row.kwargs["dataset"]]
@@ -61,8 +64,15 @@ def _missing(row: EnvRow) -> str | None:
     return None
 
 
-def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
+def _played_files(kwargs: Kwargs) -> Mapping[str, Path | str]:
+    from pz_envs._records.splits import SPLIT_RULE
+    from pz_envs.mathqa.sets import SETS, file_split, select_problems
+
     if kwargs.get("path") is not None:
+        split = file_split(kwargs.get("dataset", "generated"), kwargs.get("split"))
+        with contextlib.suppress(PzError):  # making the environment reports a broken file
+            if not select_problems(str(kwargs["path"]), split).is_whole:
+                return {**named_file(kwargs["path"]), **SPLIT_RULE}
         return named_file(kwargs["path"])
     chosen = SETS.get(kwargs.get("dataset", "generated"))
     if chosen is None:

@@ -15,10 +15,11 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from pz_envs.errors import ConfigError, did_you_mean
+from pz_envs._records.splits import check_split, describe_too_small, warn_once
+from pz_envs.errors import ConfigError, install_command
 from pz_envs.mathqa.generator import LEVELS, generate
 from pz_envs.mathqa.grading import MAX_ANSWER, Grader
-from pz_envs.mathqa.sets import Problem, load_path, load_set
+from pz_envs.mathqa.sets import Problem, file_split, load_set, select_problems
 from pz_envs.seeding import generator
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
 
@@ -26,7 +27,6 @@ _INSTRUCTION = (
     "Solve the problem. Put the final answer alone, exact and simplified, between <answer> and "
     "</answer> or into \\boxed{}."
 )
-_SPLITS = ("train", "test")
 
 
 class MathEnv(TextEnv):
@@ -40,9 +40,10 @@ class MathEnv(TextEnv):
     Args:
         dataset: ``"generated"`` for procedural problems, which need no data and no extra package
             and are graded as exact numbers, or a name in ``sets.SETS``.
-        path: a file of one's own in place of ``dataset``, taken whole; see ``sets``.
-        split: ``"train"`` or ``"test"``; generated problems of the two never coincide. By default
-            train where the set has it.
+        path: a file of one's own in place of ``dataset``; see ``sets``.
+        split: ``"train"`` or ``"test"``; the two never share a problem. By default train where
+            the set has it. A file is taken whole by default and with ``"all"``; its test split is
+            a tenth of its problems, chosen by their text.
         level: difficulty of generated problems, 1 to 5; None mixes them.
         tries: answers an episode allows; after a wrong one the problem is shown again.
         format_reward: paid once an episode for the first answer that could be read, right or
@@ -78,17 +79,16 @@ class MathEnv(TextEnv):
     ) -> None:
         super().__init__(reply_format=reply_format, render_mode=render_mode)
         generated = dataset == "generated" and path is None
-        if split not in (None, *_SPLITS):
-            raise ConfigError(
-                f"No split {split!r}.{did_you_mean(str(split), _SPLITS)} Allowed: train, test"
-            )
+        check_split(split)
+        if split == "all" and path is None:
+            raise ConfigError("split='all' is for a file in `path`. Allowed here: train, test")
         if not 1 <= tries <= 100:
             raise ConfigError(f"tries={tries}: allowed are 1 to 100")
         if level is not None and (not generated or level not in LEVELS):
             raise ConfigError(f"level={level}: allowed are 1 to 5, and only generated problems")
         if not generated and importlib.util.find_spec("math_verify") is None:
             raise ConfigError(
-                "`math_verify` is not installed. Install it: pip install 'pz-envs[math]'"
+                f"`math_verify` is not installed. Install it: {install_command('pz-envs[math]')}"
             )
         self._dataset = dataset if path is None else "file"
         self._split = split
@@ -97,7 +97,11 @@ class MathEnv(TextEnv):
         self._format_reward = format_reward
         self._problems: tuple[Problem, ...] | None = None
         if path is not None:
-            self._problems = load_path(path)
+            chosen = file_split(dataset, split)
+            selection = select_problems(str(path), chosen)
+            if chosen == "test" and selection.is_whole:
+                warn_once(describe_too_small(str(path)))
+            self._problems = selection.items
         elif not generated:
             self._problems = load_set(dataset, split)
         if self._problems is not None:

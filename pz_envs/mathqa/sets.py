@@ -1,12 +1,11 @@
 r"""Published sets of problems as rows of a table, and files of one's own in the same layouts.
 
-A file is JSON lines (``.jsonl``, ``.jsonl.gz``) or Parquet. In every row
+A file may be any container that ``pz_envs._records`` reads. In every row
 
-- the problem is the first of ``problem``, ``question``, ``prompt``, ``input`` that is there: a
-  text, or chat messages, of which the last by the user counts;
-- the answer is the first of ``answer``, ``final_answer``, ``expected_answer``, ``ground_truth``,
-  ``reward_model.ground_truth``, ``extra_info.answer``, ``solution`` that is there and not empty:
-  what follows the last ``####``, else what the last ``\boxed{}`` holds, else all of it.
+- the problem is the first of ``problem``, ``question``, ``prompt``, ``query``, ``instruction``,
+  ``input`` that is filled, or else a chat. A system text is put before it;
+- the answer is in ``answer``, ``final_answer``, ``reward_model.ground_truth``, ``solution`` or a
+  column like them. Of a worked solution it is what ``####`` or ``\boxed{}`` marks.
 
 A problem that comes again is left out, so DAPO's AIME file of 30 problems 32 times has 30. Of
 DAPO-Math-17k's 17,917 rows 17,290 differ, and 17,255 when spaces at the ends are taken off, as
@@ -18,26 +17,21 @@ from __future__ import annotations
 import functools
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
+from pz_envs._records import questions
+from pz_envs._records.columns import Columns
+from pz_envs._records.messages import read_messages
+from pz_envs._records.record import RowError, excerpt
+from pz_envs._records.sources import CONTAINERS, Source, Split, find_source, suggest_file
+from pz_envs._records.splits import Selection, question_key, select_split, warn_once
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError, did_you_mean
-from pz_envs.files import read_rows
+from pz_envs.mathqa._answers import final_answer
 from pz_envs.seeding import derive_seed
 
-TEXT_COLUMNS = ("problem", "question", "prompt", "input")
+TEXT_COLUMNS = ("problem", "question", "prompt", "query", "instruction", "input")
 """Where a row may have its problem, in order."""
-
-ANSWER_COLUMNS = (
-    "answer",
-    "final_answer",
-    "expected_answer",
-    "ground_truth",
-    "reward_model.ground_truth",
-    "extra_info.answer",
-    "solution",
-)
-"""Where a row may have its answer, in order; a dot leads into a nested record."""
 
 _DAPO_TEST = 300
 _DAPO_BEFORE = "Solve the following math problem step by step."
@@ -63,6 +57,14 @@ class ProblemSet(NamedTuple):
     files: Mapping[str, tuple[str, ...]]
     free: bool = True
     split_here: bool = False
+
+
+class _Contents(NamedTuple):
+    """The different problems of a file, their hashes, and the rows that contradict earlier ones."""
+
+    problems: tuple[Problem, ...]
+    keys: list[int]
+    conflicts: list[str]
 
 
 def _names(stem: str) -> tuple[str, ...]:
@@ -112,97 +114,95 @@ def load_set(name: str, split: str | None) -> tuple[Problem, ...]:
     path = next((path for path in paths if path is not None), None)
     if path is None:
         raise DataError(advice(chosen, chosen.files[split]))
-    if chosen.split_here:
-        return _side_of(_load_file(path, f"math/{name}"), split)
-    return _load_file(path, f"math/{name}/{split}" if len(chosen.files) > 1 else f"math/{name}")
+    prefix = f"math/{name}" + (
+        f"/{split}" if len(chosen.files) > 1 and not chosen.split_here else ""
+    )
+    problems = _load(cast(Source, find_source(str(path))), prefix).problems
+    return _side_of(problems, split) if chosen.split_here else problems
 
 
 def load_path(path: str) -> tuple[Problem, ...]:
-    """Return the problems of a file of one's own, each once, in the file's order.
+    """Return all problems of a user's file, each once, in the file's order.
 
     Raises:
-        ConfigError: a Parquet file needs pyarrow.
+        ConfigError: the file's format needs a package that is not installed.
         DataError: there is no such file, it cannot be read, or a row of it is no problem.
     """
-    file = Path(path).expanduser()
-    if not file.is_file():
+    return select_problems(path, "all").items
+
+
+def file_split(dataset: str, split: str | None) -> Split:
+    """Return which part of a file to play. A file that stands in for a test set is taken whole."""
+    is_test_set = dataset in SETS and "train" not in SETS[dataset].files
+    return "all" if split is None or (is_test_set and split == "test") else cast(Split, split)
+
+
+def select_problems(path: str, split: Split) -> Selection[Problem]:
+    """Return the problems of one split of a user's file; raises as ``load_path`` does."""
+    source = find_source(path, split)
+    if source is None:
         raise DataError(
-            f"No math file at {path}. Allowed: the path of a .jsonl, .jsonl.gz or .parquet file "
-            f"with one of the columns {', '.join(TEXT_COLUMNS)} and one of "
-            f"{', '.join(ANSWER_COLUMNS)}; or leave path out and name a dataset"
+            f"No math file at {path}.{suggest_file(path)} Allowed: {CONTAINERS}, with columns such "
+            "as `problem` and `answer`; or leave path out and name a dataset"
         )
-    return _load_file(file, f"math/{file.name.split('.')[0]}")
-
-
-def _load_file(path: Path, prefix: str) -> tuple[Problem, ...]:
-    status = path.stat()
-    return _load(path, prefix, status.st_size, status.st_mtime_ns)
+    return _select(source, split)
 
 
 @functools.lru_cache(maxsize=16)
-def _load(path: Path, prefix: str, size: int, mtime_ns: int) -> tuple[Problem, ...]:
-    """Read a file once a version; ``size`` and ``mtime_ns`` are part of the cache's key."""
+def _select(source: Source, split: Split) -> Selection[Problem]:
+    prefix = f"math/{Path(source.name).name.split('.')[0]}"
+    prefix += f"/{split}" if source.is_published_split else ""
+    problems, keys, conflicts = _load(source, prefix)
+    if conflicts:
+        warn_once(
+            f"{conflicts[0]}: an earlier row has the same problem with another answer, and that "
+            f"one is used. Rows like this: {len(conflicts)}"
+        )
+    if source.is_published_split:
+        return Selection(problems, 0)
+    return select_split(problems, keys, split)
+
+
+@functools.lru_cache(maxsize=16)
+def _load(source: Source, prefix: str) -> _Contents:
     problems: dict[str, Problem] = {}
-    for place, row in read_rows(path):
-        text, answer = _text(row), _answer(row)
-        if not text or not answer:
-            missing, allowed = ("problem", TEXT_COLUMNS) if not text else ("answer", ANSWER_COLUMNS)
-            raise DataError(f"{path}, {place}: no {missing} in any of {', '.join(allowed)}")
-        problems.setdefault(text, Problem(f"{prefix}/{len(problems)}", text, answer))
+    keys, conflicts = [], []
+    for record in source.scan(questions.KNOWN_COLUMNS):
+        try:
+            if record.problem is not None:
+                raise RowError(record.problem)
+            text, answer, key = _read_problem(record.row)
+        except RowError as error:
+            raise DataError(f"{record.place}: {error}") from None
+        if text not in problems:
+            keys.append(key)
+        first = problems.setdefault(text, Problem(f"{prefix}/{len(problems)}", text, answer))
+        if first.answer != answer:
+            conflicts.append(record.place)
     if not problems:
-        raise DataError(f"{path} holds no problems")
-    return tuple(problems.values())
+        raise DataError(f"{source.name} holds no problems")
+    return _Contents(tuple(problems.values()), keys, conflicts)
 
 
-def _text(row: Mapping[str, Any]) -> str:
-    value = next((row[name] for name in TEXT_COLUMNS if row.get(name)), "")
-    if isinstance(value, list):
-        turns = [turn for turn in value if isinstance(turn, dict) and turn.get("role") == "user"]
-        value = turns[-1].get("content", "") if turns else ""
-    if not isinstance(value, str):
-        return ""
-    text = value.strip()
+def _read_problem(row: Mapping[str, Any]) -> tuple[str, str, int]:
+    """Return a row's problem, its short answer and its hash; raises RowError if it is none."""
+    columns = Columns(row)
+    name, messages = questions.read_prompt(columns, TEXT_COLUMNS)
+    if not name:
+        name, chat = columns.first(questions.CHAT_COLUMNS)
+        if not name:
+            raise RowError(f"no problem in any of {', '.join(TEXT_COLUMNS)}. {columns.present()}")
+        messages = read_messages(chat, name)
+    prompt, reply = questions.split_chat(questions.add_system(columns, messages))
+    system, text = questions.flatten_prompt(prompt)
     if text.startswith(_DAPO_BEFORE) and text.endswith(_DAPO_AFTER):
         text = text.removesuffix(_DAPO_AFTER).partition("\n\n")[2].strip()
-    return text
-
-
-def _answer(row: Mapping[str, Any]) -> str:
-    for name in ANSWER_COLUMNS:
-        value: Any = row
-        for part in name.split("."):
-            value = value.get(part) if isinstance(value, dict) else None
-        text = _final(value, boxed_only=name == "solution")
-        if text:
-            return text
-    return ""
-
-
-def _final(value: Any, *, boxed_only: bool) -> str:
-    """Return the short answer in an answer column's value, or an empty text."""
-    if isinstance(value, list):
-        return ", ".join(filter(None, (_final(item, boxed_only=boxed_only) for item in value)))
-    if isinstance(value, bool) or value is None:
-        return ""
-    if isinstance(value, float) and value.is_integer():
-        value = int(value)
-    text = str(value)
-    _, marked, after = text.rpartition("####")
-    if marked:
-        return after.strip()
-    boxed = last_boxed(text)
-    return (boxed if boxed_only or boxed else text).strip()
-
-
-def last_boxed(text: str) -> str:
-    r"""Return what the last ``\boxed{}`` of ``text`` holds, or an empty text."""
-    start = text.rfind("\\boxed{")
-    depth = 0
-    for position in range(start + 6, len(text)) if start >= 0 else ():
-        depth += {"{": 1, "}": -1}.get(text[position], 0)
-        if depth == 0:
-            return text[start + 7 : position]
-    return ""
+    name, parts = questions.find_answer(columns, reply)
+    if not name:
+        raise RowError(f"no column with the answer, such as `answer`. {columns.present()}")
+    if not (answer := final_answer(parts)):
+        raise RowError(f"column `{name}` holds no final answer; got {excerpt(parts[0])}")
+    return f"{system}\n\n{text}".strip(), answer, question_key(prompt)
 
 
 def _side_of(problems: tuple[Problem, ...], split: str) -> tuple[Problem, ...]:

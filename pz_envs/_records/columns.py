@@ -1,0 +1,101 @@
+"""Finds a row's columns by name, whatever their letter case and spacing."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from pz_envs._records.json_text import parse_json
+from pz_envs._records.record import RowError, excerpt
+from pz_envs.errors import did_you_mean
+
+
+def normalize_name(name: str) -> str:
+    """Return a name in lower case with underscores: ``Final Answer`` is ``final_answer``."""
+    return "_".join(name.casefold().replace("-", " ").replace("\ufeff", "").split())
+
+
+@functools.lru_cache(maxsize=256)
+def _index_names(names: tuple[str, ...]) -> Mapping[str, list[str]]:
+    index: dict[str, list[str]] = {}
+    for name in names:
+        index.setdefault(normalize_name(name), []).append(name)
+    return index
+
+
+class Columns:
+    """A row whose columns are found by normalised name. It remembers which ones were used."""
+
+    __slots__ = ("_index", "row", "used")
+
+    def __init__(self, row: Mapping[str, Any]) -> None:
+        self.row = row
+        self.used: set[str] = set()
+        self._index = _index_names(tuple(row))
+
+    def __contains__(self, name: str) -> bool:
+        return name in self.row or name in self._index
+
+    def get(self, name: str) -> Any:
+        """Return a column's value, or None. A dot in the name leads into a nested record.
+
+        Raises:
+            RowError: two columns differ only in letter case, and neither has exactly this name.
+        """
+        if name in self.row:
+            key = name
+        elif keys := self._index.get(name):
+            if len(keys) > 1:
+                raise RowError(f"the columns {keys[0]!r} and {keys[1]!r} both mean `{name}`")
+            key = keys[0]
+        else:
+            outer, dot, inner = name.partition(".")
+            return self._get_inner(outer, inner) if dot and outer in self else None
+        self.used.add(key)
+        return self.row[key]
+
+    def _get_inner(self, outer: str, inner: str) -> Any:
+        value = self.get(outer)
+        if isinstance(value, str) and value.startswith("{"):
+            value = parse_json(value)
+        return Columns(value).get(inner) if isinstance(value, dict) else None
+
+    def first(self, names: Iterable[str]) -> tuple[str, Any]:
+        """Return name and value of the first of these columns that is filled, else ("", None)."""
+        for name in names:
+            if name in self._index or "." in name or name in self.row:
+                value = self.get(name)
+                if not is_empty(value):
+                    return name, value
+        return "", None
+
+    def resolve(self, name: str, setting: str) -> str:
+        """Return the name under which to ``get`` a column that the user named in ``setting``.
+
+        Raises:
+            RowError: there is no such column.
+        """
+        for spelling in (name, normalize_name(name)):
+            if spelling in self or spelling.partition(".")[0] in self:
+                return spelling
+        raise RowError(
+            f"no column `{name}` (its `{setting}`).{did_you_mean(name, self.row)} {self.present()}"
+        )
+
+    def present(self) -> str:
+        """Return the row's column names, for an error message."""
+        return f"Present: {list_names(self.row)}"
+
+
+def list_names(names: Iterable[str]) -> str:
+    """Return the first twenty names, safe to print."""
+    shown = [name if name.isidentifier() and len(name) < 60 else excerpt(name) for name in names]
+    return ", ".join(shown[:20]) + (", ..." if len(shown) > 20 else "")
+
+
+def is_empty(value: Any) -> bool:
+    """Return whether a value is None, NaN, blank text or an empty list. 0 and False are values."""
+    if isinstance(value, str):
+        return not value or value.isspace()
+    return value is None or value != value or (isinstance(value, list | dict) and not value)
