@@ -1,4 +1,4 @@
-"""The command line ``pz-agents``: train, plan, tune, eval, episodes, serve, agents, models, doctor.
+"""The command line ``pz-agents``: train, evaluate, serve and inspect models and their data.
 
 Anything heavy is imported inside the command that needs it, so that ``--help`` stays quick. An
 error that pz raises on purpose is one line on standard error: exit 2 for wrong usage, 3 for a
@@ -9,13 +9,14 @@ Ctrl-C exits 130, SIGTERM 143, and the same command goes on.
 from __future__ import annotations
 
 import atexit
+import collections
 import contextlib
 import enum
 import gc
 import json
 import logging
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -35,7 +36,27 @@ Assignments = Annotated[
         "--set", metavar="KEY=VALUE", help="A setting, e.g. group_size=16 or options.beta=0.04."
     ),
 ]
+_MODEL_HELP = (
+    "E.g. tiny, a run's folder, or 'Qwen/Qwen3-8B?enable_thinking=false' with arguments for its "
+    "chat template; see `pz-agents models`."
+)
+_DATA_HELP = (
+    "Chats or questions: JSON Lines, JSON, CSV, TSV, xlsx, Parquet, a folder of shards or a hub id."
+)
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+
+
+def _help(summary: str, *examples: str) -> dict[str, Any]:
+    """Return a command's line in the list of commands, and its examples, which are not wrapped."""
+    lines = "\n".join(f"  pz-agents {example}" for example in examples)
+    return {"short_help": summary, "epilog": f"\b\nExample{'s' * (len(examples) > 1)}:\n{lines}"}
+
+
+def _say(text: object, *, err: bool = False) -> None:
+    """Print text that may come from a file or a model, with control characters spelled out."""
+    from pz_envs._terminal import printable
+
+    typer.echo(printable(str(text)), err=err)
 
 
 class Mode(enum.StrEnum):
@@ -67,12 +88,40 @@ def main() -> None:
 
         if not isinstance(error, PzError):
             raise
-        print(f"error: {error}", file=sys.stderr)
+        _say(f"error: {error}", err=True)
         codes = {ConfigError: 2, EngineMissing: 3, FailureBudgetError: 4}
         sys.exit(next((code for kind, code in codes.items() if isinstance(error, kind)), 1))
 
 
-@app.command(context_settings={"allow_extra_args": True, "ignore_unknown_options": True})
+def _print_version(wanted: bool) -> None:
+    if wanted:
+        from pz_envs._version import version_line
+
+        typer.echo(version_line("pz-agents"))
+        raise typer.Exit
+
+
+@app.callback()
+def _options(
+    version: Annotated[
+        bool,
+        typer.Option(
+            "--version", callback=_print_version, is_eager=True, help="Print the version."
+        ),
+    ] = False,
+) -> None:
+    """Language-model agents for text environments."""
+
+
+@app.command(
+    context_settings={"allow_extra_args": True, "ignore_unknown_options": True},
+    **_help(
+        "Train a model, or resume a run.",
+        "train --preset tiny-countdown --out runs/countdown",
+        "train --algorithm sft --data chats.jsonl --model tiny --epochs 1 --out runs/sft",
+        "train --algorithm grpo --data questions.csv --from runs/sft --steps 20 --out runs/rl",
+    ),
+)
 def train(
     context: typer.Context,
     out: Annotated[
@@ -86,7 +135,7 @@ def train(
         str | None,
         typer.Option(help="E.g. pz/Countdown-v0 or ./my_env.py:Mine; see `pz-envs list`."),
     ] = None,
-    model: Annotated[str | None, typer.Option(help="E.g. tiny; see `pz-agents models`.")] = None,
+    model: Annotated[str | None, typer.Option(help=_MODEL_HELP)] = None,
     from_run: Annotated[
         Path | None,
         typer.Option("--from", metavar="RUN", help="Begin with what a finished run has learned."),
@@ -103,7 +152,11 @@ def train(
     ] = None,
     data: Annotated[
         list[str],
-        typer.Option(metavar="FILE", help="A .jsonl or .parquet file to train on; repeatable."),
+        typer.Option(
+            metavar="FILE",
+            help=f"{_DATA_HELP} Repeatable. A tenth is held out, unless --set split=train. Unusual "
+            "columns are named by --set input=NAME and --set output=NAME.",
+        ),
     ] = [],  # noqa: B006
     config: Annotated[
         Path | None, typer.Option(help="A .toml, .yaml or .json file of settings.")
@@ -134,13 +187,15 @@ def train(
 
     Settings come from presets, then --config, then the other options, then --set; the last wins.
     """
+    from pz_agents._command_settings import choose_settings, explain_unknown_word
     from pz_agents.algorithms import load_trainer
     from pz_agents.training.metrics import last_evaluation
     from pz_envs.errors import ConfigError
 
     if context.args:
-        raise ConfigError(_refusal(context, algorithm))
-    chosen, folder = _train_settings(config, _flags(context), out, from_run)
+        options = [option for parameter in context.command.params for option in parameter.opts]
+        raise ConfigError(explain_unknown_word(context.args[0], algorithm, options))
+    chosen, folder = choose_settings(context.params, out, from_run)
     trainer = load_trainer(chosen.algorithm)
     if print_config:
         typer.echo(json.dumps(chosen.resolved(), indent=1))
@@ -148,6 +203,11 @@ def train(
     if mode.value not in trainer.MODES:
         raise ConfigError(f"--mode {mode.value} is for language models; leave it out")
     with interruptible():
+        if getattr(chosen, "datasets", ()) and mode is not Mode.train:
+            from pz_agents.data.checks import describe_data
+
+            for line in describe_data(chosen, evaluates=bool(chosen.eval_episodes)):
+                _say(line, err=True)
         trainer.check(chosen, plays=mode in (Mode.both, Mode.explore))
         if mode is Mode.bench:
             _bench(chosen, folder)
@@ -170,16 +230,6 @@ def _start_line(settings: Any, folder: Path) -> str:
         f"{settings.algorithm} on {settings.env} | language model {model} | "
         f"presets {settings.preset or 'none'} | steps {settings.steps} | folder {folder}"
     )
-
-
-def _flags(context: typer.Context) -> dict[str, Any]:
-    """Return the settings that the options of ``train`` or ``plan`` give."""
-    given = context.params
-    names = "preset", "algorithm", "env", "model", "steps", "epochs", "seed", "runtime", "workers"
-    flags = {name: given[name] for name in names if given.get(name) is not None}
-    if given["data"]:
-        flags["datasets"] = [{"path": path} for path in given["data"]]
-    return assign(flags, given["settings"])
 
 
 def _check_memory(settings: Any, mode: Mode) -> None:
@@ -205,68 +255,18 @@ def _check_memory(settings: Any, mode: Mode) -> None:
         raise ConfigError(f"{error}. To start all the same: --no-plan") from None
 
 
-def _refusal(context: typer.Context, algorithm: str | None) -> str:
-    """Return what to say about the first word on the command line that ``train`` does not take."""
-    from pz_agents.algorithms import load_trainer
-    from pz_agents.config import has_place, new_place
-    from pz_envs.errors import did_you_mean
-
-    word = context.args[0]
-    if not word.startswith("-"):
-        return f"train takes no argument `{word}`; for a file of settings write --config {word}"
-    word = word.partition("=")[0]
-    kind = load_trainer(algorithm or "").Settings
-    name = word.lstrip("-").replace("-", "_")
-    if has_place(kind, name):
-        return f"No such option: {word}. It is a setting: --set {name}=VALUE"
-    if place := new_place(kind, name):
-        return f"No such option: {word}{place}. Settings are given as --set NAME=VALUE"
-    options = [option for parameter in context.command.params for option in parameter.opts]
-    return f"No such option: {word}.{did_you_mean(word, options)} All: pz-agents train --help"
-
-
-def _train_settings(
-    config: Path | None, flags: Mapping[str, Any], out: Path | None, from_run: Path | None = None
-) -> tuple[Any, Path]:
-    """Return the run's settings and its folder.
-
-    Without a file or flags they are those that the run in ``out`` began with.
-    """
-    from pz_agents.algorithms import load_trainer
-    from pz_agents.config import has_place
-    from pz_agents.training.presets import merge_settings, read_config, resolve
-    from pz_agents.training.run import read_settings, resolve_from, settings_of
-
-    if out is not None and config is None and from_run is None and not flags:
-        saved = read_settings(out)
-        if saved is not None:
-            return saved, out
-    file = read_config(config) if config else {}
-    folder = file.pop("out", None)
-    given = merge_settings(file, flags)
-    values = resolve(given) if from_run is None else resolve_from(from_run, given)
-    kind = load_trainer(str(values.get("algorithm", ""))).Settings
-    if "model" in flags and has_place(kind, "language.model"):  # PriorZero has two models
-        model = given.pop("model")
-        values = resolve(merge_settings(given, {"language": {"model": model}}))
-    chosen = settings_of(values, str(config) if config else "train")
-    return chosen, out or Path(folder or _default_folder(chosen))
-
-
-def _default_folder(settings: Any) -> str:
-    """Return a folder that names the run: its algorithm, environment, model and seed."""
-    env = settings.env.rpartition("/")[2]
-    model = f"-{Path(settings.model).name}" if hasattr(settings, "model") else ""
-    return f"runs/{settings.algorithm}-{env}{model}-s{settings.seed}"
-
-
 def _bench(settings: Any, folder: Path) -> None:
     from pz_agents.training.run import bench
 
     def on_row(row: Mapping[str, float]) -> None:
-        success = "success {success:.3f} [{low:.3f}, {high:.3f}] score_norm {score_norm:.3f}"
-        result = (success if "success" in row else "reward {reward:.3f}").format_map(row)
-        typer.echo(f"step {row['step']:>6.0f} {result} turns {row['turns']:.1f}")
+        parts = {
+            "success": "success {success:.3f} [{low:.3f}, {high:.3f}] score_norm {score_norm:.3f}",
+            "reward": "" if "success" in row else "reward {reward:.3f}",
+            "loss": "loss {loss:.4f}",
+            "turns": "turns {turns:.1f}",
+        }
+        shown = (text.format_map(row) for name, text in parts.items() if text and name in row)
+        typer.echo(f"step {row['step']:>6.0f} {' '.join(shown)}")
 
     typer.echo(f"table: {bench(settings, folder, on_row=on_row)}")
 
@@ -345,7 +345,12 @@ def _begins_anew(out: Path, steps: int) -> bool:
     return not typer.confirm(f"Resume from step {last_step(out)}?", default=True, err=True)
 
 
-@app.command()
+@app.command(
+    **_help(
+        "Print the memory that a training run takes.",
+        "plan --preset study,qwen2.5-7b,8x80gb-7b --env pz/ALFWorld-v0 --gpus 8x80",
+    )
+)
 def plan(
     context: typer.Context,
     gpus: Annotated[
@@ -364,12 +369,13 @@ def plan(
 
     Settings are given as to `train`. Exit status 2: the run does not fit.
     """
+    from pz_agents._command_settings import choose_settings
     from pz_agents.training import memory
     from pz_agents.training.settings import TrainSettings
     from pz_envs.errors import ConfigError
 
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
-    chosen, _ = _train_settings(config, _flags(context), None)
+    chosen, _ = choose_settings(context.params)
     if not isinstance(chosen, TrainSettings):
         raise ConfigError(
             f"{chosen.algorithm} has no memory plan; plans are for algorithms that train a "
@@ -382,7 +388,13 @@ def plan(
     memory.check_plan(planned)
 
 
-@app.command()
+@app.command(
+    **_help(
+        "Search over training settings with Ray Tune.",
+        "tune --search 'learning_rate=loguniform(1e-5,1e-3)' --trials 4 \\\n"
+        "    --set preset=tiny-countdown --out runs/search",
+    )
+)
 def tune(
     search: Annotated[
         list[str],
@@ -412,12 +424,13 @@ def tune(
 
     --config and --set say what all trials share.
     """
+    from pz_agents._command_settings import parse_assignments
     from pz_agents.runtime import ray_runtime
     from pz_agents.training.presets import read_config, resolve
     from pz_agents.tune import TABLE, parse_draw, table
     from pz_agents.tune import tune as run_search
 
-    flags = assign({}, settings)
+    flags = parse_assignments(settings)
     file = read_config(config) if config else {}
     file.pop("out", None)
     with interruptible():
@@ -438,16 +451,35 @@ def tune(
         raise typer.Exit(1)
 
 
-@app.command("eval")
+@app.command(
+    "eval",
+    **_help(
+        "Evaluate on held-out episodes or rows.",
+        "eval --env pz/Countdown-v0 --model tiny -n 20",
+        "eval --data questions.csv --model runs/rl",
+        "eval --data test_set.jsonl --env-set split=all --model runs/rl",
+    ),
+)
 def evaluate(
-    env: Annotated[str, typer.Option(help="E.g. pz/Countdown-v0 or ./my_env.py:Mine.")],
+    env: Annotated[
+        str | None, typer.Option(help="E.g. pz/Countdown-v0 or ./my_env.py:Mine.")
+    ] = None,
+    data: Annotated[
+        str | None,
+        typer.Option(
+            metavar="FILE",
+            help=f"In place of --env. {_DATA_HELP} Its held-out tenth is scored: questions by "
+            "their answers, chats by the loss. --env-set takes split, input, output and skip.",
+        ),
+    ] = None,
     agent: Annotated[str, typer.Option(help="Who plays; see `pz-agents agents`.")] = "zeroshot",
-    model: Annotated[
-        str, typer.Option(help="For agents that need one; see `pz-agents models`.")
-    ] = "tiny",
+    model: Annotated[str, typer.Option(help=f"For agents that need one. {_MODEL_HELP}")] = "tiny",
     episodes: Annotated[
-        str, typer.Option("-n", metavar="N|all", help="Episodes; all: each task once.")
-    ] = "10",
+        str | None,
+        typer.Option(
+            "-n", metavar="N|all", help="Episodes; all: each task once. [default: 10; --data: all]"
+        ),
+    ] = None,
     seed: Annotated[int, typer.Option(help="Decides the agent's randomness.", min=0)] = 0,
     max_turns: Annotated[int, typer.Option(help="Most turns of an episode.", min=1)] = 100,
     concurrency: Annotated[int, typer.Option(help="Episodes alive at once.", min=1)] = 16,
@@ -461,18 +493,41 @@ def evaluate(
     ] = [],  # noqa: B006
     as_json: JsonOption = False,
 ) -> None:
-    """Play held-out episodes and print the results."""
+    """Play held-out episodes of an environment or a file, and print the results."""
+    from pz_agents._command_settings import parse_assignments
+    from pz_agents.data import QUESTIONS_ENV
+    from pz_agents.data.own_files import describe_split
     from pz_agents.models import load_model
     from pz_agents.rollout import Limits
-    from pz_agents.rollout.evaluate import play_held_out, summarize
+    from pz_agents.rollout.evaluate import check_episodes, play_held_out, summarize
     from pz_agents.sdk.loading import load_agent, needs_model
     from pz_envs.catalog import find
     from pz_envs.errors import ConfigError
 
-    row = find(env)
-    kwargs, env_kwargs = assign({}, settings), assign({}, env_settings)
-    if episodes != "all" and not (episodes.isdecimal() and int(episodes)):
-        raise ConfigError(f"-n {episodes}: needed is a number of episodes, or `all`")
+    if (env is None) == (data is None):
+        raise ConfigError("eval needs one of --env and --data, e.g. --env pz/Countdown-v0")
+    row = find(env or QUESTIONS_ENV)
+    kwargs, env_kwargs = parse_assignments(settings), parse_assignments(env_settings)
+    episodes = episodes if episodes is not None else "10" if data is None else "all"
+    if episodes != "all":
+        if not (episodes.isdecimal() and len(episodes) < 100 and int(episodes)):
+            raise ConfigError(f"-n {episodes[:20]}: needed is a number of episodes, or `all`")
+        check_episodes(int(episodes))
+    if data is not None:
+        from pz_agents.data.evaluation import plan_evaluation
+
+        planned = plan_evaluation(data, model if needs_model(agent) else None, env_kwargs, kwargs)
+        _say("\n".join(planned.lines), err=True)
+        kwargs, env_kwargs = planned.agent_kwargs, planned.env_kwargs
+        if planned.chats is not None:
+            from pz_agents.data.imitation import measure_loss
+
+            count = len(planned.chats) if episodes == "all" else int(episodes)
+            with interruptible():
+                _print_figures(measure_loss(load_model(model), planned.chats, count), as_json)
+            return
+    elif (note := describe_split(row.id, env_kwargs)) is not None:
+        _say(note.text, err=True)
     player = load_agent(
         agent, model=load_model(model) if needs_model(agent) else None, kwargs=kwargs
     )
@@ -489,33 +544,93 @@ def evaluate(
             )
         )
     figures = summarize(trajectories)
-    if as_json:
-        print(json.dumps(figures))
-    else:
-        print(" ".join(f"{name} {value:.4g}" for name, value in figures.items()))
+    _print_figures(figures, as_json)
     if figures["failed"]:
         errors = {item.error for item in trajectories if item.error}
-        print(f"error: {figures['failed']} failed: {'; '.join(sorted(errors))}", file=sys.stderr)
+        _say(f"error: {figures['failed']} failed: {'; '.join(sorted(errors))}", err=True)
         raise typer.Exit(1)
 
 
-@app.command("episodes")
-def print_episodes(
-    run: Annotated[Path, typer.Argument(help="A run of unizero, priorzero or priorzero-ppo.")],
+def _print_figures(figures: Mapping[str, float], as_json: bool) -> None:
+    text = " ".join(f"{name} {value:.4g}" for name, value in figures.items())
+    print(json.dumps(figures) if as_json else text)
+
+
+data_app = typer.Typer(no_args_is_help=True)
+app.add_typer(
+    data_app,
+    name="data",
+    help="Look at a file of chats or questions.",
+    **_help("Look at a file of chats or questions.", "data show chats.jsonl --model tiny"),
+)
+
+
+@data_app.command(
+    "show",
+    **_help(
+        "Print rows as a model will see them.",
+        "data show chats.jsonl --model tiny",
+        "data show questions.csv --model smollm2 --prompts --row 7 -n 3",
+    ),
+)
+def show_data(
+    file: Annotated[str, typer.Argument(metavar="FILE", help=_DATA_HELP)],
+    model: Annotated[str, typer.Option(help=_MODEL_HELP)] = "tiny",
+    row: Annotated[
+        int | None, typer.Option(min=1, help="The line or row to begin at, as messages name it.")
+    ] = None,
+    count: Annotated[int, typer.Option("-n", min=1, help="How many rows to show.")] = 1,
+    prompts: Annotated[
+        bool, typer.Option("--prompts", help="Show what RL asks and pays for, not what sft learns.")
+    ] = False,
+    settings: Annotated[
+        list[str],
+        typer.Option("--set", metavar="KEY=VALUE", help="input=COLUMN, output=COLUMN or skip=N."),
+    ] = [],  # noqa: B006
 ) -> None:
-    """Print the episodes in a run's replay as JSON lines.
+    """Check every row of a file, and print rows as a model will see them.
 
-    Each has its states, actions, rewards, and the search's visits of each admissible command.
+    The tokens that sft trains are between [[ and ]]. No weights are loaded.
     """
-    from pz_agents.priorzero.trainer import read_episodes
+    from pz_agents._command_settings import parse_assignments
+    from pz_agents.config import parse_settings
+    from pz_agents.data.settings import DataSource
+    from pz_agents.data.show import show_rows
 
-    for episode in read_episodes(run):
+    source = parse_settings(DataSource, parse_assignments(settings, {"path": file}), "--set")
+    for text in show_rows(source, model, row=row, count=count, prompts=prompts):
+        _say(text)
+
+
+@app.command(
+    "episodes", **_help("Print the episodes of a training run.", "episodes runs/countdown --last 3")
+)
+def print_episodes(
+    run: Annotated[Path, typer.Argument(help="The folder of a training run.")],
+    last: Annotated[int | None, typer.Option(min=1, help="Only so many of the newest.")] = None,
+) -> None:
+    """Print the episodes of a training run as JSON lines, the oldest first.
+
+    For a language model, each has its task, what the environment paid, and every observation with
+    the model's reply. For unizero, priorzero and priorzero-ppo, each has its states, actions,
+    rewards, and the search's visits of each admissible command.
+    """
+    episodes: Iterator[dict[str, Any]]
+    if (run / "experience.db").is_file():
+        from pz_agents.rollout._transcripts import read_transcripts
+
+        episodes = read_transcripts(run / "experience.db")
+    else:
+        from pz_agents.priorzero.trainer import read_episodes
+
+        episodes = read_episodes(run)
+    for episode in episodes if last is None else collections.deque(episodes, last):
         print(json.dumps(episode))
 
 
-@app.command()
+@app.command(**_help("Serve a model over the OpenAI API.", "serve --model tiny --port 8000"))
 def serve(
-    model: Annotated[str, typer.Option(help="What to serve; see `pz-agents models`.")] = "tiny",
+    model: Annotated[str, typer.Option(help=_MODEL_HELP)] = "tiny",
     port: Annotated[
         int, typer.Option(help="Where to listen; 0: any free port.", min=0, max=65535)
     ] = 0,
@@ -523,7 +638,8 @@ def serve(
         str, typer.Option(help="Address to listen at; whoever reaches it can use the model.")
     ] = "127.0.0.1",
     key: Annotated[
-        str | None, typer.Option(envvar="PZ_API_KEY", help="The API key that is demanded.")
+        str | None,
+        typer.Option("--token", "--key", envvar="PZ_API_KEY", help="The API key that is demanded."),
     ] = None,
 ) -> None:
     """Serve a model over the OpenAI API.
@@ -551,10 +667,15 @@ def serve(
 
 
 models_app = typer.Typer(help="List the forms that --model takes, or get a model.")
-app.add_typer(models_app, name="models", invoke_without_command=True)
+app.add_typer(
+    models_app,
+    name="models",
+    invoke_without_command=True,
+    **_help("List the forms that --model takes, or get a model.", "models", "models get smollm2"),
+)
 
 
-@models_app.command("get")
+@models_app.command("get", **_help("Fetch a model, once.", "models get smollm2"))
 def get_model(name: Annotated[str, typer.Argument(help="smollm2 (270 MB, Apache-2.0).")]) -> None:
     """Fetch a model from the Hugging Face hub, once."""
     from pz_agents.models.gguf import SMOLLM2, get_smollm2
@@ -588,7 +709,7 @@ def models(context: typer.Context) -> None:
         print(f"{name:<16} {text}")
 
 
-@app.command()
+@app.command(**_help("List the agents and the training algorithms.", "agents"))
 def agents() -> None:
     """List the agents that --agent takes, and the training algorithms."""
     from pz_agents.algorithms import ALGORITHMS, TRAINERS
@@ -601,7 +722,7 @@ def agents() -> None:
     print("or your own: package.module:Name, path/file.py:Name, external:COMMAND")
 
 
-@app.command()
+@app.command(**_help("Try whether a GPU, vLLM, Ray and wandb work.", "doctor", "doctor gpu vllm"))
 def doctor(
     names: Annotated[
         list[str] | None, typer.Argument(help="Some of gpu, vllm, ray, wandb. [default: all]")
@@ -632,31 +753,6 @@ def interruptible() -> Iterator[None]:
             yield
     except KeyboardInterrupt as stopped:
         raise typer.Exit(exit_status(stopped)) from None
-
-
-def assign(values: dict[str, Any], assignments: Sequence[str]) -> dict[str, Any]:
-    """Set each ``a.b=value`` in ``values``, and return them.
-
-    A value is read as YAML, so 1e-4 and [1, 2] work.
-    """
-    import yaml
-
-    from pz_agents.config import read_number, set_nested
-    from pz_envs.errors import ConfigError
-
-    for assignment in assignments:
-        key, equals, text = assignment.partition("=")
-        if not equals or not all(key.split(".")):
-            raise ConfigError(
-                f"a setting is KEY=VALUE, e.g. --set group_size=16; got `{assignment}`"
-            )
-        try:
-            set_nested(values, key, read_number(yaml.safe_load(text)))
-        except yaml.YAMLError as error:
-            raise ConfigError(f"--set {assignment}: not a YAML value ({error})") from error
-        except ConfigError as error:
-            raise ConfigError(f"--set {assignment}: {error}") from None
-    return values
 
 
 if __name__ == "__main__":

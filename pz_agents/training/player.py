@@ -13,14 +13,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from pz_agents.algorithms import Algorithm, imitates, load_algorithm
+from pz_agents.data import QUESTIONS_ENV
+from pz_agents.data.env import BARE_TEMPLATE, DataEnv, Questions, env_row
+from pz_agents.data.mixture import ORDERED, run_mixture
+from pz_agents.data.settings import DATA_ENV
 from pz_agents.errors import WrongModelError
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluate import play_held_out, summarize
-from pz_agents.training.mixture import DATA_ENV, ORDERED, DataEnv, Mixture, env_row, load_mixture
 from pz_agents.training.schedules import check_metric
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Trajectory, drop_untold, share_cut
+from pz_envs._records.splits import warn_once
 from pz_envs.catalog import count_tasks, families
 from pz_envs.errors import require
 from pz_envs.seeding import derive_seed
@@ -73,6 +77,13 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
         splits.append("eval")
     for split in splits:
         _make_env(settings, None, split)(settings.env).close()
+    if settings.env == DATA_ENV:
+        from pz_agents.data.checks import check_rows
+
+        reply_tokens = None if imitates(settings.algorithm) else settings.max_new_tokens
+        for split in splits:
+            for line in check_rows(run_mixture(settings, split), settings.model, reply_tokens):
+                warn_once(line)
 
 
 class Player:
@@ -112,11 +123,16 @@ class Player:
         if self._kept is not None:
             self._kept.close()
 
-    def _agent(self, temperature: float) -> Any:
+    def _agent(self, temperature: float, template: str | None = None) -> Any:
         from pz_agents.sdk.loading import load_agent
 
         kwargs = {"temperature": temperature, "max_new_tokens": self.settings.max_new_tokens}
-        return load_agent("zeroshot", model=self.policy, kwargs=kwargs)
+        return load_agent("zeroshot", model=self.policy, kwargs={**kwargs, "template": template})
+
+    @property
+    def _recites(self) -> bool:
+        """Whether the run imitates the chats of data sets."""
+        return self.settings.env == DATA_ENV and imitates(self.settings.algorithm)
 
     @property
     def _together(self) -> bool:
@@ -142,11 +158,10 @@ class Player:
             )
             for place in (range(settings.groups_per_step) if places is None else places)
         ]
-        if settings.env == DATA_ENV and imitates(settings.algorithm):
-            from pz_agents.algorithms.sft import recite
+        if self._recites:
+            from pz_agents.data.imitation import recite_row
 
-            chats = _mixture(settings, "train")
-            return [recite(self.policy, task, *chats.conversation(task.env_seed)) for task in tasks]
+            return [recite_row(self.policy, run_mixture(settings, "train"), task) for task in tasks]
         context = RolloutContext(
             agent=self.agent,
             make_env=_make_env(settings, self.agent, "train"),
@@ -176,16 +191,19 @@ class Player:
         """Return the episodes with what the settings' function and reward model pay for them."""
         if self._rewards is None:
             return list(played)
+        if self.settings.env == QUESTIONS_ENV:
+            questions = Questions(**_questions_arguments(self.settings, split))
+            return self._rewards(played, lambda item: questions.row(item.env_seed))
         if self.settings.env != DATA_ENV:
             return self._rewards(played)
-        mixture = _mixture(self.settings, split)
+        mixture = run_mixture(self.settings, split)
         return self._rewards(played, lambda item: mixture.row(item.env_seed))
 
     def progress(self, batch: int) -> dict[str, float]:
         """Return how often a data set has been gone through after ``batch`` batches."""
         if self.settings.env != DATA_ENV:
             return {}
-        rows = len(_mixture(self.settings, "train"))
+        rows = len(run_mixture(self.settings, "train"))
         return {"epoch": batch * self.settings.groups_per_step / rows}
 
     def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
@@ -195,7 +213,7 @@ class Player:
         own_data = settings.env == DATA_ENV
         return list(
             play_held_out(
-                self._agent(0.0),
+                self._agent(0.0, BARE_TEMPLATE if self._recites else None),
                 env_row(settings.env).id,
                 numbers,
                 env_kwargs=settings.env_kwargs,
@@ -216,13 +234,22 @@ class Player:
         """Play ``episodes`` held-out episodes greedily; ``play`` does so in other processes.
 
         Returns:
-            What ``summarize`` says of them, and what ``eval_metrics`` measured.
+            What ``summarize`` says of them, and what ``eval_metrics`` measured. A run that
+            imitates data sets gets ``loss``, the mean loss of the held-out replies' tokens. It
+            plays only if the held-out rows are questions with answers, and asks them as it taught.
         """
         settings = self.settings
         if episodes == "all" and settings.env == DATA_ENV:
-            episodes = len(_mixture(settings, "eval"))
+            episodes = len(run_mixture(settings, "eval"))
         elif episodes == "all":
             episodes = count_tasks(env_row(settings.env).id, **settings.env_kwargs)
+        loss: Mapping[str, float] = {}
+        if self._recites:
+            from pz_agents.data.imitation import are_questions, measure_loss
+
+            loss = measure_loss(self.policy, run_mixture(settings, "eval"), episodes)
+            if not are_questions(run_mixture(settings, "eval")):
+                return dict(loss)
         played = (play or self.play_held_out)(range(episodes))
         played.sort(key=lambda item: int(item.key))
         played = self.pay(played, "eval")
@@ -231,10 +258,15 @@ class Player:
             from pz_agents.training.rewards import call_metrics
 
             measured = call_metrics(settings.eval_metrics, played)
-        return {**measured, **summarize(played)}
+        return {**measured, **loss, **summarize(played)}
 
     def score(self, figures: Mapping[str, float]) -> float:
-        """Return the figure of ``evaluate`` that the environment's tables show, else the reward."""
+        """Return the figure of ``evaluate`` that the environment's tables show, else the reward.
+
+        Imitation of data sets is judged by its held-out loss, with the sign turned.
+        """
+        if self._recites:
+            return -figures["loss"]
         return figures.get(env_row(self.settings.env).metric, figures["reward"])
 
 
@@ -253,16 +285,22 @@ def _task_seed(settings: TrainSettings, number: int, place: int) -> int:
     return derive_seed(settings.seed, "task", number, place) % 2**31
 
 
-def _mixture(settings: TrainSettings, split: Literal["train", "eval"]) -> Mixture:
-    return load_mixture(settings.datasets, split, settings.seed if split == "train" else 0)
+def _questions_arguments(
+    settings: TrainSettings, split: Literal["train", "eval"]
+) -> dict[str, Any]:
+    return {"split": "train" if split == "train" else "test", **settings.env_kwargs}
 
 
 def _make_env(settings: TrainSettings, agent: Any, split: Literal["train", "eval"]) -> Any:
     from pz_envs.catalog import make_env
 
     if settings.env == DATA_ENV:
-        mixture = _mixture(settings, split)
-        return lambda env_id: DataEnv(mixture, **settings.env_kwargs)
+        mixture = run_mixture(settings, split)
+        # Imitation teaches a row without an instruction, so it is asked without one.
+        bare = {"instruction": ""} if imitates(settings.algorithm) else {}
+        return lambda env_id: DataEnv(mixture, **{**settings.env_kwargs, **bare})
+    if settings.env == QUESTIONS_ENV:
+        return partial(make_env, **_questions_arguments(settings, split))
     commands = True if getattr(agent, "needs_admissible_commands", False) else None
     kwargs = {"admissible_commands": commands, **settings.env_kwargs}
     return partial(make_env, purpose=split, **kwargs)

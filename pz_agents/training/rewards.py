@@ -32,6 +32,7 @@ from pz_agents.training.policy import side_by_side
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.update import micro_batches
 from pz_agents.types import Trajectory
+from pz_envs._records.columns import normalize_name
 from pz_envs.errors import ConfigError
 
 MAX_SCORE = 10.0
@@ -112,6 +113,8 @@ class Rewards:
             "trajectories": list(played),
         }
         rows = [columns(item) if columns else {} for item in played]
+        # A column `Final Answer` is also given as `final_answer`, which a parameter can be called.
+        rows = [{normalize_name(name): row[name] for name in row} | dict(row) for row in rows]
         for name in sorted({name for row in rows for name in row} - columns_by_name.keys()):
             columns_by_name[name] = [row.get(name) for row in rows]
         return call_rewards(self._function, columns_by_name)

@@ -15,17 +15,12 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 from pz_agents.cli import app
 from pz_agents.config import parse_settings
+from pz_agents.data.env import DataEnv
+from pz_agents.data.mixture import ORDERED, Mixture, load_mixture
+from pz_agents.data.settings import DATA_ENV, DataSource
+from pz_agents.data.table import read_rows
 from pz_agents.rollout import ExperienceStore
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.mixture import (
-    DATA_ENV,
-    ORDERED,
-    DataEnv,
-    DataSource,
-    Mixture,
-    load_mixture,
-    read_rows,
-)
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings, check_resumable
 from pz_envs.checks import check_env
@@ -175,7 +170,7 @@ def test_without_a_seed_the_next_row_comes(files):
     mixture = Mixture(sources(files), 0)
     env = DataEnv(mixture)
     assert [env.reset()[0] for _ in range(5)] == [
-        mixture.question(ORDERED + draw)[0] for draw in range(5)
+        mixture.question(ORDERED + draw)[0].text for draw in range(5)
     ]
 
 
@@ -229,7 +224,7 @@ def test_a_run_over_two_files_resumes_at_the_exact_next_row(micro, files, tmp_pa
     for file in ("metrics.jsonl", "policy/model.safetensors"):
         assert (tmp_path / "cut" / file).read_bytes() == (tmp_path / "straight" / file).read_bytes()
     mixture = Mixture(sources(files), 0)
-    names = [mixture.question(ORDERED + draw)[2] for draw in range(20)]
+    names = [mixture.question(ORDERED + draw)[1] for draw in range(20)]
     assert [task for _, task in played] == [name for name in names for _ in range(2)]
 
 
@@ -287,8 +282,8 @@ def test_grpo_trains_on_data_too_and_a_reward_function_sees_the_rows_columns(
 def test_the_command_line_takes_files(files, capsys):
     # What typer does between a script's arguments and the command, and nothing more.
     arguments = ["train", "--data", files[0], "--data", files[1], "--steps", "1", "--print-config"]
-    with pytest.raises(ConfigError, match="nothing pays"):
-        app(arguments, standalone_mode=False)
+    with pytest.raises(DataError, match=r"sums\.jsonl:1: nothing pays.*Present: prompt, sum"):
+        app(arguments[:-1], standalone_mode=False)
     paid = ["--set", f"reward_function={__file__}:kinds_and_lengths"]
     app([*arguments, *paid], standalone_mode=False)
     values = json.loads(capsys.readouterr().out)
@@ -298,7 +293,7 @@ def test_the_command_line_takes_files(files, capsys):
     arguments = [*arguments[:3], "--epochs", "2", "--preset", "quick", "--print-config", *paid]
     app(arguments, standalone_mode=False)
     values = json.loads(capsys.readouterr().out)
-    assert (values["steps"], values["groups_per_step"]) == (4, 16)  # 30 rows
+    assert (values["steps"], values["groups_per_step"]) == (4, 16)  # 30 rows, less a tenth
     with pytest.raises(ConfigError, match="leave one of them out"):
         app([*arguments, "--steps", "3"], standalone_mode=False)
 

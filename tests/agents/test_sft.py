@@ -11,12 +11,13 @@ from pz_agents.algorithms import load_algorithm
 from pz_agents.algorithms.r3l import retry_figures
 from pz_agents.algorithms.rows import rows_of
 from pz_agents.algorithms.sft import recite
+from pz_agents.data.mixture import ORDERED, Mixture
+from pz_agents.data.settings import DataSource
 from pz_agents.errors import ModelError
 from pz_agents.models import load_model
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.training.metrics import read_metrics, step_line
-from pz_agents.training.mixture import ORDERED, DataSource, Mixture
 from pz_agents.training.player import Player, episode_figures
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings, algorithm_options

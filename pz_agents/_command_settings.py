@@ -1,0 +1,139 @@
+"""Turns the options of ``pz-agents train`` into a run's settings and its folder.
+
+Settings come from presets, then from ``--config``, then from other options, then from ``--set``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from pz_agents._settings_file import read_settings_value, shorten
+from pz_agents.algorithms import load_trainer
+from pz_agents.config import has_place, new_place, set_nested
+from pz_envs.errors import ConfigError, PzError, did_you_mean
+
+_OPTIONS = ("preset", "algorithm", "env", "model", "steps", "epochs", "seed", "runtime", "workers")
+_DATASET_KEYS = ("input", "output", "skip", "split")
+
+
+def parse_assignments(assignments: Sequence[str], values: Mapping[str, Any] = {}) -> dict[str, Any]:
+    """Return ``values`` with each ``a.b=value`` set. A value is YAML, so 1e-4 and [1, 2] work.
+
+    Raises:
+        ConfigError: an assignment has no key, or its value cannot be read.
+    """
+    result = dict(values)
+    for assignment in assignments:
+        key, equals, text = assignment.partition("=")
+        shown = shorten(assignment)
+        if not equals or not all(key.split(".")):
+            raise ConfigError(f"a setting is KEY=VALUE, e.g. --set group_size=16; got `{shown}`")
+        value = read_settings_value(text, f"--set {shown}")
+        try:
+            set_nested(result, key, value)
+        except ConfigError as error:
+            raise ConfigError(f"--set {shown}: {error}") from None
+    return result
+
+
+def choose_settings(
+    options: Mapping[str, Any], out: Path | None = None, from_run: Path | None = None
+) -> tuple[Any, Path]:
+    """Return the settings and the folder of a run, given the options of ``train`` or ``plan``.
+
+    With nothing but ``out``, the settings are those that the run in ``out`` began with.
+
+    Raises:
+        ConfigError: a setting does not exist or has a wrong value.
+    """
+    from pz_agents.training.run import read_settings
+
+    given = [options.get(name) for name in (*_OPTIONS, "config")]
+    is_bare = all(value is None for value in given) and not (options["data"] or options["settings"])
+    if out is not None and from_run is None and is_bare and (saved := read_settings(out)):
+        return saved, out
+    settings, folder = _resolve(options, out, from_run, data_split="both")
+    if options["data"]:
+        # A run that began on whole files, as all runs of earlier releases did, goes on with them.
+        with contextlib.suppress(PzError):
+            began = getattr(read_settings(folder), "datasets", ())
+            if began and all(source.split == "train" for source in began):
+                whole, _ = _resolve(options, out, from_run, data_split="train")
+                settings = whole if whole.datasets == began else settings
+    return settings, folder
+
+
+def _resolve(
+    options: Mapping[str, Any], out: Path | None, from_run: Path | None, data_split: str
+) -> tuple[Any, Path]:
+    from pz_agents.training.presets import merge_settings, read_config, resolve
+    from pz_agents.training.run import resolve_from, settings_of
+
+    flags = {name: options[name] for name in _OPTIONS if options.get(name) is not None}
+    if options["data"]:
+        flags["datasets"] = [{"path": path, "split": data_split} for path in options["data"]]
+    about_data = [text for text in options["settings"] if _is_about_datasets(text)]
+    flags = parse_assignments([t for t in options["settings"] if t not in about_data], flags)
+    config = options["config"]
+    file = read_config(Path(config)) if config else {}
+    folder = file.pop("out", None)
+    given = merge_settings(file, flags)
+    for assignment in about_data:
+        given = _assign_to_datasets(given, assignment)
+    values = resolve(given) if from_run is None else resolve_from(from_run, given)
+    kind = load_trainer(str(values.get("algorithm", ""))).Settings
+    if "model" in flags and has_place(kind, "language.model"):  # PriorZero has two models
+        model = given.pop("model")
+        values = resolve(merge_settings(given, {"language": {"model": model}}))
+    settings = settings_of(values, str(config) if config else "train")
+    return settings, out or Path(str(folder or _default_folder(settings)))
+
+
+def _is_about_datasets(assignment: str) -> bool:
+    key = assignment.partition("=")[0]
+    return key in _DATASET_KEYS or key.startswith("datasets.")
+
+
+def _assign_to_datasets(values: Mapping[str, Any], assignment: str) -> dict[str, Any]:
+    """Apply ``output=answer`` to every data set, or ``datasets.0.output=answer`` to the first."""
+    datasets = values.get("datasets")
+    if not datasets:
+        return parse_assignments([assignment], values)  # refused later as an unknown setting
+    entries = list(datasets) if isinstance(datasets, list | tuple) else [datasets]
+    change, numbers = assignment.removeprefix("datasets."), range(len(entries))
+    first, dot, rest = change.partition(".")
+    if dot and first.isdecimal():
+        if first not in map(str, numbers):
+            raise ConfigError(
+                f"--set {shorten(assignment)}: the data sets are numbered 0 to {numbers[-1]}"
+            )
+        change, numbers = rest, range(int(first), int(first) + 1)
+    for number in numbers:
+        entry = entries[number]
+        entry = entry if isinstance(entry, Mapping) else {"path": entry}
+        entries[number] = parse_assignments([change], entry)
+    return {**values, "datasets": entries}
+
+
+def _default_folder(settings: Any) -> str:
+    """Return a folder that names the run: its algorithm, environment, model and seed."""
+    env = settings.env.rpartition("/")[2]
+    model = f"-{Path(settings.model).name}" if hasattr(settings, "model") else ""
+    return f"runs/{settings.algorithm}-{env}{model}-s{settings.seed}"
+
+
+def explain_unknown_word(word: str, algorithm: str | None, options: Sequence[str]) -> str:
+    """Return what to say about a word on the command line that is none of train's ``options``."""
+    if not word.startswith("-"):
+        return f"train takes no argument `{word}`; for a file of settings write --config {word}"
+    word = word.partition("=")[0]
+    kind = load_trainer(algorithm or "").Settings
+    name = word.lstrip("-").replace("-", "_")
+    if has_place(kind, name):
+        return f"No such option: {word}. It is a setting: --set {name}=VALUE"
+    if place := new_place(kind, name):
+        return f"No such option: {word}{place}. Settings are given as --set NAME=VALUE"
+    return f"No such option: {word}.{did_you_mean(word, options)} All: pz-agents train --help"

@@ -1,0 +1,98 @@
+"""Decides how a model is evaluated on a user's file: by graded answers, or by its loss on chats.
+
+A policy that ``pz-agents train`` wrote has its run's settings beside it. They tell whether it was
+taught bare prompts, and whether it has seen the rows that are scored.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from pz_agents.algorithms import imitates
+from pz_agents.data.env import BARE_TEMPLATE, make_source
+from pz_agents.data.layouts import WHOLE_CHAT
+from pz_agents.data.mixture import Mixture
+from pz_agents.data.own_files import describe_selection
+from pz_agents.data.table import Purpose, select_rows
+from pz_envs._records.splits import check_split
+from pz_envs.errors import DataError
+
+
+@dataclass(frozen=True, slots=True)
+class EvaluationPlan:
+    """How to evaluate on a file.
+
+    lines: what to tell the user first.
+    env_kwargs, agent_kwargs: the arguments of ``Questions`` and of the agent.
+    chats: the rows whose loss is measured, if the file has no answers to grade; else None.
+    """
+
+    lines: list[str]
+    env_kwargs: dict[str, Any]
+    agent_kwargs: dict[str, Any]
+    chats: Mixture | None
+
+
+def plan_evaluation(
+    path: str, model: str | None, env_kwargs: Mapping[str, Any], agent_kwargs: Mapping[str, Any]
+) -> EvaluationPlan:
+    """Return how to evaluate ``model``, or an agent without one, on the file ``path``.
+
+    Raises:
+        ConfigError: an argument is wrong.
+        DataError: the file holds neither questions with answers nor chats.
+    """
+    arguments, agent_kwargs = {**env_kwargs, "path": path}, dict(agent_kwargs)
+    source, split = make_source(arguments), arguments.get("split", "test")
+    check_split(split)
+    purpose: Purpose = "grade"
+    try:
+        table, selection = select_rows(source, split, purpose)
+    except DataError as error:
+        if model is None:
+            raise
+        purpose = "imitate"
+        try:
+            table, selection = select_rows(source, split, purpose)
+        except DataError as chat_error:
+            raise (chat_error if WHOLE_CHAT in str(error) else error) from None
+    lines = [f"{path}: {table.describe()}", describe_selection(path, split, selection)]
+    run = _read_run(model)
+    if selection.total and any(_trains_on_all(entry, path) for entry in run.get("datasets") or ()):
+        lines.append(f"{model} was trained on all of {path}, so the score is on training data")
+    if purpose == "imitate":
+        lines += [
+            *table.skipped.lines(),
+            "not all rows have an answer to grade: measuring the loss",
+        ]
+        chats = Mixture([source], 0, once=True, purpose=purpose, split=split)
+        return EvaluationPlan(lines, arguments, agent_kwargs, chats)
+    learned_bare = run.get("datasets") and imitates(str(run.get("algorithm")))
+    if learned_bare and "template" not in agent_kwargs and "instruction" not in arguments:
+        agent_kwargs["template"], arguments["instruction"] = BARE_TEMPLATE, ""
+        lines.append(f"{model} learned its rows without an instruction, so it is asked without one")
+    return EvaluationPlan(lines, arguments, agent_kwargs, None)
+
+
+def _read_run(model: str | None) -> Mapping[str, Any]:
+    """Return the settings of the run that wrote ``model``; empty for any other model."""
+    folder = Path((model or "").partition("?")[0]).expanduser()
+    if model is None or not folder.is_dir():
+        return {}
+    for run in (folder, *folder.resolve().parents[:3]):  # RUN, RUN/policy or a checkpoint's policy
+        try:
+            settings = json.loads((run / "config.json").read_bytes())
+        except (OSError, ValueError):
+            continue
+        if isinstance(settings, dict) and "algorithm" in settings:
+            return settings
+    return {}
+
+
+def _trains_on_all(entry: Mapping[str, Any], path: str) -> bool:
+    trained, scored = (Path(name).expanduser().resolve() for name in (entry["path"], path))
+    return entry.get("split") == "train" and trained == scored

@@ -1,0 +1,269 @@
+"""What a row of a data set means: a chat to imitate, or a question to ask.
+
+The layout is recognised from each row's columns: ``messages``, ShareGPT's ``conversations``,
+Alpaca, prompt and completion, question and answer, verl's and Open-Reasoner-Zero's. The same row
+can be read both ways. A question with its answer is a chat of one turn, and the reverse.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from pz_agents.data.settings import DataSource
+from pz_envs._records import questions
+from pz_envs._records.columns import Columns, is_empty
+from pz_envs._records.messages import (
+    REASONING_FIELDS,
+    Message,
+    holds_messages,
+    read_messages,
+    read_tools,
+    refuse_media,
+)
+from pz_envs._records.record import RowError, excerpt
+from pz_envs._records.tables import DoubtfulCell
+from pz_envs.mathqa._answers import final_answer
+
+WHOLE_CHAT = "the row is a whole chat, which only `--algorithm sft` learns from"
+"""Why a chat of several turns is no question."""
+
+NO_REPLY = "a chat with a reply by `assistant`, or a column with the reply, is needed"
+"""Why a prompt alone cannot be imitated."""
+
+_NAME_OUTPUT = "Name the column as `output`, e.g. --set output=NAME."
+_VERDICT_COLUMNS = ("label", "kto_tag", "loss")
+
+
+class UnwantedRowError(RowError):
+    """A well-formed row that teaches nothing, or the wrong thing. It is skipped and counted."""
+
+
+@dataclass(frozen=True, slots=True)
+class Chat:
+    """A row as a chat with at least one reply to learn.
+
+    layout: the name of the layout, with the columns that were read.
+    messages: in the form of ``pz_envs._records.messages``.
+    tools: descriptions of the tools that the model may call.
+    """
+
+    layout: str
+    messages: list[Message]
+    tools: list[dict[str, Any]] | None
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    """A row as one turn of an environment.
+
+    layout: the name of the layout, with the columns that were read.
+    messages: the prompt as the row has it.
+    system: the row's system text; may be empty.
+    text: what is asked, with any earlier turns written into it.
+    answers: the gold answers, any of which pays; none if the row has no answer.
+    """
+
+    layout: str
+    messages: list[Message]
+    system: str
+    text: str
+    answers: tuple[str, ...]
+
+    @property
+    def has_history(self) -> bool:
+        """Whether turns come before the question."""
+        return sum(message["role"] != "system" for message in self.messages) > 1
+
+
+def holds_chat(columns: Columns, source: DataSource) -> bool:
+    """Return whether a row is a whole chat. Columns that the settings name come first."""
+    if source.input != "prompt":
+        return False
+    if source.output is not None and columns.first(questions.QUESTION_COLUMNS)[0]:
+        return False
+    return bool(_find_chat(columns)[0])
+
+
+def _find_chat(columns: Columns) -> tuple[str, Any]:
+    name, value = columns.first(questions.CHAT_COLUMNS)
+    # `dialogue` and its like are also names of plain text, e.g. of one that is to be summarised.
+    is_chat = name in ("messages", "conversations") or holds_messages(value)
+    return (name, value) if is_chat else ("", None)
+
+
+def read_chat(columns: Columns, source: DataSource) -> Chat:
+    """Return a row as a chat to imitate.
+
+    Raises:
+        RowError: it is no chat, and no prompt with a reply.
+    """
+    refuse_media(columns)
+    if holds_chat(columns, source):
+        name, value = _find_chat(columns)
+        messages = questions.add_system(columns, read_messages(value, name))
+        if "prompt" in columns:
+            columns.get("prompt")  # repeats the first message, so it does not count as unused
+    else:
+        name, messages = _read_prompt(columns, source)
+    names = [name]
+    is_prompt = name not in questions.CHAT_COLUMNS and source.input == "prompt"
+    has_reply = any(message["role"] == "assistant" for message in messages)
+    if is_prompt or source.output is not None or not has_reply or messages[-1]["role"] == "user":
+        reply_name, replies = _read_reply(columns, source, required=not has_reply)
+        if replies:
+            names.append(reply_name)
+            messages = _join_reply(messages, replies)
+    if "ground_truth" in messages[-1]:
+        names.append("ground_truth")
+        last = dict(messages[-1])
+        truth = questions.read_text(last.pop("ground_truth"), "ground_truth")
+        messages = [*messages[:-1], {**last, "content": last["content"] or truth}]
+    _refuse_bad_example(columns, names[-1])
+    _check_replies(messages)
+    tools = columns.first(("tools", "functions"))[1]
+    return Chat(_name_layout(names), messages, None if tools is None else read_tools(tools) or None)
+
+
+def _read_prompt(columns: Columns, source: DataSource) -> tuple[str, list[Message]]:
+    names: tuple[str, ...] = questions.QUESTION_COLUMNS
+    if source.input != "prompt":
+        names = (columns.resolve(source.input, "input"),)
+    present = [name for name in names if name in columns]
+    if "input" in present[1:]:
+        names = tuple(name for name in names if name != "input")  # an addition, not the question
+    name, messages = questions.read_prompt(columns, names)
+    if not name and source.input == "prompt":
+        name, value = _find_chat(columns)
+        messages = read_messages(value, name) if name else []
+    if name:
+        return name, questions.add_system(columns, messages)
+    if empty := present or [name for name in questions.CHAT_COLUMNS if name in columns]:
+        raise RowError(f"column `{empty[0]}` is empty")
+    raise RowError(
+        "no column `prompt`, `question`, `problem`, `instruction` or `messages`. "
+        f"{columns.present()}. Name the column that the model is shown as `input`, e.g. "
+        "--set input=NAME"
+    )
+
+
+def _read_reply(
+    columns: Columns, source: DataSource, *, required: bool
+) -> tuple[str, list[Message]]:
+    """Return the column with the reply and its messages; ("", []) if the row has no such column."""
+    names = (*questions.REPLY_COLUMNS, *questions.ANSWER_COLUMNS)
+    if source.output is not None:
+        names = (columns.resolve(source.output, "output"),)
+    name, value = columns.first(names)
+    if value is None:
+        if empty := [name for name in names if name.partition(".")[0] in columns]:
+            raise RowError(f"column `{empty[0]}` is empty (got {excerpt(columns.get(empty[0]))})")
+        if not required:
+            return "", []
+        raise RowError(f"{NO_REPLY}. {columns.present()}. {_NAME_OUTPUT}")
+    if holds_messages(value):
+        return name, read_messages(value, name)
+    is_list = isinstance(value, list | DoubtfulCell)
+    text = _read_gold(questions.read_answers(value, name), name)[0] if is_list else None
+    reply = {"role": "assistant", "content": text or questions.read_text(value, name)}
+    thought_name, thought = columns.first(REASONING_FIELDS)
+    if thought is not None:
+        reply["reasoning_content"] = questions.read_text(thought, thought_name)
+    return name, [reply]
+
+
+def _join_reply(prompt: list[Message], replies: list[Message]) -> list[Message]:
+    """Return a prompt with its reply. Replies inside the prompt are context only."""
+    if replies[0]["role"] in ("system", "user"):
+        # The column holds the whole chat again, as `chosen` does in preference data.
+        system = [] if replies[0]["role"] == "system" else prompt[:1]
+        return [*(message for message in system if message["role"] == "system"), *replies]
+    context = [{**m, "loss": False} if m["role"] == "assistant" else m for m in prompt]
+    return [*context, *replies]
+
+
+def _refuse_bad_example(columns: Columns, reply_column: str) -> None:
+    """Raise UnwantedRowError if the row marks its reply as a bad one, as KTO's files do."""
+    if reply_column in (*questions.ANSWER_COLUMNS, *_VERDICT_COLUMNS):
+        return  # beside a gold answer, a label is a class
+    for name in _VERDICT_COLUMNS:
+        if name in columns and str(columns.get(name)).lower() in ("false", "0", "0.0"):
+            raise UnwantedRowError(f"`{name}` is false, so the reply is a bad example")
+
+
+def _check_replies(messages: list[Message]) -> None:
+    learned = [m for m in messages if m["role"] == "assistant" and "loss" not in m]
+    if not learned:
+        raise UnwantedRowError("no reply is marked to be learned")
+    if learned[0] is messages[0]:
+        raise UnwantedRowError("the first message is the assistant's, so it answers nothing")
+    for message in learned:
+        if is_empty(message["content"]) and not message.keys() & {"tool_calls", *REASONING_FIELDS}:
+            raise UnwantedRowError("a reply is empty")
+
+
+def read_question(columns: Columns, source: DataSource, *, needs_answer: bool) -> Question:
+    """Return a row as a question. Without ``needs_answer``, it may lack a usable answer.
+
+    Raises:
+        RowError: it has no question, or no answer where one is needed or named in ``output``.
+    """
+    refuse_media(columns)
+    name, messages = _read_prompt(columns, source)
+    prompt, reply = questions.split_chat(messages)
+    is_dialogue = reply is not None and any(m["role"] in ("assistant", "tool") for m in prompt)
+    if is_dialogue and source.output is None and not columns.first(questions.ANSWER_COLUMNS)[0]:
+        raise RowError(WHOLE_CHAT)
+    system, text = questions.flatten_prompt(prompt)
+    try:
+        answer_name, answers = _read_answers(columns, source, reply)
+    except RowError:
+        if needs_answer or source.output is not None:
+            raise
+        answer_name, answers = "", ()
+    return Question(_name_layout([name, answer_name]), prompt, system, text, answers)
+
+
+def _read_answers(
+    columns: Columns, source: DataSource, reply: Message | None
+) -> tuple[str, tuple[str, ...]]:
+    if source.output is not None:
+        name = columns.resolve(source.output, "output")
+        texts = questions.read_answers(columns.get(name), name)
+    else:
+        if reply is None and "prompt" in columns and (chat := _find_chat(columns))[0]:
+            replies = (m for m in read_messages(chat[1], chat[0]) if m["role"] == "assistant")
+            reply = next(replies, None)
+        name, texts = questions.find_answer(columns, reply)
+    if not name:
+        raise RowError(
+            f"nothing pays for replies: no column has the answer. {columns.present()}. "
+            f"{_NAME_OUTPUT} Or, in training, set `reward_function` or `reward_model`"
+        )
+    _refuse_bad_example(columns, name)
+    answers = _read_gold(texts, name)
+    if not all(map(final_answer, answers)):
+        raise RowError(f"column `{name}` holds no final answer; got {excerpt(texts[0])}")
+    return name, answers
+
+
+def _read_gold(texts: list[str], column: str) -> tuple[str, ...]:
+    """Return the answers of which any one pays.
+
+    A list of words gives alternatives (``["Washington", "Washington DC"]``). A list of numbers or
+    formulas gives the parts of one answer, as in OlympiadBench's ``final_answer``.
+    """
+    is_words = any(sum(map(str.isalpha, text)) > 2 and "\\" not in text for text in texts)
+    if len(texts) == 1 or column.startswith("answers") or (is_words and column != "final_answer"):
+        return tuple(texts)
+    return (", ".join(texts),)
+
+
+def _name_layout(names: list[str]) -> str:
+    first, last = names[0], names[-1]
+    title = {"conversations": "ShareGPT", "instruction": "Alpaca"}.get(first)
+    title = {"reward_model.ground_truth": "verl"}.get(last, title)
+    if (first, last) == ("conversations", "ground_truth"):
+        title = "Open-Reasoner-Zero"
+    columns = "/".join(name for name in names if name not in ("", "content"))
+    return columns if title is None else f"{title} ({columns})"

@@ -1,0 +1,197 @@
+"""Reads one data set whole, checks every row, and divides it into training and held-out rows.
+
+Time and memory grow linearly with the rows. Each row is kept as compact bytes and is read again
+when it is drawn, which takes about a quarter of the memory that Python's objects would.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import pickle
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple
+
+from pz_agents.data import layouts
+from pz_agents.data.settings import DataSource
+from pz_envs._records.columns import Columns, list_names, normalize_name
+from pz_envs._records.questions import KNOWN_COLUMNS
+from pz_envs._records.record import Record, RowError
+from pz_envs._records.sources import CONTAINERS, Source, Split, find_source, suggest_file
+from pz_envs._records.splits import Selection, question_key, select_split
+from pz_envs.errors import DataError
+
+Purpose = Literal["imitate", "grade", "ask", "any"]
+"""What rows must hold: a reply to learn; a question with its answer; a question; any of these."""
+
+MAX_REPORTED_ERRORS = 1000
+"""Reading stops after this many bad rows beyond those that ``skip`` allows."""
+
+_SHOWN = 3
+
+
+class Entry(NamedTuple):
+    """A usable row: its file's name, its line or row number there, and its packed columns."""
+
+    file: str
+    number: int
+    packed: bytes
+
+    @property
+    def name(self) -> str:
+        """The row's task id, e.g. ``chats.jsonl:7``."""
+        return f"{self.file}:{self.number}"
+
+    def unpack(self) -> dict[str, Any]:
+        """Return the row with all its columns."""
+        row: dict[str, Any] = pickle.loads(self.packed)  # packed by this process
+        return row
+
+
+@dataclass
+class Tally:
+    """Counts rows by what happened to them, and keeps the first few of each kind as examples."""
+
+    counts: Counter[str] = field(default_factory=Counter)
+    examples: dict[str, list[str]] = field(default_factory=dict)
+
+    def add(self, kind: str, example: str) -> None:
+        """Count one row."""
+        self.counts[kind] += 1
+        if self.counts[kind] <= _SHOWN:
+            self.examples.setdefault(kind, []).append(example)
+
+    def lines(self) -> list[str]:
+        """Return one line for each kind, e.g. ``2 rows skipped, a reply is empty: a:3; a:9``."""
+        return [
+            f"{count_rows(count)} {kind}: {'; '.join(self.examples[kind])}"
+            + ("; ..." if count > _SHOWN else "")
+            for kind, count in self.counts.items()
+        ]
+
+
+@dataclass(eq=False)
+class Table:
+    """The usable rows of a data set, and what was found while reading them.
+
+    keys: the hash of each row's question, which decides its split.
+    layouts: how many rows have each layout.
+    skipped: the rows that are not used, by reason.
+    changed: the rows that are used in another form than they have, by reason.
+    unused: the columns that only a reward function sees.
+    """
+
+    entries: list[Entry] = field(default_factory=list)
+    keys: list[int] = field(default_factory=list)
+    layouts: Counter[str] = field(default_factory=Counter)
+    skipped: Tally = field(default_factory=Tally)
+    changed: Tally = field(default_factory=Tally)
+    unused: dict[str, None] = field(default_factory=dict)
+
+    def describe(self) -> str:
+        """Return the layouts that were found, and the columns that are not read."""
+        several = len(self.layouts) > 1
+        names = (f"{name} ({n:,})" if several else name for name, n in self.layouts.items())
+        unused = f"; columns not shown to the model: {list_names(self.unused)}"
+        return f"layout {', '.join(names)}{unused if self.unused else ''}"
+
+
+def count_rows(count: int) -> str:
+    """Return ``1 row`` or ``1,200 rows``."""
+    return f"{count:,} row{'' if count == 1 else 's'}"
+
+
+def select_rows(
+    source: DataSource, split: Split, purpose: Purpose = "any"
+) -> tuple[Table, Selection[Entry]]:
+    """Return a data set's table and the rows of one split.
+
+    A file is divided only with ``split: both``. A folder or a hub data set that comes with its own
+    splits gives the requested one in any case.
+
+    Raises:
+        ConfigError: the file's format needs a package that is not installed.
+        DataError: there is no such data set, it has no rows, or more rows than ``skip`` allows
+            cannot be read. The message names file, row and cause.
+    """
+    files = find_source(source.path, split)
+    if files is None:
+        raise DataError(f"no data set {source.path}.{suggest_file(source.path)} Give {CONTAINERS}")
+    table = _read_table(files, source.model_copy(update={"split": "both", "weight": 1}), purpose)
+    if files.is_published_split:
+        return table, Selection(tuple(table.entries), 0)
+    return table, _select(table, split if source.split == "both" else "all")
+
+
+@functools.lru_cache(maxsize=16)
+def _select(table: Table, split: Split) -> Selection[Entry]:
+    return select_split(table.entries, table.keys, split)
+
+
+def read_rows(source: DataSource) -> list[dict[str, Any]]:
+    """Return all usable rows of a data set with their columns; raises as ``select_rows`` does."""
+    return [entry.unpack() for entry in select_rows(source, "all")[1].items]
+
+
+@functools.lru_cache(maxsize=16)
+def _read_table(files: Source, source: DataSource, purpose: Purpose) -> Table:
+    table, errors = Table(), []
+    named = {normalize_name(name) for name in (source.input, source.output) if name}
+    shorten = functools.cache(os.path.basename)
+    for record in files.scan(KNOWN_COLUMNS | named):
+        name = f"{shorten(record.file)}:{record.number}"
+        try:
+            _check_row(table, record, name, source, purpose)
+        except layouts.UnwantedRowError as error:
+            table.skipped.add(f"skipped, because {error}", name)
+        except RowError as error:
+            errors.append((record.place, str(error)))
+            table.skipped.add("skipped as unreadable", f"{name}: {error}")
+            if len(errors) >= source.skip + MAX_REPORTED_ERRORS:
+                break
+        else:
+            packed = pickle.dumps(record.row)
+            table.entries.append(Entry(shorten(record.file), record.number, packed))
+    if len(errors) > source.skip:
+        raise DataError(_describe_errors(errors, source.skip, has_good_rows=bool(table.entries)))
+    if not table.entries:
+        raise DataError(". ".join((f"{source.path} has no rows to use", *table.skipped.lines())))
+    return table
+
+
+def _check_row(
+    table: Table, record: Record, name: str, source: DataSource, purpose: Purpose
+) -> None:
+    """Read a row for ``purpose`` and add what was found to the table; raises RowError."""
+    if record.problem is not None:
+        raise RowError(record.problem)
+    columns = Columns(record.row)
+    example: layouts.Chat | layouts.Question
+    if purpose == "imitate" or (purpose == "any" and layouts.holds_chat(columns, source)):
+        example = layouts.read_chat(columns, source)
+    else:
+        example = layouts.read_question(columns, source, needs_answer=purpose == "grade")
+        if example.has_history:
+            table.changed.add("with earlier turns, which are shown as part of the question", name)
+    table.keys.append(question_key(example.messages))
+    table.layouts[example.layout] += 1
+    if len(columns.used) < len(record.row) and len(table.unused) < 100:
+        filled = (key for key, value in record.row.items() if value is not None)
+        table.unused.update({key: None for key in filled if key not in columns.used})
+
+
+def _describe_errors(errors: list[tuple[str, str]], skip: int, *, has_good_rows: bool) -> str:
+    """Return the first place of each of the first few causes, and how to go on."""
+    places: dict[str, str] = {}
+    for place, cause in errors:
+        places.setdefault(cause, place)
+    text = "; ".join([f"{place}: {cause}" for cause, place in places.items()][:_SHOWN]).rstrip(".")
+    if not has_good_rows:
+        return text
+    if len(errors) >= skip + MAX_REPORTED_ERRORS:
+        return f"{text}. At least {count_rows(len(errors))} cannot be read"
+    return (
+        f"{text}. {count_rows(len(errors))} cannot be read. Correct the file, or allow that with "
+        f"the data set's setting skip={len(errors)}"
+    )
