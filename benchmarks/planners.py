@@ -295,8 +295,10 @@ def published(game: str) -> tuple[float, str]:
     name, figures = env_id(game), []
     for table in json.loads(resources.files("pz_bench").joinpath("anchors.json").read_text()):
         scale = 100 / find_game(game).max_score if table["unit"] == "points" else 1
-        figures += [(row[name] * scale, who) for who, row in table["rows"].items() if name in row]
-    return max(figures, default=(0.0, ""))
+        rows = table["rows"].items()
+        figures += [(row[name] * scale, who) for who, row in rows if row.get(name) is not None]
+    # More than all points is a misread score counter.
+    return max((figure for figure in figures if round(figure[0], 6) <= 100), default=(0.0, ""))
 
 
 def percent(runs: Sequence[Run], budget: int) -> float:

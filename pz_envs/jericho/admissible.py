@@ -11,7 +11,8 @@ in the same words for a sentence of the same kinds of objects. What it can miss 
 looks at the very verb typed. ``fast`` also leaves out templates that neither occur in the game's
 walkthrough nor had an effect at states sampled along it, so its list draws on the walkthrough (a
 game without one keeps every template); and two-object sentences with ``all`` or nothing held.
-Neither lists what the input rules refuse (``quit``).
+Neither lists what the input rules refuse (``quit``, cheats, hints) or what asks for help. In the
+dark, where no text names a lamp, all modes also try to turn one on.
 
 ``quick`` (``quick.py``) searches things when they are first met in an episode, and elsewhere
 tries only what has worked with them; it knows no walkthrough.
@@ -38,7 +39,7 @@ from typing import Any, Literal
 
 from pz_envs.errors import ConfigError, require
 from pz_envs.jericho.cache import CommandCache
-from pz_envs.jericho.commands import RefusedVerbs, refusal, refused_verbs, tidy
+from pz_envs.jericho.commands import RefusedVerbs, asks_for_help, refusal, refused_verbs, tidy
 from pz_envs.jericho.console import READ_CHAR
 from pz_envs.jericho.grammar import (
     ALL,
@@ -49,13 +50,15 @@ from pz_envs.jericho.grammar import (
     read_templates,
     read_vocabulary,
     things,
+    unseen_lights,
 )
 from pz_envs.jericho.probe import Probe
 
 Mode = Literal["fast", "exact", "quick"]
 _LOG = logging.getLogger(__name__)
 
-_VERSION = "1"
+_VERSION = "2"
+"""Part of every key of the cache; it changes whenever a list may come out differently."""
 BATCH = 256
 """Commands tried between two looks at the clock."""
 _EARLY_BATCH = 16
@@ -226,7 +229,23 @@ class AdmissibleCommands:
             likely = self._likely_templates(deadline)
             templates = tuple(item for item in templates if item.text in likely)
         effects = self._effects(templates, surroundings, deadline, frugal=self._mode == "fast")
-        return tuple(sorted((command for command, _ in effects.values()), key=plainness))
+        commands = {effect: command for effect, (command, _) in effects.items()}
+        return tuple(sorted((self._lighting(surroundings) | commands).values(), key=plainness))
+
+    def _lighting(self, surroundings: Surroundings) -> dict[bytes, str]:
+        """Return effect → command for turning on a light that cannot be seen in the dark."""
+        commands = [
+            f"turn on {name}" for name in unseen_lights(surroundings, self._story.vocabulary)
+        ]
+        if not commands:
+            return {}
+        idle, *outcomes = self._probe.attempt(["look", *commands])
+        tried = zip(reversed(commands), reversed(outcomes), strict=True)
+        return {
+            outcome.effect: command
+            for command, outcome in tried
+            if outcome.effect is not None and outcome.effect != idle.effect
+        }
 
     def _effects(
         self,
@@ -315,6 +334,7 @@ class AdmissibleCommands:
             warnings.simplefilter("ignore")
             frotz = type(old)(old.story_file.decode(), seed=old.bindings["seed"])
         frotz._bindings, frotz.act_gen = old.bindings, old.act_gen
+        walker = AdmissibleCommands(frotz, story_md5=self._md5, mode="exact")
         states = []
         for command in self._story.walkthrough:
             if frotz.frotz_lib.get_opcode() != READ_CHAR:
@@ -322,7 +342,7 @@ class AdmissibleCommands:
             frotz.step(tidy(command))
             if frotz.game_over() or frotz.victory():
                 break
-        return AdmissibleCommands(frotz, story_md5=self._md5, mode="exact"), states
+        return walker, states
 
 
 class Refusals:
@@ -500,7 +520,11 @@ def _story(
 ) -> _Story:
     story = Path(path).read_bytes()
     refused = refused_verbs(grammar, length)
-    allowed = [text for text in templates if refusal(text, refused) is None]
+    allowed = [
+        text
+        for text in templates
+        if refusal(text, refused) is None and (" " in text or not asks_for_help(text, refused))
+    ]
     distinct = read_templates(story, allowed, plainness)
     return _Story(
         templates=tuple(sorted(distinct, key=lambda item: (len(item.many), plainness(item.text)))),

@@ -9,6 +9,7 @@ import sqlite3
 from collections import OrderedDict
 from pathlib import Path
 
+from pz_envs._formats import FORMAT_VERSION, NewerFormatError, check_format
 from pz_envs.datasets import cache_dir
 from pz_envs.files import use_write_ahead_log
 
@@ -23,7 +24,8 @@ class CommandCache:
     One sqlite file in WAL mode: readers never wait, a writer killed in the middle leaves the last
     complete list, and lists are JSON. A file that is not a sound database is renamed aside and a
     new one begun. The cache is a convenience: when the disk refuses, it says so once and goes on in
-    memory.
+    memory. So it does with a file of a later release, which it leaves as it is; the format's number
+    is sqlite's ``user_version``.
 
     Args:
         path: the sqlite file; by default ``jericho/commands.sqlite`` in pz's cache folder.
@@ -68,6 +70,9 @@ class CommandCache:
             try:
                 row: tuple[str] | None = self._open().execute(statement, values).fetchone()
                 return row
+            except NewerFormatError as error:
+                _LOG.warning("%s Until then, lists of commands are kept in memory only.", error)
+                self._disk = False
             except (sqlite3.Error, OSError) as error:
                 damaged = not isinstance(error, sqlite3.OperationalError | OSError)
                 if damaged and first_try:
@@ -85,7 +90,11 @@ class CommandCache:
             connection = sqlite3.connect(
                 self.path, timeout=_WAIT_S, isolation_level=None, check_same_thread=False
             )
+            (version,) = connection.execute("PRAGMA user_version").fetchone()
+            check_format(max(version, 0), self.path)
             use_write_ahead_log(connection, _WAIT_S)
+            if version != FORMAT_VERSION:
+                connection.execute(f"PRAGMA user_version = {FORMAT_VERSION}")
             connection.execute(
                 "CREATE TABLE IF NOT EXISTS commands"
                 " (key BLOB PRIMARY KEY, list TEXT NOT NULL) WITHOUT ROWID"

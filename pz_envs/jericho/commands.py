@@ -4,6 +4,7 @@ The interpreter was written for a keyboard. A NUL crashes it, control characters
 a backslash begins its own escape language (one of them loops for ever), a newline is two commands,
 and a few verbs write files or throw the story away. So a command is printable ASCII on one line of
 at most 100 characters, and a command with a refused verb in any of its clauses never arrives.
+Verbs that cheat or that show a game's solutions are refused too.
 """
 
 from __future__ import annotations
@@ -30,6 +31,15 @@ _DEBUGGING = (
     *("purloin", "abstract", "gonear", "goto", "showobj", "showverb", "tree", "scope", "trace"),
     *("random", "actions", "messages", "routines", "changes", "daemons", "timers"),
 )
+_CHEATS = ("tten", "debug", "zzmgck")
+"""Verbs that testers left in published games. A parser may take them at any place of a command."""
+_HINTS = ("hint", "hints", "walkthrough", "walkthru")
+_MORE_HINTS = ("clue", "clues", "solution", "invisiclues", "allhints")
+"""Refused where they are verbs; elsewhere they may be things."""
+_HELP = ("help", "about", "info", "information", "instructions", "menu")
+_WORD = re.compile(r"[^\s.,;:!?\"'()]+")
+_INTERNAL = re.compile(r"(?:^|(?<=[\s.,;:!?\"'()]))[#$](?=[a-z])|^[#$]")
+_SOLUTIONS = re.compile(r"(?i)hints?|clues?\b|walk-?thr|solution")
 
 _REFUSAL = re.compile(
     r"(?i)don't know the word|not a verb i recogni[sz]e|can't see any|\bi beg your pardon"
@@ -48,12 +58,15 @@ class RefusedVerbs:
     """The verbs that one game must not hear, cut to the length its dictionary keeps.
 
     ``alone`` are refused as a whole clause, fillers apart ("save the game", not "save the cat");
-    ``always`` also before other words.
+    ``always`` also before other words, ``anywhere`` at any place. ``help`` are not refused, but may
+    open a menu with hints.
     """
 
     length: int
     alone: frozenset[str]
     always: frozenset[str]
+    anywhere: frozenset[str] = frozenset()
+    help: frozenset[str] = frozenset()
 
 
 def refused_verbs(grammar: str, length: int) -> RefusedVerbs:
@@ -68,19 +81,25 @@ def refused_verbs(grammar: str, length: int) -> RefusedVerbs:
         length: how many letters of a word the game tells apart.
     """
     alone = {word[:length] for word in _ALONE}
-    always = {word[:length] for word in _ALWAYS}
+    always = {word[:length] for word in (*_ALWAYS, *_HINTS)}
     if length >= 9:  # Infocom's games cut it to `record`, which one of them needs as a verb
         always.add("recording")
-    verbs: set[str] = set()
-    for template in grammar.split(";"):
-        head, _, rest = template.strip().partition(" ")
-        names = {word[:length] for word in head.split("/")}
-        verbs |= names
+    templates = [template.strip().partition(" ") for template in grammar.split(";")]
+    synonyms = [({word[:length] for word in head.split("/")}, rest) for head, _, rest in templates]
+    verbs = {name for names, _ in synonyms for name in names}
+    always |= verbs.intersection(word[:length] for word in _MORE_HINTS)
+    helping = {word[:length] for word in _HELP}
+    for names, rest in synonyms:
         if not rest and names & (alone | always):
             alone |= names
+        if not rest and names & helping:
+            helping |= names
     if "purloin" in verbs:
         always |= {word[:length] for word in _DEBUGGING}
-    return RefusedVerbs(length, frozenset(alone), frozenset(always))
+    cheats = verbs.intersection(word[:length] for word in _CHEATS)
+    return RefusedVerbs(
+        length, frozenset(alone), frozenset(always), frozenset(cheats), frozenset(helping)
+    )
 
 
 def tidy(text: str) -> str:
@@ -101,8 +120,11 @@ def refusal(command: str, refused: RefusedVerbs) -> str | None:
     if len(command) > MAX_LENGTH:
         return f"That is no command: it has more than {MAX_LENGTH} characters."
     lowered = command.lower()
-    if lowered[0] in "#$":
-        return f"Commands that begin with `{lowered[0]}` are not allowed here."
+    if (internal := _INTERNAL.search(lowered)) is not None:
+        return f"Commands that begin with `{internal[0]}` are not allowed here."
+    for word in _WORD.findall(lowered) if refused.anywhere else ():
+        if word[: refused.length] in refused.anywhere:
+            return f"`{word}` is not allowed here; keep playing."
     for clause in _CLAUSES.split(lowered):
         words = [word for word in clause.split() if word not in _FILLERS]
         if not words:
@@ -111,6 +133,16 @@ def refusal(command: str, refused: RefusedVerbs) -> str | None:
         if verb in refused.always or (verb in refused.alone and len(set(words)) == 1):
             return f"`{words[0]}` is not allowed here; keep playing."
     return None
+
+
+def asks_for_help(command: str, refused: RefusedVerbs) -> bool:
+    """Return whether a tidy command has a word that may open a game's menu of help."""
+    return any(word[: refused.length] in refused.help for word in _WORD.findall(command.lower()))
+
+
+def offers_solutions(menu: str) -> bool:
+    """Return whether the text of a menu leads to hints or a walkthrough."""
+    return _SOLUTIONS.search(menu) is not None
 
 
 def was_refused(text: str) -> bool:

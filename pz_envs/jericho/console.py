@@ -2,7 +2,8 @@
 
 jericho keeps a turn's text up to its first ``>`` alone, runs on past a story's ``quit``, and knows
 one sentence of farewell a game. So a few entries of the interpreter's own tables of functions are
-replaced: the turn's text is read before it is cut, and ``quit`` stops.
+replaced: the turn's text is read before it is cut, and ``quit`` stops. Status lines, which jericho
+leaves in the text of some games, are taken out.
 """
 
 from __future__ import annotations
@@ -13,18 +14,37 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any
+
+from pz_envs.jericho._guards import guard_printing
 
 READ_CHAR = 246
 """The Z-machine's opcode number while a game waits for a single key."""
 
-_RESTART, _QUIT, _SET_WINDOW = 7, 10, 43
+_RESTART, _QUIT, _SET_WINDOW, _SET_CURSOR = 7, 10, 43, 47
 """Places of these instructions in the interpreter's tables."""
 
 _PROMPT = re.compile(rb"(?:\n>\s*|>+ *)\Z")
+_STATUS_ROWS = 3
+"""What is written below this row of the upper window is a quotation, a map or a menu."""
+_COUNTERS = re.compile(rb"(?:Score|Moves|Turns): *-?\d")
+_DRAWN_STATUS = re.compile(
+    rb"(?m)(?:^>)? [^\n>]{0,80}?\S {8,}(?:Score: -?\d+ +Moves: -?\d+|Time: +\d+:\d\d [ap]m) *\n?"
+)
+"""The status line of a story of version 3, which the interpreter draws itself."""
 
 _Instruction = ctypes.CFUNCTYPE(None)
 _Clean = ctypes.CFUNCTYPE(ctypes.c_void_p, ctypes.c_void_p)
+
+
+@dataclass(slots=True)
+class _Upper:
+    """A part of a turn's text that went to the upper window, by its addresses."""
+
+    start: int
+    end: int | None = None
+    is_tall: bool = False
 
 
 class Console:
@@ -32,6 +52,7 @@ class Console:
 
     def __init__(self, frotz: Any) -> None:
         lib = frotz.frotz_lib
+        guard_printing(frotz)
         self._frotz = frotz
         self._lib = lib
         self.give: Callable[[str], bytes] = lambda line: lib.step(line.encode("ascii") + b"\n")
@@ -48,7 +69,8 @@ class Console:
         self._stack, self._stack_at = memoryview(stack).cast("B").cast("H"), ctypes.addressof(stack)
         self._text: str | None = None
         self._quit = False
-        self._status_line = (0, -1)
+        self._upper: list[_Upper] = []
+        self._draws_status = ctypes.c_ubyte.in_dll(lib, "h_version").value <= 3
         self._final: dict[tuple[int, ...], bool] = {}
         cleaners = (ctypes.c_void_p * 256).in_dll(lib, "clean_observation_fns")
         game = ctypes.c_int.in_dll(lib, "ROM_IDX").value
@@ -63,6 +85,7 @@ class Console:
                 (instructions, _QUIT, stop),
                 (instructions, _RESTART, stop),
                 (more, _SET_WINDOW, _Instruction(self._set_window)),
+                (more, _SET_CURSOR, _Instruction(self._set_cursor)),
             )
         ]
         self._replace()
@@ -70,8 +93,8 @@ class Console:
     def reset(self) -> str:
         """Start the game and return its opening text."""
         self._final.clear()
-        self._text = None
-        text: str = _interruptible(self._frotz.reset)[0]
+        self._begin_turn()
+        text: str = interruptible(self._frotz.reset)[0]
         text = self._text or text
         # Where a game begins it is not over.
         self._final[self._position()] = False
@@ -79,10 +102,14 @@ class Console:
 
     def step(self, line: str) -> str:
         """Give a line (or a key) to the game and return all that it prints until it reads again."""
-        self._text = None
-        self._status_line = (0, -1)
-        text: bytes = _interruptible(self.give, line)
+        self._begin_turn()
+        text: bytes = interruptible(self.give, line)
         return text.decode("cp1252", "replace") if self._text is None else self._text
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the last turn stopped the interpreter: by an error, or because it never ended."""
+        return self.halted.value > 0 and not self._quit
 
     def is_over(self) -> bool:
         """Return whether the story stopped, or can only be left or begun again."""
@@ -101,17 +128,29 @@ class Console:
             self._operands[0] = window
             self._lib.z_set_window()
 
-    def _can_be_left(self) -> bool:
-        """Try to quit, and take it back."""
+    def mark(self) -> Callable[[], None]:
+        """Return a function that goes back to the present state, of a story that has not halted."""
         state = self._frotz.get_state()
         window, status = self.window.value, [counter.value for counter in self.status]
-        self._quit = False
+
+        def go_back() -> None:
+            self.halted.value = 0
+            self._frotz.set_state(state)
+            self.select_window(window)
+            for counter, value in zip(self.status, status, strict=True):
+                counter.value = value
+
+        return go_back
+
+    def _begin_turn(self) -> None:
+        self._text, self._quit = None, False
+        self._upper.clear()
+
+    def _can_be_left(self) -> bool:
+        """Try to quit, and take it back."""
+        go_back = self.mark()
         self.step("quit")
-        self.halted.value = 0
-        self._frotz.set_state(state)
-        self.select_window(window)
-        for counter, value in zip(self.status, status, strict=True):
-            counter.value = value
+        go_back()
         return self._quit
 
     def _position(self) -> tuple[int, ...]:
@@ -152,11 +191,16 @@ class Console:
     def _set_window(self) -> None:
         before = self.window.value
         self._lib.z_set_window()
-        written, (start, end) = self._end.value or 0, self._status_line
+        written = self._end.value or 0
         if before == 0 and self.window.value:
-            self._status_line = (start if end == written else written, -1)
-        elif before and self.window.value == 0:
-            self._status_line = (start, written)
+            self._upper.append(_Upper(written))
+        elif before and self.window.value == 0 and self._upper:
+            self._upper[-1].end = written
+
+    def _set_cursor(self) -> None:
+        if self.window.value and self._upper and self._operands[0] > _STATUS_ROWS:
+            self._upper[-1].is_tall = True
+        self._lib.z_set_cursor()
 
     def _read(self, screen: int) -> int:
         """Keep the turn's text, then let jericho cut what it sees of it."""
@@ -167,19 +211,36 @@ class Console:
         last = ctypes.string_at(shown, (self._end.value or shown) - shown)
         self._end.value = shown
         self._lib.dumb_get_screen()
-        if self.opcode.value != READ_CHAR:
-            start, end = self._status_line
-            if start and (self.window.value or end == shown):
-                text = text[: start - screen]
-            text = without_prompt(text + last)
-        else:
-            text += last
         begin: int = self._clean(screen)
-        self._text = text[begin - screen :].decode("cp1252", "replace")
+        reads_line = self.opcode.value != READ_CHAR
+        # jericho cuts a text's beginning where it expects a status line there.
+        text = self._without_status(text, screen, begin - screen, reads_line) + last
+        self._text = (without_prompt(text) if reads_line else text).decode("cp1252", "replace")
         return begin
 
+    def _without_status(self, text: bytes, screen: int, first: int, reads_line: bool) -> bytes:
+        """Return a turn's text, which lies at ``screen``, from ``first`` on without status lines.
 
-def _interruptible(call: Callable[..., Any], *arguments: Any) -> Any:
+        All that is written to the upper window behind the prompt is one. While a key is awaited,
+        that window may hold a menu's title, so only what shows a counter is.
+        """
+        is_last = True
+        for part in reversed(self._upper):
+            start, end = part.start - screen, len(text) if part.end is None else part.end - screen
+            is_last = is_last and end >= len(text)
+            if reads_line:
+                is_status = is_last or not (part.is_tall or self._draws_status)
+            else:
+                is_status = not part.is_tall and _COUNTERS.search(text, start, end) is not None
+            if is_status and end > first:
+                text = text[: max(start, first)] + text[end:]
+        text = text[first:]
+        if self._draws_status and (b"Moves: " in text or b"Time: " in text):
+            return _DRAWN_STATUS.sub(b"", text)
+        return text
+
+
+def interruptible(call: Callable[..., Any], *arguments: Any) -> Any:
     """Call the interpreter, and raise what a signal's handler raised in our functions under it.
 
     ctypes would print such an exception, a KeyboardInterrupt too, and go on with half a text.

@@ -19,8 +19,16 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from pz_envs.errors import DataError, EnvError, require
-from pz_envs.jericho.commands import RefusedVerbs, refusal, refused_verbs, tidy, was_refused
-from pz_envs.jericho.console import READ_CHAR, Console
+from pz_envs.jericho.commands import (
+    RefusedVerbs,
+    asks_for_help,
+    offers_solutions,
+    refusal,
+    refused_verbs,
+    tidy,
+    was_refused,
+)
+from pz_envs.jericho.console import READ_CHAR, Console, interruptible
 from pz_envs.jericho.games import GAMES, MIT_ZORK1_MD5
 
 _KEYS = {"enter": "", "return": "", "space": " "}
@@ -36,9 +44,14 @@ _ZORK1_MD5 = next(game.md5 for game in GAMES if game.name == "zork1")
 _ZORK1_STATUS = re.compile(r"\A[^\n]*Moves: *-?\d+ *\n")
 _ZORK1_WON = "Inside the Barrow"
 _ZORK1_OVER = "****  You have died  ****"
-_VICTORIES = [r"\*{3}\s*(?:You|I) have won\b", *(re.escape(x.won) for x in GAMES if x.won)]
-_WON = re.compile("|".join(_VICTORIES))
+_WON = re.compile(r"\*{3}\s*(?:You|I) have won\b")
 """What games say of a victory that jericho does not know."""
+_PAUSE = re.compile(r"(?i)\b(?:hit|press|type) (?:the |a )?\W?(?:return|enter)\b[^\n]{0,40}\s*\Z")
+"""How a story that cannot read a single key asks the player to go on."""
+_NO_HINTS = "That opens the game's hints, which are not allowed here; keep playing."
+
+HALTED = "[The game stopped because of an error in its story file. This is no ending of the story.]"
+"""The last line of a turn in which the interpreter halted."""
 
 
 class Report(NamedTuple):
@@ -90,6 +103,7 @@ class Engine:
         self._walkthrough_seed = int(bindings["seed"])
         self._walkthrough, refused = _read_bindings(known_md5)
         self._read = functools.lru_cache(4096)(functools.partial(_read, refused))
+        self._victory = next((game.won for game in GAMES if game.md5 == md5), None)
         self._frotz = _load(story, rom, bindings)
         self._lib = self._frotz.frotz_lib
         self._console = Console(self._frotz)
@@ -169,19 +183,27 @@ class Engine:
             raise EnvError("the game is over; call start() before step()")
         if len(text) > _LONGEST_READ:
             text = text[:_LONGEST_READ]
-        command, problem = self._read(text)
+        command, problem, wants_help = self._read(text)
         line = command
         if command and self._console.opcode.value == READ_CHAR:
             line = _KEYS.get(command.lower(), command[0])
         elif problem is not None:
             return self._report(problem, accepted=False)
         follows = self._followed is not None and command == self._expert()
+        go_back = self._console.mark() if wants_help else None
         text = self._console.step(line)
-        score, moves = self._counters()
+        if go_back is not None and self.awaits_key and offers_solutions(text):
+            go_back()
+            return self._report(_NO_HINTS, accepted=False)
         if self._mit:
             text = _ZORK1_STATUS.sub("", text)
+        if self._console.has_failed:
+            text = f"{text.rstrip()}\n\n{HALTED}"
+        self._over = self._ends_game(text)
+        if not self._over and _PAUSE.search(text[-100:]) and not self.awaits_key:
+            text += self._read_to_the_end()
         self._won = self._tells_victory(text)
-        self._over = self._won or self._tells_death(text) or self._console.is_over()
+        score, moves = self._counters()
         unmoved = moves == self._moves and score == self._score and not self._over
         self._score = score
         self._moves = moves
@@ -191,6 +213,22 @@ class Engine:
             self._list_commands()
         answer = text.strip()
         return self._report(answer, accepted=not (unmoved and was_refused(answer)))
+
+    def replay(self, origin: bytes | Sequence[Any], commands: Sequence[str]) -> Report:
+        """Play an episode again, in a new process, without listing commands on the way.
+
+        Args:
+            origin: a saved state, or the arguments of ``start``.
+            commands: all that ``step`` was given since.
+        """
+        lister, self._lister, self._commands = self._lister, None, None
+        try:
+            report = self.load(origin) if isinstance(origin, bytes) else self.start(*origin)
+            for command in commands:
+                report = self.step(command)
+        finally:
+            self._lister = lister
+        return report
 
     def world(self) -> str:
         """Return a hash of the story's objects, see ``hash_world``."""
@@ -239,10 +277,27 @@ class Engine:
             self._quick.recall(memory)
         return bytes(self._quick.memory())
 
+    def _ends_game(self, text: str) -> bool:
+        """Return whether the turn that printed ``text`` was the last one."""
+        told = self._tells_victory(text) or self._tells_death(text)
+        return told or (not self._mit and self._has_won() > 0) or self._console.is_over()
+
+    def _read_to_the_end(self) -> str:
+        """Pass a pause if only the end of the game lies behind it; return what is printed there."""
+        go_back = self._console.mark()
+        text = self._console.step("")
+        self._over = not self._console.has_failed and self._ends_game(text)
+        if self._over:
+            return f"\n\n{text.strip()}"
+        go_back()
+        return ""
+
     def _tells_victory(self, text: str) -> bool:
         """Return whether the game says that it is won."""
         if self._mit:
             return _ZORK1_WON in text
+        if self._victory is not None:
+            return self._victory in text
         return self._has_won() > 0 or _WON.search(text) is not None
 
     def _tells_death(self, text: str) -> bool:
@@ -287,7 +342,7 @@ class Engine:
         if self.awaits_key:
             return _KEY_COMMANDS
         with self._console.plain():
-            commands: tuple[str, ...] | None = lister.commands()
+            commands: tuple[str, ...] | None = interruptible(lister.commands)
         return commands
 
     def _report(self, text: str, *, accepted: bool) -> Report:
@@ -296,10 +351,10 @@ class Engine:
         )
 
 
-def _read(refused: RefusedVerbs, text: str) -> tuple[str, str | None]:
-    """Return a text as a tidy command, and why it is refused as a line, if it is."""
+def _read(refused: RefusedVerbs, text: str) -> tuple[str, str | None, bool]:
+    """Return a text as a tidy command, why it is refused as a line, and if it asks for help."""
     command = tidy(text)
-    return command, refusal(command, refused)
+    return command, refusal(command, refused), asks_for_help(command, refused)
 
 
 def _load(story: str, rom: bytes, bindings: dict[str, Any]) -> Any:

@@ -9,17 +9,22 @@ answer is one of the parsers' known refusals. A question back ("Which do you mea
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar, Literal
 
 import numpy as np
 
-from pz_envs.errors import ConfigError, require
-from pz_envs.jericho.engine import Engine, Report
-from pz_envs.jericho.games import MIT_ZORK1_MD5, find_game, find_story
+from pz_envs.errors import ConfigError, InfraError, require
+from pz_envs.jericho._stories import find_or_fetch_story
+from pz_envs.jericho.engine import HALTED, Engine, Report
+from pz_envs.jericho.games import MIT_ZORK1_MD5, find_game
 from pz_envs.process import Worker
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, World
+
+_LOG = logging.getLogger(__name__)
 
 _INSTRUCTION = """\
 You are playing {title}, a text adventure. Each turn you read what happens and reply with one \
@@ -121,6 +126,9 @@ class JerichoEnv(InterpreterEnv):
     ``score`` is the game's own counter (it need not start at 0), ``reward`` its change in this
     step, ``success`` that the game says it is won. The episode ends when the game does, or at a
     death that it announces. ``info["extra"]["engine_restarts"]`` counts the engines that were lost.
+    An error in the story file ends the episode too: then the text says so, and
+    ``info["extra"]["halted"]`` is True. An isolated engine that is lost while it lists commands
+    costs that list alone.
 
     The expert is certified for ``reset(options={"expert": True})``, which plays with the seed that
     the walkthrough was recorded with; luck may break it elsewhere.
@@ -145,6 +153,7 @@ class JerichoEnv(InterpreterEnv):
     """
 
     family: ClassVar[str] = "jericho"
+    _reset_options = ("expert",)
 
     def __init__(
         self,
@@ -163,7 +172,7 @@ class JerichoEnv(InterpreterEnv):
                 f"admissible_mode is {admissible_mode!r}; allowed: fast, exact, quick"
             )
         self.game = find_game(game)
-        path, md5 = find_story(self.game, story)
+        path, md5 = find_or_fetch_story(self.game, story)
         require("jericho", "pz-envs[jericho]")
         super().__init__(
             Engine,
@@ -178,6 +187,9 @@ class JerichoEnv(InterpreterEnv):
             reply_format=reply_format,
             render_mode=render_mode,
         )
+        self._lists_commands = admissible_commands
+        self._origin: bytes | tuple[int, bool] | None = None
+        self._played: list[str] = []
         self._max_score = float(self.game.max_score)
         self._task_id = f"{game}-r119" if md5 == MIT_ZORK1_MD5 else game
         self._instruction = _INSTRUCTION.format(
@@ -201,6 +213,39 @@ class JerichoEnv(InterpreterEnv):
         """Return what ``list_commands`` reuses of its earlier lists, after taking ``memory``."""
         found: bytes = self._call("commands_memory", memory)
         return found
+
+    def _call(self, method: str, *arguments: Any) -> Any:
+        """Call the engine. If a list of commands may have killed it, play the episode again."""
+        if self._worker is None:
+            return super()._call(method, *arguments)
+        moves_on = method in ("start", "load", "step")
+        try:
+            result = super()._call(method, *arguments)
+        except InfraError as error:
+            if not (method == "list_commands" or (moves_on and self._lists_commands)):
+                raise
+            self._record(method, arguments)
+            if self._origin is None:
+                raise
+            report = self._worker.call("replay", self._origin, self._played)
+            self._extra["engine_restarts"] = self._worker.restarts
+            _LOG.warning("%s: no commands are listed in this turn: %s", self._task_id, error)
+            return report if moves_on else None
+        self._record(method, arguments)
+        return result
+
+    def _record(self, method: str, arguments: tuple[Any, ...]) -> None:
+        """Keep what a new engine needs to reach the present state."""
+        if method == "step":
+            self._played.append(arguments[0])
+        elif method in ("start", "load"):
+            self._origin, self._played = arguments if method == "start" else arguments[0], []
+
+    def _outcome_of(self, report: Report, before: float) -> Outcome:
+        outcome = super()._outcome_of(report, before)
+        if report.over and report.text.endswith(HALTED):
+            return replace(outcome, extra={**self._extra, "halted": True})
+        return outcome
 
     def _start(self, seed: int, options: Mapping[str, Any]) -> Outcome:
         report = Report(*self._call("start", seed, bool(options.get("expert", False))))

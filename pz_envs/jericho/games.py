@@ -84,6 +84,9 @@ ztuu          z5 d8e1578470cbc676e013e03d72c93141 100 100 Zork: The Undiscovered
 # Of the games whose counter does not begin at 0.
 _START_SCORES = {"advent": 36, "deephome": 1, "detective": 10, "ludicorp": 1}
 
+# jericho knows only one of Lost Pig's two victories, and takes Planetfall's last room for one.
+_VICTORIES = {"lostpig": "Grunk bring pig back to farm", "planetfall": "We are eternally grateful"}
+
 _STORIES_URL = (
     "https://raw.githubusercontent.com/BYU-PCCL/z-machine-games/bfd7544/jericho-game-suite/"
 )
@@ -174,8 +177,8 @@ class Game:
 
     ``expert_score`` is what the walkthrough reaches that jericho bundles; None without one.
     ``start_score`` is what the score counter shows before the first command; it is not always 0,
-    so the sum of an episode's rewards is not its score. ``won`` is what the game says at a victory
-    that neither jericho nor the usual "You have won" covers.
+    so the sum of an episode's rewards is not its score. ``won`` is what the game says at every
+    victory and at no other ending, where jericho's own test is wrong.
     """
 
     name: str
@@ -213,7 +216,7 @@ def _read_game(line: str) -> Game:
         int(max_score),
         None if expert_score == "-" else int(expert_score),
         start_score=_START_SCORES.get(name, 0),
-        won="Grunk bring pig back to farm" if name == "lostpig" else None,
+        won=_VICTORIES.get(name),
     )
 
 

@@ -33,6 +33,8 @@ other out outside over she some south southeast southwest that the their them th
 three to two under up us we west with you your yourself d e n ne nw s se sw u w
 """
 _NOT_THINGS = frozenset(_STOP_WORDS.split())
+_DARK = re.compile(r"(?i)pitch[- ](?:black|dark)|too dark|darkness|(?:is|'s) (?:\w+ )?dark\b")
+_LIGHTS = ("light", "lights", "lamp", "lantern", "flashlight", "torch")
 # Lower is plainer: nouns before names of the tree before adjectives.
 _NOUN, _NAME, _ADJECTIVE = 0, 1, 2
 
@@ -213,6 +215,13 @@ def things(
             for names in aliases.values()
         )
     )
+
+
+def unseen_lights(surroundings: Surroundings, vocabulary: Vocabulary) -> list[str]:
+    """Return the game's words for a light if it is dark, when no text would name one."""
+    if not _DARK.search(surroundings.look):
+        return []
+    return [name for name, _ in vocabulary.words(" ".join(_LIGHTS))]
 
 
 def _rank_names(surroundings: Surroundings, vocabulary: Vocabulary) -> dict[str, int]:

@@ -33,6 +33,7 @@ from typing import Any, NamedTuple
 
 from pz_envs.datasets import cache_dir
 from pz_envs.files import write_atomic
+from pz_envs.jericho._guards import guard_printing
 
 _LOG = logging.getLogger(__name__)
 _SOURCE = Path(__file__).with_name("zloop.c")
@@ -78,6 +79,7 @@ class Probe:
     """
 
     def __init__(self, frotz: Any, *, compiled: bool = True) -> None:
+        guard_printing(frotz)
         lib = frotz.frotz_lib
         self._frotz = frotz
         self._lib = lib

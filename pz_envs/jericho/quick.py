@@ -78,6 +78,11 @@ class QuickCommands(AdmissibleCommands):
     def recall(self, memory: bytes) -> None:
         """Know what ``memory`` knew."""
         self._found = _Findings(**json.loads(memory))
+        # An earlier release may have listed what is refused now.
+        known = {command for commands in self._found.lists.values() for command in commands}
+        refused = {each for each in known if refusal(each, self._story.refused) is not None}
+        for key, commands in self._found.lists.items() if refused else ():
+            self._found.lists[key] = [command for command in commands if command not in refused]
 
     def _place(self, objects: Any) -> int:
         return int(objects[0, self._frotz.player_obj_num]) if objects.size else 0
@@ -123,7 +128,8 @@ class QuickCommands(AdmissibleCommands):
         effects = self._attempt(list(dict.fromkeys(tries)), deadline)
         for _, text, names in effects.values():
             found.worked(text, names)
-        return tuple(sorted((command for command, _, _ in effects.values()), key=plainness))
+        commands = {effect: command for effect, (command, _, _) in effects.items()}
+        return tuple(sorted((self._lighting(surroundings) | commands).values(), key=plainness))
 
     def _examine_all(
         self, surroundings: Surroundings, place: int, deadline: float

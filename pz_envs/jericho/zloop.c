@@ -135,8 +135,8 @@ static void run(engine *e) {
     static const void *const labels[4][32] = {
         {&&other, &&je, &&jl, &&jg, &&dec_chk, &&inc_chk, &&jin, &&test,
          &&or, &&and, &&test_attr, &&other, &&other, &&store, &&other, &&loadw,
-         &&loadb, &&get_prop, &&get_prop_addr, &&other, &&add, &&sub, &&mul, &&other,
-         &&other, &&call_s, &&call_n, X4(other), &&other},
+         &&loadb, &&get_prop, &&get_prop_addr, &&other, &&add, &&sub, &&mul, &&divide,
+         &&divide, &&call_s, &&call_n, X4(other), &&other},
         {&&jz, &&get_sibling, &&get_child, &&get_parent, &&get_prop_len, &&inc, &&dec, &&other,
          &&call_s, X2(other), &&ret, &&jump, &&other, &&load, &&call_n, X8(other), X8(other)},
         {&&rtrue, &&rfalse, X4(other), X2(other), &&ret_popped, X4(other), X2(other), &&other,
@@ -270,6 +270,12 @@ mul:
     FETCH(a, 0);
     FETCH(b, 1);
     STORE_NEXT((unsigned)a * b);
+divide:
+    FETCH(a, 0);
+    FETCH(b, 1);
+    /* The interpreter would report a division by zero, then do it, and the process would die. */
+    if (b == 0) goto halt;
+    STORE_NEXT((ip->op & 31) == 0x17 ? (int16_t)a / (int16_t)b : (int16_t)a % (int16_t)b);
 
     /* One operand. */
 jz:
@@ -314,7 +320,7 @@ ret:
     FETCH(result, 0);
     goto leave;
 jump:
-    if (!--left) goto endless;
+    if (!--left) goto halt;
     if (ip->jump) GO(ip->jump);
     {
         const int fixed = ip->kind[0] == CONSTANT;
@@ -384,7 +390,7 @@ enter: {
     byte locals;
     const int n = ip->count;
     insn *caller = ip;
-    if (!--left) goto endless;
+    if (!--left) goto halt;
     for (int k = 0; k < n; k++) FETCH(arguments[k], k);
     if (arguments[0] == 0) {
         if (thrown) NEXT();
@@ -467,7 +473,7 @@ other:
     frames = *e->frame_count;
     GO(FIND((uint32_t)(*e->pc - m)));
 
-endless:
+halt:
     *e->halted = 1;
 stop:
     *e->pc = m + ip->at;

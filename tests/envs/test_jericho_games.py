@@ -56,6 +56,7 @@ def test_the_table_needs_no_jericho() -> None:
     subprocess.run([sys.executable, "-c", script], check=True)
 
 
+@pytest.mark.data
 def test_without_jericho_the_error_is_the_command_that_installs_it() -> None:
     path = _real("zork1")
     script = (
@@ -65,7 +66,7 @@ def test_without_jericho_the_error_is_the_command_that_installs_it() -> None:
         "try:\n"
         f"    JerichoEnv('zork1', story={str(path)!r})\n"
         "except ConfigError as error:\n"
-        "    assert \"pip install 'pz-envs[jericho]'\" in str(error), error\n"
+        '    assert "pip install \'jericho" in str(error), error\n'
         "else:\n"
         "    raise AssertionError('no error')\n"
     )
@@ -108,6 +109,7 @@ def test_a_file_that_is_no_story_is_a_data_error(
     assert ZORK1.md5 in str(caught.value)
 
 
+@pytest.mark.data
 def test_a_damaged_copy_of_the_right_story_is_a_data_error(tmp_path: Path) -> None:
     data = bytearray(_real("zork1").read_bytes())
     damaged = tmp_path / "zork1.z5"
@@ -128,6 +130,7 @@ def test_a_path_that_cannot_be_read_is_a_data_error(story: str) -> None:
         JerichoEnv("zork1", story=story)
 
 
+@pytest.mark.data
 def test_the_right_story_is_accepted_under_any_name(tmp_path: Path) -> None:
     copy = tmp_path / "tw-odd name.bin"
     copy.write_bytes(_real("zork1").read_bytes())
@@ -147,6 +150,7 @@ def test_a_story_that_is_nowhere_names_what_to_do(
         JerichoEnv("detective")
 
 
+@pytest.mark.data
 def test_the_mit_release_stands_in_for_a_missing_zork1(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
