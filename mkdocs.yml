@@ -28,7 +28,8 @@ plugins:
             docstring_options: {warnings: false}
             docstring_section_style: list
             show_root_heading: true
-            show_root_full_path: false
+            show_root_full_path: true
+            heading_level: 3
             show_source: false
             show_signature_annotations: true
             separate_signature: true
@@ -100,6 +101,7 @@ nav:
       - The memory plan: memory.md
   - Reference:
       - Architecture: architecture.md
+      - Upgrading: upgrading.md
       - pz_envs: api/envs.md
       - pz_agents: api/agents.md
       - pz_bench: api/bench.md

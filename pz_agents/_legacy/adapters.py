@@ -1,4 +1,4 @@
-"""Translates the calls and members of release 85e0d64 in ``pz_agents``.
+"""Translates the calls and members of earlier releases in ``pz_agents``.
 
 This file is imported while the modules that it adapts are, so it imports them inside functions.
 """
@@ -83,6 +83,17 @@ def init_template(function: Function, /, *args: Any, **kwargs: Any) -> None:
     function(*args, **kwargs)
 
 
+def play_episodes(
+    function: Function, /, *args: Any, make_env: Any = None, limits: Any = None, **kwargs: Any
+) -> Any:
+    """Take a call without ``make_env`` or ``limits``, which the signature of bd5dc47 allowed."""
+    from pz_agents.rollout.episode import Limits
+    from pz_envs import catalog
+
+    kwargs |= {"make_env": make_env or catalog.make_env, "limits": limits or Limits()}
+    return function(*args, **kwargs)
+
+
 def lease(
     function: Function, store: Any, /, *args: Any, played: range | None = None, **kwargs: Any
 ) -> Any:
@@ -127,7 +138,7 @@ def train(
 
 def _read_epochs(settings: Any) -> float | None:
     """Return the passes over the data that the run's steps make; None without data."""
-    from pz_agents.training.mixture import load_mixture
+    from pz_agents.data.mixture import load_mixture
 
     if not settings.datasets:
         return None

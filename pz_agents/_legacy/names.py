@@ -12,6 +12,7 @@ MODULES = {
     "pz_agents.prompting.templates": "pz_agents.prompting.conversation",
     "pz_agents.sdk.protocols": "pz_agents.protocols",
     "pz_agents.sdk.types": "pz_agents.types",
+    "pz_agents.training.mixture": "pz_agents.data.mixture",
 }
 
 _TRAIN = "pz_agents.training.run:train"
@@ -42,6 +43,11 @@ MOVED = {
     "pz_agents.prompting.fewshot:Seen": "pz_agents.prompting.agents:ExampleTurn",
     "pz_agents.prompting.react:as_tagged": "pz_agents.prompting.agents:tag_reply",
     "pz_agents.prompting.templates:spelled_out": "pz_agents.prompting.conversation:spell_command",
+    "pz_agents.training.mixture:DATA_ENV": "pz_agents.data.settings:DATA_ENV",
+    "pz_agents.training.mixture:DataEnv": "pz_agents.data.env:DataEnv",
+    "pz_agents.training.mixture:DataSource": "pz_agents.data.settings:DataSource",
+    "pz_agents.training.mixture:env_row": "pz_agents.data.env:env_row",
+    "pz_agents.training.mixture:read_rows": "pz_agents.data.table:read_rows",
     "pz_agents.training.settings:FREE_TO_CHANGE": f"{_SETTINGS}.free",
     f"{_PPO}.actor_learning_rate": f"{_PPO}.learning_rate",
     f"{_PPO}.custom_reward_fn": f"{_PPO}.reward_function",
@@ -77,6 +83,9 @@ REBUILT = {
     ),
     "pz_agents.sdk:Learner": _LEARNER,
     "pz_agents.sdk.protocols:Learner": _LEARNER,
+    "pz_agents.search.planner:C_BASE": ("stand_ins:C_BASE", "SearchSettings.c_base"),
+    "pz_agents.search.planner:NOISE_ALPHA": ("stand_ins:NOISE_ALPHA", "PriorSettings.noise_alpha"),
+    "pz_agents.training.settings:EARLIER": ("stand_ins:EARLIER", "TrainSettings.identity()"),
     "pz_agents.training.settings:RuntimeName": ("stand_ins:RuntimeName", "TrainSettings.runtime"),
     "pz_agents.training.settings:resolved": ("stand_ins:resolved", "settings.resolved()"),
     f"{_PPO}.total_num_nodes": ("adapters:unset", "`engines` and `learner_ranks`"),
@@ -103,6 +112,7 @@ CALLS = {
     "pz_agents.models.openai:ServerSettings.__new__": "adapters:new_server_settings",
     "pz_agents.models.openai:parse_spec": "adapters:parse_openai_spec",
     "pz_agents.prompting.conversation:Template.__init__": "adapters:init_template",
+    "pz_agents.prompting.reflection:Reflexion.play_episodes": "adapters:play_episodes",
     "pz_agents.rollout.store:ExperienceStore.lease": "adapters:lease",
     _TRAIN: "adapters:train",
     "pz_agents.worldmodel.network:Block.forward": "adapters:block_forward",

@@ -1,4 +1,4 @@
-"""Names of release 85e0d64 that ``pz_agents`` no longer has, built from their successors."""
+"""Names of earlier releases that ``pz_agents`` no longer has, built from their successors."""
 
 from __future__ import annotations
 
@@ -10,6 +10,10 @@ import pydantic
 
 from pz_agents.types import Trajectory
 from pz_envs.errors import ConfigError
+
+C_BASE = 19652.0
+NOISE_ALPHA = 0.3
+EARLIER = frozenset({"plateau_patience", "kl_horizon"})
 
 
 @runtime_checkable

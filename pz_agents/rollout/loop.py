@@ -423,6 +423,8 @@ def _batched(
     except Exception as error:  # an agent is foreign code: its fault is one episode's alone
         if len(items) == 1:
             return [error]
+        answers = None
+    if answers is None:  # outside the handler, so that each traceback shows its own error alone
         return [answer for item in items for answer in _batched(call, [item])]
     if len(answers) != len(items):
         raise AgentError(

@@ -135,6 +135,8 @@ class Forwarder:
             if target is not None:
                 warn_old(_dotted(place), _dotted(target))
                 return resolve(target)
+            if f"{module.__name__}.{name}" in tables.MODULES:
+                return importlib.import_module(f"{module.__name__}.{name}")
             if name == "__all__" and "__file__" not in vars(module):
                 moved = _public_names(importlib.import_module(successor)) if successor else []
                 return sorted({*names, *moved})
