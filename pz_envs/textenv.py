@@ -270,8 +270,13 @@ class TextEnv(gymnasium.Env[str, str]):
         Raises:
             ConfigError: one of pz's own families has no such option; the episode goes on.
         """
-        self._check_options(options or {})
-        self._outcome = None  # a reset that fails, or is interrupted, leaves no episode
+        # A reset that fails, or is interrupted, leaves no episode.
+        running, self._outcome = self._outcome, None
+        try:
+            self._refuse_unknown_options(options or {})
+        except ConfigError:
+            self._outcome = running
+            raise
         seed = None if seed is None else int(seed)
         super().reset(seed=seed)
         tasks = None if self.task_range is None else len(self.task_range)
@@ -430,8 +435,8 @@ class TextEnv(gymnasium.Env[str, str]):
 
     # Internals.
 
-    def _check_options(self, options: Mapping[str, Any]) -> None:
-        allowed = self._reset_options
+    def _refuse_unknown_options(self, options: Mapping[str, Any]) -> None:
+        allowed = type(self)._reset_options
         if allowed is None:
             return
         if not isinstance(options, Mapping):

@@ -55,9 +55,6 @@ _MOST_UNREAD_BYTES = 16 << 20
 
 _CLOSE_NORMAL, _CLOSE_POLICY = 1000, 1008  # RFC 6455, 7.4.1
 
-_TEXT = 0x81
-_LONGER = 126
-
 _TEXT = {"type": "string"}
 _SCHEMA = {
     "action": {"type": "object", "properties": {"text": _TEXT}, "required": ["text"]},
@@ -218,7 +215,7 @@ class _Conversation:
     def __init__(self, socket: WebSocket, session: Session) -> None:
         self._socket = socket
         self._session = session
-        self._outbox: asyncio.Queue[bytes | int] = asyncio.Queue()  # a number is a close code
+        self._outbox: asyncio.Queue[str | int] = asyncio.Queue()  # a number is a close code
         self._unread_bytes = 0
 
     async def run(self) -> None:
@@ -250,22 +247,26 @@ class _Conversation:
                     f"more than {_MOST_UNREAD_BYTES:,} bytes of answers are unread, so the "
                     "session is ended. Read the answers while you send"
                 )
-                self._outbox.put_nowait(_error_message(MessageError("SESSION_ERROR", problem)))
+                self._post(_error_message(MessageError("SESSION_ERROR", problem)))
                 self._outbox.put_nowait(_CLOSE_POLICY)
                 return True
             reply = await self._reply(message)
             if reply is None:
                 self._outbox.put_nowait(_CLOSE_NORMAL)
                 return True
-            self._unread_bytes += len(reply)
-            self._outbox.put_nowait(reply)
+            self._post(reply)
             await asyncio.sleep(0)  # the writer and other clients get their turn
         return False
 
+    def _post(self, reply: bytes) -> None:
+        text = reply.decode()  # a copy: orjson's bytes hold a buffer several times their length
+        self._unread_bytes += len(text)
+        self._outbox.put_nowait(text)
+
     async def _write(self) -> None:
         with contextlib.suppress(WebSocketDisconnect, RuntimeError):  # the connection has ended
-            while isinstance(reply := await self._outbox.get(), bytes):
-                await self._socket.send_text(reply.decode())
+            while isinstance(reply := await self._outbox.get(), str):
+                await self._socket.send_text(reply)
                 self._unread_bytes -= len(reply)
             await self._socket.close(reply)
 

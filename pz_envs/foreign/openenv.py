@@ -79,7 +79,7 @@ class OpenEnv(TextEnv):
         self._token = token
         self._timeout_s = timeout_s
         self._given_max = max_score or 0.0
-        self._reset_options = dict(reset_options or {})
+        self._sent_options = dict(reset_options or {})
         self._fields = _fields(self._schema())
         if field is not None:
             if field not in self._fields:
@@ -115,7 +115,7 @@ class OpenEnv(TextEnv):
 
     def _start(self, seed: int, options: Mapping[str, Any]) -> Outcome:
         given = {key: value for key, value in options.items() if key != "expert"}
-        message = {"seed": seed % 2**31, **self._reset_options, **given}
+        message = {"seed": seed % 2**31, **self._sent_options, **given}
         if self._socket is None:
             answer = self._open_session(message)
         else:

@@ -23,9 +23,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from pz_envs._records.sources import read_rows
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError
-from pz_envs.files import read_rows
 from pz_envs.webshop import catalogue
 from pz_envs.webshop.layout import VERSION, is_folder, open_folder
 from pz_envs.webshop.products import Product, Row, clean_products
@@ -151,7 +151,7 @@ def _build_published(
     rows = (
         # Its `pricing` is a list already, of which the original's text is `Price`.
         ({**row, "pricing": row["Price"]}, mined.get(row["asin"], {}), row.get("instructions", ()))
-        for _, row in islice(read_rows(items), num_products)
+        for row in islice(read_rows(items), num_products)
     )
     origin = "lexicon" if titles is None else "given"
     build_shop(clean_products(rows, nouns.get), target, name=PUBLISHED, nouns=origin)

@@ -86,10 +86,11 @@ def folder(golden: dict[str, Any], tmp_path_factory: pytest.TempPathFactory) -> 
 
 @pytest.fixture(autouse=True)
 def _own_cache(tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: Any) -> None:
-    if request.node.get_closest_marker("data") is None:
+    if "golden" in request.fixturenames or request.node.get_closest_marker("data") is None:
         monkeypatch.setenv("PZ_CACHE", str(tmp_path / "cache"))
 
 
+@pytest.mark.data
 def test_text_commands_and_end_are_the_reference_engines(golden: dict[str, Any]) -> None:
     compared = 0
     for game, (name, data) in zip(golden["games"], _files(golden), strict=True):
@@ -106,6 +107,7 @@ def test_text_commands_and_end_are_the_reference_engines(golden: dict[str, Any])
     assert compared > 700
 
 
+@pytest.mark.data
 def test_the_golden_file_shows_all_task_types_both_wordings_and_most_verbs(
     golden: dict[str, Any],
 ) -> None:
@@ -120,6 +122,7 @@ def test_the_golden_file_shows_all_task_types_both_wordings_and_most_verbs(
     assert {"put", "move"} <= offered
 
 
+@pytest.mark.data
 def test_every_golden_game_is_won_by_its_walkthrough(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
     for index in range(len(env)):
@@ -133,11 +136,13 @@ def test_every_golden_game_is_won_by_its_walkthrough(folder: Path) -> None:
         assert env.expert_action() is None
 
 
+@pytest.mark.data
 def test_the_environment_passes_the_conformance_suite(folder: Path) -> None:
     report = check_env(lambda: ALFWorldEnv(source=str(folder)))
     assert {"going back", "expert", "fuzzed replies", "random action"} <= set(report.passed)
 
 
+@pytest.mark.data
 def test_extra_states_task_type_wording_and_engine(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
     wordings = set()
@@ -154,6 +159,7 @@ def test_extra_states_task_type_wording_and_engine(folder: Path) -> None:
     assert wordings <= {"put X in/on Y", "move X to Y"}
 
 
+@pytest.mark.data
 def test_the_older_wording_is_recognised(golden: dict[str, Any], tmp_path: Path) -> None:
     name, data = next(_files(golden))
     older = data["grammar"].replace("move {o} to {r}", "put {o} in/on {r}")
@@ -164,6 +170,7 @@ def test_the_older_wording_is_recognised(golden: dict[str, Any], tmp_path: Path)
     assert env.reset(seed=0)[1]["extra"]["wording"] == "put X in/on Y"
 
 
+@pytest.mark.data
 def test_every_game_takes_both_published_wordings_and_lists_its_own(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
     seen = set()
@@ -187,6 +194,7 @@ def test_every_game_takes_both_published_wordings_and_lists_its_own(folder: Path
     assert seen == {"move", "put"}
 
 
+@pytest.mark.data
 def test_an_inadmissible_command_is_an_invalid_step_and_changes_nothing(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
     _, before = env.reset(seed=1)
@@ -197,6 +205,7 @@ def test_an_inadmissible_command_is_an_invalid_step_and_changes_nothing(folder: 
     assert env.step("look")[4]["valid"]
 
 
+@pytest.mark.data
 def test_off_the_walkthrough_the_expert_still_wins(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
     for index in range(len(env)):
@@ -212,6 +221,7 @@ def test_off_the_walkthrough_the_expert_still_wins(folder: Path) -> None:
         assert info["success"], info["task_id"]
 
 
+@pytest.mark.data
 def test_a_snapshot_restores_the_household_in_another_environment(folder: Path) -> None:
     env, other = ALFWorldEnv(source=str(folder)), ALFWorldEnv(source=str(folder))
     rng = random.Random(5)
@@ -234,6 +244,7 @@ def test_a_snapshot_restores_the_household_in_another_environment(folder: Path) 
         assert other.snapshot() == saved
 
 
+@pytest.mark.data
 def test_a_snapshot_of_a_game_that_is_not_here_is_refused(folder: Path, tmp_path: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
     games = sorted((folder / "train").iterdir())
@@ -245,6 +256,7 @@ def test_a_snapshot_of_a_game_that_is_not_here_is_refused(folder: Path, tmp_path
         ALFWorldEnv(source=str(tmp_path / "one")).restore(env.snapshot())
 
 
+@pytest.mark.data
 def test_the_seed_or_the_index_picks_the_game(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder))
     names = [env.reset(options={"index": index})[1]["task_id"] for index in range(len(env))]
@@ -256,6 +268,7 @@ def test_the_seed_or_the_index_picks_the_game(folder: Path) -> None:
             env.reset(options={"index": index})
 
 
+@pytest.mark.data
 def test_task_types_narrow_the_games(folder: Path) -> None:
     chosen = ALFWorldEnv(source=str(folder), task_types="look_at_obj_in_light")
     assert 0 < len(chosen) < len(ALFWorldEnv(source=str(folder)))
@@ -266,6 +279,7 @@ def test_task_types_narrow_the_games(folder: Path) -> None:
         ALFWorldEnv(source=str(folder), task_types=["pick_two_obj"])
 
 
+@pytest.mark.data
 def test_commands_are_listed_only_when_asked_for(folder: Path) -> None:
     env = ALFWorldEnv(source=str(folder), admissible_commands=False)
     assert env.reset(seed=0)[1]["admissible_commands"] is None
@@ -274,6 +288,7 @@ def test_commands_are_listed_only_when_asked_for(folder: Path) -> None:
     assert env.step(command)[4]["valid"]
 
 
+@pytest.mark.data
 def test_an_archive_and_a_folder_give_the_same_games(folder: Path, tmp_path: Path) -> None:
     packed, zipped = tmp_path / "games.tar.xz", tmp_path / "games.zip"
     files = sorted(folder.rglob("*.tw-pddl"), reverse=True)
@@ -300,6 +315,7 @@ def test_an_archive_and_a_folder_give_the_same_games(folder: Path, tmp_path: Pat
             load_games("train", str(path))
 
 
+@pytest.mark.data
 def test_what_alfworld_download_left_is_found(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -313,20 +329,19 @@ def test_what_alfworld_download_left_is_found(
 def test_without_any_data_generated_games_stand_in_and_say_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    from pz_envs.alfworld import games
-
     monkeypatch.setenv("PZ_DATA", str(tmp_path))
     monkeypatch.setenv("ALFWORLD_DATA", str(tmp_path))
-    games._warn_generated.cache_clear()
+    monkeypatch.setattr("pz_envs._editions._told", set())
     for split in ("train", "valid_seen", "valid_unseen"):
         assert missing_games(split) is None  # type: ignore[arg-type]
         env = ALFWorldEnv(split=split)  # type: ignore[arg-type]
         _, info = env.reset(seed=3)
         assert info["extra"]["generated"]
         assert info["task_id"].endswith(f"/{split}")
-    assert caplog.text.count("generated households stand in") == 1
+    assert caplog.text.count("Stand-in: Households that pz generates") == 1
 
 
+@pytest.mark.data
 def test_unsolvable_games_are_left_out(golden: dict[str, Any], tmp_path: Path) -> None:
     for number, (_, data) in enumerate(_files(golden)):
         path = tmp_path / "pick_and_place_simple-Mug-None-Desk-1" / str(number) / "game.tw-pddl"
@@ -335,6 +350,7 @@ def test_unsolvable_games_are_left_out(golden: dict[str, Any], tmp_path: Path) -
     assert len(ALFWorldEnv(source=str(tmp_path))) == 1
 
 
+@pytest.mark.data
 def test_a_second_start_reads_only_the_cache(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -371,6 +387,7 @@ def test_a_broken_game_file_is_named(tmp_path: Path, content: str, named: str) -
         ALFWorldEnv(source=str(tmp_path))
 
 
+@pytest.mark.data
 @pytest.mark.parametrize(
     ("key", "old", "new", "named"),
     [
@@ -392,6 +409,7 @@ def test_a_broken_or_dangerous_file_is_refused_by_name(
         ALFWorldEnv(source=str(tmp_path)).reset(seed=0)
 
 
+@pytest.mark.data
 @pytest.mark.parametrize(
     ("key", "old", "new", "named"),
     [
@@ -415,6 +433,7 @@ def test_what_the_native_engine_does_not_cover_is_found_when_a_game_is_opened(
     assert named in opened.not_covered
 
 
+@pytest.mark.data
 def test_missing_games_name_what_is_allowed(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

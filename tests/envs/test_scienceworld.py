@@ -88,6 +88,7 @@ def _engines() -> set[int]:
 # The table.
 
 
+@pytest.mark.data
 def test_the_table_agrees_with_the_published_splits() -> None:
     path = find_file("scienceworld", "tasks_and_splits.json.gz")
     if path is None:

@@ -33,7 +33,7 @@ AGAIN = "begin again"
             {"isolated": True},
             ["north", "look", "west", "open mailbox", "north"],
             "abbacd",
-            marks=needs_zork,
+            marks=[needs_zork, pytest.mark.data],
         ),
     ],
 )
