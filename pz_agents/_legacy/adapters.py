@@ -165,7 +165,7 @@ def _read_foundation(settings: Any) -> Any:
 
 
 def _algorithm(settings: Any) -> str:
-    kind = settings if isinstance(settings, type) else type(settings)
+    kind: Any = settings if isinstance(settings, type) else type(settings)
     return str(kind.model_fields["algorithm"].default)
 
 

@@ -83,6 +83,14 @@ def _needs_three_arguments(launch: Function) -> bool:
     return False
 
 
+def init_result(function: Function, /, *args: Any, **kwargs: Any) -> None:
+    """Take ``versions`` and ``data``, as in ``dataclasses.replace(result, data=...)``."""
+    for name in kwargs.keys() & {"versions", "data"}:
+        warn_old(f"CellResult({name}=)", f"identity={{{name!r}: ...}}")
+        kwargs["identity"] = {**kwargs.get("identity", {}), name: kwargs.pop(name)}
+    function(*args, **kwargs)
+
+
 def init_score(function: Function, /, *args: Any, **kwargs: Any) -> None:
     """Take ``episodes`` and what follows it at the position where ``cut_replies`` stands now."""
     # There stood a count and an integer; now there stand a share and a tuple.

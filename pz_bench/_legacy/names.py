@@ -54,4 +54,5 @@ CALLS = {
     "pz_bench.runner:run_jobs": "adapters:run_jobs",
     "pz_bench.scores:Score.__init__": "adapters:init_score",
     "pz_bench.scores:compare": "adapters:compare",
+    "pz_bench.store:CellResult.__init__": "adapters:init_result",
 }

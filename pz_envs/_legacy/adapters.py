@@ -58,7 +58,8 @@ def find_file(function: Function, /, *args: Any, **kwargs: Any) -> Any:
 def new_data_file(function: Function, /, *args: Any, **kwargs: Any) -> Any:
     """Take ``rows``, the number of Countdown puzzles to keep of a Parquet file."""
     if len(args) == 5 and isinstance(args[4], int):
-        args, kwargs = args[:4], {"rows": args[4]}
+        kwargs["rows"] = args[4]
+        args = args[:4]
     if "rows" in kwargs:
         from pz_envs.countdown.puzzles import jsonl_from_parquet
 

@@ -280,6 +280,7 @@ def test_a_store_is_read_shown_and_compared_by_its_old_names(runs):
     result_class = old("pz_bench.cell:CellResult")
     result = result_class(shown.spec, "done", episodes=shown.episodes, versions={"a": "1"})
     assert (result.status, result.versions) == ("done", {"a": "1"})
+    assert dataclasses.replace(result, data={"b": "2"}).data == {"b": "2"}
     assert isinstance(shown, result_class)
     assert old("pz_bench.store:CellFile")("id", shown.spec, {}).id == "id"
     found = scores.compare([shown], [other], "success")
