@@ -1,8 +1,9 @@
 """Language models behind one protocol: from a short text to a model, and what its weights are.
 
-A spec is ``tiny``, ``smollm2``, a ``save_pretrained`` folder, a ``.gguf`` file,
-``ORGANISATION/NAME`` on the Hugging Face hub,
-``openai:MODEL@URL``, ``vllm:`` or ``supervised:`` before one of these, or ``scripted:REPLY|REPLY``.
+A spec is ``tiny``, ``smollm2``, a ``save_pretrained`` folder, a training run's folder, a ``.gguf``
+file, ``ORGANISATION/NAME`` on the Hugging Face hub, ``openai:MODEL@URL``, ``vllm:`` or
+``supervised:`` before one of these, or ``scripted:REPLY|REPLY``. Arguments of the chat template
+follow a question mark: ``Qwen/Qwen3-8B?enable_thinking=false``.
 Importing this package imports neither torch nor transformers; loading a model does.
 """
 
@@ -10,9 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import re
-import tempfile
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -20,9 +19,22 @@ from urllib.parse import parse_qsl, quote, unquote_plus
 
 from pz_agents.config import AnySettings, parse_settings
 from pz_agents.errors import ModelError, WrongModelError
+from pz_agents.models._folders import (
+    ADAPTER_CONFIG,
+    FORMAT_FILE,
+    find_policy,
+    folder_label,
+    has_weights,
+    holds_model,
+    is_adapter,
+    is_run,
+    read_config,
+)
+from pz_agents.models._template_arguments import separate_options, split_arguments
 from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel, Message
+from pz_envs._formats import FORMAT_VERSION
 from pz_envs.catalog import load_object
-from pz_envs.datasets import files_below, hash_file
+from pz_envs.datasets import cache_dir, files_below, hash_file
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.imports import pause_gc
 
@@ -78,8 +90,8 @@ KINDS: Mapping[str, Kind] = {
 """A model server is a file here, with a subclass of ``ChatModel``, and a row in this table."""
 
 _ALLOWED = (
-    "Allowed: `tiny`, `smollm2`, a folder that save_pretrained wrote, a .gguf file, "
-    "`Organisation/Name` of the Hugging Face hub, "
+    "Allowed: `tiny`, `smollm2`, a folder that save_pretrained wrote, a run's folder, "
+    "a .gguf file, `Organisation/Name` of the Hugging Face hub, "
     f"{', '.join(f'`{kind.form}`' for kind in KINDS.values())}"
 )
 NAMED = ("tiny", "smollm2")
@@ -89,7 +101,6 @@ _TINY = "c6d536b8212b4ed3"
 """Identity of the weights in ``tiny_model``; other weights need another one."""
 
 _HUB_ID = re.compile(r"[A-Za-z0-9][\w.-]*/[A-Za-z0-9][\w.-]*")
-_ADAPTER = "adapter_config.json"
 _BASE = "base_model_name_or_path"
 
 
@@ -110,12 +121,24 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
         return model
     from pz_agents.models.transformers import TransformersModel
 
-    name = spec if spec in NAMED else Path(spec).stem if spec.endswith(".gguf") else None
-    return TransformersModel(model_folder(spec), device=device, name=name)
+    folder, arguments = model_folder(spec), split_arguments(spec)[1]
+    name = name_model(spec, folder)
+    return TransformersModel(folder, device=device, name=name, template_arguments=arguments)
+
+
+def name_model(spec: str, folder: Path) -> str:
+    """Return what a table calls the local model ``spec``, whose weights are in ``folder``."""
+    name = split_arguments(spec)[0]
+    if name in NAMED or is_hub_id(name):
+        return spec
+    label = Path(name).stem if name.endswith(".gguf") else folder_label(folder.resolve())
+    return label + spec.removeprefix(name)
 
 
 def parse_name(spec: str, options: type[AnySettings]) -> tuple[str, AnySettings]:
     """Return what ``KIND:NAME?option=value&option=value`` names, and its options.
+
+    Behind ``vllm:`` the name keeps the arguments that are for the chat template.
 
     Args:
         spec: a model's whole name.
@@ -128,6 +151,9 @@ def parse_name(spec: str, options: type[AnySettings]) -> tuple[str, AnySettings]
     name, _, query = rest.partition("?")
     if not name:
         raise ModelError(f"`{spec}` names no model. Write {KINDS[kind].form}")
+    if kind == "vllm":
+        query, arguments = separate_options(query, options.model_fields)
+        name += f"?{arguments}" if arguments else ""
     try:
         return name, parse_settings(options, dict(parse_qsl(query, keep_blank_values=True)), spec)
     except ConfigError as error:
@@ -161,8 +187,14 @@ def model_identity(spec: str) -> str:
         if not options:
             return _hash(spec)
         return _hash(kind, model_identity(parse_name(spec, load_object(options))[0]))
-    if is_hub_id(spec):
-        return _hash("hub", spec, _revision(spec))
+    name, arguments = split_arguments(spec)
+    if arguments:
+        return _hash(model_identity(name), json.dumps(arguments, sort_keys=True))
+    if is_hub_id(name):
+        return _hash("hub", name, _revision(name))
+    folder = Path(name).expanduser()
+    if is_run(folder) and not holds_model(folder / "policy"):
+        return _folder_hash(folder)  # an agent may read more of it than a language model
     return _folder_hash(model_folder(spec))
 
 
@@ -171,10 +203,10 @@ def _folder_hash(folder: Path) -> str:
     parts = [
         f"{name}={hash_file(path)}"
         for name, path in files_below(folder)
-        if path.suffix != ".md" and name != _ADAPTER
+        if path.suffix != ".md" and name not in (ADAPTER_CONFIG, FORMAT_FILE)
     ]
-    if (folder / _ADAPTER).is_file():
-        config = json.loads((folder / _ADAPTER).read_text("utf-8"))
+    if is_adapter(folder):
+        config = read_config(folder / ADAPTER_CONFIG)
         base = config.pop(_BASE, None)
         parts += [json.dumps(config, sort_keys=True), model_identity(str(base)) if base else ""]
     return _hash("folder", *parts)
@@ -202,12 +234,17 @@ def change_folder(spec: str, change: Callable[[str], str]) -> str:
             lambda found: quote(change(unquote_plus(found[0]))),
             spec,
         )
-    return spec if spec in NAMED or kind in KINDS or is_hub_id(spec) else change(spec)
+    name = spec if kind in KINDS else split_arguments(spec)[0]
+    if name in NAMED or kind in KINDS or is_hub_id(name):
+        return spec
+    return change(name) + spec.removeprefix(name)
 
 
 def is_hub_id(spec: str) -> bool:
     """Return whether ``spec`` names a model of the Hugging Face hub: of its form and no folder."""
-    return _HUB_ID.fullmatch(spec) is not None and not Path(spec).is_dir()
+    name = spec.partition("?")[0]
+    is_file = name.endswith(".gguf")
+    return _HUB_ID.fullmatch(name) is not None and not is_file and not Path(name).is_dir()
 
 
 def untrainable(name: str) -> str:
@@ -224,33 +261,47 @@ def tiny_folder() -> Path:
     return Path(__file__).with_name("tiny_model")
 
 
-def model_folder(spec: str) -> Path:
-    """Return where the weights lie: the folder itself, or the hub's copy in the local cache.
+def model_folder(spec: str, *, weights: bool = True) -> Path:
+    """Return where the weights lie: the folder itself, a run's policy, or the hub's local copy.
 
     Nothing is downloaded: a study of 7B models should not begin with a surprise.
+
+    Args:
+        spec: a local model, with or without template arguments.
+        weights: False accepts a copy from the hub whose weights are not downloaded.
 
     Raises:
         ModelError: there is no such folder, or the model was never downloaded; the message has
             the command that does it.
     """
+    spec = split_arguments(spec)[0]
     if spec == "tiny":
         return tiny_folder()
     if spec == "smollm2" or spec.endswith(".gguf"):
         from pz_agents.models import gguf
 
-        return gguf.smollm2_folder() if spec == "smollm2" else gguf.convert_gguf(Path(spec))
+        file = Path(spec).expanduser()
+        return gguf.smollm2_folder() if spec == "smollm2" else gguf.convert_gguf(file)
     if is_hub_id(spec):
         from huggingface_hub import snapshot_download
         from huggingface_hub.errors import LocalEntryNotFoundError
 
         try:
-            return Path(snapshot_download(spec, local_files_only=True))
+            folder = Path(snapshot_download(spec, local_files_only=True))
         except LocalEntryNotFoundError:
             raise WrongModelError(
                 f"No folder {spec}, and no model of that name in the Hugging Face cache. "
                 f"Get it: hf download {spec}"
             ) from None
+        if weights and not has_weights(folder):
+            raise WrongModelError(
+                f"The Hugging Face cache has files of {spec}, but not all of its weights. "
+                f"Get it: hf download {spec}"
+            )
+        return folder
     folder = Path(spec).expanduser()
+    if is_run(folder):
+        return find_policy(folder)
     if not any((folder / name).is_file() for name in ("config.json", "adapter_config.json")):
         raise WrongModelError(
             f"No model `{spec}`.{did_you_mean(spec, NAMED)} {_ALLOWED}"
@@ -259,32 +310,34 @@ def model_folder(spec: str) -> Path:
     return folder
 
 
-def merge_adapter(folder: Path) -> Path:
+def merge_adapter(folder: Path, parent: Path | None = None) -> Path:
     """Return a folder with the whole weights of the model in ``folder``, to train on from.
 
-    An adapter is added to its base once, into a folder beside it. Any other folder is returned.
+    An adapter is added to its base once, into a folder in ``parent`` (None: beside the adapter).
+    Any other folder is returned.
     """
-    if not (folder / _ADAPTER).is_file():
+    if not is_adapter(folder):
         return folder
-    merged = folder.with_name(f"merged-{_folder_hash(folder)}")
-    if not merged.is_dir():
-        from pz_agents.models.transformers import HOST, TransformersModel
+    from pz_agents.models._merging import needs_only_weights, write_merged
 
-        base = json.loads((folder / _ADAPTER).read_text("utf-8"))[_BASE]
-        model = TransformersModel(model_folder(base), device=HOST)
-        model.load_weights(folder)
-        with tempfile.TemporaryDirectory(dir=folder.parent) as scratch:
-            model.save(Path(scratch, "model"))
-            if not merged.is_dir():  # else another process was quicker
-                Path(scratch, "model").rename(merged)
+    # Earlier formats merged all other adapters wrongly, so their folders are not used again.
+    version = "" if needs_only_weights(folder) else f".v{FORMAT_VERSION}"
+    merged = (parent or folder.parent) / f"merged-{_folder_hash(folder)}{version}"
+    if not merged.is_dir():
+        write_merged(folder, merged)
     return merged
 
 
 def starting_model(spec: str) -> str:
-    """Return what a training run loads for ``spec``: of an adapter's folder, the merged weights."""
-    folder = Path(spec).expanduser()
-    is_adapter = spec not in NAMED and os.path.isfile(folder / _ADAPTER)
-    return str(merge_adapter(folder.resolve())) if is_adapter else spec
+    """Return what a training run loads for ``spec``: of an adapter, the merged weights."""
+    if spec.partition(":")[0] in KINDS:
+        return spec
+    name = split_arguments(spec)[0]
+    folder = model_folder(name)
+    if not is_adapter(folder):
+        return spec
+    parent = cache_dir() / "models" if is_hub_id(name) else None
+    return f"{merge_adapter(folder.resolve(), parent)}{spec.removeprefix(name)}"
 
 
 def _hash(*parts: str) -> str:

@@ -6,6 +6,7 @@ is trained with arguments has them in a file in its folder, so that it is asked 
 
 from __future__ import annotations
 
+import difflib
 import json
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -41,6 +42,14 @@ def split_arguments(spec: str) -> tuple[str, dict[str, Any]]:
             )
         arguments[key] = parse_value(value)
     return name, arguments
+
+
+def separate_options(query: str, options: Collection[str]) -> tuple[str, str]:
+    """Split ``query`` into a server's ``options``, misspelt ones too, and template arguments."""
+    parts: dict[bool, list[str]] = {True: [], False: []}
+    for pair in filter(None, query.replace("?", "&").split("&")):
+        parts[bool(difflib.get_close_matches(pair.partition("=")[0], options))].append(pair)
+    return "&".join(parts[True]), "&".join(parts[False])
 
 
 def parse_value(text: str) -> Any:

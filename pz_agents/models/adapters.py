@@ -20,16 +20,15 @@ from torch import Tensor
 from transformers.pytorch_utils import Conv1D
 
 from pz_agents.errors import ModelError
+from pz_agents.models._folders import ADAPTER_CONFIG as ADAPTER_CONFIG
 from pz_agents.models.architecture import FAILURES
 from pz_envs.errors import require
-
-ADAPTER_CONFIG = "adapter_config.json"
-"""The file that tells an adapter's folder from a whole model's."""
 
 SCALE = 2
 """The adapter's output is multiplied by this (peft's ``lora_alpha`` over the rank)."""
 
 _NAME = "default"
+_TRAINED = ("lora_", ".modules_to_save.", ".trainable_tokens_delta.")
 
 
 def add_adapter(network: Any, rank: int | Mapping[str, Any], seed: int) -> None:
@@ -53,8 +52,8 @@ def add_adapter(network: Any, rank: int | Mapping[str, Any], seed: int) -> None:
         torch.manual_seed(seed)
         network.add_adapter(config, adapter_name=_NAME)
     for name, parameter in network.named_parameters():
-        parameter.requires_grad_("lora_" in name)
-        if "lora_" in name:
+        parameter.requires_grad_(any(part in name for part in _TRAINED))
+        if parameter.requires_grad:
             parameter.data = parameter.data.float()
 
 
@@ -122,27 +121,102 @@ def merged_state(network: Any) -> dict[str, Tensor]:
 
     The names are those of the architecture without an adapter; ``network`` is not changed. A
     network without one gives its own. The sums are in the host's memory, so that no GPU holds the
-    weights twice.
+    weights twice. An adapter on one of two tied layers makes their weights differ.
+
+    Raises:
+        ModelError: the architecture has no place for a part of the adapter, such as a bias.
     """
     state = dict(network.state_dict())
     if not has_adapter(network):
         return state
-    merged = {
-        name.replace(".base_layer", ""): tensor
-        for name, tensor in state.items()
-        if "lora_" not in name
+    layers = dict(_adapted_layers(network))
+    merged: dict[str, Tensor] = {}
+    for key, tensor in state.items():
+        parts = key.split(".")
+        names = (".".join(parts[:count]) for count in range(1, len(parts)))
+        name = next((name for name in names if name in layers), None)
+        if name is None:
+            merged[key] = tensor
+        elif layers[name] is not None:
+            weights = _merge_layer(name, layers[name])
+            merged |= {f"{name}.{part}": weight for part, weight in weights.items()}
+            layers[name] = None
+    return merged
+
+
+def _adapted_layers(module: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the outermost modules that peft has put into ``module``, with their names."""
+    from peft.tuners.tuners_utils import BaseTunerLayer
+    from peft.utils.other import AuxiliaryTrainingWrapper
+
+    for name, child in module.named_children():
+        if isinstance(child, BaseTunerLayer | AuxiliaryTrainingWrapper):
+            yield prefix + name, child
+        else:
+            yield from _adapted_layers(child, f"{prefix}{name}.")
+
+
+def _merge_layer(name: str, layer: Any) -> dict[str, Tensor]:
+    """Return the ``state_dict`` of the plain layer that computes what ``layer`` of peft does."""
+    from peft.tuners.lora import LoraLayer
+
+    if isinstance(layer, LoraLayer) and not (layer.lora_variant or any(layer.lora_bias.values())):
+        return _add_low_rank(layer)
+    dtype = next(layer.parameters()).dtype  # of the base layer, which comes first
+    copied = copy.deepcopy(layer).float()
+    try:
+        if hasattr(copied, "unload_and_optionally_merge_module"):
+            plain = copied.unload_and_optionally_merge_module(True, False, None)
+        else:
+            copied.merge()
+            plain = copied.get_base_layer()
+    except (*FAILURES, NotImplementedError) as error:
+        raise ModelError(f"The adapter on `{name}` cannot be merged into it: {error}") from error
+    return {
+        key: tensor.to("cpu", dtype if tensor.is_floating_point() else None)
+        for key, tensor in plain.state_dict().items()
     }
-    for name, module in network.named_modules():
+
+
+def _add_low_rank(layer: Any) -> dict[str, Tensor]:
+    """Return the ``state_dict`` of a layer with plain LoRA, B A being added to its weights."""
+    merged: dict[str, Tensor] = dict(layer.get_base_layer().state_dict())
+    # An adapter made elsewhere may be on a parameter of another name, or on several.
+    for module in layer.modules():
         if hasattr(module, "get_delta_weight"):
-            # An adapter made elsewhere may be on a parameter of another name, or on several.
             parameter = getattr(module, "parameter_name", "weight")
-            place = f"{name.replace('.base_layer', '')}.{parameter}"
-            weight = merged[place]
+            weight = merged[parameter]
             if weight.is_cpu and torch.cuda.is_available():
                 module = copy.deepcopy(module).cuda()  # a large model takes a CPU minutes
             change = module.get_delta_weight(_NAME).detach().float()
-            merged[place] = (weight.to(change.device).float() + change).to("cpu", weight.dtype)
+            merged[parameter] = (weight.to(change.device).float() + change).to("cpu", weight.dtype)
     return merged
+
+
+def differing_ties(network: Any, state: Mapping[str, Tensor]) -> list[str]:
+    """Return the parameters that ``network`` ties to an earlier one, but ``state`` does not."""
+    first: dict[int, str] = {}
+    differing = []
+    for name, parameter in network.named_parameters(remove_duplicate=False):
+        other = first.setdefault(id(parameter), name)
+        if other != name and name in state and not _equal(state[name], state[other]):
+            differing.append(name)
+    return differing
+
+
+def _equal(left: Tensor, right: Tensor) -> bool:
+    return left.data_ptr() == right.data_ptr() or torch.equal(left.cpu(), right.cpu())
+
+
+def untie_differing(network: Any, state: Mapping[str, Tensor]) -> None:
+    """Give each tied parameter of ``network`` its own memory if its values in ``state`` differ."""
+    for name in differing_ties(network, state):
+        owner, _, attribute = name.rpartition(".")
+        tied = network.get_parameter(name)
+        untied = torch.nn.Parameter(tied.detach().clone(), tied.requires_grad)
+        setattr(network.get_submodule(owner), attribute, untied)
+        network.config.tie_word_embeddings = False
+        network.config.get_text_config(decoder=True).tie_word_embeddings = False
 
 
 def check_state(name: str, shapes: Mapping[str, torch.Size], state: Mapping[str, Tensor]) -> None:

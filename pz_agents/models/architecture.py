@@ -90,9 +90,49 @@ def context_of(config: Any, tokenizer: Any) -> int:
     return min([*limits, int(tokenizer.model_max_length), _UNLIMITED])
 
 
+def vocabulary_of(network: Any) -> int:
+    """Return how many tokens a network has embeddings for, also under an adapter."""
+    embedding = network.get_input_embeddings()
+    return int(getattr(embedding, "num_embeddings", None) or embedding.weight.shape[0])
+
+
+def position_switch(network: Any) -> int | None:
+    """Return the most tokens that a network reads with its first set of position frequencies.
+
+    LongRoPE (Phi-3.5, Phi-4-mini) takes a second set for all tokens of a longer text, and for all
+    rows of its batch. None: the network has one set only.
+    """
+    config = getattr(network, "config", None)
+    if not hasattr(config, "get_text_config"):
+        return None
+    rope = getattr(config.get_text_config(decoder=True), "rope_parameters", None) or {}
+    for layer in (rope, *rope.values()):
+        if isinstance(layer, Mapping) and layer.get("rope_type") == "longrope":
+            return int(layer["original_max_position_embeddings"])
+    return None
+
+
+def split_at_switch(
+    network: Any, lengths: Sequence[int], batches: Sequence[NDArray[np.intp]]
+) -> list[NDArray[np.intp]]:
+    """Split ``batches`` of row indices so that none has rows on both sides of the position switch.
+
+    Args:
+        network: any module; see ``position_switch``.
+        lengths: [N] tokens of each row.
+        batches: the rows that would go together.
+    """
+    switch = position_switch(network)
+    if switch is None:
+        return list(batches)
+    long = np.asarray(lengths) > switch
+    sides = (side for rows in batches for side in (rows[long[rows]], rows[~long[rows]]))
+    return [side for side in sides if len(side)]
+
+
 def some_ids(network: Any, count: int) -> Tensor:
     """Return ``count`` different token ids [count] from the middle of the vocabulary."""
-    size = int(network.get_input_embeddings().num_embeddings)
+    size = vocabulary_of(network)
     ids: Tensor = (torch.arange(count, device=network.device) + size // 2) % size
     return ids
 
@@ -124,6 +164,21 @@ def reads_ahead(network: Any) -> bool:
     rows = torch.stack([ids[:8], torch.cat([ids[:7], ids[8:]])])
     first, second = network(rows, use_cache=False).logits[:, :7]
     return not agree(first, second, network.dtype, WRONG)
+
+
+@once
+def takes_batches(network: Any) -> bool:
+    """Return whether prompts of one length, sampled together, have the logits of a plain pass.
+
+    RWKV in transformers mixes up the states of a batch's rows.
+    """
+    rows = some_ids(network, 8).view(2, 4)
+    try:
+        found, tokens = _first_logits(network, rows, torch.ones_like(rows))
+    except FAILURES:
+        return False
+    whole = network(torch.cat([rows, tokens], dim=1), use_cache=False).logits
+    return agree(found, whole[:, 3:6], network.dtype, WRONG)
 
 
 @once
@@ -258,6 +313,9 @@ def score_candidates(network: Any, prefix: Ids, candidates: Sequence[Ids]) -> li
     """
     if not candidates:
         return []
+    switch = position_switch(network)
+    if switch is not None and len(prefix) <= switch < len(prefix) + max(map(len, candidates)) - 1:
+        return [score_whole(network, prefix, [candidate])[0] for candidate in candidates]
     if takes_tree_mask(network):
         return score_tree(network, prefix, candidates)
     score = score_expanded if shares_prefix(network) else score_whole
@@ -281,7 +339,7 @@ def takes_tree_mask(network: Any) -> bool:
 @once
 def keeps_conversations(network: Any) -> bool:
     """Return whether rows can go on together from cached beginnings of different lengths."""
-    return takes_tree_mask(network) and takes_padding(network)
+    return position_switch(network) is None and takes_tree_mask(network) and takes_padding(network)
 
 
 @once

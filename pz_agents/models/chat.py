@@ -300,11 +300,12 @@ class ChatTemplate:
                 strftime_now=_format_today,
             )
         except (TemplateError, TypeError, ValueError, LookupError) as error:
-            roles = [message["role"] for message in messages]
+            roles = [m["role"] + " (with tool_calls)" * ("tool_calls" in m) for m in messages]
             shown = roles if len(roles) <= 12 else [*roles[:6], "...", *roles[-5:]]
             raise ModelError(
                 f"The chat template in {self.name} refuses messages with the roles "
-                f"{', '.join(shown)}: {error}. Send them in the order and form that it asks for"
+                f"{', '.join(shown)}: {str(error).rstrip('.')}. Send them in the order and form "
+                "that it asks for"
             ) from error
         return text
 

@@ -15,6 +15,9 @@ import tempfile
 from pathlib import Path
 
 from pz_agents.errors import ModelError, WrongModelError
+from pz_agents.models._folders import FORMAT_FILE, read_config
+from pz_agents.models._gguf_positions import add_positions
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import require
 from pz_envs.files import sha256_file
@@ -86,10 +89,15 @@ def convert_gguf(file: Path) -> Path:
     """Return the folder with the model of a ``.gguf`` file, made when it is first asked for.
 
     Raises:
-        ModelError: transformers cannot read the file.
+        ModelError: there is no such file, transformers cannot read it, or it scales its positions
+            in an unknown way.
     """
-    folder = _folder_for(sha256_file(file))
+    if not file.is_file():
+        raise WrongModelError(f"No file {file}")
+    # Earlier formats dropped scaled positions. Their folders stay, for adapters that name them.
+    folder = _folder_for(sha256_file(file)).with_suffix(f".v{FORMAT_VERSION}")
     if folder.is_dir():
+        check_format(read_config(folder / FORMAT_FILE).get(FORMAT_KEY), folder)
         return folder
     require("gguf", "pz-agents[train]")
     import torch
@@ -106,15 +114,16 @@ def convert_gguf(file: Path) -> Path:
         except (OSError, ValueError, KeyError, RuntimeError, NotImplementedError) as error:
             raise ModelError(f"transformers cannot read {file}: {error}") from error
         # The weights are plain numbers now, but the model still calls itself quantized.
-        config = type(read.config).from_dict(
-            {k: v for k, v in read.config.to_dict().items() if k != "quantization_config"}
-        )
+        values = {k: v for k, v in read.config.to_dict().items() if k != "quantization_config"}
+        add_positions(values, file)
+        config = type(read.config).from_dict(values)
         model = AutoModelForCausalLM.from_config(config)
         model.load_state_dict(read.state_dict())
         model.generation_config = read.generation_config
         model.save_pretrained(place)
         tokenizer.save_pretrained(place)
         _settle(place)
+        (place / FORMAT_FILE).write_text(json.dumps({FORMAT_KEY: FORMAT_VERSION}), "utf-8")
         os.replace(place, folder)
     except OSError:
         if not folder.is_dir():  # else another process was quicker

@@ -8,8 +8,6 @@ the weights' type. The folder's own generation settings (top-p, repetition penal
 
 from __future__ import annotations
 
-import json
-import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -18,36 +16,32 @@ from typing import Any
 
 import numpy as np
 import torch
-from safetensors import SafetensorError, safe_open
-from safetensors.torch import save_file
 from torch import Tensor
 from transformers import (
-    AutoConfig,
-    AutoModelForCausalLM,
     GenerationConfig,
     LogitsProcessor,
     LogitsProcessorList,
     StoppingCriteria,
     StoppingCriteriaList,
 )
-from transformers.tokenization_utils_base import TOKENIZER_CONFIG_FILE
-from transformers.utils import (
-    CHAT_TEMPLATE_DIR,
-    CONFIG_NAME,
-    GENERATION_CONFIG_NAME,
-    SAFE_WEIGHTS_INDEX_NAME,
-)
 
 from pz_agents.errors import ModelError
-from pz_agents.models.adapters import ADAPTER_CONFIG, check_state, has_adapter, merged_state
+from pz_agents.models._folders import ADAPTER_CONFIG, folder_label
+from pz_agents.models._loading import read_tokenizer
+from pz_agents.models._origin import Origin as Origin
+from pz_agents.models._weights import TAKES, read_network
+from pz_agents.models.adapters import check_state, has_adapter, merged_state, untie_differing
 from pz_agents.models.architecture import (
     CACHE,
     context_of,
     continues_right,
     keeps_conversations,
+    position_switch,
     reads_ahead,
     score_candidates,
+    takes_batches,
     takes_padding,
+    vocabulary_of,
 )
 from pz_agents.models.chat import ChatTokenizer, without_progress_bars
 from pz_agents.models.conversations import Conversations, Prefix, join, split
@@ -60,9 +54,7 @@ from pz_agents.models.protocol import (
     check_request,
 )
 from pz_agents.types import Ids, LogProbs
-from pz_envs.errors import require
 
-_TAKES = "Use a causal language model: one that save_pretrained wrote as AutoModelForCausalLM"
 _MARGIN = 8
 """Tokens without text of their own that may be among those of a stop text."""
 
@@ -85,8 +77,9 @@ class TransformersModel(ChatModel):
         folder: weights, configuration, tokenizer with a chat template.
         device: a torch device or ``HOST``; None takes CUDA when there is one. CUDA weights are
             bfloat16, CPU weights float32.
-        name: what a table shows; None takes the folder's name.
+        name: what a table shows; None takes the folder's name, or that of the run it is of.
         batch_tokens: most tokens (prompt and reply, padding included) in one batch.
+        template_arguments: variables of the chat template, such as ``enable_thinking``.
 
     Attributes:
         network: the transformers model, in evaluation mode.
@@ -108,6 +101,7 @@ class TransformersModel(ChatModel):
         device: str | None = None,
         name: str | None = None,
         batch_tokens: int = 32_768,
+        template_arguments: Mapping[str, Any] | None = None,
     ) -> None:
         folder = Path(folder)
         target = torch.device(device) if device and device != HOST else default_device()
@@ -115,9 +109,10 @@ class TransformersModel(ChatModel):
         self._dtype = torch.bfloat16 if target.type == "cuda" else torch.float32
         self._batch_tokens = batch_tokens
         self.autocast: torch.dtype | None = None
-        chat = ChatTokenizer(folder)
-        self.network: Any = self._read(folder).to(self._device)
+        chat = read_tokenizer(folder, template_arguments)
+        self.network: Any = read_network(folder, self._dtype).to(self._device)
         self.origin = Origin(folder)
+        self.origin.keep_arguments(chat.template.arguments)
         self.network.eval()
         if hasattr(self.network.config, "rescale_every"):
             # RWKV would halve weights in place when it answers, and they would be saved so.
@@ -127,9 +122,9 @@ class TransformersModel(ChatModel):
         self.network.generation_config = GenerationConfig()
         config = self.network.config.get_text_config(decoder=True)
         template = str(getattr(config, "pz_template", "chat"))
-        super().__init__(name or folder.resolve().name, chat, template)
+        super().__init__(name or folder_label(folder.resolve()), chat, template)
         self.max_context = context_of(config, chat.tokenizer)
-        self.vocabulary = int(self.network.get_input_embeddings().num_embeddings)
+        self.vocabulary = vocabulary_of(self.network)
         self._conversations = Conversations()
         self._refuse_unfit(folder)
 
@@ -163,7 +158,7 @@ class TransformersModel(ChatModel):
         """
         if not any((Path(source) / name).is_file() for name in ("config.json", ADAPTER_CONFIG)):
             raise ModelError(f"No weights in {source}: save_pretrained writes config.json there")
-        network = self._read(Path(source))
+        network = read_network(Path(source), self._dtype)
         carries = has_adapter(self.network)
         return self.load_state(network.state_dict() if carries else merged_state(network))
 
@@ -186,6 +181,7 @@ class TransformersModel(ChatModel):
         """
         shapes = {key: tensor.shape for key, tensor in self.network.state_dict().items()}
         check_state(self.name, shapes, state)
+        untie_differing(self.network, state)
         self.network.load_state_dict(state)
         self._conversations = Conversations()  # a run that starts again uses versions twice
         self.version += 1
@@ -193,33 +189,6 @@ class TransformersModel(ChatModel):
 
     def _products(self) -> torch.autocast:
         return torch.autocast(self._device.type, self.autocast, enabled=self.autocast is not None)
-
-    def _read(self, folder: Path) -> Any:
-        adapter = (folder / ADAPTER_CONFIG).is_file()
-        if adapter:
-            require("peft", "pz-agents[train]")
-        folder = folder.resolve()
-        try:
-            with without_progress_bars():
-                network, told = AutoModelForCausalLM.from_pretrained(
-                    folder, dtype=self._dtype, output_loading_info=True, use_kernels=False
-                )  # else transformers, since 5.25, may replace layers by code from the hub
-            two_parts = not adapter and AutoConfig.from_pretrained(folder).is_encoder_decoder
-        except (OSError, ValueError, RuntimeError, ImportError, SafetensorError) as error:
-            raise ModelError(
-                f"{folder} holds no causal language model that can be loaded: {error}. "
-                f"Write one there with model.save_pretrained({str(folder)!r})"
-            ) from error
-        kind = type(network).__name__
-        if two_parts:
-            raise ModelError(f"{folder} holds an encoder and a decoder ({kind}). {_TAKES}")
-        missing = sorted(told["missing_keys"])
-        if missing:
-            raise ModelError(
-                f"{folder} lacks {len(missing)} of the weights of a {kind}, e.g. `{missing[0]}`; "
-                f"they would be random. {_TAKES}"
-            )
-        return network
 
     def _refuse_unfit(self, folder: Path) -> None:
         """Raise a ``ModelError`` where answers would be wrong, or would fail later."""
@@ -230,7 +199,7 @@ class TransformersModel(ChatModel):
             reason = "answers differently, or not at all, when it goes on from its cache"
         if reason:
             kind = type(self.network).__name__
-            raise ModelError(f"The {kind} in {folder} {reason}. {_TAKES}")
+            raise ModelError(f"The {kind} in {folder} {reason}. {TAKES}")
         tokenizer = self.chat.tokenizer
         used = self.render([{"role": "user", "content": "?"}]).tolist()
         used += self.render([{"role": "user", "content": "?"}], continuation=True).tolist()
@@ -263,22 +232,24 @@ class TransformersModel(ChatModel):
     ) -> Iterator[list[int]]:
         """Split ``order`` (longest prompt first) so that no batch exceeds ``batch_tokens``.
 
-        Prompts of different lengths go together only where padding does not change the answers.
+        Requests go together only where that does not change their answers.
         """
         lengths = {len(request.prompt_ids) for request in requests}
         mixed = len(lengths) == 1 or takes_padding(self.network)
+        together = len(requests) == 1 or takes_padding(self.network) or takes_batches(self.network)
+        switch = position_switch(self.network)
         batch: list[int] = []
         longest = new = 0
         for i in order:
-            if batch and not mixed and len(requests[i].prompt_ids) < longest:
+            length, wanted = len(requests[i].prompt_ids), requests[i].max_new_tokens
+            reach = longest + max(new, wanted)
+            # The longest row decides the positions of all, so no row may switch before another.
+            switches = switch is not None and length <= switch < reach - 1
+            apart = not together or (length < longest and (switches or not mixed))
+            if batch and (apart or (len(batch) + 1) * reach > self._batch_tokens):
                 yield batch
                 batch, longest, new = [], 0, 0
-            longest = max(longest, len(requests[i].prompt_ids))
-            new = max(new, requests[i].max_new_tokens)
-            if batch and (len(batch) + 1) * (longest + new) > self._batch_tokens:
-                yield batch
-                batch = []
-                longest, new = len(requests[i].prompt_ids), requests[i].max_new_tokens
+            longest, new = max(longest, length), max(new, wanted)
             batch.append(i)
         if batch:
             yield batch
@@ -294,19 +265,28 @@ class TransformersModel(ChatModel):
         width = batch.ids.shape[1]
         sampler = _Sampler(requests, self._device)
         stop = _Stop(requests, self._ends, width, self._device, self.decode)
-        with self._products():
-            sequences = self.network.generate(
-                input_ids=batch.ids.to(self._device),
-                attention_mask=batch.mask.to(self._device),
-                generation_config=GenerationConfig(
-                    do_sample=False,
-                    max_new_tokens=max(request.max_new_tokens for request in requests),
-                    pad_token_id=self.end_of_turn_id,
-                ),
-                logits_processor=LogitsProcessorList([sampler]),
-                stopping_criteria=StoppingCriteriaList([stop]),
-                **({CACHE: batch.cache} if keeps else {}),
-            )
+        sequences, mask = batch.ids.to(self._device), batch.mask.to(self._device)
+        ends = [width + max(request.max_new_tokens for request in requests)]
+        switch = position_switch(self.network)
+        if switch is not None and width <= switch < ends[0] - 1:
+            ends.insert(0, switch + 1)  # all is read again there, with the other positions
+        for end in ends:
+            if stop.ended.all():
+                break
+            mask = torch.nn.functional.pad(mask, (0, sequences.shape[1] - mask.shape[1]), value=1)
+            with self._products():
+                sequences = self.network.generate(
+                    input_ids=sequences,
+                    attention_mask=mask,
+                    generation_config=GenerationConfig(
+                        do_sample=False,
+                        max_new_tokens=end - sequences.shape[1],
+                        pad_token_id=self.end_of_turn_id,
+                    ),
+                    logits_processor=LogitsProcessorList([sampler]),
+                    stopping_criteria=StoppingCriteriaList([stop]),
+                    **({CACHE: batch.cache} if keeps else {}),
+                )
         completions = self._completions(requests, sequences[:, width:], sampler, stop)
         if keeps:
             self._keep(prompts, completions, kept, partial(split, batch))
@@ -451,6 +431,7 @@ class _Stop(StoppingCriteria):  # type: ignore[misc]  # transformers is untyped
     """Each row ends at its own stop ids, its own stop texts and its own length.
 
     Attributes:
+        ended: [B] the rows that have ended.
         told: rows that ended with a stop text, and after how many tokens.
     """
 
@@ -476,9 +457,10 @@ class _Stop(StoppingCriteria):  # type: ignore[misc]  # transformers is untyped
         sizes = [len(stop.encode()) for stops in self._texts.values() for stop in stops]
         self._tail = max(sizes, default=0) + _MARGIN
         self.told: dict[int, int] = {}
+        self.ended = torch.zeros(len(requests), dtype=torch.bool, device=device)
 
     def __call__(self, input_ids: torch.Tensor, scores: Any, **_: Any) -> torch.Tensor:
-        ended = (input_ids[:, -1:] == self._stops).any(1)
+        ended = self.ended = self.ended | (input_ids[:, -1:] == self._stops).any(1)
         if self._texts:
             self._read(input_ids[:, self._width :], ended)
         ended |= input_ids.shape[1] >= self._lengths
@@ -544,140 +526,3 @@ def _mix(x: torch.Tensor) -> torch.Tensor:
 
 def _logical_shift(x: torch.Tensor, bits: int) -> torch.Tensor:
     return (x >> bits) & ((1 << (64 - bits)) - 1)
-
-
-_WEIGHTS = (
-    *(".safetensors", ".index.json", ".bin", ".pt", ".pth", ".ckpt", ".gguf", ".h5", ".msgpack"),
-    *(".onnx", ".ot", ".npz"),
-)
-"""How the names of files end that hold weights, or list files that do."""
-
-_LARGEST = 2**27
-"""Bytes of a file that is still kept; the largest tokenizers have a third of that."""
-
-_TYPES = {"F32": torch.float32, "F16": torch.float16, "BF16": torch.bfloat16}
-"""The types that are given back, as safetensors names them."""
-
-
-class Origin:
-    """What a trained model keeps of its folder: every file but the weights, and their types.
-
-    transformers would write the generation settings and the tokenizer that it holds in memory. A
-    trainer has changed those by then, and some that it reads it refuses to write. Here the files
-    come back byte for byte, so that a model stops at every token that it stopped at before, and
-    each tensor comes back in the type that it was given in, whatever type it was trained in. The
-    folder is read once; what happens to it later changes nothing here.
-
-    Args:
-        folder: what ``save_pretrained`` wrote, of a whole model or of an adapter.
-    """
-
-    def __init__(self, folder: Path) -> None:
-        paths = [*folder.iterdir(), *(folder / CHAT_TEMPLATE_DIR).glob("*")]
-        self._files = {
-            str(path.relative_to(folder)): path.read_bytes()
-            for path in paths
-            if path.is_file()
-            and path.name != ADAPTER_CONFIG
-            and not path.name.endswith(_WEIGHTS)
-            and path.stat().st_size <= _LARGEST
-        }
-        self._config: bytes = self._files.pop(CONFIG_NAME, b"{}")
-        self._types: dict[str, torch.dtype] = {}
-        for file in folder.glob("*.safetensors"):
-            with safe_open(file, "pt") as tensors:
-                kinds = {name: tensors.get_slice(name).get_dtype() for name in tensors.keys()}  # noqa: SIM118
-            self._types |= {name: _TYPES[kind] for name, kind in kinds.items() if kind in _TYPES}
-
-    def save(
-        self,
-        network: Any,
-        folder: Path,
-        weights: Mapping[str, Tensor] | None = None,
-        *,
-        tokenizer_class: str = "",
-    ) -> None:
-        """Write a folder like this one with other weights; of an adapter, the adapter alone.
-
-        Args:
-            network: a transformers model that began with this folder's weights.
-            folder: is made where it is missing.
-            weights: takes the place of the network's ``state_dict``.
-            tokenizer_class: of this folder's tokenizer. transformers takes it from the model's
-                configuration as well, which an adapter's folder has not; there it is named.
-        """
-        network.save_pretrained(folder, state_dict=weights)
-        (folder / GENERATION_CONFIG_NAME).unlink(missing_ok=True)
-        config = folder / CONFIG_NAME
-        usual = None
-        if config.is_file():  # an adapter has none
-            usual = self._usual_type()
-            config.write_bytes(self._config_for(config.read_bytes(), usual))
-        files = sorted(folder.glob("*.safetensors"))
-        for file in files:
-            self._retype(file, usual)
-        index = folder / SAFE_WEIGHTS_INDEX_NAME
-        if index.is_file():
-            listed = json.loads(index.read_text("utf-8"))
-            listed["metadata"]["total_size"] = sum(map(_size_of_tensors, files))
-            index.write_text(json.dumps(listed, indent=2), "utf-8")
-        kept = dict(self._files)
-        if usual is None and tokenizer_class:
-            kept[TOKENIZER_CONFIG_FILE] = _name_class(
-                kept.get(TOKENIZER_CONFIG_FILE, b"{}"), tokenizer_class
-            )
-        for name, data in kept.items():
-            (folder / name).parent.mkdir(exist_ok=True)
-            (folder / name).write_bytes(data)
-
-    def _usual_type(self) -> torch.dtype:
-        """Return the type that the configuration names, for tensors of another name than here."""
-        config = json.loads(self._config)
-        config = (config.get("text_config") or {}) | config
-        name = config.get("dtype") or config.get("torch_dtype") or "float32"
-        found: torch.dtype = getattr(torch, name)
-        return found
-
-    def _config_for(self, written: bytes, usual: torch.dtype) -> bytes:
-        """Return this folder's configuration if it is of the network that was written.
-
-        It is not for a critic, for the text part of a larger model, or for weights that are no
-        longer quantised.
-        """
-        then, now = json.loads(self._config), json.loads(written)
-        if all(now.get(key) == then.get(key) for key in ("architectures", "quantization_config")):
-            return self._config
-        now["dtype"] = str(usual).removeprefix("torch.")
-        return json.dumps(now, indent=2, sort_keys=True).encode()
-
-    def _retype(self, file: Path, usual: torch.dtype | None) -> None:
-        """Give a file's tensors the types that they have here."""
-        with safe_open(file, "pt") as saved:
-            names = saved.keys()
-            kinds = {name: _TYPES.get(saved.get_slice(name).get_dtype()) for name in names}
-            types = {
-                name: self._types.get(name, usual or kind) if kind else None
-                for name, kind in kinds.items()
-            }
-            if types == kinds:
-                return
-            tensors = {name: saved.get_tensor(name).to(types[name]) for name in names}
-        # A tensor whose type stays may still be read from the file.
-        beside = file.with_suffix(".new")
-        save_file(tensors, beside, {"format": "pt"})
-        os.replace(beside, file)
-
-
-def _size_of_tensors(file: Path) -> int:
-    """Return the bytes behind a safetensors file's header, whose length stands before it."""
-    with file.open("rb") as data:
-        return file.stat().st_size - 8 - int.from_bytes(data.read(8), "little")
-
-
-def _name_class(tokenizer_config: bytes, tokenizer_class: str) -> bytes:
-    """Return a tokenizer's settings with its class in them."""
-    settings = json.loads(tokenizer_config)
-    if settings.get("tokenizer_class") == tokenizer_class:
-        return tokenizer_config
-    settings["tokenizer_class"] = tokenizer_class
-    return json.dumps(settings, indent=2, ensure_ascii=False).encode()

@@ -31,15 +31,18 @@ from typing import Any, ClassVar, TypeVar
 import numpy as np
 import pydantic
 import torch
-from safetensors import SafetensorError
 from transformers import AutoConfig, AutoModelForCausalLM, GenerationConfig
 
 from pz_agents.config import Settings
 from pz_agents.errors import EngineMissing, ModelError
-from pz_agents.models import load_model, model_folder, parse_name
-from pz_agents.models.adapters import ADAPTER_CONFIG, check_state, merged_state
+from pz_agents.models import load_model, merge_adapter, model_folder, name_model, parse_name
+from pz_agents.models._folders import folder_label
+from pz_agents.models._loading import base_folder, read_tokenizer
+from pz_agents.models._template_arguments import split_arguments
+from pz_agents.models._weights import is_plain_lora, read_network
+from pz_agents.models.adapters import ADAPTER_CONFIG, check_state, differing_ties, merged_state
 from pz_agents.models.architecture import context_of
-from pz_agents.models.chat import ChatTokenizer, without_progress_bars
+from pz_agents.models.chat import ChatTokenizer
 from pz_agents.models.protocol import (
     ChatModel,
     Completion,
@@ -49,9 +52,9 @@ from pz_agents.models.protocol import (
     check_request,
 )
 from pz_agents.types import Ids, LogProbs
-from pz_envs.errors import ConfigError
+from pz_envs.errors import ConfigError, install_command
 
-INSTALL = "pip install 'pz-agents[vllm]' (with a GPU), or make test-vllm (its CPU build)"
+INSTALL = f"{install_command('pz-agents[vllm]')} (with a GPU), or make test-vllm (its CPU build)"
 """What to do where vLLM is missing."""
 
 _CPU_CACHE_BYTES = 256 << 20
@@ -104,7 +107,8 @@ def vllm_model(spec: str, *, device: str | None = None) -> LanguageModel:
             raise EngineMissing(f"vLLM is not installed. Install it: {INSTALL}")
         _logger.warning("vLLM is not installed; transformers serves %s instead", folder)
         return load_model(folder, device=device)
-    return VllmModel(model_folder(folder), settings, name="tiny" if folder == "tiny" else None)
+    path, arguments = model_folder(folder), split_arguments(folder)[1]
+    return VllmModel(path, settings, name=name_model(folder, path), template_arguments=arguments)
 
 
 class VllmModel(ChatModel):
@@ -113,7 +117,8 @@ class VllmModel(ChatModel):
     Args:
         folder: weights, configuration, tokenizer with a chat template; or an adapter.
         settings: how it is served.
-        name: what a table shows; None takes the folder's name.
+        name: what a table shows; None takes the folder's name, or that of the run it is of.
+        template_arguments: variables of the chat template, such as ``enable_thinking``.
 
     Attributes:
         chat: the tokenizer.
@@ -126,18 +131,29 @@ class VllmModel(ChatModel):
     shares_batches: ClassVar[bool] = True
     chat: ChatTokenizer
 
-    def __init__(self, folder: Path, settings: EngineSettings, *, name: str | None = None) -> None:
-        chat = ChatTokenizer(folder)
+    def __init__(
+        self,
+        folder: Path,
+        settings: EngineSettings,
+        *,
+        name: str | None = None,
+        template_arguments: Mapping[str, Any] | None = None,
+    ) -> None:
+        chat = read_tokenizer(folder, template_arguments)
+        name = name or folder_label(folder.resolve())
+        if (folder / ADAPTER_CONFIG).is_file() and not is_plain_lora(folder):
+            folder = merge_adapter(folder)  # vLLM serves plain LoRA only
         self._adapter: Path | None = folder if (folder / ADAPTER_CONFIG).is_file() else None
         rank, base = _adapter_parts(folder) if self._adapter else (0, folder)
         config = AutoConfig.from_pretrained(base)
         with torch.device("meta"):
             skeleton = AutoModelForCausalLM.from_config(config)
         self._shapes = {key: value.shape for key, value in skeleton.state_dict().items()}
+        self._skeleton = skeleton
         self._ends = {chat.end_of_turn_id, *_ends(base)}
         text = config.get_text_config()
         template = str(getattr(text, "pz_template", "chat"))
-        super().__init__(name or folder.resolve().name, chat, template)
+        super().__init__(name, chat, template)
         longest = context_of(text, chat.tokenizer)
         self.max_context = min(longest, settings.context or longest)
         self.vocabulary = int(text.vocab_size)
@@ -177,13 +193,10 @@ class VllmModel(ChatModel):
         if not is_adapter and not (source / "config.json").is_file():
             raise ModelError(f"No weights in {source}: save_pretrained writes config.json there")
         if is_adapter and self._adapter is not None:
+            if not is_plain_lora(source):
+                raise ModelError(f"vLLM takes plain LoRA only. Load {source} as its own model")
             return self._publish(source)
-        try:
-            with without_progress_bars():
-                network = AutoModelForCausalLM.from_pretrained(source.resolve(), use_kernels=False)
-        except (OSError, ValueError, RuntimeError, SafetensorError) as error:
-            raise ModelError(f"{source} holds no weights that can be read: {error}") from error
-        return self.load_state(merged_state(network))
+        return self.load_state(merged_state(read_network(source)))
 
     def load_state(self, state: Mapping[str, torch.Tensor]) -> int:
         """Copy a ``state_dict`` of the same architecture in place; returns the new version.
@@ -196,6 +209,11 @@ class VllmModel(ChatModel):
                 middle, and the model refuses to answer until weights are loaded whole.
         """
         check_state(self.name, self._shapes, state)
+        if untied := differing_ties(self._skeleton, state):
+            raise ModelError(
+                f"{self.name} ties `{untied[0]}` to its embeddings, and these weights do not. "
+                "Load them as a model of their own, or put no adapter on these two layers"
+            )
         return self._engine.wait(self._engine.changed(partial(self._reload, state)))
 
     def sleep(self, level: int = 1) -> None:
@@ -417,7 +435,7 @@ def _ends(folder: Path) -> list[int]:
 def _adapter_parts(folder: Path) -> tuple[int, Path]:
     """Return an adapter's rank and the folder of the weights that it belongs to."""
     config = json.loads((folder / ADAPTER_CONFIG).read_text("utf-8"))
-    return int(config["r"]), model_folder(str(config["base_model_name_or_path"]))
+    return int(config["r"]), base_folder(folder)
 
 
 class EngineLoop:

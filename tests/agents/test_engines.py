@@ -308,7 +308,7 @@ def test_a_run_that_plays_ahead_goes_back_to_its_checkpoint_by_itself(micro, tmp
 @pytest.mark.parametrize(
     ("build", "resources", "changes", "expected"),
     [
-        ("", Resources(gpus=1), {}, "pip install 'pz-agents"),
+        ("", Resources(gpus=1), {}, "pip install 'vllm"),
         ("gpu", Resources(), {}, "needs a GPU"),
         ("gpu", Resources(gpus=1), {}, 0.85),
         ("gpu", Resources(devices=("3",)), {"colocate_all": True}, 0.425),

@@ -173,7 +173,7 @@ def test_an_adapter_begins_as_nothing_and_the_same_each_time():
 
 def test_an_adapter_without_peft_is_refused_with_the_command_that_installs_it(monkeypatch):
     monkeypatch.setitem(sys.modules, "peft", None)
-    with pytest.raises(ConfigError, match=r"pip install 'pz-agents\[train\]'"):
+    with pytest.raises(ConfigError, match=r"pip install .*peft"):
         updater(network(), lora_rank=4)
 
 

@@ -1,0 +1,195 @@
+"""Saves trained weights with the files of the folder that the model was loaded from."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import torch
+from safetensors import safe_open
+from safetensors.torch import save_file
+from torch import Tensor
+from transformers import CONFIG_MAPPING
+from transformers.tokenization_utils_base import TOKENIZER_CONFIG_FILE
+from transformers.utils import (
+    CHAT_TEMPLATE_DIR,
+    CONFIG_NAME,
+    GENERATION_CONFIG_NAME,
+    SAFE_WEIGHTS_INDEX_NAME,
+)
+
+from pz_agents.models._folders import ADAPTER_CONFIG, FORMAT_FILE, has_tokenizer
+from pz_agents.models._template_arguments import ARGUMENTS_FILE, dump_arguments
+
+_TOKENIZER_FILES = (
+    *("tokenizer", "vocab.", "merges.", "special_tokens_map.", "added_tokens.", "chat_template."),
+    *("tekken.", "spiece.", CHAT_TEMPLATE_DIR),
+)
+"""How the names of a tokenizer's files begin."""
+
+_WEIGHTS = (
+    *(".safetensors", ".index.json", ".bin", ".pt", ".pth", ".ckpt", ".gguf", ".h5", ".msgpack"),
+    *(".onnx", ".ot", ".npz"),
+)
+"""How the names of files end that hold weights, or list files that do."""
+
+_LARGEST = 2**27
+"""Bytes of a file that is still kept; the largest tokenizers have a third of that."""
+
+_TYPES = {"F32": torch.float32, "F16": torch.float16, "BF16": torch.bfloat16}
+"""The types that are given back, as safetensors names them."""
+
+
+class Origin:
+    """What a trained model keeps of its folder: every file but the weights, and their types.
+
+    transformers would write the generation settings and the tokenizer that it holds in memory. A
+    trainer has changed those by then, and some that it reads it refuses to write. Here the files
+    come back byte for byte, so that a model stops at every token that it stopped at before, and
+    each tensor comes back in the type that it was given in, whatever type it was trained in. The
+    folder is read once; what happens to it later changes nothing here.
+
+    Args:
+        folder: what ``save_pretrained`` wrote, of a whole model or of an adapter.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        paths = [*folder.iterdir(), *(folder / CHAT_TEMPLATE_DIR).glob("*")]
+        self._files = {
+            str(path.relative_to(folder)): path.read_bytes()
+            for path in paths
+            if path.is_file()
+            and path.name not in (ADAPTER_CONFIG, FORMAT_FILE)
+            and not path.name.endswith(_WEIGHTS)
+            and path.stat().st_size <= _LARGEST
+        }
+        self._config: bytes = self._files.pop(CONFIG_NAME, b"{}")
+        self._types: dict[str, torch.dtype] = {}
+        for file in folder.glob("*.safetensors"):
+            with safe_open(file, "pt") as tensors:
+                kinds = {name: tensors.get_slice(name).get_dtype() for name in tensors.keys()}  # noqa: SIM118
+            self._types |= {name: _TYPES[kind] for name, kind in kinds.items() if kind in _TYPES}
+
+    def keep_arguments(self, arguments: Mapping[str, Any]) -> None:
+        """Save the chat template's ``arguments`` with the model, if there are any."""
+        if arguments:
+            self._files[ARGUMENTS_FILE] = dump_arguments(arguments)
+
+    def take_chat_files(self, adapter: Path) -> None:
+        """Take the tokenizer, template and generation settings of ``adapter``, where it has any."""
+        names: tuple[str, ...] = (ARGUMENTS_FILE, GENERATION_CONFIG_NAME)
+        if has_tokenizer(adapter):
+            names += _TOKENIZER_FILES
+            for name in [name for name in self._files if name.startswith(_TOKENIZER_FILES)]:
+                del self._files[name]
+        files = Origin(adapter)._files
+        self._files |= {name: data for name, data in files.items() if name.startswith(names)}
+
+    def save(
+        self,
+        network: Any,
+        folder: Path,
+        weights: Mapping[str, Tensor] | None = None,
+        *,
+        tokenizer_class: str = "",
+    ) -> None:
+        """Write a folder like this one with other weights; of an adapter, the adapter alone.
+
+        Args:
+            network: a transformers model that began with this folder's weights.
+            folder: is made where it is missing.
+            weights: takes the place of the network's ``state_dict``.
+            tokenizer_class: of this folder's tokenizer. transformers takes it from the model's
+                configuration as well, which an adapter's folder has not; there it is named.
+        """
+        network.save_pretrained(folder, state_dict=weights)
+        (folder / GENERATION_CONFIG_NAME).unlink(missing_ok=True)
+        config = folder / CONFIG_NAME
+        usual = None
+        if config.is_file():  # an adapter has none
+            usual = self._usual_type()
+            config.write_bytes(self._config_for(config.read_bytes(), usual))
+        files = sorted(folder.glob("*.safetensors"))
+        for file in files:
+            self._retype(file, usual)
+        index = folder / SAFE_WEIGHTS_INDEX_NAME
+        if index.is_file():
+            listed = json.loads(index.read_text("utf-8"))
+            listed["metadata"]["total_size"] = sum(map(_size_of_tensors, files))
+            index.write_text(json.dumps(listed, indent=2), "utf-8")
+        kept = dict(self._files)
+        if usual is None and tokenizer_class:
+            kept[TOKENIZER_CONFIG_FILE] = _name_class(
+                kept.get(TOKENIZER_CONFIG_FILE, b"{}"), tokenizer_class
+            )
+        for name, data in kept.items():
+            (folder / name).parent.mkdir(exist_ok=True)
+            (folder / name).write_bytes(data)
+
+    @property
+    def _is_tied(self) -> bool:
+        """Whether this folder's configuration ties the head to the embeddings."""
+        values = json.loads(self._config)
+        if "tie_word_embeddings" in values or values.get("model_type") not in CONFIG_MAPPING:
+            return bool(values.get("tie_word_embeddings"))
+        return bool(getattr(CONFIG_MAPPING[values["model_type"]], "tie_word_embeddings", False))
+
+    def _usual_type(self) -> torch.dtype:
+        """Return the type that the configuration names, for tensors of another name than here."""
+        config = json.loads(self._config)
+        config = (config.get("text_config") or {}) | config
+        name = config.get("dtype") or config.get("torch_dtype") or "float32"
+        found: torch.dtype = getattr(torch, name)
+        return found
+
+    def _config_for(self, written: bytes, usual: torch.dtype) -> bytes:
+        """Return this folder's configuration if it is of the network that was written.
+
+        It is not for a critic, for the text part of a larger model, for weights that are no longer
+        quantised or tied, or for a larger vocabulary.
+        """
+        then, now = json.loads(self._config), json.loads(written)
+        same = all(
+            now.get(key) == then.get(key) for key in ("architectures", "quantization_config")
+        )
+        same &= now.get("vocab_size") == then.get("vocab_size", now.get("vocab_size"))
+        untied = now.get("tie_word_embeddings") is False and self._is_tied
+        if same and not untied:
+            return self._config
+        now["dtype"] = str(usual).removeprefix("torch.")
+        return json.dumps(now, indent=2, sort_keys=True).encode()
+
+    def _retype(self, file: Path, usual: torch.dtype | None) -> None:
+        """Give a file's tensors the types that they have here."""
+        with safe_open(file, "pt") as saved:
+            names = saved.keys()
+            kinds = {name: _TYPES.get(saved.get_slice(name).get_dtype()) for name in names}
+            types = {
+                name: self._types.get(name, usual or kind) if kind else None
+                for name, kind in kinds.items()
+            }
+            if types == kinds:
+                return
+            tensors = {name: saved.get_tensor(name).to(types[name]) for name in names}
+        # A tensor whose type stays may still be read from the file.
+        beside = file.with_suffix(".new")
+        save_file(tensors, beside, {"format": "pt"})
+        os.replace(beside, file)
+
+
+def _size_of_tensors(file: Path) -> int:
+    """Return the bytes behind a safetensors file's header, whose length stands before it."""
+    with file.open("rb") as data:
+        return file.stat().st_size - 8 - int.from_bytes(data.read(8), "little")
+
+
+def _name_class(tokenizer_config: bytes, tokenizer_class: str) -> bytes:
+    """Return a tokenizer's settings with its class in them."""
+    settings = json.loads(tokenizer_config)
+    if settings.get("tokenizer_class") == tokenizer_class:
+        return tokenizer_config
+    settings["tokenizer_class"] = tokenizer_class
+    return json.dumps(settings, indent=2, ensure_ascii=False).encode()

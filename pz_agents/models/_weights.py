@@ -1,0 +1,141 @@
+"""Reads a network from a folder: whole weights, or an adapter on the weights that it belongs to.
+
+transformers loads plain LoRA. It loads some other adapters wrongly or not at all (DoRA, added
+tokens, initialisations that change the base), so peft itself loads all others. An adapter that
+works only through peft's wrapper around the network is refused.
+"""
+
+from __future__ import annotations
+
+import re
+import warnings
+from pathlib import Path
+from typing import Any
+
+import torch
+from safetensors import SafetensorError, safe_open
+from transformers import AutoConfig, AutoModelForCausalLM
+
+from pz_agents.errors import ModelError
+from pz_agents.models._folders import ADAPTER_CONFIG, is_adapter, read_config
+from pz_agents.models._loading import base_folder
+from pz_agents.models.architecture import FAILURES, vocabulary_of
+from pz_agents.models.chat import without_progress_bars
+from pz_envs.errors import require
+
+TAKES = "Use a causal language model: one that save_pretrained wrote as AutoModelForCausalLM"
+"""The advice at the end of an error about a folder's weights."""
+
+_PLAIN_TENSOR = re.compile(r"(?!.*(?:lm_head|embed_out)\.).*\.lora_[AB]\.weight")
+_NEEDS_WRAPPER = ("XLORA", "POLY", "ADAPTION_PROMPT")
+
+
+def read_network(folder: Path, dtype: torch.dtype | None = None) -> Any:
+    """Return the network in ``folder``; an adapter is on it, but not merged.
+
+    Args:
+        folder: what ``save_pretrained`` wrote.
+        dtype: of the weights; None keeps that of the files.
+
+    Raises:
+        ModelError: the folder holds no causal language model, or an adapter that pz cannot use.
+    """
+    folder = folder.resolve()
+    if not is_adapter(folder):
+        return _read_with_transformers(folder, dtype)
+    require("peft", "pz-agents[train]")
+    base = base_folder(folder)
+    if is_plain_lora(folder):
+        return _read_with_transformers(folder, dtype)
+    return _add_with_peft(read_network(base, dtype), folder)
+
+
+def is_plain_lora(folder: Path) -> bool:
+    """Return whether an adapter is only pairs of low-rank matrices, and none is on the head."""
+    config = read_config(folder / ADAPTER_CONFIG)
+    extras = ("layer_replication", "alora_invocation_tokens", "use_dora", "modules_to_save")
+    return (
+        config.get("peft_type") == "LORA"
+        and not any(config.get(name) for name in extras)
+        and config.get("init_lora_weights", True) in (True, False, "gaussian")
+        and all(map(_PLAIN_TENSOR.fullmatch, _adapter_shapes(folder)))
+    )
+
+
+def _read_with_transformers(folder: Path, dtype: torch.dtype | None) -> Any:
+    try:
+        with without_progress_bars():
+            network, report = AutoModelForCausalLM.from_pretrained(
+                folder, dtype=dtype or "auto", output_loading_info=True, use_kernels=False
+            )  # else transformers, since 5.25, may replace layers by code from the hub
+        two_parts = not is_adapter(folder) and AutoConfig.from_pretrained(folder).is_encoder_decoder
+    except (OSError, ValueError, RuntimeError, ImportError, SafetensorError) as error:
+        raise ModelError(
+            f"{folder} holds no causal language model that can be loaded: {error}. "
+            f"Write one there with model.save_pretrained({str(folder)!r})"
+        ) from error
+    kind = type(network).__name__
+    if two_parts:
+        raise ModelError(f"{folder} holds an encoder and a decoder ({kind}). {TAKES}")
+    missing = sorted(report["missing_keys"])
+    if missing:
+        raise ModelError(
+            f"{folder} lacks {len(missing)} of the weights of a {kind}, e.g. `{missing[0]}`; "
+            f"they would be random. {TAKES}"
+        )
+    return network
+
+
+def _add_with_peft(network: Any, folder: Path) -> Any:
+    """Return ``network`` with the adapter in ``folder``, as peft would run it."""
+    import peft
+
+    try:
+        config = peft.PeftConfig.from_pretrained(str(folder))
+        kind = config.peft_type.value
+        activated = getattr(config, "alora_invocation_tokens", None)
+        if config.is_prompt_learning or kind in _NEEDS_WRAPPER or activated:
+            raise ModelError(
+                f"The adapter in {folder} ({'activated LoRA' if activated else kind}) works only "
+                "inside peft's own model class and cannot be merged into weights. Use one that "
+                "changes weights, such as LoRA, DoRA or IA3"
+            )
+        with torch.random.fork_rng(devices=[]), warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            warnings.filterwarnings("error", ".*missing adapter keys")
+            _grow_vocabulary(network, _adapter_shapes(folder))
+            peft.PeftModel.from_pretrained(network, str(folder), config=config, torch_device="cpu")
+    except (*FAILURES, OSError, UserWarning, SafetensorError) as error:
+        raise ModelError(
+            f"peft cannot load the adapter in {folder} onto its base model: {str(error)[:400]}"
+        ) from error
+    network._hf_peft_config_loaded = True  # as after transformers' own add_adapter
+    return network.eval()
+
+
+def _grow_vocabulary(network: Any, shapes: dict[str, tuple[int, ...]]) -> None:
+    """Give ``network`` as many embeddings as an adapter with added tokens has saved."""
+    embedding = network.get_input_embeddings()
+    name = next(name for name, module in network.named_modules() if module is embedding)
+    saved = re.compile(rf".*\b{re.escape(name)}\.(?:(?:token_adapter\.)?base_layer\.)?weight")
+    for key, shape in shapes.items():
+        if saved.fullmatch(key) and shape[0] != vocabulary_of(network):
+            network.resize_token_embeddings(shape[0], mean_resizing=False)
+
+
+def _adapter_shapes(folder: Path) -> dict[str, tuple[int, ...]]:
+    """Return the shape of each tensor that an adapter has saved.
+
+    Raises:
+        ModelError: its weights are missing or cannot be read.
+    """
+    file = folder / "adapter_model.safetensors"
+    try:
+        if not file.is_file() and file.with_suffix(".bin").is_file():
+            state = torch.load(file.with_suffix(".bin"), map_location="meta", weights_only=True)
+            return {name: tuple(tensor.shape) for name, tensor in state.items()}
+        with safe_open(file, "pt") as tensors:
+            names = tensors.keys()
+            return {name: tuple(tensors.get_slice(name).get_shape()) for name in names}
+    except (OSError, RuntimeError, SafetensorError) as error:
+        raise ModelError(f"The adapter's weights in {folder} cannot be read: {error}") from error
