@@ -45,6 +45,7 @@ from pz_agents.prompting.conversation import (
     write_reply,
 )
 from pz_agents.types import Action, Ids, Trajectory, Turn
+from pz_envs._thoughts import drop_thoughts
 from pz_envs.catalog import find, make_env, missing, rows
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.families import EnvRow
@@ -374,8 +375,18 @@ def tag_reply(text: str, tag: str) -> str:
 
     What follows the first action, such as an observation made up by the model, is dropped. A reply
     without an action that has the tag itself stays as it is; one with neither is all thought,
-    which every environment counts as a reply that cannot be read.
+    which every environment counts as a reply that cannot be read. An action that a thinking
+    model only weighs, in the ``<think>`` that its reply begins with, is not played.
     """
+    if text.lstrip().startswith("<think>"):
+        thought, closed, answer = text.partition("</think>")
+        if not closed:
+            return text
+        return thought + closed + _tag_action(drop_thoughts(answer).text, tag)
+    return _tag_action(text, tag)
+
+
+def _tag_action(text: str, tag: str) -> str:
     said = _OBSERVATION.split(text, maxsplit=1)[0]
     found = _ACTION.search(said)
     if found is None:

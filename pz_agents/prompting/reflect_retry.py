@@ -14,9 +14,11 @@ reflector that is not the model, the three in the middle are ``scripted-...``.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal
+from weakref import WeakSet
 
 import numpy as np
 import pydantic
@@ -38,6 +40,9 @@ Reflector = Callable[[Trajectory, Sequence[str | None]], Report | str | None]
 
 SCRIPTED = "scripted-"
 """Beginning of the kinds that a reflector other than the model leads to."""
+
+_logger = logging.getLogger(__name__)
+_warned: WeakSet[ZeroShot] = WeakSet()  # agents whose unreadable reflections were reported
 
 
 class RetryOptions(Settings):
@@ -195,10 +200,21 @@ def _reflect(
         max_new_tokens=min(options.reflection_tokens, model.max_context // 2),
         temperature=temperature,
     )
-    return [
+    read = [
         _read(base, said.text, training_sample(prompt, said, temperature))
         for base, (prompt, said) in zip(bases, reflections, strict=True)
     ]
+    if read and all(item.report is None for item in read) and agent not in _warned:
+        _warned.add(agent)
+        _logger.warning(
+            "none of %d reflections of %s could be read (%s), so no episode is tried again. "
+            "Raise `options.reflection_tokens` or take a larger model. This is said once; "
+            "`reflection_failures` in metrics.jsonl counts them",
+            len(read),
+            model.name,
+            read[0].problem,
+        )
+    return read
 
 
 def _guidance_for(agent: ZeroShot, report: Report) -> str:

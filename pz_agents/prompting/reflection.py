@@ -24,11 +24,13 @@ from pz_agents.models.protocol import (
     Message,
     counted,
 )
+from pz_agents.prompting._report_fields import read_fields
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template, clip
-from pz_agents.rollout.episode import EpisodeSpec
+from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.loop import run_episodes
 from pz_agents.types import Action, Ids, Step, Trajectory, Turn
+from pz_envs._thoughts import drop_thoughts
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed
 
@@ -219,12 +221,6 @@ def _prompt(model: LanguageModel, system: str, log: str, ask: str) -> Ids:
     return model.render([{"role": "system", "content": system}, user])
 
 
-_QUOTES = "\"'`“”‘’「」『』"
-_KEY = re.compile(
-    rf"[{_QUOTES}*]*(?<![A-Za-z_])({'|'.join(FIELDS)})(?![A-Za-z_])[{_QUOTES}*]*\s*[:：=]\s*"
-)
-_ITEM_BREAK = re.compile(rf"[{_QUOTES}]\s*[,，、;；]\s*[{_QUOTES}]")
-_TRAILING = re.compile(r"[\s,，;；{}]+$")
 _NOTHING = {"", "null", "none", "nil", "n/a", "无", "空"}
 
 
@@ -232,15 +228,18 @@ def parse_report(text: str, steps: int) -> Report:
     """Return the report that a reply holds.
 
     Args:
-        text: the reply, with whatever stands around the report.
+        text: the reply, with whatever stands around the report. Its thoughts are not read.
         steps: of the episode reflected on; ``retry_from_step`` must be below it.
 
     Raises:
         ValueError: a field that is needed is missing or not what it must be; the message says
             which.
     """
-    fields = _as_json(text) or _by_keys(text)
+    visible = drop_thoughts(text)
+    fields = read_fields(visible.text, FIELDS, FIELDS[:3])
     missing = [name for name in FIELDS[:3] if name not in fields]
+    if missing and visible.open_thought:
+        raise ValueError("the reply's thought is never closed, so it has no report")
     if missing:
         raise ValueError(f"the report has no {', '.join(missing)}")
     outcome = re.sub(r"[\s\-]+", "_", (_text(fields["trajectory_outcome"]) or "").strip().lower())
@@ -263,49 +262,12 @@ def parse_report(text: str, steps: int) -> Report:
     return Report(summary, cause, verdict, suggestion, step)
 
 
-def _as_json(text: str) -> dict[str, Any] | None:
-    """Return the JSON object in ``text`` with the three first fields, the last if several."""
-    decoder = json.JSONDecoder(strict=False)
-    found = None
-    for match in re.finditer(r"\{", text):
-        try:
-            value, _ = decoder.raw_decode(text, match.start())
-        except (ValueError, RecursionError):
-            continue
-        if all(name in value for name in FIELDS[:3]):
-            found = value
-    return found
-
-
-def _by_keys(text: str) -> dict[str, Any]:
-    """Return what stands behind each field's name, up to the next field's name."""
-    matches = list(_KEY.finditer(text))
-    ends = [*(match.start() for match in matches), len(text)][1:]
-    found: dict[str, Any] = {}
-    for match, end in zip(matches, ends, strict=True):
-        value = text[match.end() : end]
-        closing = value.rfind("}")
-        if end == len(text) and closing >= 0:
-            value = value[:closing]
-        elif end == len(text):
-            value = value.split("```")[0].split("\n\n")[0]
-        found[match.group(1)] = _bare(value)
-    return found
-
-
-def _bare(value: str) -> str:
-    """Return a value without its quotes, brackets and separators; items are joined."""
-    value = _TRAILING.sub("", value).strip()
-    if value[:1] in ("[", "【") and value[-1:] in ("]", "】"):
-        value = "; ".join(_ITEM_BREAK.split(value[1:-1].strip()))
-    return value.strip(_QUOTES + " \n\t").replace('\\"', '"').replace("\\n", "\n")
-
-
 def _text(value: Any) -> str | None:
     """Return a field as text; None where it says that there is nothing."""
     if isinstance(value, list):
         value = "; ".join(str(item) for item in value)
     text = "" if value is None else str(value).strip()
+    text = text.encode("utf-8", "replace").decode()  # JSON can escape half a surrogate pair
     return None if text.lower() in _NOTHING else text
 
 
@@ -400,6 +362,8 @@ class Reflexion:
         self,
         specs: Iterable[EpisodeSpec],
         *,
+        make_env: MakeEnv,
+        limits: Limits,
         seed: int,
         concurrency: int,
         **options: Any,
@@ -425,6 +389,8 @@ class Reflexion:
                         replace(left[key], key=name, attempt=left[key].attempt + attempt)
                         for name, key in names.items()
                     ],
+                    make_env=make_env,
+                    limits=limits,
                     seed=seed,
                     concurrency=concurrency,
                     **options,
@@ -456,7 +422,8 @@ class Reflexion:
 
     def _memory_text(self, lessons: Sequence[_Lesson]) -> str:
         newest = lessons[-self._memory :]
-        return _MEMORY.format(lessons="\n\n".join(reply.text.strip() for _, reply in newest))
+        texts = (drop_thoughts(reply.text).text.strip() for _, reply in newest)
+        return _MEMORY.format(lessons="\n\n".join(texts))
 
 
 _Lesson = tuple[Ids, Completion]

@@ -96,6 +96,7 @@ def _made() -> list[str]:
     return list(found.values())
 
 
+@pytest.mark.data
 @pytest.mark.parametrize("env_id", _made())
 def test_a_reply_in_the_format_that_a_preset_asks_for_is_one_that_its_family_reads(
     env_id: str,

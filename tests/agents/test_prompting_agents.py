@@ -316,6 +316,7 @@ def test_an_instance_is_never_an_example_for_itself() -> None:
     assert action.notes["examples"] == [_pool(LINE, 2)[1].task_id]
 
 
+@pytest.mark.data
 @pytest.mark.skipif(missing(find("pz/Detective-v0")) is not None, reason="no story file is here")
 def test_a_games_examples_are_other_games() -> None:
     pool = _pool("pz/Detective-v0", 2, turns=2)
