@@ -1,9 +1,9 @@
 # make bench   install and run the starter matrix to a leaderboard
-# make test    install and run every test;  make test-fast leaves the slow ones out
+# make test    install, lint and run every test;  make test-fast leaves the slow ones out
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
 # make test-vllm   the vLLM backend for real, on a CPU, in an environment of its own
 # make figures the speeds on docs/performance.md, measured anew (15 minutes)
-# make lint    ruff, ruff format, mypy, the import-direction test
+# make lint    ruff's checks and format on all code, mypy on the source
 
 SHELL := /bin/bash
 BIN := .venv/bin
@@ -33,8 +33,7 @@ $(INSTALLED): constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/
 bench: $(FOR_BENCH)
 	@$(BIN)/pz-bench run --matrix
 
-test: $(INSTALLED)
-	@$(BIN)/ruff check --quiet .
+test: lint
 	@$(BIN)/pytest -n auto --dist worksteal
 
 test-fast: $(INSTALLED)
@@ -55,10 +54,9 @@ figures: $(INSTALLED)
 	@$(BIN)/python benchmarks/figures.py
 
 lint: $(INSTALLED)
-	@$(BIN)/ruff check .
-	@$(BIN)/ruff format --check .
+	@$(BIN)/ruff check --quiet .
+	@$(BIN)/ruff format --check --quiet .
 	@$(BIN)/mypy
-	@$(BIN)/pytest -q tests/integration/test_architecture.py
 
 format: $(INSTALLED)
 	@$(BIN)/ruff check --fix --quiet .

@@ -6,8 +6,6 @@ from pz_envs._formats import FORMAT_VERSION
 
 VERSION = "0.2.0"
 PACKAGES = ("pz-envs", "pz-agents", "pz-bench")
-BUNDLE = "pz"
-"""The distribution that ``pip install .`` builds at the root. It holds all three packages."""
 
 
 def version_line(program: str) -> str:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import difflib
 import importlib
+import re
+import shlex
 from collections.abc import Iterable
 from types import ModuleType
 
@@ -46,7 +48,7 @@ def require(module: str, install: str) -> ModuleType:
 
     Args:
         module: dotted module name, e.g. ``"jericho"``.
-        install: what to give ``pip install``, e.g. ``"pz-envs[jericho]"``.
+        install: a package, or an extra of pz such as ``"pz-envs[jericho]"``.
 
     Raises:
         ConfigError: the module is not installed; the message is the command that installs it.
@@ -56,10 +58,30 @@ def require(module: str, install: str) -> ModuleType:
     except ModuleNotFoundError as error:
         if error.name is None or error.name.split(".")[0] != module.split(".")[0]:
             raise
-        message = f"`{module}` is not installed. Install it: pip install '{install}'"
+        message = f"`{module}` is not installed. Install it: {install_command(install)}"
         raise ConfigError(message) from error
 
 
 def install_command(requirement: str) -> str:
-    """Return the pip command that installs ``requirement``."""
-    return f"pip install '{requirement}'"
+    """Return a pip command that installs a package, or an extra such as ``"pz-envs[jericho]"``.
+
+    pz is not on PyPI, so an extra is spelled out as the packages that it stands for.
+    """
+    package, _, extra = requirement.removesuffix("]").partition("[")
+    if not package.startswith("pz-") or not extra:
+        return f"pip install {shlex.quote(requirement)}"
+    needs = _requirements_of_extra(package, extra) or _requirements_of_extra("pz", extra)
+    if not needs:
+        return f"pip install '.[{extra}]' (in your clone of pz)"
+    return f"pip install {shlex.join(needs)}"
+
+
+def _requirements_of_extra(distribution: str, extra: str) -> list[str]:
+    from importlib import metadata
+
+    try:
+        lines = metadata.requires(distribution) or []
+    except metadata.PackageNotFoundError:
+        return []
+    marker = re.compile(rf"""extra == ['"]{re.escape(extra)}['"]""")
+    return [line.partition(";")[0].strip() for line in lines if marker.search(line)]

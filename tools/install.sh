@@ -46,7 +46,9 @@ CHECK
 [ -x .venv/bin/python ] || { say "creating .venv with $("$python" --version)"; "$python" -m venv .venv; }
 pip=(.venv/bin/python -m pip --disable-pip-version-check install --quiet --no-compile -c constraints.txt)
 "${pip[@]}" uv
-uv=(.venv/bin/uv pip install --quiet --python .venv/bin/python -c constraints.txt)
+# Jericho asks for spaCy (234 MB), which pz never calls.
+echo spacy > .venv/excluded.txt
+uv=(.venv/bin/uv pip install --quiet --python .venv/bin/python -c constraints.txt --excludes .venv/excluded.txt)
 
 torch_index=()
 if ! nvidia-smi -L >/dev/null 2>&1; then
@@ -58,18 +60,16 @@ fi
 say "installing torch ($(nvidia-smi -L >/dev/null 2>&1 && echo GPU || echo CPU)): some 200 MB, a GPU's 3 GB"
 "${pip[@]}" ${torch_index[@]+"${torch_index[@]}"} "$(grep -E '^torch==' constraints.txt)"
 
-# Wheels that ask for more than pz calls come without what they ask for: jericho's want spaCy (234 MB),
-# textworld's want jericho, rliable's a plotting stack, where the tests compare with its metrics alone.
 if [ "${1:-all}" = bench ]; then
   say "installing pz-envs, pz-agents, pz-bench and Jericho's interpreter"
-  "${uv[@]}" -e './pz_envs[math]' -e './pz_agents[train]' -e ./pz_bench
-  "${uv[@]}" --no-deps jericho
+  "${uv[@]}" -e './pz_envs[jericho]' -e ./pz_agents -e ./pz_bench
 else
   say "installing pz-envs, pz-agents, pz-bench, every engine and the tools of 'make test'"
-  "${uv[@]}" -e './pz_envs[math]' -e './pz_agents[train,openai,search,ray]' -e ./pz_bench \
-    pytest pytest-timeout pytest-xdist hypothesis ruff mypy types-PyYAML \
+  "${uv[@]}" -e './pz_envs[jericho]' -e './pz_agents[openai,ray]' -e ./pz_bench \
+    pytest pytest-timeout pytest-xdist hypothesis hatchling ruff mypy types-PyYAML \
     py4j tatsu networkx more_itertools hashids mementos prompt_toolkit termcolor tqdm
-  "${uv[@]}" --no-deps jericho textworld alfworld scienceworld rliable
+  # These ask for more than pz calls: rliable for a plotting stack, where the tests use its metrics.
+  "${uv[@]}" --no-deps textworld alfworld scienceworld rliable
   # ALFWorld's reference engine plans with Fast Downward, compiled here; our own does without.
   say "compiling Fast Downward (minutes)"
   PATH="$PWD/.venv/bin:$PATH" "${uv[@]}" --no-deps fast-downward-textworld ||
