@@ -29,7 +29,14 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import numpy as np
 
 from pz_agents.errors import ModelError
-from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel, Message, Usage
+from pz_agents.models.protocol import (
+    Completion,
+    GenerateRequest,
+    LanguageModel,
+    Message,
+    Usage,
+    begin_reply,
+)
 from pz_agents.runtime import LostError, Remote, open_runtime
 from pz_agents.types import Ids, LogProbs
 from pz_envs.errors import InfraError, PzError
@@ -232,7 +239,12 @@ class ModelHost:
         """Return the attributes that a ``LanguageModel`` has."""
         names = ("name", "max_context", "end_of_turn_id", "closing_ids", "template")
         about = {name: getattr(self.model, name) for name in names}
+        about["keeps_end"] = getattr(self.model, "keeps_end", True)
         return {**about, "vocabulary": getattr(self.model, "vocabulary", 2**31)}
+
+    def begin_reply(self, text: str) -> bytes:
+        """Return the ids of a reply that says ``text`` without a thought."""
+        return _to_bytes(begin_reply(self.model, text))
 
     def encode(self, text: str, marks: bool) -> bytes:
         """Return the ids of text; see ``LanguageModel``."""
@@ -345,8 +357,15 @@ class RemoteModel:
         self.closing_ids: tuple[int, ...] = tuple(about["closing_ids"])
         self.template = str(about["template"])
         self.vocabulary = int(about["vocabulary"])
+        self.keeps_end = bool(about.get("keeps_end", True))
         self.version = 0
         self.wanted = -1
+
+    def begin_reply(self, text: str) -> Ids:
+        """Return the ids of a reply that says ``text`` without a thought."""
+        if self._chat is not None:
+            return self._chat.begin_reply(text)
+        return _to_ids(self._ask("begin_reply", text))
 
     def encode(self, text: str, *, marks: bool = False) -> Ids:
         """Return the ids of text, no special tokens added; see ``LanguageModel``."""

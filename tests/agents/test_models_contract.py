@@ -504,7 +504,6 @@ def test_server_failures_name_the_next_command(server: str) -> None:
         ("openai:model", "names no served model"),
         ("openai:m@http://h/v1?tokeniser=x", "Did you mean `tokenizer`"),
         ("openai:m@http://h/v1?timeout=0", "timeout"),
-        ("openai:m@http://h/v1?template=compact", "--set template=compact"),
         ("tinny", "Did you mean `tiny`"),
         ("/nowhere/at/all", "Allowed"),
     ],

@@ -1,0 +1,314 @@
+"""Reads the refusals of OpenAI-compatible servers, and learns from them how to ask.
+
+Such servers differ in the fields that they take. A refusal names the field, in ``param``, in the
+``loc`` of a validation error, or in its sentence. That decides what is sent next; no list of
+vendors does. ``Habits`` keeps what was learned, so that each thing is refused once.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from email.utils import parsedate_to_datetime
+from typing import Any
+
+from pz_agents.models.protocol import Message
+
+_LARGEST_SEED = 2**31 - 1
+_FEWEST_TOKENS = 16
+_NEARLY_GREEDY = 0.01
+_NOTHING = "(nothing)"
+
+NO_FILTERS: Mapping[str, float] = {"top_k": -1, "repetition_penalty": 1.0, "min_p": 0.0}
+"""Switches off what vLLM would else take from the model's ``generation_config.json``."""
+
+_NEUTRAL: Mapping[str, float] = {"temperature": 1.0, "top_p": 1.0, **NO_FILTERS}
+"""Values that ask for nothing; of two fields that exclude each other, that one goes."""
+
+_OTHER_NAMES: Mapping[str, str] = {
+    "max_tokens": r"max_?(?:new_?|output_?|completion_?)?tokens",
+    "seed": r"(?:random_?)?seed",
+    "stop": r"stop_?(?:sequences?|strings?|words?)",
+}
+"""How refusals spell some fields beside their own names."""
+
+_NUMBER = re.compile(r"(?<![\w.-])\d[\d,]*(?:\.\d+)?(?![\w-]|\.\d)")
+_LENGTH = re.compile(r"context|prompt|input|messages?\b|too many tokens", re.IGNORECASE)
+_TOO_LONG = re.compile(
+    r"too (long|large|many)|exceed|longer than|overflow|reduce|range of input"
+    r"|maximum context|must be <=",
+    re.IGNORECASE,
+)
+_CONTEXT_LENGTH = (
+    re.compile(r"(?:[<>]=?|≤)\s*([\d,]{3,})"),
+    re.compile(r"context[ _](?:length|size|window|limit)\D{0,60}?([\d,]{3,})", re.IGNORECASE),
+    re.compile(r"([\d,]{3,})(?: tokens?)? (?:maximum|context)", re.IGNORECASE),
+    re.compile(r"(?:maximum|at most|cannot exceed|allowed|limit)\D{0,60}?([\d,]{3,})", re.I),
+    re.compile(r"\[\s*\d+\s*,\s*([\d,]{3,})\s*\]"),
+)
+_UNKNOWN = re.compile(r"unknown|unrecogni[sz]ed|unsupported|extra|permitted|no such", re.IGNORECASE)
+_SYSTEM = re.compile(r"\b(system|developer|roles?)\b", re.IGNORECASE)
+_SPENT = re.compile(r"insufficient|billing|balance|credits?\b|payment|spen[dt]", re.IGNORECASE)
+_OVER_QUOTA = re.compile(r"request (?:is )?too large|must be reduced", re.IGNORECASE)
+_LIMIT_REACHED = re.compile(
+    r"(?:max_\w*tokens|output limit)\b[^.]{0,60}\b(?:was|were|been) (?:reached|hit|exhausted)", re.I
+)
+_MODERATED = re.compile(r"flagged|moderation|content[ _](?:policy|filter)", re.IGNORECASE)
+_AGAIN = re.compile(
+    r"(?:try again|retry|reset\w*)\D{0,20}?((?:\d+(?:\.\d+)?\s*(?:ms|d|h|m|s)[a-z]*\s*)+)", re.I
+)
+_ECHOES = ("input", "body", "request")
+_SPAN = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|d|h|m|s)", re.IGNORECASE)
+_UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+
+
+@dataclass(frozen=True, slots=True)
+class Refusal:
+    """An error's answer: its JSON where it was any, its text, and its headers."""
+
+    body: Any
+    text: str
+    headers: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Habits:
+    """How a server wants to be asked; each change is a new object.
+
+    left_out: fields that are not sent.
+    names: fields that are sent under another name.
+    most, least: bounds of numbers; a seed above its bound is cut to its lower bits.
+    joins_system: the system message is sent at the beginning of the first user message.
+    """
+
+    left_out: frozenset[str] = frozenset()
+    names: Mapping[str, str] = field(default_factory=dict)
+    most: Mapping[str, float] = field(default_factory=dict)
+    least: Mapping[str, float] = field(default_factory=dict)
+    joins_system: bool = False
+
+    def fields(self, asked: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the fields to send for those that are ``asked`` for."""
+        sent = {}
+        for name, value in asked.items():
+            if name in self.left_out:
+                continue
+            if name == "seed" and name in self.most:
+                value &= int(self.most[name])
+            elif name in self.most:
+                value = min(value, self.most[name])
+            if name in self.least:
+                value = max(value, self.least[name])
+            sent[self.names.get(name, name)] = value
+        return sent
+
+    def messages(self, messages: Sequence[Message]) -> list[Message]:
+        """Return the messages to send.
+
+        None is empty: many servers refuse such a message, and a model that spent all its tokens on
+        a thought has said nothing.
+        """
+        said: list[Message] = [
+            {
+                "role": each["role"],
+                "content": each["content"] if each["content"].strip() else _NOTHING,
+            }
+            for each in messages
+        ]
+        if self.joins_system and len(said) > 1 and said[0]["role"] == "system":
+            first, second, *rest = said
+            both = f"{first['content']}\n\n{second['content']}"
+            return [{"role": "user", "content": both}, *rest]
+        return said
+
+    def after(
+        self, refusal: Refusal, asked: Mapping[str, Any], messages: Sequence[Message] = ()
+    ) -> tuple[Habits, str] | None:
+        """Return the habits that the refusal asks for, and in words what changes.
+
+        Args:
+            refusal: of a request with these habits.
+            asked: the fields that were asked for, by their own names.
+            messages: that were sent.
+
+        Returns:
+            None where the refusal names nothing that could be sent otherwise.
+        """
+        left = {name: value for name, value in asked.items() if name not in self.left_out}
+        name = _refused_field(refusal, left, self.names)
+        if name is None:
+            system = any(message["role"] == "system" for message in messages)
+            if system and not self.joins_system and _SYSTEM.search(refusal.text):
+                told = "the system message joins the first user message"
+                return replace(self, joins_system=True), told
+            return None
+        other = self._otherwise(name, left[name], refusal.text)
+        if other is not None:
+            return other
+        told = f"`{name}` is left out, so the server's own value holds"
+        return replace(self, left_out=self.left_out | {name}), told
+
+    def _otherwise(self, name: str, value: Any, text: str) -> tuple[Habits, str] | None:
+        """Return how to send a refused field otherwise; None: not at all."""
+        numbers = [float(each.replace(",", "")) for each in _NUMBER.findall(text)]
+        if name == "max_tokens":
+            sent = min(value, self.most.get(name, math.inf))
+            lower = [each for each in numbers if _FEWEST_TOKENS <= each < sent]
+            if lower:
+                return self._at_most(name, int(max(lower)))
+            if name not in self.names:
+                other = "max_completion_tokens"
+                told = f"`{name}` is sent as `{other}`"
+                return replace(self, names={**self.names, name: other}), told
+        elif name == "seed" and name not in self.most and not _UNKNOWN.search(text):
+            return self._at_most(name, _LARGEST_SEED)
+        elif name == "temperature" and value > 1 and name not in self.most:
+            lower = [each for each in numbers if 0 < each < value]
+            return self._at_most(name, max(lower)) if lower else None
+        elif name == "temperature" and value == 0 and name not in self.least:
+            told = f"`{name}` is at least {_NEARLY_GREEDY}"
+            return replace(self, least={**self.least, name: _NEARLY_GREEDY}), told
+        return None
+
+    def _at_most(self, name: str, most: float) -> tuple[Habits, str]:
+        return replace(self, most={**self.most, name: most}), f"`{name}` is at most {most}"
+
+
+def context_length(refusal: Refusal) -> int | None:
+    """Return the context that a refusal of a too long request names.
+
+    0: the request was too long, and the refusal does not say by how much. None: it was refused for
+    something else.
+    """
+    for name, value in _leaves(refusal.body):
+        if name == "n_ctx" and isinstance(value, int):
+            return value
+    text = refusal.text
+    if not (is_over_quota(refusal) or (_LENGTH.search(text) and _TOO_LONG.search(text))):
+        return None
+    for pattern in _CONTEXT_LENGTH:
+        if match := pattern.search(text):
+            return int(match[1].replace(",", ""))
+    return 0
+
+
+def read_context(card: Any) -> int | None:
+    """Return the context that a model's entry in ``/models`` tells, whatever it calls it."""
+    found = [
+        value
+        for name, value in _leaves(card)
+        if re.search(r"context|ctx|max_model_len|max_input|input_?token", name, re.IGNORECASE)
+        and "train" not in name.lower()
+        and isinstance(value, int)
+        and value >= 64
+    ]
+    return min(found, default=None)
+
+
+def pause_of(refusal: Refusal) -> float | None:
+    """Return the seconds after which a server wants to be asked again; None: it does not say."""
+    headers = {name.lower(): value for name, value in refusal.headers.items()}
+    for name, unit in (("retry-after-ms", 0.001), ("retry-after", 1.0)):
+        value = headers.get(name, "")
+        try:
+            return max(float(value) * unit, 0.0)
+        except ValueError:
+            pass
+        try:
+            return max(parsedate_to_datetime(value).timestamp() - time.time(), 0.0)
+        except (TypeError, ValueError):
+            pass
+    for name, value in _leaves(refusal.body):
+        if name.lower() in ("retrydelay", "retry_after") and (spans := _SPAN.findall(str(value))):
+            return _seconds(spans)
+    match = _AGAIN.search(refusal.text)
+    return _seconds(_SPAN.findall(match[1])) if match else None
+
+
+def is_spent(refusal: Refusal) -> bool:
+    """Return whether what was paid for is used up, so that waiting a little would not help."""
+    return pause_of(refusal) is None and bool(_SPENT.search(refusal.text))
+
+
+def is_over_quota(refusal: Refusal) -> bool:
+    """Return whether one request alone exceeds a limit of rate, so that waiting cannot help."""
+    return bool(_OVER_QUOTA.search(refusal.text))
+
+
+def is_out_of_tokens(refusal: Refusal) -> bool:
+    """Return whether the model spent its tokens on thinking, which some servers call an error."""
+    return bool(_LIMIT_REACHED.search(refusal.text))
+
+
+def denies_access(status: int, refusal: Refusal) -> bool:
+    """Return whether every later request would be refused too: no key, no model or no money."""
+    if status == 403:
+        return not _MODERATED.search(refusal.text)
+    return status in (401, 402, 404) or (status == 429 and not is_over_quota(refusal))
+
+
+def _seconds(spans: Sequence[tuple[str, str]]) -> float:
+    return sum(float(number) * _UNITS[unit.lower()] for number, unit in spans)
+
+
+def _refused_field(
+    refusal: Refusal, fields: Mapping[str, Any], names: Mapping[str, str]
+) -> str | None:
+    """Return the field of ``fields`` that a refusal is about; None: it names none of them."""
+    by_name = {**{name: name for name in fields}, **{names[n]: n for n in fields if n in names}}
+    for key, value in _leaves(refusal.body):
+        # `param` of OpenAI's errors, `loc` of pydantic's, `field` of Google's.
+        if key in ("param", "loc", "field"):
+            last = re.split(r"[.\[\]]+", str(value).strip(".[]"))[-1]
+            if last in by_name:
+                return by_name[last]
+    found = []
+    for name in fields:
+        plain = _OTHER_NAMES.get(name, name.replace("_", "_?"))
+        # A short word such as `stop` is surely a name only where it is marked as one.
+        pattern = rf"(?<![A-Za-z_])(?:{plain})(?![A-Za-z_])|[\"'`]{name}[\"'`]"
+        if match := re.search(pattern, refusal.text, re.IGNORECASE):
+            found.append((fields[name] != _NEUTRAL.get(name), match.start(), name))
+    if found:
+        return min(found)[2]
+    # A word of everyday language; it means the field where no other one is named.
+    return "stop" if "stop" in fields and re.search(r"\bstop\b", refusal.text, re.I) else None
+
+
+def _leaves(value: Any, name: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield each value of nested JSON with the name that it, or the list around it, stands under.
+
+    What repeats the request is left out: a game's text may name anything.
+    """
+    if isinstance(value, Mapping):
+        for key, inner in value.items():
+            if key not in _ECHOES:
+                yield from _leaves(inner, str(key))
+    elif isinstance(value, list | tuple):
+        for inner in value:
+            yield from _leaves(inner, name)
+    else:
+        yield name, value
+
+
+def parse_refusal(response: Any) -> Refusal:
+    """Return what an error's HTTP response (of httpx) says."""
+    try:
+        body = response.json()
+    except ValueError:
+        return Refusal(None, response.text, dict(response.headers))
+    return Refusal(body, _text_of(body), dict(response.headers))
+
+
+def read_refusal(error: Any) -> tuple[int, Refusal]:
+    """Return the status and the refusal that an answer holds in place of a completion."""
+    codes = [str(value) for name, value in _leaves(error) if name == "code"]
+    status = next((int(code) for code in codes if re.fullmatch(r"[45]\d\d", code)), 500)
+    return status, Refusal(error, _text_of(error))
+
+
+def _text_of(body: Any) -> str:
+    return " ".join(value for _, value in _leaves(body) if isinstance(value, str))

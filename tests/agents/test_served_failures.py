@@ -1,0 +1,111 @@
+"""Answers of real servers that are no plain reply, and the defaults that vLLM fills in."""
+
+import pytest
+
+from pz_agents.errors import ModelError, NoAccessError
+from pz_agents.models import GenerateRequest, load_model
+from tests.support.strict_server import Refused, StrictServer, error
+
+
+def ask(model, turns=1, **options):
+    roles = ["user", "assistant"] * turns
+    messages = [{"role": role, "content": "go north"} for role in roles[:-1]]
+    (completion,) = model.generate([GenerateRequest(model.render(messages), 64, 1, **options)])
+    return completion
+
+
+@pytest.fixture
+def pauses(monkeypatch):
+    slept = []
+    monkeypatch.setattr("pz_agents.models.openai.time.sleep", slept.append)
+    return slept
+
+
+@pytest.mark.parametrize("spec", ["", "?context=4096"])
+def test_vllm_is_told_not_to_use_the_filters_of_the_models_generation_config(spec):
+    with StrictServer(card={"max_model_len": 8192}) as server:
+        model = load_model(server.spec + spec)
+        ask(model)
+        ask(model, top_k=5)
+    plain, chosen = server.seen
+    assert {"top_k": -1, "repetition_penalty": 1.0, "min_p": 0.0}.items() <= plain.items()
+    assert chosen["top_k"] == 5
+
+
+def test_other_servers_get_no_field_that_was_not_asked_for():
+    with StrictServer() as server:
+        ask(load_model(server.spec))
+    assert not {"top_k", "repetition_penalty", "min_p"} & server.seen[0].keys()
+
+
+def test_a_thought_that_uses_all_tokens_is_an_empty_reply_and_the_limit_stays():
+    text = "Could not finish the message because max_tokens or model output limit was reached."
+    with StrictServer(lambda body: Refused(error(text))) as server:
+        model = load_model(server.spec)
+        completions = [ask(model), ask(model)]
+    assert [(each.text, each.finish) for each in completions] == [("", "length")] * 2
+    assert [body["max_tokens"] for body in server.seen] == [64, 64]
+    assert model.spent()[1] == 128
+
+
+@pytest.mark.parametrize("status", [413, 429])
+def test_a_request_over_the_whole_rate_limit_is_shortened_and_not_repeated(status, pauses):
+    text = "Request too large for m on tokens per min (TPM): Limit 30000, Requested 31324."
+
+    def refuse(body):
+        return Refused(error(text), status) if len(body["messages"]) > 3 else None
+
+    with StrictServer(refuse) as server:
+        assert ask(load_model(server.spec), turns=3).text == "look"
+    assert [len(body["messages"]) for body in server.seen] == [5, 3]
+    assert not any(pauses)
+
+
+@pytest.mark.parametrize(
+    ("text", "ends_the_run"),
+    [("Project p does not have access to model m", True), ("Your input was flagged", False)],
+)
+def test_403_ends_the_run_unless_it_is_about_one_request(text, ends_the_run):
+    with (
+        StrictServer(lambda body: Refused(error(text), 403)) as server,
+        pytest.raises(ModelError, match=text) as caught,
+    ):
+        ask(load_model(server.spec))
+    assert isinstance(caught.value, NoAccessError) == ends_the_run
+
+
+@pytest.mark.parametrize(
+    ("answer", "words"),
+    [
+        ("<html>hello</html>", "ends with /v1"),
+        ([1, 2], "without a completion"),
+        ({"choices": "none"}, "without a completion"),
+        ({"choices": ["look"]}, "without a completion"),
+        ({"choices": [{"message": "look"}]}, "without a completion"),
+        ({"choices": [{"finish_reason": "content_filter"}]}, "no `message`.*content_filter"),
+    ],
+)
+def test_status_200_without_a_reply_is_named(answer, words):
+    with (
+        StrictServer(lambda body: Refused(answer, 200)) as server,
+        pytest.raises(ModelError, match=words),
+    ):
+        ask(load_model(server.spec))
+
+
+@pytest.mark.parametrize("reason", ["abort", "error"])
+def test_a_reply_that_the_server_gave_up_is_asked_for_again(reason, pauses):
+    half = {"choices": [{"finish_reason": reason, "message": {"content": "<action>go no"}}]}
+    answers = iter([Refused(half, 200), None])
+    with StrictServer(lambda body: next(answers)) as server:
+        assert ask(load_model(server.spec), stops=("</action>",)).text == "look"
+    assert len(server.seen) == 2
+
+
+@pytest.mark.parametrize(("spec", "text"), [("", ""), ("?enable_thinking=false", "go north")])
+def test_a_thought_without_a_reply_is_no_answer_unless_thinking_is_off(spec, text):
+    with StrictServer(message={"content": None, "reasoning_content": "go north"}) as server:
+        assert ask(load_model(server.spec + spec)).text == text
+    assert server.seen[0].get("chat_template_kwargs") == (
+        {"enable_thinking": False} if spec else None
+    )
