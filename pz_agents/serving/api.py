@@ -27,7 +27,7 @@ from pz_agents.models.protocol import (
     GenerateRequest,
     LanguageModel,
     Message,
-    close_reply,
+    past_reply,
 )
 from pz_agents.types import Ids, LogProbs
 from pz_envs.errors import did_you_mean
@@ -37,6 +37,13 @@ Kind = Literal["chat", "text"]
 
 _TEXT_TOKENS = 16
 _MOST_CONVERSATIONS = 4096
+MAX_MESSAGES = 10_000
+"""Most messages of one request."""
+MAX_CHOICES = 4096
+"""Most prompts times ``n`` of one request."""
+MAX_STOPS = 256
+"""Most stop texts, and most stop tokens, of one request."""
+_COUNTED_CHARS = 1 << 14
 _ROLES = {"system": "system", "developer": "system", "user": "user", "assistant": "assistant"}
 
 _PASSED_OVER = (
@@ -69,6 +76,8 @@ _REFUSED: Mapping[str, tuple[Any, ...]] = {
     "verbosity": ("medium",),
 }
 """Fields that are not supported, each with the values that ask for nothing."""
+
+_ADVICE = {"chat_template_kwargs": "start the server with --model 'MODEL?enable_thinking=false'"}
 
 _MESSAGE = ("tool_calls", "function_call", "audio")
 """Fields of a message that carry something else than text."""
@@ -127,9 +136,11 @@ class Fields(BaseModel, strict=True):
     max_tokens: int | None = Field(None, ge=1, le=2**31)
     max_completion_tokens: int | None = Field(None, ge=1, le=2**31)
     stop: Annotated[
-        list[str], BeforeValidator(lambda stop: [stop] if isinstance(stop, str) else stop)
+        list[Annotated[str, Field(max_length=4096)]],
+        Field(max_length=MAX_STOPS),
+        BeforeValidator(lambda stop: [stop] if isinstance(stop, str) else stop),
     ] = []
-    stop_token_ids: list[Annotated[int, Field(ge=0, lt=2**31)]] = []
+    stop_token_ids: list[Annotated[int, Field(ge=0, lt=2**31)]] = Field([], max_length=MAX_STOPS)
     stream: bool = False
     stream_options: StreamOptions | None = None
     return_token_ids: bool = False
@@ -175,7 +186,7 @@ class Memory:
         sampled = call.completion.token_ids
         if len(sampled) == 0:
             return
-        ids = np.concatenate([call.prompt_ids, close_reply(model, sampled)])
+        ids = np.concatenate([call.prompt_ids, past_reply(model, sampled)])
         key = (*_key(call.messages), ("assistant", call.completion.text))
         with self._lock:
             self._ids.setdefault(key, ids)
@@ -216,9 +227,13 @@ def parse(
     messages: tuple[Message, ...] = ()
     if isinstance(fields, ChatFields):
         messages = _messages(fields.messages)
-        prompts = [memory.render(model, messages)]
+        _check_texts([message["content"] for message in messages], model, "messages")
+        try:
+            prompts = [memory.render(model, messages)]
+        except ModelError as error:  # the chat template refuses these messages
+            raise ApiError(str(error), param="messages") from None
     else:
-        prompts = _prompts(fields.prompt, model)
+        prompts = _prompts(fields.prompt, model, fields.n)
     seed = (seed if fields.seed is None else fields.seed) % 2**63
     requests = tuple(
         GenerateRequest(
@@ -259,7 +274,7 @@ def answer(
         if chat:
             choice["message"] = {"role": "assistant", "content": completion.text, "refusal": None}
         else:
-            choice["text"] = completion.text
+            choice["text"] = _continuation(completion, model)
         choice["logprobs"] = _log_probs(asked, completion, model) if asked.fields.logprobs else None
         if asked.fields.return_token_ids:
             choice["token_ids"] = completion.token_ids.tolist()
@@ -310,6 +325,14 @@ def chunks(asked: Asked, whole: Mapping[str, Any]) -> list[dict[str, Any]]:
     return parts
 
 
+def _continuation(completion: Completion, model: LanguageModel) -> str:
+    """Return a completion's text without the ``<think>`` that it repeats from its prompt."""
+    text, ids = completion.text, completion.token_ids
+    if text.startswith("<think>") and len(ids) and not model.decode(ids).startswith("<think>"):
+        return text.removeprefix("<think>")
+    return text
+
+
 def _log_probs(asked: Asked, completion: Completion, model: LanguageModel) -> dict[str, Any] | None:
     if len(completion.log_probs) != len(completion.token_ids):
         return None
@@ -334,14 +357,16 @@ def _log_probs(asked: Asked, completion: Completion, model: LanguageModel) -> di
 
 
 def _messages(given: Any) -> tuple[Message, ...]:
-    if not isinstance(given, list) or not given:
-        raise ApiError("`messages` must be a list of one or more messages", param="messages")
+    if not isinstance(given, list) or not 0 < len(given) <= MAX_MESSAGES:
+        raise ApiError(
+            f"`messages` must be a list of 1 to {MAX_MESSAGES:,} messages", param="messages"
+        )
     messages: list[Message] = []
     for index, message in enumerate(given):
         role = message.get("role") if isinstance(message, dict) else None
-        if role not in _ROLES:
+        if not isinstance(role, str) or role not in _ROLES:
             raise ApiError(
-                f"messages[{index}] has the role {role!r}. Allowed: {', '.join(_ROLES)}",
+                f"messages[{index}] has the role {role!r:.80}. Allowed: {', '.join(_ROLES)}",
                 param="messages",
             )
         if (carried := next(filter(message.get, _MESSAGE), None)) is not None:
@@ -360,10 +385,41 @@ def _messages(given: Any) -> tuple[Message, ...]:
     return tuple(messages)
 
 
-def _prompts(prompt: Any, model: LanguageModel) -> list[Ids]:
+def _check_texts(texts: Sequence[str], model: LanguageModel, param: str) -> None:
+    """Refuse the texts of a prompt that are no Unicode or far too long, without tokenizing all.
+
+    Tokenizing takes hundreds of bytes a character, so tokens are counted piece by piece, and only
+    until the context is full. Cutting adds tokens; the exact length is checked afterwards.
+    """
+    text = "\n".join(texts)
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise ApiError(f"`{param}` has a lone surrogate, which is no text", param=param) from None
+    if len(text) <= _COUNTED_CHARS:
+        return
+    tokens = 0
+    for start in range(0, len(text), _COUNTED_CHARS):
+        tokens += len(model.encode(text[start : start + _COUNTED_CHARS], marks=True))
+        if tokens > 2 * model.max_context:
+            raise ApiError(
+                f"This model's context is {model.max_context} tokens; the prompt has "
+                f"{len(text):,} characters, which is too long. Shorten it",
+                param=param,
+                code="context_length_exceeded",
+            )
+
+
+def _prompts(prompt: Any, model: LanguageModel, choices: int) -> list[Ids]:
     several: list[Any] = [prompt]
     if isinstance(prompt, list) and prompt and not isinstance(prompt[0], int):
         several = prompt
+    if len(several) * choices > MAX_CHOICES:
+        raise ApiError(
+            f"{len(several):,} prompts with n={choices} are over the limit of {MAX_CHOICES:,} "
+            "choices in one request. Send several requests",
+            param="prompt",
+        )
     prompts = [_prompt(item, model) for item in several]
     if any(len(ids) == 0 for ids in prompts):
         raise ApiError("`prompt` is empty; at least one token is needed", param="prompt")
@@ -372,6 +428,7 @@ def _prompts(prompt: Any, model: LanguageModel) -> list[Ids]:
 
 def _prompt(prompt: Any, model: LanguageModel) -> Ids:
     if isinstance(prompt, str):
+        _check_texts([prompt], model, "prompt")
         return model.encode(prompt, marks=True)  # clients render chat templates themselves
     if isinstance(prompt, list) and all(type(token) is int for token in prompt):
         size = int(getattr(model, "vocabulary", 2**31))  # a server's is not known here
@@ -417,12 +474,14 @@ def _read(kind: Kind, body: Mapping[str, Any]) -> ChatFields | TextFields:
         if name in known or name in _PASSED_OVER:
             continue
         if name not in _REFUSED:
+            name = name[:80]
             near = did_you_mean(name, (*known, *_REFUSED))
             raise ApiError(f"`{name}` is no field of this request.{near} Leave it out", param=name)
         harmless = _REFUSED[name]
         if value not in harmless:
             only = f" (only {harmless[0]!r} is, which means the same)" if harmless else ""
-            raise ApiError(f"`{name}` is not supported here{only}; leave it out", param=name)
+            advice = _ADVICE.get(name, "leave it out")
+            raise ApiError(f"`{name}` is not supported here{only}; {advice}", param=name)
     try:
         return _FIELDS[kind].model_validate(given)
     except ValidationError as error:

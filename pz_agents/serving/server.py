@@ -20,6 +20,7 @@ import secrets
 import threading
 from collections.abc import Coroutine, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Self, TypeVar
 
 from starlette.requests import Request
@@ -33,9 +34,21 @@ from pz_agents.serving import api
 from pz_agents.serving.api import ApiError, Call, Kind, Memory
 from pz_agents.types import LogProbs
 from pz_envs.errors import InfraError
-from pz_envs.web import LOOPBACK, WebServer, run_in_thread
+from pz_envs.web import (
+    LOOPBACK,
+    RequestError,
+    WebServer,
+    check_origin,
+    read_json,
+    run_in_thread,
+    token_matches,
+    warn_if_open,
+)
 
-_BODY_BYTES = 64 << 20
+MAX_BODY_BYTES = 16 << 20
+"""Most bytes of a request: twice what a prompt of a million token ids takes."""
+_INLINE_BYTES = 32 << 10
+"""A longer request is tokenized in a thread, so that other clients do not wait for it."""
 _KINDS: Mapping[str, Kind] = {"/chat/completions": "chat", "/completions": "text"}
 
 _logger = logging.getLogger(__name__)
@@ -68,9 +81,9 @@ class ModelServer:
 
     Args:
         model: what answers.
-        host: where to listen; whoever can reach it can use the model.
+        host: where to listen. Beyond loopback, a server without a key logs a warning.
         port: 0 takes a free one.
-        key: the API key that is demanded; None demands none.
+        key: the API key that is demanded; None demands none, and refuses pages in a browser.
         sessions: by key, instead of ``key``: only their requests are answered. The mapping may
             change while the server runs.
 
@@ -93,7 +106,9 @@ class ModelServer:
         self._sessions = sessions
         self._everybody = Session()
         self._submitted: queue.SimpleQueue[list[Future[Completion]] | None] = queue.SimpleQueue()
+        self._is_open = key is None and sessions is None
         self._web = WebServer(self._serve, host=host, port=port)
+        warn_if_open(host, has_token=not self._is_open, option="--token")
         threading.Thread(target=self._finish_batches, daemon=True, name="model").start()
         self.root = self._web.root
 
@@ -145,6 +160,8 @@ class ModelServer:
             return _json(error.body, error.status, {"Allow": ", ".join(allowed)})
         if path == "/health":
             return _json({"status": "ok", "version": self._model.version})
+        if self._is_open:
+            check_origin(request.headers)
         session = self._session(key)
         if kind is not None:
             return await self._complete(kind, session, request)
@@ -154,10 +171,7 @@ class ModelServer:
         return _json(self._card())
 
     async def _complete(self, kind: Kind, session: Session, request: Request) -> Response:
-        try:
-            body = json.loads(await _read_body(request))
-        except ValueError as error:
-            raise ApiError(f"the body is not JSON: {error}") from None
+        body = await read_json(request, MAX_BODY_BYTES)
         if not isinstance(body, dict):
             raise ApiError("the body must be a JSON object")
         self._check_name(body.get("model"))
@@ -177,7 +191,9 @@ class ModelServer:
     ) -> tuple[api.Asked, dict[str, Any]]:
         """Return what was asked for and the whole answer."""
         model = self._model
-        asked = api.parse(kind, body, model, session.memory, session.next_seed())
+        parse = partial(api.parse, kind, body, model, session.memory, session.next_seed())
+        is_short = int(request.headers.get("Content-Length", MAX_BODY_BYTES)) <= _INLINE_BYTES
+        asked = parse() if is_short else await run_in_thread(parse)
         completions = [
             api.cut(completion, asked.requests[0].stops)
             for completion in await self._generate(asked.requests, request)
@@ -224,7 +240,7 @@ class ModelServer:
             ApiError: the key is wrong or missing.
         """
         if self._sessions is None:
-            if self._key is None or secrets.compare_digest(key.encode(), self._key.encode()):
+            if token_matches(key, self._key):
                 return self._everybody
             raise ApiError("Wrong or no API key", status=401, code="invalid_api_key")
         session = self._sessions.get(key)
@@ -243,23 +259,12 @@ class ModelServer:
     def _check_name(self, name: Any) -> None:
         if name not in (None, "", "default", self._model.name):
             raise ApiError(
-                f"The model `{name}` does not exist here; this server has `{self._model.name}`",
+                f"The model `{name!s:.200}` does not exist here; "
+                f"this server has `{self._model.name}`",
                 status=404,
                 param="model",
                 code="model_not_found",
             )
-
-
-async def _read_body(request: Request) -> bytearray:
-    """Return a request's body; one that is too long is refused before it is read."""
-    body, length = bytearray(), int(request.headers.get("Content-Length", 0))
-    parts = request.stream()
-    while max(len(body), length) <= _BODY_BYTES:
-        part = await anext(parts, None)
-        if part is None:
-            return body
-        body += part
-    raise ApiError(f"the body is over {_BODY_BYTES} bytes", status=413)
 
 
 async def _while_connected(client: Request, work: Coroutine[Any, Any, T]) -> T:
@@ -284,6 +289,8 @@ def _json(content: Any, status: int = 200, headers: Mapping[str, str] | None = N
 
 def _refuse(error: Exception) -> Response:
     """Return an error in OpenAI's shape; what is unexpected is logged."""
+    if isinstance(error, RequestError):
+        error = ApiError(str(error), status=error.status)
     if not isinstance(error, ApiError):
         status = 503 if isinstance(error, InfraError) else 500
         message = str(error)
