@@ -31,7 +31,11 @@ def read_runs(folder: Path) -> dict[str, float]:
     for file in sorted(folder.glob("JerichoEnv*/*_steps100.json")):
         summary = json.loads(file.read_bytes())
         env_id = f"pz/{summary['env_name'].removeprefix('JerichoEnv')}-v0"
-        if summary["status"] == "finished" and env_id in known:
+        if (
+            summary["status"] == "finished"
+            and env_id in known
+            and summary["highscore"] <= summary["max_score"]
+        ):
             shares[env_id].append(100 * summary["highscore"] / summary["max_score"])
     if not shares:
         sys.exit(f"{folder} has no finished game; expected are JerichoEnv*/*_steps100.json in it")
