@@ -21,7 +21,7 @@ import numpy as np
 
 from pz_agents.rollout.evaluate import wilson
 from pz_bench import stats
-from pz_bench._task_sets import UNSPLIT_TASKS, task_set
+from pz_bench._task_sets import task_set
 from pz_bench.cell import canonical, is_trained
 from pz_bench.store import CellResult, EpisodeRecord
 from pz_bench.texttable import (
@@ -365,12 +365,14 @@ def _is_on_training_data(cell: CellResult, row: EnvRow, *, is_game: bool) -> boo
     trained = {**row.kwargs, **row.train_kwargs, **spec.train.get("env_kwargs", source.env_kwargs)}
     evaluated = {**row.kwargs, **row.eval_kwargs, **spec.env_kwargs}
     if "split" in evaluated:
-        has_split = task_set(cell) != UNSPLIT_TASKS
-        keys = ("dataset", "path", "source", *(["split"] if has_split else []))
+        # Earlier releases played the whole of a user's own file, whatever the split.
+        is_own_file = row.family in ("math", "countdown") and row.dataset is None and cell.data
+        is_whole = is_own_file and task_set(cell)
+        keys = ("dataset", "path", "source", *([] if is_whole else ["split"]))
         return all(trained.get(key) == evaluated.get(key) for key in keys)
     if row.family == "jericho":  # its arguments change how the one game is shown
         return True
-    return trained == evaluated and (is_game or row.dataset is not None or "path" in evaluated)
+    return trained == evaluated and (is_game or row.dataset is not None)
 
 
 def _without_maximum(score: Score) -> Score:

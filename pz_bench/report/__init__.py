@@ -64,7 +64,7 @@ def differences(runs: Path, names: Sequence[str], out: Path) -> list[str]:
         contents = files(load(runs, suite))
         required = {name for name in contents if _is_kept(name)}
         problems += [
-            printable(f"{problem} {again}")
+            printable(f"{problem}\n  {again}")
             for problem in _check.file_differences(suite, contents, required, out)
         ]
     return problems

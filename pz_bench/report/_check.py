@@ -16,8 +16,20 @@ _MOVED_PIXELS = 1e-4
 
 _ROUNDING = 2e-6
 _MOST_EXAMPLES = 3
-_WORDS = {"value": "score", "mean": "macro mean", "low": "interval", "high": "interval"}
-_WORDS |= {"score": "points", "best": "best score in 100 steps", "p_holm": "corrected p"}
+_INDENT = "\n  "
+_WORDS = {
+    "value": "score",
+    "mean": "macro mean",
+    "low": "end of the interval",
+    "high": "end of the interval",
+    "score": "mean of points",
+    "best": "best score in 100 steps",
+    "difference": "paired difference",
+    "p_holm": "corrected p",
+    "improvement": "chance of a better run",
+    "detectable": "detectable difference",
+    "instances": "number of shared instances",
+}
 
 
 def read_written(path: Path) -> dict[str, Any] | None:
@@ -56,15 +68,15 @@ def file_differences(
         except (KeyError, TypeError, AttributeError):
             written = None  # no leaderboard; comparing the bytes names the file
     if written is not None and written.get(FORMAT_KEY) != FORMAT_VERSION:
-        numbers = " ".join(changes) or "All its numbers are the same."
-        return [f"{path} was written by an earlier release, with another layout. {numbers}"]
+        head = f"{path} was written by an earlier release, with another layout."
+        return [_INDENT.join([head, *(changes or ["All its numbers are the same."])])]
     problems = []
     for name, content in contents.items():
         if not (out / name).is_file():
             problems += [f"{out / name} is not there."] if name in required else []
         elif not _is_same(out / name, content):
             details = changes if name == path.name else []
-            problems.append(" ".join([f"{out / name} is not what the store gives.", *details]))
+            problems.append(_INDENT.join([f"{out / name} is not what the store gives.", *details]))
     return problems
 
 

@@ -28,8 +28,10 @@ _FEWEST_TO_SMOOTH = 8
 
 
 def trained_environments(board: Leaderboard) -> list[str]:
-    """Return the environments whose curves are drawn."""
-    return list(dict.fromkeys(curve.environment for curve in board.curves))[: _canvas.MOST_PANELS]
+    """Return the environments whose curves are drawn; those where all stay at 0 come last."""
+    names = dict.fromkeys(curve.environment for curve in board.curves)
+    moving = {curve.environment for curve in board.curves if any(curve.values)}
+    return sorted(names, key=lambda name: name not in moving)[: _canvas.MOST_PANELS]
 
 
 def training_panels(board: Leaderboard) -> list[_canvas.Panel]:
@@ -72,14 +74,15 @@ def _draw(axes: Any, board: Leaderboard, curves: Sequence[Curve]) -> None:
     measure, labels = curves[0].measure, [curve.row for curve in curves]
     scale = 1.0 if measure == "reward" else 100.0
     styles = _canvas.line_styles(board, labels)
+    opacity = min(0.18, 0.5 / len(curves))  # many bands would hide the lines
     lines = []
     for curve in curves:
         style = styles[curve.row]
         colour, marker = style["color"], "." if len(curve.steps) == 1 else ""
         lines += axes.plot(curve.steps, scale * smooth(curve.values), marker=marker, **style)
         if curve.seeds > 1:
-            low, high = (scale * smooth(values) for values in (curve.low, curve.high))
-            axes.fill_between(curve.steps, low, high, color=colour, alpha=0.17, linewidth=0)
+            band = (scale * smooth(values) for values in (curve.low, curve.high))
+            axes.fill_between(curve.steps, *band, color=colour, alpha=opacity, linewidth=0)
         if curve.evaluations:
             steps, values = np.transpose(curve.evaluations)
             axes.plot(steps, scale * values, "D", color=colour, markersize=4.5, clip_on=False)

@@ -32,7 +32,7 @@ def findings(board: Leaderboard) -> list[str]:
         sentences.append(f"Also first on their environments: {_listed(more, 'rows')}.")
     sentences += _without_rivals(board)
     sentences += filter(None, (_training(board), _below_random(board), _missing(board)))
-    return sentences or ["No row has a rank yet."]
+    return sentences or ["This table has only reference rows, which have no rank."]
 
 
 def _lead(board: Leaderboard, lead: Lead) -> str:
@@ -47,9 +47,10 @@ def _lead(board: Leaderboard, lead: Lead) -> str:
     if lead.low is None:
         sureness = "No episode had another result, so there is no interval."
     else:
-        seeds = "; one seed" if lead.seeds == 1 else ""
         verdict = "The lead is clear" if lead.low > 0 else "The lead could be chance"
-        sureness = f"{verdict} (95 % interval {span(lead.low, lead.high)}{seeds})."
+        if lead.seeds == 1 and lead.low > 0:
+            verdict += ", but from one seed"
+        sureness = f"{verdict} (95 % interval {span(lead.low, lead.high)})."
     return (
         f"{lead.row} leads with {percent(lead.mean)} % {place}, "
         f"{percent(lead.difference)} points ahead of {lead.against}. {sureness}"

@@ -8,8 +8,8 @@ shows the references and the best rows; the tables hold all.
 
 from __future__ import annotations
 
-import itertools
 import math
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -19,7 +19,7 @@ from matplotlib.ticker import FixedLocator, FuncFormatter, NullLocator
 
 from pz_bench.report import _canvas
 from pz_bench.report._board import Environment, Leaderboard, Row
-from pz_bench.report._canvas import HEIGHT, INK, MOST_PANELS, MOST_ROWS, Panel, colours, finish
+from pz_bench.report._canvas import INK, MOST_PANELS, MOST_ROWS, Panel, colours, finish
 from pz_bench.report._curve_plots import trained_environments, training_figure, training_panels
 from pz_bench.report._headline import headline_columns, metric_name
 from pz_bench.stats import ENOUGH_SEEDS
@@ -35,6 +35,7 @@ __all__ = [
     "training_panels",
 ]
 
+_MARKERS = "os^vP"
 _BAR_LINE = 0.24
 """Inches from one bar to the next."""
 
@@ -62,10 +63,9 @@ def _figures(board: Leaderboard) -> Iterator[tuple[str, Figure]]:
     groups: list[Group] = [None] if len(board.shared) > 1 else []
     groups += [*board.averaged_families, *columns]
     if scored := [group for group in groups if _bars(board, group)]:
-        tallest = max(len(_best(_bars(board, group))) for group in scored)
-        yield "scores", _grid(board, scored, _draw_bars, _bars_height(tallest))
+        yield "scores", _bars_figure(board, scored)
     if sampled := [column for column in columns if _points(board, column)]:
-        yield "cost", _grid(board, sampled, _draw_cost, HEIGHT)
+        yield "cost", _cost_figure(board, sampled)
     if _profiled(board):
         yield "profiles", _profile_figure(board)
     if trained := trained_environments(board):
@@ -79,7 +79,8 @@ def score_panel(board: Leaderboard, group: Group) -> Panel | None:
         return None
     words = ", ".join(f"{bar.label} {mean_text(bar.value, bar.low, bar.high)}" for bar in bars)
     alt = f"{_title(board, group)}, percent: {words}"
-    return _group_panel(board, group, _draw_bars, _bars_height(len(bars)), alt)
+    salt = f"{board.suite} {group} bars"
+    return _canvas.panel(salt, alt, lambda: _bars_figure(board, [group]))
 
 
 def family_panels(board: Leaderboard) -> list[Panel]:
@@ -97,7 +98,8 @@ def cost_panel(board: Leaderboard, environment: Environment) -> Panel | None:
         f"{bar.label} {percent(bar.value)} with {amount(bar.tokens)} tokens" for bar in points
     )
     alt = f"{_title(board, environment)} by sampled tokens: {words}"
-    return _group_panel(board, environment, _draw_cost, HEIGHT, alt)
+    salt = f"{board.suite} {environment.name} cost"
+    return _canvas.panel(salt, alt, lambda: _cost_figure(board, [environment]))
 
 
 def profile_panel(board: Leaderboard) -> Panel | None:
@@ -108,11 +110,6 @@ def profile_panel(board: Leaderboard) -> Panel | None:
     words = ", ".join(row.label for row in rows)
     alt = f"{_profile_title(rows)}: share of runs above each score of {words}"
     return _canvas.panel(f"{board.suite} profiles", alt, lambda: _profile_figure(board))
-
-
-def _group_panel(board: Leaderboard, group: Group, draw: Any, height: float, alt: str) -> Panel:
-    salt = f"{board.suite} {_title(board, group)} {draw.__name__}"
-    return _canvas.panel(salt, alt, lambda: _grid(board, [group], draw, height))
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,23 +157,16 @@ def _points(board: Leaderboard, environment: Environment) -> list[_Bar]:
     return points if len(points) > 1 else []
 
 
-def _grid(board: Leaderboard, groups: Sequence[Group], draw: Any, height: float) -> Figure:
-    """Return one figure with a panel of bars or of costs for each group."""
-    left, bottom = 0.45, 0.55
-    if draw is _draw_bars:
-        left = 0.15 + _canvas.text_width([row.label for row in board.rows])
-        bottom = 0.3
+def _bars_figure(board: Leaderboard, groups: Sequence[Group]) -> Figure:
+    """Return a figure with a panel of bars for each group."""
+    panels = [_best(_bars(board, group)) for group in groups]
+    left = 0.15 + _canvas.text_width([bar.label for bars in panels for bar in bars])
+    height = 0.7 + _BAR_LINE * max(map(len, panels))
     columns = min(len(groups), 2 if len(groups) <= 4 else 3)
-    figure, every = _canvas.sheet(
-        len(groups), columns, height, left=left, right=0.12, bottom=bottom
-    )
-    for axes, group in zip(every, groups, strict=True):
-        draw(axes, board, group)
+    figure, grid = _canvas.sheet(len(groups), columns, height, left=left, right=0.12, bottom=0.3)
+    for axes, group in zip(grid, groups, strict=True):
+        _draw_bars(axes, board, group)
     return figure
-
-
-def _bars_height(bars: int) -> float:
-    return 0.7 + _BAR_LINE * bars
 
 
 def _title(board: Leaderboard, group: Group) -> str:
@@ -203,7 +193,9 @@ def _draw_bars(axes: Any, board: Leaderboard, group: Group) -> None:
     )
     for line, bar in enumerate(bars):
         end = 100 * (bar.value if bar.high is None else bar.high)
-        _note(axes, percent(bar.value), (end, line), (5, 0), va="center")
+        axes.annotate(
+            percent(bar.value), (end, line), (5, 0), textcoords="offset points", va="center"
+        )
     axes.set_yticks(lines, [_canvas.name(bar.label) for bar in bars])
     # Every panel has room for the longest list, so that all bars are equally thick.
     room = axes.get_position().height * axes.figure.get_size_inches()[1] / _BAR_LINE
@@ -216,57 +208,49 @@ def _draw_bars(axes: Any, board: Leaderboard, group: Group) -> None:
     finish(axes, _title(board, group), grid="x")
 
 
-def _draw_cost(axes: Any, board: Leaderboard, environment: Environment) -> None:
-    points = _points(board, environment)
-    ink = colours(board)
-    tokens = [point.tokens for point in points]
-    low, high = min(tokens) / 2.2, max(tokens) * 2.2
-    for bar in _best(_bars(board, environment)):
-        if bar.tokens > 0:
+def _cost_figure(board: Leaderboard, environments: Sequence[Environment]) -> Figure:
+    """Return a figure with a panel of score against sampled tokens for each environment."""
+    panels = [_best(_bars(board, environment)) for environment in environments]
+    figure, grid = _canvas.line_sheet([[bar.label for bar in bars] for bars in panels])
+    for axes, environment, bars in zip(grid, environments, panels, strict=True):
+        _draw_cost(axes, board, bars)
+        axes.set_ylabel(f"{metric_name(environment).lower()}, %")
+        finish(axes, _canvas.name(environment.short), grid="y")
+    return figure
+
+
+def _draw_cost(axes: Any, board: Leaderboard, bars: Sequence[_Bar]) -> None:
+    """Draw a point for each row that samples tokens, and a level line for each other row."""
+    labels = [bar.label for bar in bars]
+    styles, uses, handles = _canvas.line_styles(board, labels), Counter[str](), []
+    for bar in bars:
+        colour, height = styles[bar.label]["color"], 100 * bar.value
+        if bar.tokens == 0:
+            handles.append(axes.axhline(height, **styles[bar.label]))
             continue
-        axes.axhline(100 * bar.value, color=ink[bar.label], linewidth=1.2, linestyle=(0, (4, 3)))
-        start, shift = (0.01, 100 * bar.value), (0, 3 if bar.value < 0.9 else -9)
-        _note(
-            axes,
-            _canvas.name(bar.label),
-            start,
-            shift,
-            xycoords=("axes fraction", "data"),
-            fontsize=8,
-        )
-    heights = _apart([100 * point.value for point in points])
-    for point, height in zip(points, heights, strict=True):
-        colour = ink[point.label]
-        axes.errorbar(
-            point.tokens,
-            100 * point.value,
-            yerr=_sides([point]),
+        point = axes.errorbar(
+            bar.tokens,
+            height,
+            yerr=_sides([bar]),
+            linestyle="none",
             elinewidth=1.2,
-            capsize=3,
-            marker="o",
-            markersize=7,
+            marker=_MARKERS[uses[colour] % len(_MARKERS)],
             color=colour,
-            markerfacecolor=colour if point.ranked else "none",
+            markerfacecolor=colour if bar.ranked else "none",
         )
-        right = math.log(point.tokens / low) < 0.55 * math.log(high / low)
-        shift, side = ((8, 2), "left") if right else ((-8, 2), "right")
-        _note(axes, _canvas.name(point.label), (point.tokens, height), shift, va="bottom", ha=side)
+        handles.append(point.lines[0])
+        uses[colour] += 1
+    tokens = [bar.tokens for bar in bars if bar.tokens > 0]
+    low, high = min(tokens) / 2.2, max(tokens) * 2.2
     axes.set_xscale("log")
     axes.set_xlim(low, high)
-    axes.set_ylim(-4, 108)
+    axes.set_ylim(-4, 104)
     axes.xaxis.set_major_locator(FixedLocator(_ticks(low, high)))
     axes.xaxis.set_minor_locator(NullLocator())
     axes.xaxis.set_major_formatter(FuncFormatter(lambda number, _: amount(number)))
     axes.yaxis.set_major_locator(FixedLocator([0, 25, 50, 75, 100]))
-    axes.set_xlabel("sampled tokens an episode")
-    finish(axes, f"{_title(board, environment)} by tokens", grid="y")
-
-
-def _note(
-    axes: Any, text: str, point: tuple[float, float], shift: tuple[float, float], **options: Any
-) -> None:
-    """Write ``text`` beside a point, moved by ``shift`` points of a letter."""
-    axes.annotate(text, point, xytext=shift, textcoords="offset points", **options)
+    axes.set_xlabel("sampled tokens per episode")
+    _canvas.legend(axes, handles, labels)
 
 
 def _sides(bars: Sequence[_Bar]) -> list[list[float]]:
@@ -275,15 +259,6 @@ def _sides(bars: Sequence[_Bar]) -> list[list[float]]:
         [0.0 if bar.low is None else 100 * max(0.0, bar.value - bar.low) for bar in bars],
         [0.0 if bar.high is None else 100 * max(0.0, bar.high - bar.value) for bar in bars],
     ]
-
-
-def _apart(heights: Sequence[float], least: float = 9.0) -> list[float]:
-    """Return heights moved up just enough for the labels at them not to overlap."""
-    moved = list(heights)
-    order = sorted(range(len(moved)), key=lambda index: moved[index])
-    for below, above in itertools.pairwise(order):
-        moved[above] = max(moved[above], moved[below] + least)
-    return moved
 
 
 def _profiled(board: Leaderboard) -> list[Row]:

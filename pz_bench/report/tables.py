@@ -63,7 +63,8 @@ def aggregates(board: Leaderboard) -> Table:
         for row in board.rows
         if row.aggregate is not None
     )
-    return Table(heads, tuple(lines))
+    width = len(heads) if any(row.standing for row in board.rows) else len(heads) - 2
+    return Table(heads[:width], tuple(line[:width] for line in lines))
 
 
 def details(board: Leaderboard, environment: Environment) -> Table:

@@ -9,7 +9,7 @@ import pytest
 
 from pz_agents.algorithms import ALGORITHMS
 from pz_bench import report
-from pz_bench.report import leaderboard, plots, tables
+from pz_bench.report import _canvas, _curve_plots, leaderboard, plots, tables
 from pz_envs.errors import DataError
 
 COUNTDOWN, ZORK, DETECTIVE = "pz/Countdown-v0", "pz/Zork1-v0", "pz/Detective-v0"
@@ -81,10 +81,49 @@ def test_learning_curves_are_means_over_seeds_by_steps_tokens_and_hours(make_cel
     (curve,) = board.curves
     assert (curve.measure, curve.seeds, curve.values) == ("success", 2, (0.0, 0.25))
     assert (curve.steps, curve.tokens, curve.hours) == ((1, 2), (10, 20), (0.01, 0.02))
-    assert len(plots.training_panels(board)) == 3
+    assert len(plots.training_panels(board)) == 1
+    assert (curve.low, curve.high) == ((0.0, 0.0), (0.0, 0.5))
     assert "suite-training.svg" in plots.files(board)
     assert plots.files(board) == plots.files(report.build(made[::-1], "suite", training=steps))
     assert not report.build(made, "suite").curves
+
+
+def test_a_curve_has_its_evaluations_and_ends_with_the_score_in_the_table(make_cell):
+    cell = make_cell("grpo", COUNTDOWN, [1, 1, 1, 0], model="tiny", train={"max_turns": 1})
+    steps = [{"step": n, "success": 0.1} for n in (1, 2, 3)]
+    steps[1]["eval_success"] = 0.5
+    board = report.build([cell], "suite", training={cell.id: steps})
+    assert board.curves[0].evaluations == ((2, 0.5), (3, 0.75))
+    assert "turn limit 1, less than in evaluation" in plots.training_panels(board)[0].svg
+
+
+def test_smoothing_keeps_a_level_and_damps_a_spike():
+    assert _curve_plots.smooth([0.4] * 24) == pytest.approx([0.4] * 24)
+    assert max(_curve_plots.smooth([0.0] * 12 + [1.0] + [0.0] * 11)) == pytest.approx(0.2)
+    assert list(_curve_plots.smooth([0.0, 1.0])) == [0.0, 1.0]
+
+
+def test_an_algorithm_has_one_colour_in_every_table_and_shares_it_with_no_other(make_cell):
+    def colours(*players):
+        made = [make_cell(name, COUNTDOWN, [1, 0], model=model) for name, model in players]
+        return _canvas.colours(report.build(made, "suite"))
+
+    names = ("grpo", "gigpo", "r3l", "raft", "sft", "opmd", "dapo", "rloo", "gspo", "a.py:A")
+    wide = colours(*((name, "tiny") for name in names))
+    assert len(set(wide.values())) == len(names)
+    assert set(colours(("r3l", "big"), ("r3l", "small")).values()) == {wide["r3l · tiny"]}
+
+
+def test_bars_are_sorted_by_the_environment_s_own_scores(make_cell):
+    values = {"a.py:A": (0.9, 0.1), "b.py:B": (0.2, 0.3), "expert": (1.0, 0.2)}
+    made = [
+        make_cell(name, env, [value, value])
+        for name, row in values.items()
+        for env, value in zip((DETECTIVE, ZORK), row, strict=True)
+    ]
+    board = report.build(made, "suite")
+    alt = plots.score_panel(board, board.environments[1]).alt
+    assert alt.index("b.py:B") < alt.index("expert") < alt.index("a.py:A")
 
 
 def test_the_experts_success_is_not_drawn_as_the_models(make_cell):

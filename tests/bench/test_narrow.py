@@ -11,8 +11,8 @@ from rich.console import Console
 from pz_bench import report, status
 
 
-@pytest.mark.parametrize("width", [120, 90, 60, 40])
-def test_a_narrow_terminal_names_the_columns_it_hides(make_cell, width):
+@pytest.mark.parametrize("width", [120, 90, 60, 45])
+def test_a_narrow_terminal_still_shows_every_score(make_cell, width):
     made = [
         make_cell(name, f"pz/{game}-v0", [0.1, 0.2])
         for name in ("a.py:OneRatherLongName", "b.py:AnotherLongName", "random")
@@ -22,11 +22,10 @@ def test_a_narrow_terminal_names_the_columns_it_hides(make_cell, width):
     console.print(report.render_terminal(report.build(made, "games")))
     text = console.export_text()
     assert max(len(line) for line in text.splitlines()) <= width
-    table, mark, rest = text.partition("Hidden in ")
-    assert bool(mark) == (width < 90)
-    words = (table + rest).replace(",", " ").split()
-    assert {"Detective", "Pentari", "Zork1", "Zork2", "Zork3"} <= set(words)
-    assert re.search(r"15\.0 ± \d+\.\d\b", table)  # what is shown is shown whole
+    assert {"Detective", "Pentari", "Zork1", "Zork2", "Zork3"} <= set(text.split())
+    table = text.partition("Percent")[0]
+    assert len(re.findall(r"15\.0\b", table)) == 3 * (5 + 1)
+    assert ("15.0 ±" in table) != ("The intervals do not fit" in table)
 
 
 def test_a_narrow_status_keeps_state_cell_and_progress():

@@ -97,8 +97,9 @@ def test_which_commands_a_player_is_shown_makes_no_column_of_its_own(make_cell):
     assert names[0] == names[1] == ZORK != names[2]
 
 
-def test_a_row_that_lacks_an_environment_has_no_rank_and_says_why(board):
-    assert all(row.rank is None and row.macro is None for row in board.rows)
+def test_a_row_that_lacks_an_environment_has_no_macro_mean_and_says_why(board):
+    assert all(row.macro is None for row in board.rows)
+    assert [row.rank for row in board.rows] == [1, 2, None, None]
     assert row_of(board, "expert").reason == "not run: Zork1"
     assert row_of(board, "grpo · tiny").reason == "not planned: Detective, Zork1"
     assert row_of(board, "zeroshot · tiny").reason == "unranked: Detective; not planned: Zork1"
@@ -281,7 +282,7 @@ def test_json_holds_the_numbers_that_the_table_shows(board):
     for line, row in zip(shown.rows, read["rows"], strict=True):
         assert line[1].text == row["label"]
         found = {score["environment"]: score for score in row["scores"]}
-        for cell, environment in zip(line[3:], read["environments"], strict=True):
+        for cell, environment in zip(line[2:], read["environments"], strict=True):
             score = found.get(environment["name"])
             if score is None or score["value"] is None:
                 assert cell.sort is None
@@ -292,7 +293,7 @@ def test_json_holds_the_numbers_that_the_table_shows(board):
 
 def test_what_was_not_run_is_never_shown_as_zero(board):
     for row in tables.headline(board).rows:
-        assert row[5].text in ("not run", "–")
+        assert row[-1].text in ("not run", "–")
     text = report.to_markdown(board)
     expected = "The story file zork1.z5 is not here. | `pz-envs data get zork_mit` |"
     assert f"| Zork1 | expert, random | {expected}" in text
@@ -393,12 +394,12 @@ def test_equal_differences_show_a_dash_for_the_interval(make_cell):
 
 def test_what_always_went_the_same_way_has_a_macro_interval_all_the_same(make_cell):
     made = [
-        make_cell("expert", env, [1, 1, 1, 1], seed=seed, most=most)
+        make_cell("a.py:A", env, [1, 1, 1, 1], seed=seed, most=most)
         for env, most in ((COUNTDOWN, 1), (DETECTIVE, 360))
         for seed in (0, 1)
     ]
     board = report.build(made, "small")
-    macro = row_of(board, "expert").macro
+    macro = row_of(board, "a.py:A").macro
     # Wilson's 4 of 4 ends at 4 / (4 + 1.96²) = 0.5101; two of them: 1 - 0.4899 / sqrt(2)
     assert (macro.mean, macro.high) == (1.0, 1.0)
     assert macro.low == pytest.approx(0.6536, abs=1e-4)
@@ -426,7 +427,7 @@ def test_the_markdown_page_is_the_golden_one(make_cell):
 def test_every_link_of_the_markdown_page_leads_somewhere(board):
     page = report.to_markdown(board)
     targets = re.findall(r"\]\(#([^)]+)\)", page)
-    assert {"score-countdown", "score-jericho", "score-macro", "statistics"} <= set(targets)
+    assert {"score-countdown", "score-jericho", "rank", "statistics"} <= set(targets)
     for target in targets:
         assert f'<a id="{target}"></a>' in page
 
@@ -440,7 +441,7 @@ def test_labels_cannot_break_the_tables(make_cell):
 
 def test_names_are_neither_markup_nor_formulas_in_the_page_and_its_plots(make_cell):
     name = """external:play <img src=x> "' $HOME $"""
-    made = [make_cell(name, COUNTDOWN, [1, 0], model=name, agent_kwargs={name: name})]
+    made = [make_cell(name, COUNTDOWN, [1, 0], agent_kwargs={name: name})]
     page = report.to_html(report.build(made, "suite", name))
     assert "img" not in Page(page).counts
     assert "play &lt;img src=x&gt; \"' $HOME $" in page.partition("<svg")[2]
@@ -492,7 +493,7 @@ def test_the_page_has_both_colour_schemes_a_phone_s_width_and_the_plots(board):
     drawn = [plots.score_panel(board, each) for each in board.environments]
     costs = [plots.cost_panel(board, each) for each in board.environments]
     expected = sum(panel is not None for panel in (*drawn, *costs))
-    assert Page(text).counts["svg"] == expected == 4
+    assert Page(text).counts["svg"] == expected == 3
     assert "currentColor" in text
 
 
@@ -521,8 +522,8 @@ def test_what_limits_cut_short_has_columns_and_a_warning(make_cell):
     shown = dict(zip((head.text for head in table.headers), table.rows[0], strict=True))
     assert (shown["Cut replies"].text, shown["Cut episodes"].text) == ("40.0", "25.0 (time 25.0)")
     for text in (terminal_text(board, 400), report.to_markdown(board).replace("\\", "")):
-        assert "zeroshot · some-model on Countdown: 40.0 % of the replies were cut" in text
-        assert "25.0 % of the episodes ended at `max_seconds`" in text
+        assert "replies that reached max_new_tokens: zeroshot · some-model, 40.0 % on Count" in text
+        assert "episodes that reached max_seconds: zeroshot · some-model, 25.0 % on Count" in text
 
 
 def test_a_player_that_only_ran_out_of_turns_is_no_warning(make_cell):
@@ -541,7 +542,7 @@ def test_every_form_says_how_many_different_tasks_were_played(board):
 def test_the_terminal_shows_the_table_the_comparisons_and_what_was_not_run(board):
     text = terminal_text(board)
     assert "A small suite" in text
-    assert re.search(r"grpo · tiny\s+not ranked\s+75\.0 ± \d", text)
+    assert re.search(r"1\s+grpo · tiny\s+75\.0 ± \d", text)
     assert "Countdown: grpo · tiny against zeroshot · tiny +50.0 points" in text
     assert "Not run: Zork1 (expert, random)" in text
     assert "pz-envs data get zork_mit" in text

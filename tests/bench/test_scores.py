@@ -69,12 +69,38 @@ def test_a_normalised_score_by_hand(make_cell):
 
 @pytest.mark.parametrize("share", [0.0, 0.1, 1.0])
 def test_equal_points_have_wilson_s_interval_over_the_instances(make_cell, share):
-    cells = [make_cell("expert", ZORK, [share] * 4, seed=seed, most=350) for seed in range(3)]
+    cells = [make_cell("random", ZORK, [share] * 4, seed=seed, most=350) for seed in range(3)]
     score = score_of(cells, ZORK)
     low, high = wilson(4 * share, 4)
     assert (score.value, score.interval) == (share, "wilson")
     assert (score.low, score.high) == pytest.approx((low, high), abs=1e-6)
     assert score.high - score.low > 0.4
+
+
+@pytest.mark.parametrize(
+    ("player", "env", "tasks", "value"),
+    [("expert", COUNTDOWN, 5, 1.0), ("expert", ZORK, 1, 0.3), ("a.py:A", ZORK, 1, 0.1)],
+)
+def test_the_expert_and_a_repeated_game_have_no_spread(make_cell, player, env, tasks, value):
+    score = score_of([over_tasks(make_cell(player, env, [value] * 5), tasks)], env)
+    assert (score.low, score.high, score.interval) == (value, value, "constant")
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "env", "spec", "expected"),
+    [
+        ("grpo", COUNTDOWN, {}, False),
+        ("grpo", COUNTDOWN, {"env_kwargs": {"split": "train"}}, True),
+        ("grpo", COUNTDOWN, {"train": {"env_kwargs": {"split": "test"}}}, True),
+        ("grpo", "pz/ALFWorld-v0", {}, False),
+        ("grpo", "pz/NumberLine-v0", {}, False),
+        ("unizero", ZORK, {}, True),
+        ("grpo", ZORK, {"trained_on": {"env": "pz/Detective-v0", "episodes": 2}}, False),
+        ("zeroshot", ZORK, {}, False),
+    ],
+)
+def test_a_score_on_training_data_says_so(make_cell, algorithm, env, spec, expected):
+    assert score_of([make_cell(algorithm, env, [1, 0], **spec)], env).on_training_data is expected
 
 
 def elsewhere(cell, data=None):

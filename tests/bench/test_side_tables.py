@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import runpy
+from dataclasses import replace
 from pathlib import Path
 
 from pz_bench import report
@@ -66,7 +67,10 @@ def test_result_files_of_tales_become_a_row(tmp_path):
 
 def test_alfworld_s_seen_and_unseen_games_are_columns_of_their_own(make_cell):
     made = [
-        make_cell("random", "pz/ALFWorld-v0", [1, 0], env_kwargs=kwargs)
+        replace(
+            make_cell("random", "pz/ALFWorld-v0", [1, 0], env_kwargs=kwargs),
+            identity={"data": {"games.tar.xz": "ab"}},
+        )
         for kwargs in ({}, {"split": "valid_unseen"}, {"split": "train", "task_types": "look"})
     ]
     board = report.build(made, "suite")
@@ -77,7 +81,10 @@ def test_alfworld_s_seen_and_unseen_games_are_columns_of_their_own(make_cell):
     ]
     unseen = "pz/ALFWorld-v0 (split=valid_unseen)"
     assert {each.environment for each in board.published} == {unseen, "pz/ALFWorld-v0"}
-    assert f"ALFWorld unseen is {unseen}." in tables.notes(board)
+    assert [cell.text for cell in tables.settings(board).rows[-1][:2]] == [
+        "ALFWorld unseen",
+        unseen,
+    ]
     alone = [report.build([cell], "suite").environments[0].short for cell in made]
     assert alone == ["ALFWorld seen", "ALFWorld unseen", "ALFWorld"]
 
