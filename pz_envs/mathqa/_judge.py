@@ -15,10 +15,8 @@ from __future__ import annotations
 import functools
 import math
 import os
-import resource
 import signal
 import threading
-import time
 import weakref
 from dataclasses import dataclass, field
 from typing import Any
@@ -122,6 +120,7 @@ class Judge:
         parse("1")  # builds the grammar's tables, outside of any question's time
         self._comparing = False
         signal.signal(signal.SIGPROF, self._interrupt)
+        signal.signal(signal.SIGVTALRM, signal.SIG_DFL)  # ends the process, even inside C code
 
     def ready(self) -> bool:
         """Return True: the child runs and has its library."""
@@ -132,11 +131,7 @@ class Judge:
 
         Ends this process if the comparison cannot be interrupted.
         """
-        _, hard = resource.getrlimit(resource.RLIMIT_CPU)
-        soft = math.ceil(time.process_time() + CPU_SECONDS) + 1
-        if hard != resource.RLIM_INFINITY:
-            soft = min(soft, hard)
-        resource.setrlimit(resource.RLIMIT_CPU, (soft, hard))
+        signal.setitimer(signal.ITIMER_VIRTUAL, CPU_SECONDS + 1)
         try:
             self._comparing = True
             signal.setitimer(signal.ITIMER_PROF, CPU_SECONDS, _AGAIN_SECONDS)
@@ -146,7 +141,7 @@ class Judge:
         finally:
             self._comparing = False
             signal.setitimer(signal.ITIMER_PROF, 0)
-            resource.setrlimit(resource.RLIMIT_CPU, (hard, hard))
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
 
     def _interrupt(self, *_: object) -> None:
         if self._comparing:

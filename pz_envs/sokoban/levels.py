@@ -21,6 +21,7 @@ import itertools
 import logging
 import re
 import textwrap
+import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -37,16 +38,18 @@ _FLOOR, _WALL, _BOX, _TARGET, _PLAYER = " #$.@"
 _BOX_ON_TARGET, _PLAYER_ON_TARGET = "*+"
 _MAX_SIDE = 64
 _MOST_LISTED = 10
+_MAX_FILE_MB = 32  # also unpacked, and with its run lengths written out
 
 _SYMBOLS = frozenset("# $.@*+")
 
 _SAME = str.maketrans("-_pPbBo", "  @+$*.")
 _LINE = re.compile(r"\r\n|\r|\n")
 _RUN = re.compile(r"(\d{1,3})(?:\(([^()]*)\)|([^\d()|]))")
-_LONGEST = 8192
+_LONGEST = 8192  # symbols that the run lengths of a line may stand for
+_MAX_NESTING = 16
 _TITLE = re.compile(r"\W*(?:title|maze)\W*:\s*(.*)", re.IGNORECASE)
-_XML_TITLE = re.compile(r"<Level\s[^>]*?\bId=\"([^\"]*)\"[^>]*>")
-_XML_TAG = re.compile(r"</?[A-Za-z?!][^>]*>")
+_XML_TITLE = re.compile(r"<Level\s(?=[^<>]*>)[^<>]*?\bId=\"([^\"<]*)\"[^<>]*>")
+_XML_TAG = re.compile(r"</?[A-Za-z?!][^<>]*>")
 
 _log = logging.getLogger(__name__)
 
@@ -207,18 +210,15 @@ def _read_file(path: Path, name: str) -> tuple[Level, ...]:
 def _read(path: Path, name: str, size: int, mtime_ns: int) -> tuple[Level, ...]:
     """Read a file once a version; ``size`` and ``mtime_ns`` are part of the cache's key."""
     try:
-        data = path.read_bytes()
-        data = gzip.decompress(data) if path.suffix == ".gz" else data
-    except (OSError, EOFError) as error:
+        with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as file:
+            data = file.read(_MAX_FILE_MB * 2**20 + 1)
+        _check_size(len(data))
+        blocks = _split_collection(_decode(data))
+    except (OSError, EOFError, zlib.error, _BadLevel) as error:
         raise DataError(f"{path} cannot be read as Sokoban levels: {error}") from error
-    try:
-        wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        text = data.decode("utf-16" if wide else "utf-8-sig")
-    except UnicodeDecodeError:
-        text = data.decode("latin-1")  # of an old file; only titles can have such letters
     levels: dict[str, Level] = {}
     problems: list[str] = []
-    for number, block in enumerate(_split_collection(text)):
+    for number, block in enumerate(blocks):
         title = block.title or str(number)
         if f"{name}/{title}" in levels:
             title = f"{title} ({number})"
@@ -234,6 +234,19 @@ def _read(path: Path, name: str, size: int, mtime_ns: int) -> tuple[Level, ...]:
             "%d of %d levels are left out. %s", len(problems), total, _list_problems(problems)
         )
     return tuple(levels.values())
+
+
+def _check_size(size: int) -> None:
+    if size > _MAX_FILE_MB * 2**20:
+        raise _BadLevel(f"it holds more than {_MAX_FILE_MB} MB; split it into several files")
+
+
+def _decode(data: bytes) -> str:
+    try:
+        wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        return data.decode("utf-16" if wide else "utf-8-sig")
+    except UnicodeDecodeError:
+        return data.decode("latin-1")  # of an old file; only titles can have such letters
 
 
 def _list_problems(problems: Sequence[str]) -> str:
@@ -333,10 +346,12 @@ def _split_collection(text: str) -> list[_Block]:
         text = html.unescape(_XML_TAG.sub("", text))
     blocks: list[_Block] = []
     texts: list[list[str]] = [[]]  # what is said before the first level, after it, and so on
-    last = ""
+    last, size = "", 0
     touching = {"text row": 0, "row text": 0}
     for number, line in enumerate(_LINE.split(text), start=1):
         rows = _rows(line.expandtabs())
+        size += sum(map(len, rows))
+        _check_size(size)
         kind = "row" if rows else "text" if re.search(r"[^\W_]", line) else ""
         if kind == "row" and last != "row":
             blocks.append(_Block())
@@ -358,7 +373,10 @@ def _split_collection(text: str) -> list[_Block]:
 
 def _rows(line: str) -> list[str]:
     """Return the rows that a line holds, in the usual symbols; none when it is text."""
-    while len(line) <= _LONGEST and "#" in line:
+    for _ in range(_MAX_NESTING if "#" in line else 0):
+        runs = _RUN.findall(line)
+        if sum(int(count) * len(group or sign) for count, group, sign in runs) > _LONGEST:
+            break
         longer = _RUN.sub(lambda run: int(run[1]) * (run[2] or run[3] or ""), line)
         if longer == line:
             break
@@ -383,11 +401,15 @@ def _join_parts(
         else:
             levels.append(block)
             between.append(list(after))
-    for index in reversed(range(len(levels))):
-        if set("".join(levels[index].rows)) <= {"#", " "}:
-            del levels[index]
-            between[index : index + 2] = [between[index] + between[index + 1]]
-    return levels, between
+    kept: list[_Block] = []
+    around = between[:1]
+    for level, after in zip(levels, between[1:], strict=True):
+        if set("".join(level.rows)) <= {"#", " "}:
+            around[-1] += after
+        else:
+            kept.append(level)
+            around.append(after)
+    return kept, around
 
 
 def _titles(texts: Sequence[Sequence[str]], below: int) -> Iterator[str]:

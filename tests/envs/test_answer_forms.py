@@ -181,3 +181,15 @@ def test_a_huge_number_is_refused_and_the_grading_process_lives_on(answer):
 )
 def test_words_behind_a_number_and_long_answers_are_graded(answer):
     assert not Grader(exact=True).grade("7919", answer).right
+
+
+@needs_math_verify
+@pytest.mark.slow
+def test_a_long_computation_is_given_up_and_the_grading_process_lives_on():
+    grader = Grader()
+    assert grader.grade("x+1", "1+x").right
+    worker = grader._judge._child.worker
+    pid = worker.pid
+    assert grader.grade("7", "\\sum_{j=1}^{9999} \\sum_{k=1}^{9999} k^{j+k}").how == "failed"
+    assert worker.pid == pid
+    assert grader.grade("x+2", "2+x").right
