@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_bench import store
-from pz_bench._task_sets import EARLIER_TASKS, EARLIER_TASKS_NOTE, task_set
+from pz_bench._task_sets import describe_task_set, task_set
 from pz_bench.cell import CellSpec, short_model
 from pz_bench.runner import Job
 from pz_envs._formats import NewerFormatError
@@ -50,7 +50,7 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
         finished.setdefault(table_key(cell.spec), []).append(cell)
     for job in pending:
         candidates = [
-            (task_set(cell) == EARLIER_TASKS, cell.id not in listed, list_changes(cell, job.parts))
+            (bool(task_set(cell)), cell.id not in listed, list_changes(cell, job.parts))
             for cell in finished.get(table_key(job.spec), ())
             if cell.id in listed or cell.spec.slot[-1] == job.spec.slot[-1]
         ]
@@ -62,8 +62,8 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
 
 def list_changes(cell: store.CellResult, identity: Mapping[str, Any]) -> list[str]:
     """Return a phrase for each difference between a stored cell and the ``identity`` of another."""
-    if task_set(cell) == EARLIER_TASKS:
-        return [f"the stored result was {EARLIER_TASKS_NOTE}; it stays in the table, marked"]
+    if tasks := task_set(cell):
+        return [f"the stored result was {describe_task_set(tasks)}; it stays in the table, marked"]
     old, new = dict(_flatten(cell.identity)), dict(_flatten(identity))
     changed = (key for key in sorted(old.keys() | new.keys()) if old.get(key) != new.get(key))
     return [_describe(key, old.get(key), new.get(key)) for key in changed]

@@ -69,9 +69,10 @@ def _check_environments() -> Iterator[Finding]:
     for family in catalog.families().values():
         editions = {row.id: edition_of(row.id) for row in family.rows if not catalog.missing(row)}
         stand_ins = {env: edition for env, edition in editions.items() if edition is not None}
-        text = f"{family.title}: {len(editions)} of {len(family.rows)} playable"
-        text += f", {len(stand_ins)} only as a stand-in" if stand_ins else ""
-        yield Finding(len(editions) > len(stand_ins), text)
+        playable = len(editions) - len(stand_ins)
+        text = f"{family.title}: {playable} of {len(family.rows)} playable"
+        text += f", and {len(stand_ins)} as a stand-in" if stand_ins else ""
+        yield Finding(playable > 0, text)
         yield from (Finding(False, describe_stand_in(*item)) for item in stand_ins.items())
     for env_id in dict(_needed_environments(load_matrix("starter"))):
         if reason := catalog.missing(catalog.find(env_id)):

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from pz_bench import store
 from pz_bench._options import RUNS
+from pz_bench._own_files import describe_splits
 from pz_bench.matrix import Matrix, _absent_environments
 from pz_bench.runner import Job
 from pz_envs._editions import Edition, describe, edition_of
@@ -34,7 +35,7 @@ def list_left_out(matrix: Matrix, *, has_fetched: bool) -> Iterator[str]:
 
 
 def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
-    """Yield a line for each stand-in, and for each reason to measure a finished cell again."""
+    """Yield a line for each stand-in, user's file, and reason to measure a cell again."""
     stand_ins = (
         describe_stand_in(job.spec.env, edition)
         for job in jobs
@@ -42,6 +43,7 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
         if (edition := edition_of(job.spec.env, job.spec.env_kwargs, job.parts["data"]))
     )
     yield from dict.fromkeys(stand_ins)
+    yield from describe_splits([job.spec for job in jobs])
     titles: dict[str, list[str]] = {}
     for job in jobs:
         if job.changed and job.state == "owed":

@@ -8,8 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pz_agents.data import QUESTIONS_ENV
 from pz_bench import runner, store
 from pz_bench._changes import explain_changes
+from pz_bench._own_files import describe_splits
 from pz_bench._suites import find_suite
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import (
@@ -57,6 +59,7 @@ class Selection:
         self, runs: Path, specs: Sequence[CellSpec], retry_failed: bool, fresh: Sequence[str]
     ) -> list[runner.Job]:
         """Compare cells with the store, and note why any finished cell is measured again."""
+        describe_splits([spec for spec in specs if spec.env == QUESTIONS_ENV])  # checks every row
         jobs = runner.plan(runs, specs, retry_failed=retry_failed)
         runner.renew(jobs, fresh)
         suite = None if self.by_hand else find_suite(runs, self.matrix.name)
@@ -114,8 +117,13 @@ def read_options(
 
 
 def _tasks_of_file(path: str) -> dict[str, Any]:
-    """Return the keys of a matrix row that plays the questions in a user's file."""
-    return {"environments": ["pz/Math-v0"], "env_kwargs": {"path": path}}
+    """Return the keys of a matrix row that plays the held-out questions of a user's file."""
+    return {
+        "environments": [QUESTIONS_ENV],
+        "env_kwargs": {"path": path},
+        "episodes": "all",
+        "max_turns": 1,
+    }
 
 
 def _with_costs(matrix: Matrix, prices: Sequence[str] | None, max_usd: float | None) -> Matrix:

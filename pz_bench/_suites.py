@@ -8,7 +8,7 @@ from pathlib import Path
 
 from pz_bench import store
 from pz_bench._changes import table_key
-from pz_bench._task_sets import EARLIER_TASKS, task_set
+from pz_bench._task_sets import CURRENT_TASKS, task_set
 from pz_bench.cell import CellSpec, canonical
 from pz_bench.runner import Job
 
@@ -63,4 +63,4 @@ def update_suite(
 def _played_other_tasks(runs: Path, cell: store.SuiteCell) -> bool:
     if store.peek_status(runs, cell.id) != "done":
         return False
-    return task_set(store.read_cell(store.cell_folder(runs, cell.id))) == EARLIER_TASKS
+    return task_set(store.read_cell(store.cell_folder(runs, cell.id))) != CURRENT_TASKS

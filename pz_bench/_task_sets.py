@@ -1,11 +1,13 @@
 """Which evaluation tasks a stored cell played.
 
 Release 85e0d64 seeded evaluation episodes in another way, so its cells played other tasks than
-cells of later releases. Scores on different task sets must not be ranked against each other.
+cells of later releases. Release bd5dc47 evaluated on all rows of a user's own file, of which a part
+is held out now. Scores on different task sets must not be ranked against each other.
 """
 
 from __future__ import annotations
 
+from pz_bench._own_files import was_played_unsplit
 from pz_bench.store import CellResult
 
 CURRENT_TASKS = ""
@@ -30,5 +32,8 @@ def describe_task_set(name: str) -> str:
 
 def task_set(cell: CellResult) -> str:
     """Return the task set that a cell played; ``CURRENT_TASKS`` for one that was never started."""
-    is_earlier = "spec" in cell.identity and "first_env_seed" not in cell.identity
-    return EARLIER_TASKS if is_earlier else CURRENT_TASKS
+    if "spec" not in cell.identity:
+        return CURRENT_TASKS
+    if "first_env_seed" not in cell.identity:
+        return EARLIER_TASKS
+    return UNSPLIT_TASKS if was_played_unsplit(cell) else CURRENT_TASKS

@@ -27,7 +27,9 @@ import pydantic
 
 from pz_agents import algorithms
 from pz_agents.config import EpisodeCount, Settings, parse_settings
+from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import change_folder, model_identity
+from pz_agents.models._folders import folder_label
 from pz_agents.rollout.evaluate import MAX_EPISODES
 from pz_agents.sdk.loading import PREFIX, agent_names, installed_agent, needs_model
 from pz_bench._legacy.ids import ID_VERSION, drop_new_defaults
@@ -195,6 +197,8 @@ class CellSpec(CellSettings):
     @property
     def title(self) -> str:
         """One line that names the cell to a person."""
+        if self.env == QUESTIONS_ENV:
+            return self._title_on(f"Questions ({Path(str(self.env_kwargs.get('path'))).name})")
         return self._title_on(short_name(self.env))
 
     def _title_with(self, data_hashes: Mapping[str, str] | None) -> str:
@@ -221,8 +225,8 @@ class CellSpec(CellSettings):
 
 
 def short_model(model: str) -> str:
-    """Return a model's name without the folders that it lies in."""
-    return change_folder(model, lambda folder: Path(folder).name)
+    """Return a model's name without the folders that it lies in; a run's policy by its run."""
+    return change_folder(model, folder_label)
 
 
 def canonical(value: Any) -> str:

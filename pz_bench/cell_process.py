@@ -21,14 +21,17 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.models import merge_adapter
 from pz_agents.training import checkpoint
+from pz_agents.training._run_files import read_json
 from pz_agents.training.metrics import read_metrics
 from pz_bench import store
+from pz_bench._own_files import is_scored_on_training_data
 from pz_bench.cell import CellSpec, canonical, identity, is_trained, training_settings
 from pz_bench.contents import named_in_code, note_writes, texts_in
 from pz_bench.node import CUDA, is_spread
@@ -133,6 +136,10 @@ def measure(folder: Path) -> int:
             try:
                 _check_unchanged(cell)
                 store.begin_cell(folder)
+                if is_scored_on_training_data(spec):
+                    store.write_cell(
+                        folder, replace(store.read_cell(folder), on_training_data=True)
+                    )
                 code = texts_in([spec.algorithm, spec.env, dict(spec.train)])
                 named = (path for text in code for path in named_in_code(text))
                 note_writes(spec.player, [*texts_in(dict(spec.agent_kwargs)), *named])
@@ -327,7 +334,7 @@ def _seal(folder: Path, status: store.Status, reason: str | None, began: float) 
     metrics = _summarize(read_metrics(folder / store.TRAIN / "metrics.jsonl"))
     steps = store.policy_folder(folder, best=True) / _STEPS
     if metrics is not None and steps.is_file():
-        metrics = {**metrics, **checkpoint.read_json(steps)}
+        metrics = {**metrics, **read_json(steps)}
     seconds = time.monotonic() - began
     gpus = len(os.environ[CUDA].replace(",", " ").split()) if CUDA in os.environ else None
     store.finish_cell(

@@ -204,7 +204,7 @@ def plan(
     """Estimate what `run` would measure and what it would cost.
 
     It takes the options of `run` and lists cells, tokens, hours, dollars, GPUs, memory and disk.
-    Nothing is started or downloaded. A machine without GPUs plans for 8x80.
+    Nothing is started. A machine without GPUs plans for 8x80.
     """
     from pz_agents.training.memory import Machine
     from pz_bench import _notes, store
@@ -233,8 +233,7 @@ def plan(
                 f"this machine has no GPU, so the estimates are for {USUAL}. Here those cells run "
                 "on the CPU and take far longer: run one seed, and the plan has its time"
             )
-        for line in _notes.list_warnings(cells):
-            _say(line)
+        _warn(_notes.list_warnings(cells))
         _warn(_notes.list_problems(runs, cells))
 
 

@@ -28,9 +28,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import change_folder, is_hub_id, model_identity
 from pz_agents.sdk.loading import PREFIX
 from pz_agents.sdk.sources import named_paths, source_hash
+from pz_envs._records.splits import SPLIT_RULE
 from pz_envs.catalog import find, find_family
 from pz_envs.datasets import cache_dir, files_of, hash_content
 from pz_envs.errors import ConfigError
@@ -274,6 +276,8 @@ def _files(row: EnvRow, env_kwargs: Kwargs) -> Mapping[str, Path | str]:
 
 def _code(row: EnvRow, player: str) -> dict[str, str]:
     """Return the hash of an environment's code by the name of its file or module."""
+    if row.id == QUESTIONS_ENV:  # pz's own code is in no id, but how it splits a file is
+        return dict(SPLIT_RULE)
     if row.entry_point.startswith("pz_envs."):
         return {}
     source = (row.id if ":" in row.id else row.entry_point).rpartition(":")[0]

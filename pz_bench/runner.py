@@ -127,7 +127,7 @@ def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -
     Args:
         runs: the store.
         specs: the cells wanted.
-        retry_failed: owe failed cells, and failed episodes of done cells, again.
+        retry_failed: make failed cells, and failed episodes of done cells, pending again.
 
     Raises:
         ConfigError: a cell cannot exist (no such agent file, environment, model).
@@ -166,9 +166,9 @@ def _job(runs: Path, spec: CellSpec, retry_failed: bool) -> Job:
 
 
 def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
-    """Owe the named jobs again, from nothing. Their results stay until each is started.
+    """Make the named jobs pending again. Their results stay until each is started.
 
-    Cells that evaluate what they train, or train on from it, are owed again with them.
+    Cells that evaluate what they train, or train on from it, are pending again with them.
 
     Args:
         jobs: the plan.
@@ -196,7 +196,7 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
 
 
 def first_owed(jobs: Sequence[Job], limit: int | None) -> list[Job]:
-    """Return the jobs of the first ``limit`` cells that are owed, further evaluations included."""
+    """Return the jobs of the first ``limit`` pending cells, further evaluations included."""
     owed = [job for job in jobs if job.state == "owed"]
     cells = set(list(dict.fromkeys(job.source or job.id for job in owed))[:limit])
     return [job for job in owed if (job.source or job.id) in cells]
@@ -391,7 +391,7 @@ def run_jobs(
         workers: most processes at once.
         view: shown what happens.
         launch: starts a process; None: on this machine.
-        may_not: says why a job may not be started now, or not go on; it is then owed, with that
+        may_not: says why a job may not be started now, or not go on; it stays pending, with that
             reason.
         node: whose GPUs are dealt out to jobs that fit it (``fit_jobs``); None: one without GPUs.
 
@@ -482,7 +482,7 @@ class _Pool:
         self.limits_checked = time.monotonic()
 
     def _start_next(self) -> None:
-        """Start jobs while there is room; those that may not start stay owed, with the reason."""
+        """Start jobs while there is room; those that may not start stay pending, with a reason."""
         later = []
         while len(self.children) < self.workers and (job := self.schedule.take()):
             job.reason = self._lacks_disk(job)

@@ -28,7 +28,7 @@ from rich.style import Style
 from rich.text import Text
 
 from pz_bench import store
-from pz_bench._task_sets import EARLIER_TASKS, EARLIER_TASKS_NOTE, task_set
+from pz_bench._task_sets import task_set
 from pz_bench.texttable import Fitted
 from pz_envs._formats import NewerFormatError
 from pz_envs._terminal import printable
@@ -48,7 +48,7 @@ _LESS = ("training", "success %", "left", "score %", "id")
 _METRICS = ("score", "success", "reward", "loss", "kl")
 _OLD_TASKS, _NO_TABLE = "old tasks", "in no table"
 _MARKS = {
-    _OLD_TASKS: f"{EARLIER_TASKS_NOTE}; never ranked against newer cells",
+    _OLD_TASKS: "an earlier release evaluated it on other tasks; not ranked against newer cells",
     _NO_TABLE: "replaced by a newer cell, or no longer in its matrix",
 }
 
@@ -72,7 +72,7 @@ class CellStatus:
     rate of the episodes so far, None before the first or where they are not told. ``seconds`` is
     the wall clock that its finished processes took, ``code`` the versions of pz's code that
     measured it, ``metrics`` the last line of its training metrics. ``mark`` is set for an old
-    cell: ``old tasks`` if it played the tasks of release 85e0d64, ``in no table`` if it is finished
+    cell: ``old tasks`` if it played an earlier release's tasks, ``in no table`` if it is finished
     and no suite lists it.
     """
 
@@ -195,7 +195,8 @@ def _counts(cells: Sequence[Entry]) -> dict[str, dict[str, int]]:
 
 def _count_text(counts: Counter[str]) -> str:
     parts = [f"{counts[name]} {store._state_name(name)}" for name in _ORDER if counts[name]]
-    return f"{counts.total()} cells: {', '.join(parts) or 'none yet'}"
+    noun = "cell" if counts.total() == 1 else "cells"
+    return f"{counts.total()} {noun}: {', '.join(parts) or 'none yet'}"
 
 
 def table(cells: Sequence[CellStatus]) -> Fitted:
@@ -295,7 +296,7 @@ def read_status(runs: Path, entry: Entry) -> CellStatus:
         seconds=known.seconds,
         code=known.code,
         metrics=_last_line(folder / "train" / "metrics.jsonl"),
-        mark=_OLD_TASKS if task_set(known) == EARLIER_TASKS else mark,
+        mark=_OLD_TASKS if task_set(known) else mark,
     )
 
 

@@ -20,6 +20,8 @@ COUNTDOWN, DETECTIVE = "pz/Countdown-v0", "pz/Detective-v0"
 def keep(runs, result):
     """Write a synthetic result into a store; returns its cell's folder."""
     parts = {"spec": result.spec.model_dump(mode="json"), "first_env_seed": 0, "versions": {}}
+    if result.spec.env == "pz/ALFWorld-v0":  # without a file it is the stand-in
+        parts["data"] = {"games.tar.gz": "0" * 64}
     folder = store.create_cell(runs, result.spec, parts)
     log = store.EpisodeLog(folder)
     for episode in result.episodes:

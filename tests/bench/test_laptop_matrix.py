@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from huggingface_hub import hf_hub_download
+from huggingface_hub import try_to_load_from_cache
 from tokenizers import Tokenizer
 
 from pz_bench.cell import training_settings
@@ -13,16 +13,20 @@ from pz_bench.matrix import expand, load_matrix
 from pz_envs import catalog
 from pz_envs.demos import play_demo
 
-CELLS = [cell for cell in expand(load_matrix("laptop", ["seeds=[0]"])) if cell.algorithm == "grpo"]
+RL_CELLS = (cell for cell in expand(load_matrix("laptop", ["seeds=[0]"])) if cell.sft)
+CELLS = list({cell.env: cell for cell in RL_CELLS}.values())
 
 
 @pytest.mark.slow
+@pytest.mark.data
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("cell", CELLS, ids=lambda cell: cell.env)
 def test_the_teachers_commands_fit_into_a_reply(cell):
     if reason := catalog.missing(catalog.find(cell.env)):
         pytest.skip(reason)
-    file = hf_hub_download("HuggingFaceTB/SmolLM2-135M-Instruct", "tokenizer.json")
+    file = try_to_load_from_cache("HuggingFaceTB/SmolLM2-135M-Instruct", "tokenizer.json")
+    if not isinstance(file, str):
+        pytest.skip("needs: hf download HuggingFaceTB/SmolLM2-135M-Instruct tokenizer.json")
     tokenizer = Tokenizer.from_file(file)
     room = min(cell.agent_kwargs["max_new_tokens"], training_settings(cell).max_new_tokens)
     with closing(catalog.make_env(cell.env, purpose="train", **cell.env_kwargs)) as env:

@@ -199,18 +199,17 @@ def test_a_cell_whose_agent_was_edited_after_planning_is_not_measured_under_the_
     assert [job.state for job in run(runs, [spec(agent)])] == ["done"]
 
 
-def test_retrying_measures_failed_episodes_again(tmp_path, agent):
+def test_retrying_measures_failed_episodes_again(tmp_path, agent, monkeypatch):
     runs = tmp_path / "runs"
-    switch = tmp_path / "works"
     agent.write_text(
-        "import pathlib\n"
+        "import os\n"
         "def flaky(observation, info):\n"
-        f"    if not pathlib.Path({str(switch)!r}).exists(): raise ValueError('down')\n"
+        "    if 'SERVICE_IS_UP' not in os.environ: raise ValueError('down')\n"
         "    return '1'\n"
     )
     cell = spec(agent, "flaky")
     assert [job.state for job in run(runs, [cell])] == ["failed"]
-    switch.touch()
+    monkeypatch.setenv("SERVICE_IS_UP", "1")
     assert [job.state for job in run(runs, [cell])] == ["failed"]
     assert [job.state for job in run(runs, [cell], retry_failed=True)] == ["done"]
     (result,) = store.load(runs)
