@@ -117,6 +117,18 @@ def _repeated_key(key: str, line: int, first_line: int) -> ValueError:
     )
 
 
+def _syntax_error(cause: str, text: str, number: int) -> ValueError:
+    """Return an error that quotes line ``number`` and names invisible characters near it."""
+    lines = text.split("\n")
+    line = "".join(lines[number - 1 : number])
+    message = f"{cause}: `{shorten(line.strip())}`" if line.strip() else cause
+    if "\xa0" in "".join(lines[max(number - 2, 0) : number]):
+        message += ". This line or the one before has a non-breaking space; type a plain space"
+    elif "\t" in line and "any token" in cause:
+        message += ". Indent with spaces, not tabs"
+    return ValueError(message)
+
+
 def _parse_toml(text: str) -> Any:
     if _LONG_DOTTED_KEY.search(text):  # tomllib takes quadratic time over such a key
         raise ValueError(_TOO_DEEP)
@@ -124,14 +136,21 @@ def _parse_toml(text: str) -> Any:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         cause = str(error).replace("Cannot overwrite a value", "a key is repeated")
-        lines = text.split("\n")
         position = re.search(r"at line (\d+)", cause)
-        line = lines[int(position[1]) - 1] if position else lines[-1]
-        raise ValueError(f"{cause}: `{shorten(line.strip())}`" if line else cause) from None
+        number = int(position[1]) if position else text.count("\n") + 1
+        raise _syntax_error(cause, text, number) from None
 
 
 def _parse_json(text: str) -> Any:
-    values = json.loads(text)
+    if not text.strip():
+        return None
+    try:
+        values = json.loads(text)
+    except json.JSONDecodeError as error:
+        cause = f"line {error.lineno}: {error.msg}"
+        if text[error.pos : error.pos + 1] in ("/", "#", "}", "]"):
+            cause += " (JSON allows no comments, and no comma after the last item)"
+        raise _syntax_error(cause, text, error.lineno) from None
     objects: list[dict[str, int]] = []
     for token in _JSON_TOKEN.finditer(text):
         if token[0] == "{":
@@ -156,11 +175,8 @@ def _parse_yaml(text: str) -> Any:
     except yaml.MarkedYAMLError as error:
         cause = ", ".join(part for part in (error.context, error.problem) if part)
         cause = _TOO_DEEP if "nesting depth" in cause else cause  # libyaml's own limit
-        number = error.problem_mark.line if error.problem_mark else 0
-        line = "".join(text.split("\n")[number : number + 1])
-        hint = ". Indent with spaces, not tabs" if "\t" in line else ""
-        shown = f": `{shorten(line.strip())}`" if line.strip() else ""
-        raise ValueError(f"line {number + 1}: {cause}{shown}{hint}") from None
+        number = error.problem_mark.line + 1 if error.problem_mark else 1
+        raise _syntax_error(f"line {number}: {cause}", text, number) from None
     except yaml.YAMLError as error:
         raise ValueError(" ".join(str(error).split())) from None
     except (LookupError, AttributeError, TypeError) as error:  # PyYAML on, e.g., `!!bool maybe`
@@ -187,7 +203,7 @@ def _check_yaml(text: str) -> None:
     size = 0
     previous = None
     for event in yaml.parse(text, _yaml_loader()):
-        line = event.start_mark.line + 1
+        line = event.start_mark.line + 1 if event.start_mark else 1
         if isinstance(event, yaml.CollectionEndEvent):
             ended = stack.pop()
             anchor_sizes[ended.anchor] = size - ended.size_before
@@ -224,8 +240,9 @@ def _check_scalar(event: Any, previous: Any, key_lines: dict[str, int] | None, l
     text = event.value
     if key_lines is not None and text != "<<":
         # `{rate: 0,5}` is `rate: 0` and a key `5` for YAML.
-        if hasattr(previous, "value") and previous.end_mark.index + 1 == event.start_mark.index:
-            text = f"{previous.value},{text}"
+        if hasattr(previous, "value") and previous.end_mark.column + 1 == event.start_mark.column:
+            is_same_line = previous.end_mark.line == event.start_mark.line
+            text = f"{previous.value},{text}" if is_same_line else text
         if event.value in key_lines:
             raise _repeated_key(event.value, line, key_lines[event.value])
         key_lines[event.value] = line

@@ -31,12 +31,12 @@ from transformers.trainer_utils import TrainOutput
 
 from pz_agents.algorithms import load_algorithm
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.data.env import env_row
 from pz_agents.models.adapters import SCALE
 from pz_agents.prompting.conversation import for_family, user_text
 from pz_agents.training import run
 from pz_agents.training.checkpoint import write_folder
 from pz_agents.training.critic import policy_and_critic
-from pz_agents.training.mixture import env_row
 from pz_agents.training.player import Player, check
 from pz_agents.training.policy import PolicyUpdater, StepRows
 from pz_agents.training.settings import TrainSettings

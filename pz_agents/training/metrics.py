@@ -213,7 +213,10 @@ _UNLESS_ZERO = {
     "failed_priors": "failed priors {failed_priors:.0f}",
     "cut": "cut {cut:.0%}",
 }
-_END = ("{speed:.0f} tok/s", "eval {eval_success:.3f}", "eval {evaluator_step/reward_mean:.2f}")
+_END = (
+    *("{speed:.0f} tok/s", "eval {eval_success:.3f}", "eval {evaluator_step/reward_mean:.2f}"),
+    "eval loss {eval_loss:.4f}",
+)
 _EVALUATION = (
     "reward {evaluator_step/reward_mean:.2f}",
     "world model alone {evaluator_step/wm_reward_mean:.2f}",
@@ -330,6 +333,8 @@ class Warnings:
                 "the tasks are too hard for this model: take easier ones (`env_kwargs`; for tiny "
                 "the preset tiny-countdown), more attempts (`group_size`), or a better model"
             )
+            if "epoch" in metrics:  # the tasks are a data set's
+                hint += ". Check its answers too: pz-agents data show FILE --prompts"
         _logger.warning(
             "hardly anything is learned: in only %.0f of the last %.0f groups did one attempt earn "
             "more than another (usable %.0f/%.0f). At %s %.3f %s",
@@ -447,7 +452,8 @@ def plot_bench(rows: Sequence[Mapping[str, float]], path: Path) -> list[Path]:
     if not _has_matplotlib():
         return []
     if not all("success" in row for row in rows):
-        return _write(_curves(rows, ("reward", "turns"), 2), path)
+        names = ("reward", "turns") if "reward" in rows[0] else ("loss",)
+        return _write(_curves(rows, names, len(names)), path)
     figure, (left, right) = _figure(1, 2)
     steps = [row["step"] for row in rows]
     left.fill_between(steps, [row["low"] for row in rows], [row["high"] for row in rows], alpha=0.2)

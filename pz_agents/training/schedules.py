@@ -139,7 +139,7 @@ def check_metric(
             f"early_stopping: `{settings.metric}` is of an evaluation, and there are no "
             "`eval_episodes` to play; set them too (100 are usual)"
         )
-    evaluated = [f"eval_{name}" for name in EVALUATED]
+    evaluated = [f"eval_{name}" for name in (*EVALUATED, "loss")]  # sft on data sets has a loss
     if settings.metric not in evaluated and not own_metrics:
         raise _unknown(settings.metric, evaluated, "An evaluation has")
 

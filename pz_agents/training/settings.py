@@ -26,9 +26,10 @@ from pz_agents.config import (
     has_section,
     parse_settings,
 )
+from pz_agents.data.mixture import run_mixture
+from pz_agents.data.settings import DATA_ENV, DataSource, hold_out_for_evaluation
 from pz_agents.rollout.store import Policy
 from pz_agents.training.metrics import MonitorName
-from pz_agents.training.mixture import DATA_ENV, DataSource, load_mixture
 from pz_agents.training.presets import fill_from_presets
 from pz_agents.training.schedules import EarlyStopping
 from pz_envs._formats import FORMAT_KEY, check_format
@@ -127,7 +128,7 @@ class RunSettings(Settings):
 class WeightSettings(Settings):
     """Which weights of a language model are trained, and how fast."""
 
-    learning_rate: float = pydantic.Field(default=1e-6, gt=0)
+    learning_rate: float = pydantic.Field(default=1e-6, gt=0, allow_inf_nan=False)
     """Highest learning rate of AdamW; 1e-4 is usual with an adapter."""
 
     max_grad_norm: float = pydantic.Field(default=1.0, gt=0)
@@ -250,8 +251,8 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """What may be given in place of a setting, and turns into it."""
 
     datasets: tuple[DataSource, ...] = ()
-    """Files of single questions to train on in place of an environment, mixed by weight:
-    `{path, input, output, weight, split, skip}` (`pz_agents.training.mixture`). `epochs`, how
+    """Files of questions or chats to train on in place of an environment, mixed by weight:
+    `{path, input, output, weight, split, skip}` (`pz_agents.data.settings`). `epochs`, how
     often to go through them, may be given in place of `steps`, which it turns into."""
 
     model: str = "tiny"
@@ -338,6 +339,8 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
         env = values.get("env") or DATA_ENV
         if env != DATA_ENV:
             raise ConfigError(f"`env` is {env} and there are `datasets` too; leave one of them out")
+        if values.get("eval_episodes"):
+            values["datasets"] = hold_out_for_evaluation(values["datasets"])
         return {"max_turns": 1, **values, "env": env}
 
     @classmethod
@@ -386,7 +389,7 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
                 "tasks have no end to come to. Set `steps`"
             )
         one = parse({**values, "steps": 1})
-        rows = len(load_mixture(one.datasets, "train", one.seed))
+        rows = len(run_mixture(one, "train"))
         steps = math.ceil(epochs * rows / one.groups_per_step - 1e-9)
         return parse({**values, "steps": max(steps, 1)})
 
@@ -422,17 +425,6 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
             raise ConfigError(
                 f"`eval_every` is {self.eval_every} and there are no `eval_episodes` to play; set "
                 "them too (100 are usual)"
-            )
-        return self
-
-    @pydantic.model_validator(mode="after")
-    def _check_that_something_pays(self) -> TrainSettings:
-        answers = [source.output for source in self.datasets if source.split == "train"]
-        paid = any(answers) or self.reward_function or self.reward_model
-        if answers and not paid and not imitates(self.algorithm):
-            raise ConfigError(
-                "nothing pays for replies to `datasets`: name the column with the answer as "
-                "`output`, or set `reward_function` or `reward_model`"
             )
         return self
 

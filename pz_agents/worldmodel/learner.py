@@ -58,7 +58,7 @@ ALARMS: Mapping[str, float] = {
 class LearnerSettings(Settings):
     """How the world model is updated, and what its loss is."""
 
-    learning_rate: float = Field(default=1e-4, gt=0)
+    learning_rate: float = Field(default=1e-4, gt=0, allow_inf_nan=False)
     """Learning rate of AdamW, betas .9 and .95."""
 
     batch_windows: int = Field(default=64, ge=1)

@@ -95,6 +95,13 @@ def test_the_factor_of_dapos_punishment_scales_it_or_turns_it_off():
         assert advantage == pytest.approx((1 - factor) / 2)
 
 
+def test_opmd_trains_on_a_group_of_one_if_asked():
+    given = {"algorithm": "opmd", "env": "x", "steps": 1, "group_size": 1}
+    options = algorithm_options(TrainSettings(**given, options={"singletons": True}))
+    (row,) = load_algorithm("opmd").credit([rollout(0.7, "g/0")], options).rows
+    assert row.advantages.max() == pytest.approx(0.7)
+
+
 def test_dapo_judges_groups_by_the_reward_before_the_punishment():
     played = [rollout(1.0, "g/0", tokens=2), rollout(1.0, "g/1", tokens=9)]
     found = dapo.credit(played, dapo.Options(overlong_limit=10, overlong_cache=4))

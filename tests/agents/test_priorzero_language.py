@@ -313,6 +313,19 @@ def test_later_updates_of_a_call_are_clipped_against_its_beginning(folder):
     assert abs(figures["llm_ratio"] - 1.0) > 1e-4
 
 
+def test_the_clip_range_and_the_targets_temperature_are_settings(folder):
+    lessons = decisions(fresh(folder))
+
+    def figure(name, **changes):
+        return learner(fresh(folder), microbatch=1, accumulate=1, **changes).learn(lessons)[name]
+
+    clipped = {"rft": "clipped", "sft_weight": 0.0}
+    assert figure("llm_rft_loss", clip=1e-6, **clipped) != figure("llm_rft_loss", **clipped)
+    decision = replace(lessons[0], visits=np.array([1.0, 2.0, 0.0]))
+    (lesson,) = learner(fresh(folder), target_temperature=0.5)._lessons([decision])
+    assert lesson.shares == pytest.approx([0.2, 0.8, 0.0])
+
+
 def test_turns_without_a_reward_have_no_part_in_the_policy_gradient(folder):
     lessons = decisions(fresh(folder))
     idle = [replace(each, advantage=0.0) for each in decisions(fresh(folder), seed=5)]

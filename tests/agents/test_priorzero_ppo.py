@@ -31,7 +31,7 @@ from pz_agents.priorzero.trials import (
 )
 from pz_agents.runtime import open_runtime
 from pz_envs.catalog import make_env
-from pz_envs.errors import ConfigError
+from pz_envs.errors import ConfigError, DataError
 from tests.support.house import DOORS, HOUSE
 
 pytestmark = pytest.mark.timeout(280)
@@ -417,7 +417,12 @@ def state_of(game, before, seen, commands, replies=4):
         (OTHER, ("north", "east", "open window"), "go in"),
     ],
 )
+@pytest.mark.data
 def test_a_command_is_tried_in_the_true_game(game, path, scoring):
+    try:
+        make_env(game).close()
+    except DataError as error:
+        pytest.skip(str(error))
     before, seen, info = walked(game, path)
     commands = info["admissible_commands"]
     _, said, later = walked(game, (*path, scoring))
