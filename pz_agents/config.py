@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import difflib
 import functools
 import tomllib
@@ -113,14 +112,6 @@ def set_nested(values: dict[str, Any], key: str, value: Any) -> None:
         if not isinstance(values, dict):
             raise ConfigError(f"`{parent}` is a single value; it has no `{last}`")
     values[last] = value
-
-
-def read_number(value: Any) -> Any:
-    """Return a YAML value; 1e-6, a text for YAML, is a number here as it is for Python."""
-    if isinstance(value, str):
-        with contextlib.suppress(ValueError):
-            return float(value)
-    return value
 
 
 def new_place(kind: type[Settings], name: str) -> str:
