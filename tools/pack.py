@@ -1,6 +1,7 @@
 """Packs what a suite's table is made of into leaderboards/SUITE.tar.gz, for those who rebuild it.
 
     python tools/pack.py SUITE [RUNS] [OUT]
+    python tools/leaderboards.py SUITE      (writes the table's committed files from it)
     tar xzf leaderboards/SUITE.tar.gz -C FOLDER
     pz-bench report --suite SUITE --runs FOLDER --check
 

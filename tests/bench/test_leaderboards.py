@@ -1,31 +1,109 @@
-"""The committed tables are what their committed stores say."""
+"""The committed tables have the numbers of their stores, and `report --check` says what differs."""
 
 from __future__ import annotations
 
-import tarfile
+import csv
+import io
+import json
+import re
+import runpy
+import shutil
+import subprocess
 from pathlib import Path
 
 import numpy as np
 import pytest
 from matplotlib.image import imsave
 
-from pz_bench import report, store
+from pz_bench import report, store, texttable
+from pz_bench.report._check import number_differences
+from pz_envs._formats import NewerFormatError
 
-LEADERBOARDS = Path(__file__).parents[2] / "leaderboards"
-ARCHIVES = sorted(LEADERBOARDS.glob("*.tar.gz"))
+ROOT = Path(__file__).parents[2]
+LEADERBOARDS = ROOT / "leaderboards"
+TOOL = runpy.run_path(str(ROOT / "tools" / "leaderboards.py"))
+SUITES = TOOL["suites"]()
 
 
-def test_every_table_has_its_store_beside_it():
-    tables = {path.stem for path in LEADERBOARDS.glob("*.md")}
-    assert tables == {path.name.removesuffix(".tar.gz") for path in ARCHIVES}
+def test_the_repository_keeps_stores_tables_and_the_pictures_they_show():
+    kept = {f"{suite}.{kind}" for suite in SUITES for kind in ("tar.gz", "md", "csv", "json")}
+    for suite in SUITES:
+        kept.update(
+            re.findall(r"!\[.*?\]\((.*?)\)", (LEADERBOARDS / f"{suite}.md").read_text("utf-8"))
+        )
+    assert kept <= {path.name for path in LEADERBOARDS.iterdir()}
+    if not (ROOT / ".git").exists() or shutil.which("git") is None:
+        pytest.skip("only git knows which other files are committed")
+    listed = subprocess.check_output(["git", "ls-files"], cwd=LEADERBOARDS, text=True)
+    assert set(listed.split()) <= kept
 
 
-@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name)
-def test_a_committed_table_is_rebuilt_from_its_store_byte_for_byte(archive, tmp_path):
-    with tarfile.open(archive) as packed:
-        packed.extractall(tmp_path)
+def csv_values(text):
+    lines = csv.DictReader(io.StringIO(text))
+    return {(line["label"], line["environment"]): line["value"] for line in lines}
+
+
+@pytest.mark.parametrize("suite", SUITES)
+def test_a_committed_table_has_the_numbers_of_its_store(suite, tmp_path):
+    TOOL["unpack"](suite, tmp_path)
     assert store.verify(tmp_path) == []
-    assert report.differences(tmp_path, store.suite_names(tmp_path), LEADERBOARDS) == []
+    board = report.load(tmp_path, suite)
+    written = {k: (LEADERBOARDS / f"{suite}.{k}").read_text("utf-8") for k in ("md", "csv", "json")}
+    assert number_differences(json.loads(written["json"]), json.loads(report.as_json(board))) == []
+    assert csv_values(written["csv"]) == csv_values(report.as_csv(board))
+    for row in board.rows:
+        for score in row.scores:
+            if score.value is not None:
+                assert texttable.mean_text(score.value, score.low, score.high) in written["md"]
+
+
+@pytest.fixture
+def written(make_cell, tmp_path, monkeypatch):
+    """Return a board whose kept files are in `tmp_path`, as if the store gave it."""
+    board = report.build([make_cell("a.py:A", "pz/Countdown-v0", [1, 0, 0, 0])], "s")
+    contents = {"s.md": b"page", "s.json": report.as_json(board).encode(), "s.html": b"page"}
+    monkeypatch.setattr(report, "load", lambda runs, suite: board)
+    monkeypatch.setattr(report, "files", lambda board: contents)
+    for name in ("s.md", "s.json"):
+        (tmp_path / name).write_bytes(contents[name])
+    return board
+
+
+def rewrite(folder, version, value=0.25):
+    values = json.loads((folder / "s.json").read_bytes())
+    del values["format_version"]
+    values["rows"][0]["scores"][0]["value"] = value
+    (folder / "s.json").write_text(json.dumps(values | version))
+
+
+def test_a_page_that_the_store_can_make_need_not_be_there(written, tmp_path):
+    assert report.differences(tmp_path, ["s"], tmp_path) == []
+    (tmp_path / "s.html").write_text("old")
+    (problem,) = report.differences(tmp_path, ["s"], tmp_path)
+    assert "s.html is not what the store gives" in problem
+
+
+@pytest.mark.parametrize(
+    ("value", "words"),
+    [
+        (0.25, "All its numbers are the same."),
+        (0.5, "The score differs in 1 entry (a.py:A on pz/Countdown-v0: 0.5, now 0.25)."),
+    ],
+)
+def test_the_check_says_how_an_earlier_release_s_table_differs(written, tmp_path, value, words):
+    rewrite(tmp_path, {}, value)
+    (problem,) = report.differences(tmp_path, ["s"], tmp_path)
+    assert f"written by an earlier release, with another layout.\n  {words}\n  Write it" in problem
+
+
+def test_a_later_release_s_table_is_refused_and_stays(written, tmp_path):
+    rewrite(tmp_path, {"format_version": 99})
+    before = (tmp_path / "s.json").read_bytes()
+    with pytest.raises(NewerFormatError, match="format version 99"):
+        report.write(written, tmp_path)
+    with pytest.raises(NewerFormatError):
+        report.differences(tmp_path, ["s"], tmp_path)
+    assert (tmp_path / "s.json").read_bytes() == before
 
 
 @pytest.mark.parametrize(("pixels", "length", "same"), [(3, None, 1), (30, None, 0), (0, 60, 0)])

@@ -1,0 +1,72 @@
+"""Writes the leaderboards of the repository from their stores, leaderboards/SUITE.tar.gz.
+
+    python tools/leaderboards.py [SUITE...]             what is committed, into leaderboards/
+    python tools/leaderboards.py --all DIR [SUITE...]   also the HTML pages and every plot
+
+The repository keeps Markdown, CSV, JSON and the pictures that the Markdown shows. As a hook of
+MkDocs, this file adds the rest to the site, as leaderboards/SUITE.html and so on.
+"""
+
+from __future__ import annotations
+
+import argparse
+import tarfile
+import tempfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from pz_bench import report
+from pz_envs.files import write_atomic
+
+LEADERBOARDS = Path(__file__).resolve().parents[1] / "leaderboards"
+
+
+def suites() -> list[str]:
+    """Return the names of the suites whose stores are committed."""
+    return sorted(path.name.removesuffix(".tar.gz") for path in LEADERBOARDS.glob("*.tar.gz"))
+
+
+def unpack(suite: str, runs: Path) -> None:
+    """Write a committed store's files into ``runs``."""
+    with tarfile.open(LEADERBOARDS / f"{suite}.tar.gz") as archive:
+        for member in archive:
+            content, target = archive.extractfile(member), (runs / member.name).resolve()
+            if content is not None and target.is_relative_to(runs.resolve()):
+                target.parent.mkdir(parents=True, exist_ok=True)
+                target.write_bytes(content.read())
+
+
+def all_files(names: Sequence[str]) -> Iterator[tuple[str, bytes]]:
+    """Yield (file name, bytes) of every file of these suites."""
+    for suite in names:
+        with tempfile.TemporaryDirectory() as runs:
+            unpack(suite, Path(runs))
+            board = report.load(Path(runs), suite)
+        yield from report.files(board).items()
+
+
+def on_files(files: Any, config: Any) -> Any:
+    """Add the pages, plots, CSV and JSON to a MkDocs site."""
+    from mkdocs.structure.files import File
+
+    for name, content in all_files(suites()):
+        if not name.endswith(".md"):  # MkDocs would turn it into a second SUITE.html
+            files.append(File.generated(config, f"leaderboards/{name}", content=content))
+    return files
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("suites", nargs="*", help="all of them by default")
+    parser.add_argument("--all", type=Path, metavar="DIR", help="write every file, into DIR")
+    arguments = parser.parse_args()
+    if unknown := sorted(set(arguments.suites) - set(suites())):
+        parser.error(
+            f"no store for {', '.join(unknown)}; pack it first: python tools/pack.py SUITE"
+        )
+    for name, content in all_files(arguments.suites or suites()):
+        if arguments.all or report._is_kept(name):
+            path = (arguments.all or LEADERBOARDS) / name
+            write_atomic(path, content)
+            print(path)
