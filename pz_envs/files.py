@@ -1,4 +1,4 @@
-"""Files that other processes may use too: atomic writes, locks, and the rows of data files.
+"""Files that other processes may use too: atomic writes, locks, and SQLite's shared log.
 
 A reader sees the old file or the new one, never half of either. A lock has one holder at a time,
 and a holder that dies, however it dies, is no obstacle.
@@ -9,21 +9,17 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import hashlib
-import io
-import json
 import os
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING
 
-from pz_envs.errors import DataError, InfraError, require
+from pz_envs.errors import InfraError
 
 if TYPE_CHECKING:
     import sqlite3
-
-Row = Mapping[str, Any]
 
 _LOOK_SECONDS = 0.1
 
@@ -129,75 +125,6 @@ def is_taken(file: Path) -> bool:
 
 def _open(file: Path) -> int:
     return os.open(file, os.O_RDWR | os.O_CREAT, 0o666)
-
-
-def read_rows(path: Path) -> Iterator[tuple[str, Row]]:
-    """Yield every row of an existing file after its place, e.g. ``"line 3"``.
-
-    Raises:
-        ConfigError: a Parquet file needs pyarrow.
-        DataError: the file cannot be read, or a line is no JSON object.
-    """
-    unit = "row" if path.suffix == ".parquet" else "line"
-    for number, row in scan_rows(path):
-        if isinstance(row, str):
-            raise DataError(f"{path}, {unit} {number}: {row}")
-        yield f"{unit} {number}", row
-
-
-def scan_rows(path: Path) -> Iterator[tuple[int, Row | str]]:
-    """Yield the number, from 1, of every row with the row, or with what is wrong with its line.
-
-    Args:
-        path: of an existing file: Parquet, by its suffix or its first bytes, or JSON lines.
-
-    Raises:
-        ConfigError: a Parquet file needs pyarrow.
-        DataError: the file as a whole cannot be read.
-    """
-    import gzip
-
-    if path.suffix == ".parquet" or _has_parquet_mark(path):
-        yield from enumerate(read_parquet(path), start=1)
-        return
-    try:
-        data = path.read_bytes()
-        text = (gzip.decompress(data) if path.suffix == ".gz" else data).decode("utf-8")
-    except (OSError, EOFError, UnicodeDecodeError) as error:
-        raise DataError(f"{path} cannot be read as JSON lines: {error}") from error
-    for number, line in enumerate(io.StringIO(text, newline=None), start=1):
-        if line.strip():
-            yield number, _parse(line)
-
-
-def _has_parquet_mark(path: Path) -> bool:
-    with contextlib.suppress(OSError), path.open("rb") as file:
-        return file.read(4) == b"PAR1"
-    return False
-
-
-def read_parquet(file: Path | BinaryIO) -> list[dict[str, Any]]:
-    """Return the rows of a Parquet file.
-
-    Raises:
-        ConfigError: pyarrow is not installed.
-        DataError: it is no such file.
-    """
-    arrow = require("pyarrow", "pyarrow")
-    parquet = require("pyarrow.parquet", "pyarrow")
-    try:
-        rows: list[dict[str, Any]] = parquet.read_table(file).to_pylist()
-    except (OSError, ValueError, arrow.ArrowException) as error:
-        raise DataError(f"{file} cannot be read, it is no Parquet file: {error}") from error
-    return rows
-
-
-def _parse(line: str) -> Row | str:
-    try:
-        row: Any = json.loads(line)
-    except ValueError as error:
-        return f"not JSON ({error})"
-    return row if isinstance(row, dict) else f"an object is needed; got {line[:60]!r}"
 
 
 def use_write_ahead_log(database: sqlite3.Connection, seconds: float) -> None:

@@ -85,7 +85,7 @@ def _check_chat(reader: Reader, chat: Chat, name: str, tally: Tally) -> bool:
             reader.chat, chat.messages, tools=chat.tools, max_context=reader.context
         )
     except UnteachableChatError as error:
-        tally.add("skipped for this model, with other rows drawn instead", f"{name}: {error}")
+        tally.add("skipped for this model", f"{name}: {error}")
         return False
     if taught.too_long:
         tally.add(f"with replies left out, too long for the context of {reader.context:,}", name)

@@ -98,7 +98,7 @@ def read_chat(columns: Columns, source: DataSource) -> Chat:
     Raises:
         RowError: it is no chat, and no prompt with a reply.
     """
-    refuse_media(columns)
+    _refuse_media(columns, source)
     if holds_chat(columns, source):
         name, value = _find_chat(columns)
         messages = questions.add_system(columns, read_messages(value, name))
@@ -125,13 +125,19 @@ def read_chat(columns: Columns, source: DataSource) -> Chat:
     return Chat(_name_layout(names), messages, None if tools is None else read_tools(tools) or None)
 
 
+def _refuse_media(columns: Columns, source: DataSource) -> None:
+    """Refuse a row with images, unless the settings name the columns that are meant."""
+    if source.input == "prompt" and source.output is None:
+        refuse_media(columns)
+
+
 def _read_prompt(columns: Columns, source: DataSource) -> tuple[str, list[Message]]:
     names: tuple[str, ...] = questions.QUESTION_COLUMNS
     if source.input != "prompt":
         names = (columns.resolve(source.input, "input"),)
     present = [name for name in names if name in columns]
-    if "input" in present[1:]:
-        names = tuple(name for name in names if name != "input")  # an addition, not the question
+    if "input" in present[1:]:  # it adds to the question, and cannot stand in for an empty one
+        names = tuple(name for name in names if name != "input")
     name, messages = questions.read_prompt(columns, names)
     if not name and source.input == "prompt":
         name, value = _find_chat(columns)
@@ -139,7 +145,7 @@ def _read_prompt(columns: Columns, source: DataSource) -> tuple[str, list[Messag
     if name:
         return name, questions.add_system(columns, messages)
     if empty := present or [name for name in questions.CHAT_COLUMNS if name in columns]:
-        raise RowError(f"column `{empty[0]}` is empty")
+        raise questions.empty_column(empty[0])
     raise RowError(
         "no column `prompt`, `question`, `problem`, `instruction` or `messages`. "
         f"{columns.present()}. Name the column that the model is shown as `input`, e.g. "
@@ -157,7 +163,7 @@ def _read_reply(
     name, value = columns.first(names)
     if value is None:
         if empty := [name for name in names if name.partition(".")[0] in columns]:
-            raise RowError(f"column `{empty[0]}` is empty (got {excerpt(columns.get(empty[0]))})")
+            raise questions.empty_column(empty[0])
         if not required:
             return "", []
         raise RowError(f"{NO_REPLY}. {columns.present()}. {_NAME_OUTPUT}")
@@ -208,7 +214,7 @@ def read_question(columns: Columns, source: DataSource, *, needs_answer: bool) -
     Raises:
         RowError: it has no question, or no answer where one is needed or named in ``output``.
     """
-    refuse_media(columns)
+    _refuse_media(columns, source)
     name, messages = _read_prompt(columns, source)
     prompt, reply = questions.split_chat(messages)
     is_dialogue = reply is not None and any(m["role"] in ("assistant", "tool") for m in prompt)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import os
 import pickle
+import re
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
@@ -29,6 +30,7 @@ MAX_REPORTED_ERRORS = 1000
 """Reading stops after this many bad rows beyond those that ``skip`` allows."""
 
 _SHOWN = 3
+_DETAIL = re.compile(r"'[^']*'|[0-9]+")
 
 
 class Entry(NamedTuple):
@@ -183,10 +185,10 @@ def _check_row(
 
 def _describe_errors(errors: list[tuple[str, str]], skip: int, *, has_good_rows: bool) -> str:
     """Return the first place of each of the first few causes, and how to go on."""
-    places: dict[str, str] = {}
+    first_of_kind: dict[str, str] = {}
     for place, cause in errors:
-        places.setdefault(cause, place)
-    text = "; ".join([f"{place}: {cause}" for cause, place in places.items()][:_SHOWN]).rstrip(".")
+        first_of_kind.setdefault(_DETAIL.sub("", cause), f"{place}: {cause}")
+    text = "; ".join(list(first_of_kind.values())[:_SHOWN]).rstrip(".")
     if not has_good_rows:
         return text
     if len(errors) >= skip + MAX_REPORTED_ERRORS:

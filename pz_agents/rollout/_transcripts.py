@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from pz_agents.rollout.store import decode
+from pz_agents.rollout.store import check_store_format, decode
 from pz_envs.errors import DataError
 
 
@@ -23,6 +23,7 @@ def read_transcripts(store: Path) -> Iterator[dict[str, Any]]:
     Raises:
         DataError: the store cannot be read.
     """
+    check_store_format(store)
     try:
         connection = sqlite3.connect(f"{store.resolve().as_uri()}?mode=ro", uri=True, timeout=30)
         with contextlib.closing(connection) as database:

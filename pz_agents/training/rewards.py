@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 from pz_agents.errors import AgentError
 from pz_agents.models.architecture import context_of
 from pz_agents.models.chat import ChatTemplate
-from pz_agents.models.protocol import Message
+from pz_agents.models.protocol import ChatModel, Message
 from pz_agents.models.transformers import TransformersModel, default_device
 from pz_agents.sdk.loading import load_object
 from pz_agents.training.critic import classifier, classifier_folder
@@ -93,6 +93,8 @@ class Rewards:
             reply = step.action
             if step.sample is not None:
                 reply = self._policy.decode(step.sample.token_ids)
+                if isinstance(self._policy, ChatModel):  # adds a thought that the prompt opened
+                    reply = self._policy.reply_text(step.sample.prompt_ids, reply)
             talk.append({"role": "user", "content": step.observation})
             talk.append({"role": "assistant", "content": reply})
         return talk

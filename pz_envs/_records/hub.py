@@ -59,6 +59,10 @@ def _list_locations(repository: str) -> Iterator[str]:
 
 
 def scan_split(name: str, split: str) -> Iterator[Record]:
-    """Yield the rows of one published split."""
-    for number, row in enumerate(load_splits(name)[split], start=1):
-        yield Record(f"{name}/{split}", number, drop_filler(row))
+    """Yield the rows of one published split; raises DataError if one cannot be decoded."""
+    rows, number = load_splits(name)[split], 0
+    try:
+        for number, row in enumerate(rows, start=1):
+            yield Record(f"{name}/{split}", number, drop_filler(row))
+    except Exception as error:  # decoding images or sound raises what their libraries raise
+        raise DataError(f"{name}/{split}:{number + 1}: cannot be read: {error}") from error

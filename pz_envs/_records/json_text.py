@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_envs._records.record import MAX_DEPTH, MAX_DOCUMENT_BYTES, Record, RowError, excerpt
-from pz_envs._records.text import check_characters, open_text, read_lines
+from pz_envs._records.text import check_characters, is_fence, open_text, read_lines
 from pz_envs.errors import DataError
 
 _TOO_DEEP = f"lists and objects are nested more than {MAX_DEPTH} deep"
@@ -105,7 +105,7 @@ def _is_document(path: Path, head: str) -> bool:
 def _scan_lines(path: Path) -> Iterator[Record]:
     file = str(path)
     for number, line in enumerate(read_lines(path), start=1):
-        if text := line.strip():
+        if (text := line.strip()) and not is_fence(text):
             try:
                 yield _make_record(file, number, parse_json(text))
             except RowError as error:

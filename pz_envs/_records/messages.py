@@ -35,6 +35,7 @@ _ROLES = {
 _LOSS_FLAGS = ("loss", "weight", "step_loss_mask", "loss_mask", "train", "training", "loss_scale")
 _FLAG_WORDS = {"true": True, "1": True, "1.0": True, "false": False, "0": False, "0.0": False}
 _MEDIA_FIELDS = ("images", "image", "audio", "audios", "videos", "video")
+_TEXT_FIELDS = ("content", "value", "text", "parts")
 _TEXT_PARTS = ("text", "input_text", "output_text")
 _MAX_LITERAL = 2**20
 _MESSAGES_TEXT = re.compile(r"""\s*\[\s*\{\s*["'](?:role|content|from|value)["']\s*:""")
@@ -117,7 +118,7 @@ def _add_message(messages: list[Message], item: Any) -> None:
     fields = Columns(item)
     refuse_media(fields)
     role = _read_role(fields)
-    content = fields.first(("content", "value", "text", "parts"))[1]
+    content = fields.first(_TEXT_FIELDS)[1]
     message: Message = {"role": "assistant" if role == "tool_call" else role, "content": ""}
     results: list[Message] = []
     if role == "tool_call":
@@ -131,9 +132,13 @@ def _add_message(messages: list[Message], item: Any) -> None:
     for name in ("name", "tool_call_id"):
         if not is_empty(value := fields.get(name)):
             message[name] = str(value)
-    has_text_field = any(name in fields for name in ("content", "value", "text", "parts"))
+    # Only a reply may have null as its text: it is then a tool call, or is skipped as empty.
+    has_text_field = any(
+        fields.get(name) is not None or (name in fields and role == "assistant")
+        for name in _TEXT_FIELDS
+    )
     if not has_text_field and not message.keys() & {"tool_calls", "ground_truth"}:
-        raise RowError(f"no `content`. Present: {list_names(item)}")
+        raise RowError(f"`content` is missing or null. Present: {list_names(item)}")
     last = messages[-1] if messages else {}
     if role == "tool_call" and last.get("role") == "assistant":
         if last.get("loss") != message.get("loss"):
@@ -183,7 +188,7 @@ def _read_parts(message: Message, parts: list[Any]) -> list[Message]:
         elif kind == "tool_use" and is_reply:
             message.setdefault("tool_calls", []).append(_read_call(fields))
         elif kind == "tool_result" and not is_reply:
-            _add_message(results, {**fields, "role": "tool", "content": text})
+            _add_message(results, {"role": "tool", "content": text or ""})
             if fields.get("tool_use_id"):
                 results[-1]["tool_call_id"] = str(fields["tool_use_id"])
         else:

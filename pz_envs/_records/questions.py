@@ -48,6 +48,11 @@ class Question(NamedTuple):
     text: str
 
 
+def empty_column(name: str) -> RowError:
+    """Return the error for a column without a value."""
+    return RowError(f"column `{name}` is empty, or holds NaN or an error such as #N/A")
+
+
 def read_text(value: Any, column: str) -> str:
     """Return a column's text. A number is written out: 12.0 is ``12``, and 1e-7 is ``0.0000001``.
 
@@ -55,7 +60,7 @@ def read_text(value: Any, column: str) -> str:
         RowError: the column is empty, or holds neither text nor a finite number.
     """
     if is_empty(value):
-        raise RowError(f"column `{column}` is empty (got {excerpt(value)})")
+        raise empty_column(column)
     if isinstance(value, str | int):
         return str(value)
     if not isinstance(value, float | Decimal) or not math.isfinite(value):
@@ -83,7 +88,8 @@ def read_prompt(columns: Columns, names: Sequence[str]) -> tuple[str, list[Messa
 def _read_history(columns: Columns) -> list[Message]:
     """Return the earlier turns that LLaMA-Factory keeps as pairs in the column ``history``."""
     history = columns.first(("history",))[1]
-    if history is None:
+    if not isinstance(history, list) and not str(history).startswith("["):
+        columns.used.discard("history")  # plain text under this name is an ordinary column
         return []
     pairs = parse_nested(history, "history")
     if holds_messages(pairs):
@@ -159,7 +165,7 @@ def find_answer(columns: Columns, reply: Message | None = None) -> tuple[str, li
     if value is None:
         names = (*ANSWER_COLUMNS, *REPLY_COLUMNS)
         if name := next((name for name in names if name.partition(".")[0] in columns), ""):
-            raise RowError(f"column `{name}` is empty (got {excerpt(columns.get(name))})")
+            raise empty_column(name)
         return "", []
     texts = read_answers(value, name)
     for text in texts:

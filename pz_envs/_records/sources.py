@@ -184,7 +184,11 @@ def _open_container(path: Path, known: Collection[str]) -> Iterator[Record]:
     with open_text(path) as text:
         head = text.read(2**16)
     if "\0" in head:
-        raise DataError(f"{path} cannot be read: it is not text. Allowed: {CONTAINERS}")
+        line = head.count("\n", 0, head.index("\0")) + 1
+        raise DataError(
+            f"{path} cannot be read: line {line} has a NUL byte, so it is not text. Allowed: "
+            f"{CONTAINERS}"
+        )
     if suffix in _JSON or re.match(r'\s*(?:\{\s*"|\[\s*[\[{])', head):
         return scan_json(path, head)
     return scan_csv(path, head, known)

@@ -28,7 +28,7 @@ from pz_envs._records.record import (
     RowError,
     excerpt,
 )
-from pz_envs._records.text import check_characters, read_lines
+from pz_envs._records.text import check_characters, is_fence, read_lines
 from pz_envs.errors import DataError, require
 
 HEADER_ROWS = 50
@@ -39,7 +39,9 @@ _MESSAGE_COLUMNS = ("messages", "conversations", "conversation", "prompt", "comp
 _SEPARATORS = ",\t;|"
 _NO_VALUE = re.compile(r"nan|NaN|#(?:N/A|DIV/0!|VALUE!|REF!|NAME\?|NUM!|NULL!|ERROR!)")
 _TEXT_FORMULA = re.compile(r'="([^"]*)"')
-_COMMA_NUMBER = re.compile(r"[-+]?[0-9]+(?:\.[0-9]{3})*,[0-9]+")
+_COMMA_NUMBER = re.compile(r"[-+]?[0-9]+(?P<groups>(?:[.'\s][0-9]{3})*),[0-9]+")
+_TOTAL = re.compile(r"(?:grand |sub ?)?(?:totals?|sum):?", re.IGNORECASE)
+_AMOUNT = re.compile(r"[-+]?[0-9][0-9.,\s]*")
 _CONTROL_ESCAPE = re.compile(r"_x00([01][0-9A-F])_")
 
 Cells = Sequence[Any]
@@ -104,11 +106,13 @@ def _read_text_cell(cell: str, separator: str) -> str | None:
         return None
     if formula := _TEXT_FORMULA.fullmatch(text):
         return formula[1]
-    if separator == ";" and _COMMA_NUMBER.fullmatch(text):
+    if text in ("NA", "N/A", "n/a", "NULL", "null", "\\N"):
+        return _doubt(text, "tables write a missing value so. If it is the answer, use a JSON file")
+    if (number := _COMMA_NUMBER.fullmatch(text)) and (separator == ";" or number["groups"]):
         return _doubt(
             text,
-            "in a file with semicolons its comma may be a decimal comma. Write a decimal with a "
-            "point, a whole number without separators, and a list with a space after the comma",
+            "its comma may be a decimal comma. Write a decimal with a point, a whole number "
+            "without separators, and a list with a space after the comma",
         )
     return text
 
@@ -189,18 +193,31 @@ def _find_header(top: Sequence[Cells], known: Collection[str]) -> tuple[tuple[in
 
 def _name_cells(file: str, rows: Iterable[tuple[int, Cells]]) -> Iterator[Record]:
     """Yield the rows after the first, with the first row's cells as column names."""
-    header: Cells | None = None
-    names: list[str] = []
-    for number, cells in rows:
-        if header is None:
-            header = cells
-            names = ["" if cell is None else str(cell).strip() for cell in cells]
-            _check_names(f"{file}:{number}", names)
-        elif cells != header and any(cell is not None for cell in cells):
-            try:
-                yield Record(file, number, _make_row(names, cells))
-            except RowError as error:
-                yield Record(file, number, {}, str(error))
+    filled = (row for row in rows if not _is_filler(row[1]))
+    number, header = next(filled, (0, ()))
+    names = ["" if cell is None else str(cell).strip() for cell in header]
+    _check_names(f"{file}:{number}", names)
+    for row, following in itertools.pairwise(itertools.chain(filled, [None])):
+        assert row is not None
+        number, cells = row
+        if cells == header:
+            continue
+        try:
+            if following is None and _is_total(cells):
+                raise RowError("the last row looks like a total, not like data. Delete it")
+            yield Record(file, number, _make_row(names, cells))
+        except RowError as error:
+            yield Record(file, number, {}, str(error))
+
+
+def _is_filler(cells: Cells) -> bool:
+    """Return whether a row is empty, or is the fence around text copied from Markdown."""
+    return all(cell is None for cell in cells) or (len(cells) == 1 and is_fence(str(cells[0])))
+
+
+def _is_total(cells: Cells) -> bool:
+    label, *amounts = (str(cell) for cell in cells if cell is not None)
+    return bool(_TOTAL.fullmatch(label) and amounts and all(map(_AMOUNT.fullmatch, amounts)))
 
 
 def _check_names(place: str, names: Iterable[str]) -> None:
