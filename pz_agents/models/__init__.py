@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -336,7 +337,8 @@ def starting_model(spec: str) -> str:
     folder = model_folder(name)
     if not is_adapter(folder):
         return spec
-    parent = cache_dir() / "models" if is_hub_id(name) else None
+    is_ours = not is_hub_id(name) and os.access(folder.resolve().parent, os.W_OK)
+    parent = None if is_ours else cache_dir() / "models"
     return f"{merge_adapter(folder.resolve(), parent)}{spec.removeprefix(name)}"
 
 

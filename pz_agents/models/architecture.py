@@ -102,7 +102,7 @@ def position_switch(network: Any) -> int | None:
     LongRoPE (Phi-3.5, Phi-4-mini) takes a second set for all tokens of a longer text, and for all
     rows of its batch. None: the network has one set only.
     """
-    config = getattr(network, "config", None)
+    config: Any = getattr(network, "config", None)
     if not hasattr(config, "get_text_config"):
         return None
     rope = getattr(config.get_text_config(decoder=True), "rope_parameters", None) or {}
