@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import islice
+from typing import Generic, Protocol, TypeVar
 
 import numpy as np
 import torch
@@ -22,6 +24,9 @@ from pz_agents.types import Ids
 
 MOST_BYTES = 2**31
 """Memory for conversations that may go on; the one that was used longest ago goes first."""
+
+_RECENT = 16
+"""How many of the latest prefixes ``find_closest`` compares."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -45,7 +50,24 @@ class Prefix:
         return sum(part.numel() * part.element_size() for pair in self.layers for part in pair)
 
 
-class Conversations:
+class _Kept(Protocol):
+    @property
+    def ids(self) -> Ids: ...
+
+    @property
+    def size(self) -> int: ...
+
+
+_Prefix = TypeVar("_Prefix", bound=_Kept)
+
+
+def shared_length(first: Ids, second: Ids) -> int:
+    """Return how many tokens two texts have in common at their beginning."""
+    same = first[: len(second)] == second[: len(first)]
+    return len(same) if same.all() else int(same.argmin())
+
+
+class Conversations(Generic[_Prefix]):
     """The prefixes that a model has read with its present weights.
 
     Args:
@@ -56,9 +78,9 @@ class Conversations:
         self._most = most_bytes
         self._size = 0
         self._version = -1
-        self._prefixes: OrderedDict[bytes, Prefix] = OrderedDict()
+        self._prefixes: OrderedDict[bytes, _Prefix] = OrderedDict()
 
-    def find(self, ids: Ids, version: int) -> Prefix | None:
+    def find(self, ids: Ids, version: int) -> _Prefix | None:
         """Return the longest prefix of ``ids`` that leaves a token to read; None: there is none.
 
         Args:
@@ -73,7 +95,15 @@ class Conversations:
                 return prefix
         return None
 
-    def keep(self, prefix: Prefix) -> None:
+    def find_closest(self, ids: Ids) -> tuple[_Prefix | None, int]:
+        """Return the recent prefix that shares most tokens with ``ids[:-1]``, and how many."""
+        closest, most = None, 0
+        for prefix in islice(reversed(self._prefixes.values()), _RECENT):
+            if (shared := shared_length(prefix.ids, ids[:-1])) > most:
+                closest, most = prefix, shared
+        return closest, most
+
+    def keep(self, prefix: _Prefix) -> None:
         """Keep what a conversation may go on from; what was kept longest ago makes room."""
         self.forget(prefix)
         self._prefixes[prefix.ids.tobytes()] = prefix
@@ -81,7 +111,7 @@ class Conversations:
         while self._size > self._most:
             self.forget(next(iter(self._prefixes.values())))
 
-    def forget(self, prefix: Prefix) -> None:
+    def forget(self, prefix: _Prefix) -> None:
         """Forget a conversation that has gone on."""
         known = self._prefixes.pop(prefix.ids.tobytes(), None)
         self._size -= known.size if known else 0

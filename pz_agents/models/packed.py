@@ -25,7 +25,7 @@ from torch.nn.functional import scaled_dot_product_attention
 from transformers import AttentionInterface, PreTrainedModel
 
 from pz_agents.models.architecture import keeps_conversations
-from pz_agents.models.conversations import Prefix
+from pz_agents.models.conversations import Prefix, shared_length
 from pz_agents.types import Ids
 
 ARCHITECTURES = ("llama", "qwen2", "qwen3")
@@ -140,11 +140,7 @@ class Packed:
 
 def shared_lengths(rows: Sequence[Ids]) -> list[int]:
     """Return with how many tokens each row begins as the row before it does; 0 for the first."""
-    lengths = [0] if rows else []
-    for before, ids in pairwise(rows):
-        same = before[: len(ids)] == ids[: len(before)]
-        lengths.append(len(same) if same.all() else int(same.argmin()))
-    return lengths
+    return [0, *(shared_length(*pair) for pair in pairwise(rows))] if rows else []
 
 
 def packed_size(rows: Sequence[Ids]) -> int:

@@ -50,6 +50,7 @@ class IntegerLinear:
         pairs, scales = _round_rows(_to_array(weight), _PANEL)
         self._panels = _transpose(pairs.reshape(-1, _PANEL, pairs.shape[1])), scales
         self._outputs, self._inputs = weight.shape
+        self.panel_count = len(scales) // _PANEL
         self._bias = np.zeros_like(scales)
         if bias is not None:
             self._bias[: len(bias)] = _to_array(bias)
@@ -59,6 +60,15 @@ class IntegerLinear:
         if rows.shape[1] != self._inputs:  # compiled code checks no bounds
             raise ValueError(f"rows of {rows.shape[1]} numbers; the layer takes {self._inputs}")
         return _multiply(_round_rows(_to_array(rows), 1), self._panels, self._outputs, self._bias)
+
+    def multiply_panels(self, rows: Singles, part: slice) -> Singles:
+        """Return the outputs of some panels for contiguous rows [M, I]."""
+        if rows.shape[1] != self._inputs:
+            raise ValueError(f"rows of {rows.shape[1]} numbers; the layer takes {self._inputs}")
+        (panels, scales), outputs = self._panels, slice(part.start * _PANEL, part.stop * _PANEL)
+        return _multiply_tiles(
+            *_round_rows(rows, 1), panels[part], scales[outputs], self._bias[outputs]
+        )
 
 
 class IntegerProducts(TorchFunctionMode):
@@ -135,7 +145,7 @@ def attend(
 
 
 def _compile(*fastmath: str) -> Callable[[_Function], _Function]:
-    decorator = numba.njit(cache=True, error_model="numpy", fastmath=set(fastmath))
+    decorator = numba.njit(cache=True, nogil=True, error_model="numpy", fastmath=set(fastmath))
     return cast(Callable[[_Function], _Function], decorator)
 
 

@@ -13,8 +13,9 @@ from pz_agents.models.packed import ARCHITECTURES, packs
 
 
 @pytest.fixture(params=["padded", *ARCHITECTURES])
-def model(request):
+def model(request, monkeypatch):
     """The tiny model, whose batches are padded, or a network that packs them."""
+    monkeypatch.setenv("PZ_SAMPLER", "transformers")
     model = load_model("tiny")
     if request.param != "padded":
         model.network = wide_network(request.param, model.vocabulary)

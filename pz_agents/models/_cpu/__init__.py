@@ -1,0 +1,100 @@
+"""pz's own sampler for Llama, Qwen2 and Qwen3 networks on a CPU.
+
+It computes the forward pass in compiled kernels, from a copy of the network's weights. Keys and
+values stay in place, nothing is padded, and tokens that several prompts share are read once. A
+row's result does not depend on the other rows or on what was kept from earlier calls, bit for bit.
+transformers is the reference, and serves every network that ``is_supported`` refuses.
+
+This file decides whether the sampler is used. It does not import numba; the other files do.
+"""
+
+from __future__ import annotations
+
+import os
+from importlib.util import find_spec
+from typing import Any
+
+import torch
+
+from pz_envs.errors import ConfigError
+
+SWITCH = "PZ_SAMPLER"
+"""The environment variable that chooses the sampler: ``auto`` (default) or ``transformers``."""
+
+LEAST_WIDTH = 128
+"""Narrower networks, such as ``tiny``, are for quick trials, which should not wait for numba."""
+
+INTEGER_WIDTH = 512
+"""Networks from this width on multiply in 16-bit integers; narrower ones stay in float32."""
+
+INTEGER_GAP = 0.25
+"""Nats by which rounding to these integers may move a single log-prob; the mean is far smaller."""
+
+MOST_WEIGHTS = 2 * 10**9
+"""Larger networks are left to transformers, because the sampler keeps a copy of the weights."""
+
+_FAMILIES = {"llama": "Llama", "qwen2": "Qwen2", "qwen3": "Qwen3"}
+_PARTS = ("ForCausalLM", "Model", "DecoderLayer", "Attention", "MLP", "RMSNorm", "RotaryEmbedding")
+_PLAIN_MODULES = ("Linear", "Embedding", "ModuleList", "SiLU", "SiLUActivation")
+_FIXED_POSITIONS = ("default", "llama3")
+
+
+def is_enabled() -> bool:
+    """Return whether numba is installed and the switch allows the sampler.
+
+    Raises:
+        ConfigError: the switch has an unknown value.
+    """
+    choice = os.environ.get(SWITCH) or "auto"
+    if choice not in ("auto", "transformers"):
+        raise ConfigError(f"{SWITCH} is `{choice}`. Allowed: `auto`, `transformers`")
+    return choice == "auto" and find_spec("numba") is not None
+
+
+def is_supported(network: Any) -> bool:
+    """Return whether the sampler computes what ``network`` does now, and is worth its start.
+
+    Adapters, quantized layers, hooks and sliding windows change the computation.
+    """
+    config: Any = getattr(network, "config", None)
+    family = _FAMILIES.get(getattr(config, "model_type", ""))
+    if family is None or config.hidden_size < LEAST_WIDTH:
+        return False
+    positions = config.rope_parameters
+    if positions.get("rope_type") not in _FIXED_POSITIONS:
+        return False
+    if positions.get("partial_rotary_factor", 1) != 1 or getattr(config, "sliding_window", None):
+        return False
+    known = {*_PLAIN_MODULES, *(family + part for part in _PARTS)}
+    count = 0
+    for module in network.modules():
+        kind = type(module)
+        if kind.__name__ not in known or _is_hooked(module):
+            return False
+        if not kind.__module__.startswith(("torch.nn.", "transformers.")):
+            return False
+        for weight in module._parameters.values():
+            if weight is not None:
+                if type(weight) is not torch.nn.Parameter or weight.dtype is not torch.float32:
+                    return False
+                if not weight.is_cpu:
+                    return False
+                count += weight.numel()
+    return count <= MOST_WEIGHTS
+
+
+def rounding_gap(network: Any) -> float:
+    """Return by how many nats the sampler's integer products may move a log-prob; 0: not used."""
+    rounds = is_enabled() and is_supported(network) and network.config.hidden_size >= INTEGER_WIDTH
+    return INTEGER_GAP if rounds else 0.0
+
+
+def _is_hooked(module: torch.nn.Module) -> bool:
+    """Return whether foreign code runs in the module's forward pass.
+
+    The hooks with which transformers records hidden states do not count: they change nothing.
+    """
+    hooks = (*module._forward_hooks.values(), *module._forward_pre_hooks.values())
+    return "forward" in vars(module) or any(
+        not getattr(hook, "__module__", "").startswith("transformers.") for hook in hooks
+    )

@@ -1,0 +1,267 @@
+"""The forward pass of a Llama or Qwen network over texts whose keys and values lie in pages.
+
+Texts that begin alike share their pages. A page is only ever appended to, so a text that goes on
+from the middle of a page gets a copy of that one page.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import cache
+from itertools import pairwise
+from os import getpid
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+from torch.nn.functional import pad
+
+from pz_agents.models._cpu import INTEGER_WIDTH, kernels
+from pz_agents.models._cpu.kernels import Integers, Singles
+from pz_agents.models._cpu.vectors import LANES
+from pz_agents.types import Ids
+
+_PASS_TOKENS = 256
+"""Most tokens that go through the layers together, so that their states stay in the CPU's cache."""
+
+_THREAD_WORK = 2**22
+"""Fewest multiplications that are worth handing to another thread."""
+
+_WEIGHT_READ = 8
+"""Reading a weight from memory takes about as long as so many multiplications with it."""
+
+
+@dataclass(slots=True, eq=False)
+class _Page:
+    """Keys and values of ``LANES`` positions, of which the first ``filled`` are taken."""
+
+    numbers: Tensor
+    address: int
+    filled: int = 0
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Text:
+    """Token ids [L] that a network has read, and the pages with their keys and values."""
+
+    ids: Ids
+    pages: tuple[_Page, ...] = ()
+
+    @property
+    def size(self) -> int:
+        """Bytes of the pages, shared ones included."""
+        return len(self.pages) * self.pages[0].numbers.nbytes if self.pages else 0
+
+    def cut(self, length: int) -> Text:
+        """Return the text of the first ``length`` tokens."""
+        if length == len(self.ids):
+            return self
+        return Text(self.ids[:length], self.pages[: -(-length // LANES)])
+
+
+EMPTY = Text(np.empty(0, np.int32))
+
+
+class Network:
+    """A copy of the weights of a network that ``is_supported``, laid out for the kernels."""
+
+    @torch.no_grad()
+    def __init__(self, network: Any) -> None:
+        config, body = network.config, network.model
+        self._width = body.layers[0].self_attn.head_dim
+        self._key_heads = config.num_key_value_heads
+        self._epsilon = float(config.rms_norm_eps)
+        self._frequencies = body.rotary_emb.inv_freq.float()
+        self._rotations = np.empty((0, self._width), np.float32)
+        self._embeddings = _to_array(body.embed_tokens.weight)
+        integers = config.hidden_size >= INTEGER_WIDTH
+        self._layers = [_Layer(layer, integers) for layer in body.layers]
+        self._norm = _to_array(body.norm.weight)
+        weight, bias = _join([network.lm_head])
+        self.vocabulary, extra = len(bias), -len(bias) % LANES
+        self._head = _Linear(
+            pad(weight, (0, 0, 0, extra)), pad(bias, (0, extra), value=-torch.inf), integers
+        )
+        head_size = (2 * self._width + -self._width % LANES) * LANES
+        self._page_size = len(self._layers) * self._key_heads * head_size
+
+    def read(
+        self, texts: Sequence[Text], additions: Sequence[Ids], *, every: bool = False
+    ) -> tuple[list[Text], Singles]:
+        """Read further ids, at least one, behind each text.
+
+        Returns:
+            The longer texts, and the last hidden states: of each addition's last token, or with
+            ``every`` of all new tokens, in order.
+        """
+        longer = [*map(self._extend, texts, additions)]
+        sizes = np.array([len(ids) for ids in additions])
+        ends = sizes.cumsum()
+        lengths = np.array([len(text.ids) for text in longer])
+        positions = np.arange(ends[-1]) + np.repeat(lengths - ends, sizes)
+        counts = np.array([len(text.pages) for text in longer])
+        tables = np.repeat(counts.cumsum() - counts, sizes)
+        pages = np.array([page.address for text in longer for page in text.pages])
+        wanted = np.full(len(positions), every)
+        wanted[ends - 1] = True
+        ids = np.concatenate(additions)
+        self._cover_positions(int(lengths.max()))
+        parts = [slice(start, start + _PASS_TOKENS) for start in range(0, len(ids), _PASS_TOKENS)]
+        states = [
+            self._forward(ids[part], positions[part], tables[part], pages, wanted[part])
+            for part in parts
+        ]
+        return longer, np.concatenate(states)
+
+    def logits(self, states: Singles) -> Singles:
+        """Return logits [N, V] of hidden states; V is filled up with -inf to whole vectors."""
+        return self._head(kernels.normalize(states, self._norm, self._epsilon))
+
+    def _extend(self, text: Text, ids: Ids) -> Text:
+        """Return the text with ``ids`` behind it, and with room in pages that it may write to."""
+        pages, start = list(text.pages), len(text.ids)
+        end = start + len(ids)
+        if start % LANES and pages[-1].filled != start % LANES:
+            numbers = pages[-1].numbers.clone()
+            pages[-1] = _Page(numbers, numbers.data_ptr())
+        while len(pages) * LANES < end:
+            numbers = torch.zeros(self._page_size, dtype=torch.float32, device="cpu")
+            pages.append(_Page(numbers, numbers.data_ptr()))
+        for index in range(start // LANES, len(pages)):
+            pages[index].filled = min(end - index * LANES, LANES)
+        return Text(np.concatenate([text.ids, ids]), tuple(pages))
+
+    def _cover_positions(self, count: int) -> None:
+        """Make sure that there are rotations for ``count`` positions."""
+        if count > len(self._rotations):
+            positions = np.arange(2 * count, dtype=np.float32)
+            angles = np.outer(positions, self._frequencies.numpy()).astype(np.float64)
+            self._rotations = np.hstack([np.cos(angles), np.sin(angles)]).astype(np.float32)
+
+    def _forward(
+        self, ids: Ids, positions: Integers, tables: Integers, pages: Integers, wanted: Any
+    ) -> Singles:
+        """Store the keys and values of N tokens; return the states of those that are ``wanted``."""
+        hidden: Singles = self._embeddings[ids]
+        tokens, epsilon = np.arange(len(ids)), self._epsilon
+        for index, layer in enumerate(self._layers):
+            states = layer.project(kernels.normalize(hidden, layer.first_norm, epsilon))
+            states = states.reshape(len(ids), -1, self._width)
+            for heads, weight in layer.head_norms:
+                rows = np.ascontiguousarray(states[:, heads]).reshape(-1, self._width)
+                normalized = kernels.normalize(rows, weight, epsilon)
+                states[:, heads] = normalized.reshape(len(ids), -1, self._width)
+            places = positions, tables, pages, index
+            kernels.rotate_and_store(states, self._key_heads, self._rotations, *places)
+            if layer is self._layers[-1]:
+                hidden, tokens = hidden[wanted], tokens[wanted]
+                if not len(tokens):
+                    break
+            hidden += layer.output(self._attend(states, tokens, places))
+            hidden += layer.down(
+                kernels.gate(layer.up(kernels.normalize(hidden, layer.second_norm, epsilon)))
+            )
+        return hidden
+
+    def _attend(
+        self, states: Singles, tokens: Integers, places: tuple[Integers, Integers, Integers, int]
+    ) -> Singles:
+        longest = int(places[0].max()) + 1
+
+        def attend_part(part: slice) -> Singles:
+            scores = np.zeros((4, longest + 2 * LANES), np.float32)
+            return kernels.attend(states, self._key_heads, tokens[part], *places, scores)
+
+        mixed = _share_work(attend_part, len(tokens), len(tokens) * longest * states[0].size, 0)
+        return np.ascontiguousarray(mixed[:, :, : self._width]).reshape(len(tokens), -1)
+
+
+class _Layer:
+    """The weights of a decoder layer; projections of the same input are joined."""
+
+    def __init__(self, layer: Any, integers: bool) -> None:
+        attention, mlp = layer.self_attn, layer.mlp
+        self.first_norm = _to_array(layer.input_layernorm.weight)
+        self.second_norm = _to_array(layer.post_attention_layernorm.weight)
+        projections = [attention.q_proj, attention.k_proj, attention.v_proj]
+        self.project = _Linear(*_join(projections), integers)
+        self.output = _Linear(*_join([attention.o_proj]), integers)
+        self.up = _Linear(*_join([mlp.gate_proj, mlp.up_proj], LANES), integers)
+        weight, bias = _join([mlp.down_proj])
+        self.down = _Linear(pad(weight, (0, -weight.shape[1] % LANES)), bias, integers)
+        self.head_norms: list[tuple[slice, Singles]] = []
+        if hasattr(attention, "q_norm"):
+            queries, keys, _ = (len(part.weight) // attention.head_dim for part in projections)
+            self.head_norms = [
+                (slice(queries), _to_array(attention.q_norm.weight)),
+                (slice(queries, queries + keys), _to_array(attention.k_norm.weight)),
+            ]
+
+
+class _Linear:
+    """A linear layer of ``weight`` [O, I] and ``bias`` [O], in panels of neighbouring outputs."""
+
+    def __init__(self, weight: Tensor, bias: Tensor, integers: bool) -> None:
+        self._outputs, self._size = len(weight), weight.numel()
+        self._integers: Any = None
+        if integers:
+            from pz_agents.worldmodel.kernels import IntegerLinear
+
+            self._integers = IntegerLinear(weight, bias)
+            self._count = self._integers.panel_count
+        else:
+            extra = -len(weight) % LANES
+            panels = pad(weight, (0, 0, 0, extra)).view(-1, LANES, weight.shape[1]).mT
+            self._panels, self._bias = _to_array(panels), _to_array(pad(bias, (0, extra)))
+            self._count = len(panels)
+
+    def __call__(self, rows: Singles) -> Singles:
+        """Return [M, O] of rows [M, I]."""
+
+        def multiply_part(part: slice) -> Any:
+            if self._integers is not None:
+                return self._integers.multiply_panels(rows, part)
+            bias = self._bias[part.start * LANES : part.stop * LANES]
+            return kernels.multiply_panels(rows, self._panels[part], bias)
+
+        out = _share_work(multiply_part, self._count, (len(rows) + _WEIGHT_READ) * self._size, 1)
+        return out if out.shape[1] == self._outputs else out[:, : self._outputs].copy()
+
+
+def _join(layers: Sequence[Any], multiple: int = 1) -> tuple[Tensor, Tensor]:
+    """Return weight and bias of linear layers side by side, each filled up to a ``multiple``."""
+    weights, biases = [], []
+    for layer in layers:
+        weight = layer.weight.detach()
+        bias = weight.new_zeros(len(weight)) if layer.bias is None else layer.bias.detach()
+        extra = weight.new_zeros(-len(weight) % multiple, weight.shape[1])
+        weights += [weight, extra]
+        biases += [bias, extra[:, 0]]
+    return torch.cat(weights), torch.cat(biases)
+
+
+def _to_array(tensor: Tensor) -> Singles:
+    return tensor.detach().contiguous().numpy()
+
+
+def _share_work(compute: Callable[[slice], Singles], count: int, work: int, axis: int) -> Singles:
+    """Return ``compute`` of ``count`` items, on torch's number of threads if ``work`` is large.
+
+    ``work`` counts multiplications. The threads' results are joined along ``axis``.
+    """
+    threads = min(torch.get_num_threads(), work // _THREAD_WORK, count)
+    if threads < 2:
+        return compute(slice(0, count))
+    bounds = [count * index // threads for index in range(threads + 1)]
+    first, *others = (slice(*pair) for pair in pairwise(bounds))
+    futures = [_thread_pool(getpid()).submit(compute, part) for part in others]
+    return np.concatenate([compute(first), *(future.result() for future in futures)], axis)
+
+
+@cache
+def _thread_pool(process: int) -> ThreadPoolExecutor:
+    """Return the threads of a process; a forked process does not inherit its parent's."""
+    return ThreadPoolExecutor(thread_name_prefix="pz-sampler")

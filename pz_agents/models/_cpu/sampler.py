@@ -1,0 +1,241 @@
+"""``generate`` and ``score`` on the compiled network, with what earlier calls have read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+
+from pz_agents.models._cpu import kernels
+from pz_agents.models._cpu.kernels import Singles
+from pz_agents.models._cpu.network import EMPTY, Network, Text
+from pz_agents.models.conversations import Conversations, shared_length
+from pz_agents.models.protocol import GenerateRequest
+from pz_agents.types import Ids, LogProbs
+
+SCORED_BYTES = 2**29
+"""Memory for the prefixes of ``score``; a later prefix often begins like one of them."""
+
+_MOST_LOGITS = 2**22
+"""Most logits that ``score`` holds at once."""
+
+_PROBES = 16
+"""Entries of each weight tensor that are compared to notice a change that torch does not count."""
+
+
+@dataclass(slots=True, eq=False)
+class Reply:
+    """The tokens that were sampled for a request so far, and their log-probs."""
+
+    request: GenerateRequest
+    tokens: list[int] = field(default_factory=list)
+    log_probs: list[float] = field(default_factory=list)
+
+
+class Sampler:
+    """Samples and scores with the weights that a network has when the sampler is made.
+
+    Args:
+        network: one that ``is_supported``.
+        version: of the weights.
+    """
+
+    def __init__(self, network: Any, version: int) -> None:
+        self._stamp = _stamp_weights(network, version)
+        self._network = Network(network)
+        self._conversations: Conversations[Text] = Conversations()
+        self._scored: Conversations[Text] = Conversations(SCORED_BYTES)
+
+    def is_current(self, network: Any, version: int) -> bool:
+        """Return whether the network still has the weights that the sampler was made with."""
+        return self._stamp == _stamp_weights(network, version)
+
+    def generate(
+        self,
+        requests: Sequence[GenerateRequest],
+        has_ended: Callable[[Reply], bool],
+        batch_tokens: int,
+    ) -> list[Reply]:
+        """Sample a reply to each request.
+
+        Args:
+            requests: with valid token ids.
+            has_ended: whether a reply is complete with its last token.
+            batch_tokens: most tokens of prompts and replies in one batch.
+        """
+        replies = [Reply(request) for request in requests]
+        for batch in _split_batches(replies, batch_tokens):
+            self._generate_batch(batch, has_ended)
+        return replies
+
+    def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
+        """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``."""
+        prefix_ids = np.asarray(prefix_ids, np.int32)
+        closest, shared = self._scored.find_closest(prefix_ids)
+        start = closest.cut(shared) if closest else EMPTY
+        (prefix,), last = self._network.read([start], [prefix_ids[shared:]])
+        if closest and 2 * shared > len(closest.ids):
+            self._scored.forget(closest)
+        self._scored.keep(prefix)
+        targets = [np.asarray(candidate, np.int32) for candidate in candidates]
+        # Rows of `states`: the prefix's last token, then each token that is read.
+        states, sources = [last], [[0] if len(ids) else [] for ids in targets]
+        texts, count = [prefix] * len(targets), 1
+        for groups, additions in _plan_reading(texts, [ids[:-1] for ids in targets]):
+            longer, new = self._network.read(
+                [texts[rows[0]] for rows in groups], additions, every=True
+            )
+            states.append(new)
+            for rows, text, ids in zip(groups, longer, additions, strict=True):
+                for row in rows:
+                    texts[row] = text
+                    sources[row] += range(count, count + len(ids))
+                count += len(ids)
+        return self._pick_log_probs(np.concatenate(states), sources, targets)
+
+    def _pick_log_probs(
+        self, states: Singles, sources: Sequence[Sequence[int]], targets: Sequence[Ids]
+    ) -> list[LogProbs]:
+        """Return the log-probs of ``targets``; ``sources`` are the rows of states before them."""
+        scores = [np.empty(len(ids), np.float32) for ids in targets]
+        readers: list[list[tuple[int, int]]] = [[] for _ in states]
+        for row, indices in enumerate(sources):
+            for position, index in enumerate(indices):
+                readers[index].append((row, position))
+        size = max(_MOST_LOGITS // self._network.vocabulary, 1)
+        for start in range(0, len(states), size):
+            for index, logits in enumerate(
+                self._network.logits(states[start : start + size]), start
+            ):
+                log_probs = kernels.log_softmax(logits, 1.0)
+                for row, position in readers[index]:
+                    scores[row][position] = log_probs[targets[row][position]]
+        return scores
+
+    def _generate_batch(self, replies: Sequence[Reply], has_ended: Callable[[Reply], bool]) -> None:
+        prompts = [np.asarray(reply.request.prompt_ids, np.int32) for reply in replies]
+        kept = [self._conversations.find(ids, 0) for ids in prompts]
+        texts = [text or self._find_opening(ids) for text, ids in zip(kept, prompts, strict=True)]
+        additions = [ids[len(text.ids) :] for ids, text in zip(prompts, texts, strict=True)]
+        live = list(range(len(replies)))
+        while live:
+            logits = self._read(texts, additions)
+            for row in live:
+                _sample_token(replies[row], logits[row])
+                additions[row] = EMPTY.ids
+            live = [row for row in live if not has_ended(replies[row])]
+            for row in live:
+                additions[row] = np.array(replies[row].tokens[-1:], np.int32)
+        for reply, before in zip(replies, kept, strict=True):
+            if before and reply.request.goes_on:
+                self._conversations.forget(before)
+        for reply, text in zip(replies, texts, strict=True):
+            if reply.request.goes_on:
+                self._conversations.keep(text)
+
+    def _find_opening(self, ids: Ids) -> Text:
+        """Return what a recent conversation has read of a new prompt, such as the instruction."""
+        closest, shared = self._conversations.find_closest(ids)
+        return closest.cut(shared) if closest else EMPTY
+
+    def _read(self, texts: list[Text], additions: Sequence[Ids]) -> dict[int, Singles]:
+        """Extend ``texts`` in place; return the next token's logits of each row that has grown."""
+        last: dict[int, Singles] = {}
+        for groups, parts in _plan_reading(texts, additions):
+            longer, states = self._network.read([texts[rows[0]] for rows in groups], parts)
+            for rows, text, state in zip(groups, longer, states, strict=True):
+                for row in rows:
+                    texts[row], last[row] = text, state
+        distinct = {id(state): state for state in last.values()}
+        logits = dict(
+            zip(distinct, self._network.logits(np.array([*distinct.values()])), strict=True)
+        )
+        return {row: logits[id(state)] for row, state in last.items()}
+
+
+def _plan_reading(
+    texts: Sequence[Text], additions: Sequence[Ids]
+) -> Iterator[tuple[list[list[int]], list[Ids]]]:
+    """Yield the passes that read ``additions``, each as groups of rows and the ids of each group.
+
+    Rows with the same text read what their additions share as one group. The caller puts the longer
+    texts into ``texts`` before it asks for the next pass.
+    """
+    unread = {row: ids for row, ids in enumerate(additions) if len(ids)}
+    while unread:
+        alike: dict[tuple[int, int, int], list[int]] = {}
+        for row, ids in unread.items():
+            text = texts[row]
+            last_page = id(text.pages[-1]) if text.pages else 0
+            alike.setdefault((last_page, len(text.ids), int(ids[0])), []).append(row)
+        groups, parts = [*alike.values()], []
+        for first, *others in groups:
+            ids = unread[first]
+            if len(ids) > 1:
+                ids = ids[: min((shared_length(ids, unread[row]) for row in others), default=None)]
+            parts.append(ids)
+        yield groups, parts
+        unread = {
+            row: unread[row][len(ids) :]
+            for rows, ids in zip(groups, parts, strict=True)
+            for row in rows
+            if len(unread[row]) > len(ids)
+        }
+
+
+def _sample_token(reply: Reply, logits: Singles) -> None:
+    """Append the next token and its log-prob to ``reply``.
+
+    Other rows may share ``logits`` [V]. A token whose logit is -inf is never drawn.
+    """
+    request = reply.request
+    kept = log_probs = kernels.log_softmax(logits, float(request.temperature or 1))
+    token = int(log_probs.argmax())
+    if request.temperature:
+        if request.top_k or request.top_p < 1:
+            kept = _keep_likeliest(log_probs, request.top_k, request.top_p)
+        token = kernels.draw_token(kept, token, int(request.seed), len(reply.tokens))
+    reply.tokens.append(token)
+    reply.log_probs.append(log_probs[token])
+
+
+def _keep_likeliest(log_probs: Singles, top_k: int, top_p: float) -> Singles:
+    """Return ``log_probs`` [V] with -inf for the tokens that top-k and then top-p leave out."""
+    ranked = np.sort(log_probs)[::-1]
+    if 0 < top_k < len(ranked):
+        ranked = ranked[ranked >= ranked[top_k - 1]]
+    if top_p < 1 and len(ranked):
+        mass = np.exp(ranked, dtype=np.float64).cumsum()
+        ranked = ranked[: np.searchsorted(mass, top_p * mass[-1]) + 1]
+    return np.where(log_probs < ranked.min(initial=0), np.float32(-np.inf), log_probs)
+
+
+def _split_batches(replies: Sequence[Reply], most_tokens: int) -> Iterator[list[Reply]]:
+    """Yield batches of at most ``most_tokens``; prompts that begin alike are neighbours."""
+    batch: list[Reply] = []
+    tokens = 0
+    for reply in sorted(replies, key=lambda reply: np.asarray(reply.request.prompt_ids).tobytes()):
+        size = len(reply.request.prompt_ids) + reply.request.max_new_tokens
+        if batch and tokens + size > most_tokens:
+            yield batch
+            batch, tokens = [], 0
+        batch.append(reply)
+        tokens += size
+    if batch:
+        yield batch
+
+
+def _stamp_weights(network: Any, version: int) -> list[object]:
+    """Return a value that changes when the weights do.
+
+    Torch counts most writes to a tensor, but not those through ``.data`` or by a fused optimizer.
+    So some entries are part of the value too.
+    """
+    stamp: list[object] = [version]
+    for weight in network.parameters():
+        entries = weight.detach().numpy().reshape(-1)
+        probes = entries[:: len(entries) // _PROBES + 1].tobytes()
+        stamp.append((weight.data_ptr(), 0 if weight.is_inference() else weight._version, probes))
+    return stamp
