@@ -40,7 +40,7 @@ def guard_printing(frotz: Any) -> None:
     packed = 2 if story[0] <= 3 else 4 if story[0] <= 5 else 8
     _guards[frotz] = []
     for index, scale in ((_PRINT_ADDRESS, 1), (_PRINT_PACKED, packed)):
-        function = _Instruction(functools.partial(guarded, _Instruction(table[index]), scale))
+        function = _Instruction(functools.partial(guarded, _Instruction(table[index] or 0), scale))
         _guards[frotz].append(function)
         table[index] = ctypes.cast(function, ctypes.c_void_p).value
 

@@ -8,6 +8,7 @@ import json
 import math
 import random
 import re
+import string
 import time
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -38,8 +39,10 @@ _COMMON = re.compile(
 """Templates that it tries without having seen them work, on what is not held."""
 _REPEATED = ("dig", "hit", "kill", "attack", "stab")
 """Verbs that it gives several times in a row, since the first time may show nothing."""
-_SPELL = re.compile(r"\b([a-z]+) spell(?::| \()")
+_SPELL = re.compile(r"\b([a-z]+) (?:spell|chant)(?::| \()")
 """An entry of a spell book; its name is a verb that no grammar table has in some games."""
+_KEYPAD = re.compile(r"(?i)\b(?:key ?pad|numbered|buttons|digits)\b")
+"""Words for a thing whose parts are numbers, which no dictionary has as nouns."""
 _AGAIN = 24
 """It tries every template with a place, a thing or a pair at one in so many meetings."""
 _FAMILIAR = 10
@@ -118,6 +121,9 @@ class QuickCommands(AdmissibleCommands):
                 texts = self._by_holes[len(names)]
             tries += [(text, names) for text in texts]
         tries += self._new_spells(replies, looks)
+        if _KEYPAD.search(" ".join([surroundings.look, *replies.values()])):
+            for text in (f"press {HOLE}", f"press button {HOLE}"):
+                tries += [(text, (digit,)) for digit in string.digits]
         tries += itertools.islice(self._new_pairs(held, looks, deadline), _MOST_PAIRS)
         for names in itertools.permutations(held, 2):
             tries += [(text, names) for text in found.working(names)]
@@ -184,6 +190,9 @@ class QuickCommands(AdmissibleCommands):
     ) -> Iterator[tuple[str, Names]]:
         """Yield sentences that cast the spells of books and scrolls, like ``_new_pairs``."""
         books = {spell: book for book in replies for spell in _SPELL.findall(replies[book])}
+        for spell, other in itertools.permutations(books, 2):
+            if books[spell] != books[other]:  # one spell may copy another into the book
+                yield f"{spell} {HOLE}", (other,)
         for (spell, book), target in itertools.product(books.items(), replies):
             if target not in books and self._found.is_due(f"{spell} of {book} on {looks[target]}"):
                 yield f"{spell} {HOLE}", (target,)

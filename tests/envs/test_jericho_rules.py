@@ -259,3 +259,19 @@ def test_planetfall_is_won_only_if_the_planet_is_saved(repaired):
         skipped = not repaired and "GOOD BEDISTOR IN CUBE" in command
         text, _, over, _, info = env.step("look" if skipped else command)
     assert (over, info["success"], "all in vain" in text) == (True, repaired, not repaired)
+
+
+@pytest.mark.data
+@pytest.mark.parametrize(
+    ("name", "before", "listed"),
+    [
+        ("spirit", "gnusto espnis", "gnusto espnis"),
+        ("spirit", "cast frotz on amulet", "frotz pallet"),
+        ("ludicorp", "push button 3", "3"),
+    ],
+)
+def test_quick_lists_have_spells_and_numbered_buttons(name, before, listed):
+    env, _, _ = real(name)
+    while (command := env.expert_action()).lower() != before:
+        env.step(command)
+    assert any(command.endswith(listed) for command in env.list_commands())
