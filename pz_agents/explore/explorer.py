@@ -22,6 +22,7 @@ from pz_agents.errors import AgentError
 from pz_agents.explore.archive import Archive, Commands, Position
 from pz_agents.explore.knowledge import State, share_a_name
 from pz_agents.explore.line import Line
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs.files import write_atomic
 from pz_envs.seeding import derive_seed
 from pz_envs.textenv import TextEnv
@@ -104,7 +105,9 @@ class Explorer:
             "memory": self._memory.decode(),
             "checksum": self._archive.checksum,
         }
-        write_atomic(path, json.dumps({**about, **found, "resume": resume}))
+        write_atomic(
+            path, json.dumps({**about, FORMAT_KEY: FORMAT_VERSION, **found, "resume": resume})
+        )
 
     @classmethod
     def load(
@@ -125,18 +128,23 @@ class Explorer:
 
         Raises:
             AgentError: the episode is another one, or ``save`` did not write the file.
+            DataError: a later release wrote it.
         """
         try:
             written = json.loads(Path(path).read_text())
+            check_format(written.get(FORMAT_KEY), path)
             resume = written["resume"]
             check(written)
-            expected = (written["commands"], resume["checksum"])
+            expected, checksum = (written["commands"], written["score"]), resume["checksum"]
             past = [dict(commands) for commands in resume["lists"]]
-        except (ValueError, KeyError, TypeError) as error:
+        except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise AgentError(f"{path} is no explorer's file ({error!r}); move it away") from None
         explorer = cls(env, resume["seed"], prior, past=past)
         explorer.run(written["steps"])
-        if (explorer.best.script(), explorer._archive.checksum) != expected:
+        # Earlier formats summed texts that had status lines in them; their best script decides.
+        by_script = FORMAT_KEY not in written and explorer.best.depth > 0
+        same_texts = by_script or explorer._archive.checksum == checksum
+        if (explorer.best.script(), explorer.best.score) != expected or not same_texts:
             raise AgentError(
                 f"{path} is of another episode or another version of pz; reset the environment "
                 "with its seed, or move the file away"

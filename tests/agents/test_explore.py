@@ -21,6 +21,7 @@ from pz_agents.explore.archive import Archive
 from pz_agents.explore.knowledge import Knowledge, Rule, State
 from pz_agents.explore.line import Line
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
 from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError
 from pz_envs.jericho.env import JerichoEnv
@@ -268,6 +269,19 @@ def test_the_file_of_another_game_is_refused_though_nothing_was_found(tmp_path):
     other.step("up")
     with pytest.raises(AgentError, match="another episode"):
         Explorer.load(other, tmp_path / "found.json")
+
+
+def test_a_file_without_a_version_opens_and_a_newer_one_is_refused(tmp_path):
+    path, explorer = tmp_path / "found.json", Explorer(start(House()))
+    explorer.run(100)
+    explorer.save(path)
+    written = json.loads(path.read_text())
+    assert written.pop(FORMAT_KEY) == FORMAT_VERSION
+    path.write_text(json.dumps(written))
+    assert Explorer.load(start(House()), path).best.script() == explorer.best.script()
+    path.write_text(json.dumps({FORMAT_KEY: FORMAT_VERSION + 1}))
+    with pytest.raises(NewerFormatError, match=r"found\.json has format version"):
+        Explorer.load(start(House()), path)
 
 
 def test_what_was_found_is_a_demonstration_that_sft_learns_from(micro, tmp_path):
