@@ -308,7 +308,8 @@ class TextEnv(gymnasium.Env[str, str]):
         """
         if self._outcome is None or self._outcome.terminated:
             raise _NoEpisodeError("the episode is over or not begun; call reset() before step()")
-        if not isinstance(action, str):
+        # No call on the usual path: an interrupt in one would pass the `try` below.
+        if action.__class__ is not str and not isinstance(action, str):
             raise EnvError(f"an action must be text (str); got {action!r:.60}")
         try:
             self._steps += 1
