@@ -4,6 +4,8 @@ The sample of a request depends on its own seed and on nothing else in the batch
 batched matrix products differ in the last bits): token t is argmax(log-probs / T + Gumbel noise),
 the noise a hash of (seed, t, token id), the same on every device. Log-probs are float32 whatever
 the weights' type. The folder's own generation settings (top-p, repetition penalty) are not used.
+
+On a CPU, Llama and Qwen networks go through pz's own sampler (``_cpu``), with the same noise.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import torch
@@ -26,6 +28,7 @@ from transformers import (
 )
 
 from pz_agents.errors import ModelError
+from pz_agents.models import _cpu
 from pz_agents.models._folders import ADAPTER_CONFIG, folder_label
 from pz_agents.models._loading import read_tokenizer
 from pz_agents.models._origin import Origin as Origin
@@ -54,6 +57,9 @@ from pz_agents.models.protocol import (
     check_request,
 )
 from pz_agents.types import Ids, LogProbs
+
+if TYPE_CHECKING:
+    from pz_agents.models._cpu.sampler import Reply, Sampler
 
 _MARGIN = 8
 """Tokens without text of their own that may be among those of a stop text."""
@@ -125,7 +131,9 @@ class TransformersModel(ChatModel):
         super().__init__(name or folder_label(folder.resolve()), chat, template)
         self.max_context = context_of(config, chat.tokenizer)
         self.vocabulary = vocabulary_of(self.network)
-        self._conversations = Conversations()
+        self._conversations: Conversations[Prefix] = Conversations()
+        self._sampler: Sampler | None = None
+        self._may_compile = _cpu.is_enabled()
         self._refuse_unfit(folder)
 
     @torch.no_grad()
@@ -134,6 +142,9 @@ class TransformersModel(ChatModel):
         for request in requests:
             check_request(self, request)
             self._check_ids(request.prompt_ids)
+        if sampler := self._cpu_sampler():
+            replies = sampler.generate(requests, self._has_ended, self._batch_tokens)
+            return [self._complete_reply(reply) for reply in replies]
         order = sorted(
             range(len(requests)),
             key=lambda i: (-len(requests[i].prompt_ids), -requests[i].max_new_tokens),
@@ -148,6 +159,8 @@ class TransformersModel(ChatModel):
         """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``, computed once."""
         check_candidates(self, prefix_ids, candidates)
         self._check_ids(np.concatenate([prefix_ids, *candidates]))
+        if candidates and (sampler := self._cpu_sampler()):
+            return sampler.score(prefix_ids, candidates)
         with self._products():
             return score_candidates(self.network, prefix_ids, candidates)
 
@@ -184,8 +197,43 @@ class TransformersModel(ChatModel):
         untie_differing(self.network, state)
         self.network.load_state_dict(state)
         self._conversations = Conversations()  # a run that starts again uses versions twice
+        self._sampler = None
         self.version += 1
         return self.version
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return the attributes for a copy, without the sampler: its cache holds addresses."""
+        return {**vars(self), "_sampler": None}
+
+    def _cpu_sampler(self) -> Sampler | None:
+        """Return pz's own sampler with the current weights; None where transformers computes."""
+        if not (self._may_compile and _cpu.is_supported(self.network)):
+            self._sampler = None
+        elif self._sampler is None or not self._sampler.is_current(self.network, self.version):
+            from pz_agents.models._cpu.sampler import Sampler
+
+            self._sampler = None  # frees the old copy of the weights before the new one is made
+            self._sampler = Sampler(self.network, self.version)
+        return self._sampler
+
+    def _has_ended(self, reply: Reply) -> bool:
+        request, last = reply.request, reply.tokens[-1]
+        if last in self._ends or last in request.stop_ids:
+            return True
+        return len(reply.tokens) >= request.max_new_tokens or self._ends_in_stop_text(reply)
+
+    def _ends_in_stop_text(self, reply: Reply) -> bool:
+        stops = reply.request.stops
+        if not stops:
+            return False
+        tail = max(len(stop.encode()) for stop in stops) + _MARGIN
+        text = self.decode(np.array(reply.tokens[-tail:], np.int32))
+        return any(stop in text for stop in stops)
+
+    def _complete_reply(self, reply: Reply) -> Completion:
+        tokens, log_probs = np.array(reply.tokens, np.int32), np.array(reply.log_probs, np.float32)
+        stopped = len(tokens) if self._ends_in_stop_text(reply) else None
+        return self._completion(reply.request, tokens, log_probs, stopped)
 
     def _products(self) -> torch.autocast:
         return torch.autocast(self._device.type, self.autocast, enabled=self.autocast is not None)
