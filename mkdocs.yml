@@ -17,6 +17,8 @@ theme:
       scheme: slate
       primary: indigo
       toggle: {icon: material/weather-sunny, name: Light}
+hooks: [tools/leaderboards.py]
+
 plugins:
   - search
   - mkdocstrings:
