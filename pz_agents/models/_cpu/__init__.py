@@ -5,12 +5,14 @@ values stay in place, nothing is padded, and tokens that several prompts share a
 row's result does not depend on the other rows or on what was kept from earlier calls, bit for bit.
 transformers is the reference, and serves every network that ``is_supported`` refuses.
 
-This file decides whether the sampler is used. It does not import numba; the other files do.
+This file decides whether the sampler, and bfloat16, are used. It does not import numba.
 """
 
 from __future__ import annotations
 
+import logging
 import os
+from functools import cache
 from importlib.util import find_spec
 from typing import Any
 
@@ -37,6 +39,8 @@ _FAMILIES = {"llama": "Llama", "qwen2": "Qwen2", "qwen3": "Qwen3"}
 _PARTS = ("ForCausalLM", "Model", "DecoderLayer", "Attention", "MLP", "RMSNorm", "RotaryEmbedding")
 _PLAIN_MODULES = ("Linear", "Embedding", "ModuleList", "SiLU", "SiLUActivation")
 _FIXED_POSITIONS = ("default", "llama3")
+
+_logger = logging.getLogger(__name__)
 
 
 def is_enabled() -> bool:
@@ -87,6 +91,27 @@ def rounding_gap(network: Any) -> float:
     """Return by how many nats the sampler's integer products may move a log-prob; 0: not used."""
     rounds = is_enabled() and is_supported(network) and network.config.hidden_size >= INTEGER_WIDTH
     return INTEGER_GAP if rounds else 0.0
+
+
+def bfloat16_is_quick() -> bool:
+    """Return whether this CPU has bfloat16 instructions; warn once if it has none."""
+    if not _has_bfloat16():
+        _warn_of_bfloat16()
+    return _has_bfloat16()
+
+
+def _has_bfloat16() -> bool:
+    if torch.backends.cpu.get_cpu_capability() == "AVX512":  # there oneDNN accepts emulation too
+        return bool(torch.cpu._is_avx512_bf16_supported())
+    return bool(torch.ops.mkldnn._is_mkldnn_bf16_supported())
+
+
+@cache
+def _warn_of_bfloat16() -> None:
+    _logger.warning(
+        "`precision` is bfloat16, but this CPU has no bfloat16 instructions and would emulate "
+        "them several times slower. Computing in float32 instead"
+    )
 
 
 def _is_hooked(module: torch.nn.Module) -> bool:

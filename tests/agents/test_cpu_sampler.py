@@ -1,0 +1,229 @@
+"""pz's own CPU sampler answers as transformers does, and steps aside where it would not."""
+
+import copy
+import logging
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+from transformers import AutoConfig, AutoModelForCausalLM
+
+from pz_agents.models import GenerateRequest, _cpu, load_model
+from pz_agents.models.architecture import score_whole
+from pz_envs.errors import ConfigError
+
+pytest.importorskip("numba")
+
+LLAMA3 = {
+    "rope_type": "llama3",
+    "rope_theta": 500.0,
+    "factor": 8.0,
+    "low_freq_factor": 1.0,
+    "high_freq_factor": 4.0,
+    "original_max_position_embeddings": 32,
+}
+NETWORKS = {
+    "llama": ("llama", {"num_key_value_heads": 4}),
+    "llama3": ("llama", {"rope_parameters": LLAMA3, "attention_bias": True, "mlp_bias": True}),
+    "qwen2": ("qwen2", {"hidden_size": 132, "num_attention_heads": 3, "num_key_value_heads": 1}),
+    "qwen3": ("qwen3", {"head_dim": 64, "tie_word_embeddings": True}),
+}
+IDS = np.random.default_rng(0).integers(5, 270, 400).astype(np.int32)
+
+
+def make_network(architecture="llama", **settings):
+    sizes = {"hidden_size": 128, "intermediate_size": 50, "num_hidden_layers": 2}
+    heads = {"num_attention_heads": 4, "num_key_value_heads": 2}
+    config = AutoConfig.for_model(architecture, vocab_size=272, **sizes | heads | settings)
+    torch.manual_seed(0)
+    network = AutoModelForCausalLM.from_config(config).eval()
+    for weight in network.parameters():  # biases and norms too
+        weight.data += 0.05 * torch.randn_like(weight)
+    return network
+
+
+@pytest.fixture(scope="module")
+def tiny():
+    return load_model("tiny", device="cpu")
+
+
+@pytest.fixture
+def model(tiny):
+    model = copy.copy(tiny)
+    model.network = make_network()
+    return model
+
+
+def reference_of(model):
+    reference = copy.copy(model)
+    reference._may_compile = False
+    return reference
+
+
+def make_requests(lengths=(1, 2, 15, 16, 17, 32, 33, 70, 70, 300), **settings):
+    return [
+        GenerateRequest(IDS[:length], 6, seed=row - 3, **settings)
+        for row, length in enumerate(lengths)
+    ]
+
+
+def assert_same(found, expected, tolerance=0.0):
+    for one, other in zip(found, expected, strict=True):
+        assert (one.token_ids.tolist(), one.text) == (other.token_ids.tolist(), other.text)
+        assert (one.finish, one.log_probs.dtype) == (other.finish, other.log_probs.dtype)
+        np.testing.assert_allclose(one.log_probs, other.log_probs, atol=tolerance, rtol=0)
+
+
+@pytest.mark.parametrize("name", NETWORKS)
+def test_samples_and_scores_are_those_of_transformers(model, name):
+    architecture, settings = NETWORKS[name]
+    model.network = make_network(architecture, **settings)
+    requests = make_requests(temperature=0.8)
+    assert_same(model.generate(requests), reference_of(model).generate(requests), 1e-4)
+    assert model._sampler is not None
+    candidates = [IDS[:3], IDS[:5], IDS[:5], IDS[4:44], IDS[:0], IDS[:1], IDS[[0, 9, 9]]]
+    for prefix in (IDS[:40], IDS[:90], IDS[:35], IDS[:1]):
+        expected = score_whole(model.network, prefix, candidates)
+        for found, wanted in zip(model.score(prefix, candidates), expected, strict=True):
+            np.testing.assert_allclose(found, wanted, atol=1e-4)
+
+
+@pytest.mark.parametrize(
+    "settings", [{"temperature": 0}, {"top_k": 3}, {"top_p": 0.3}, {"top_k": 9, "top_p": 0.5}]
+)
+def test_sampling_settings_mean_what_they_mean_in_transformers(model, settings):
+    requests = make_requests(range(1, 20), **settings)
+    assert_same(model.generate(requests), reference_of(model).generate(requests), 1e-4)
+
+
+def test_each_row_ends_by_its_own_rule(model):
+    requests = make_requests([5, 6, 7, 8])
+    whole = model.generate(requests)
+    requests[0] = replace(requests[0], max_new_tokens=1)
+    requests[1] = replace(requests[1], stop_ids=(int(whole[1].token_ids[1]),))
+    requests[2] = replace(requests[2], stops=(whole[2].text[:2],))
+    found = model.generate(requests)
+    assert [each.finish for each in found] == ["length", "stop", "stop", "length"]
+    assert_same(found, reference_of(model).generate(requests), 1e-4)
+
+
+@pytest.mark.parametrize("width", [128, _cpu.INTEGER_WIDTH])
+def test_a_row_does_not_depend_on_its_batch_or_on_earlier_calls_bit_for_bit(model, width):
+    model.network = make_network(hidden_size=width)
+    requests = make_requests([3, 30, 30, 30, 64], goes_on=True)
+    requests[2] = replace(requests[1], max_new_tokens=2)
+    for turn in range(4):
+        found = model.generate(requests)
+        assert_same(found, [copy.copy(model).generate([request])[0] for request in requests])
+        requests = [
+            replace(
+                request,
+                prompt_ids=np.concatenate([request.prompt_ids, reply.token_ids, IDS[: 9 * row]]),
+                seed=turn + row // 2,
+            )
+            for row, (request, reply) in enumerate(zip(requests, found, strict=True))
+        ]
+
+
+def test_shared_and_kept_tokens_are_read_once(model, monkeypatch):
+    from pz_agents.models._cpu.network import Network
+
+    counts, read = [], Network.read
+
+    def count(self, texts, additions, **options):
+        counts.append(sum(map(len, additions)))
+        return read(self, texts, additions, **options)
+
+    monkeypatch.setattr(Network, "read", count)
+    requests = [GenerateRequest(IDS[:n], 1, seed=n, goes_on=True) for n in (50, 50, 60)]
+    model.generate(requests)
+    assert counts == [50, 10]
+    model.generate([replace(requests[2], prompt_ids=IDS[:67])])
+    assert counts[2:] == [7]
+    model.score(IDS[:100], [IDS[:1]])
+    model.score(IDS[:104], [IDS[:3], IDS[:4]])
+    assert counts[3:] == [100, 4, 2, 1]
+
+
+def test_integer_products_stay_close_and_threads_change_no_bit(model, monkeypatch):
+    model.network = make_network(hidden_size=_cpu.INTEGER_WIDTH)
+    candidates = [IDS[100:200]]
+    (found,) = model.score(IDS[:100], candidates)
+    gaps = np.abs(found - score_whole(model.network, IDS[:100], candidates)[0])
+    assert 1e-5 < gaps.mean() < 0.005
+    assert gaps.max() < _cpu.rounding_gap(model.network)
+    monkeypatch.setattr(torch, "get_num_threads", lambda: 3)
+    np.testing.assert_array_equal(copy.copy(model).score(IDS[:100], candidates)[0], found)
+
+
+def step_fused_optimizer(model):
+    model.network(torch.from_numpy(IDS[None, :9]).long()).logits.square().sum().backward()
+    torch.optim.AdamW(model.network.parameters(), lr=0.01, fused=True).step()
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        step_fused_optimizer,
+        lambda model: model.network.model.layers[0].mlp.up_proj.weight.data.mul_(2),
+        lambda model: model.network.model.layers[0].mlp.up_proj.weight.detach()[1, 1].add_(9),
+        lambda model: model.load_state({k: 2 * v for k, v in model.network.state_dict().items()}),
+        lambda model: setattr(model, "network", make_network("qwen2")),
+    ],
+)
+def test_the_sampler_follows_changed_weights(model, change):
+    model.generate(make_requests([20], goes_on=True))
+    requests = make_requests([40])
+    (before,) = model.generate(requests)
+    change(model)
+    after = model.generate(requests)
+    assert not np.array_equal(before.log_probs, after[0].log_probs)
+    assert_same(after, reference_of(model).generate(requests), 1e-4)
+
+
+def test_weights_that_are_not_finite_give_log_probs_that_are_not(model):
+    model.network.model.layers[0].mlp.up_proj.weight.data.fill_(torch.nan)
+    for reply in model.generate([*make_requests([9]), *make_requests([9], top_k=3, top_p=0.5)]):
+        assert np.isnan(reply.log_probs).all()
+        assert (reply.token_ids < model.vocabulary).all()
+
+
+def test_other_computations_are_left_to_transformers(tiny):
+    from peft import LoraConfig, get_peft_model
+
+    hooked = make_network()
+    hooked.model.layers[1].register_forward_hook(lambda module, inputs, output: 2 * output)
+    yarn = {"rope_type": "yarn", "rope_theta": 1e4, "factor": 2.0}
+    adapted = get_peft_model(make_network(), LoraConfig(target_modules=["q_proj"]))
+    others = [
+        tiny.network,
+        hooked,
+        adapted,
+        adapted.get_base_model(),
+        make_network("mistral"),
+        make_network(hidden_act="gelu"),
+        make_network(rope_parameters=yarn),
+        make_network("qwen2", use_sliding_window=True, sliding_window=8, max_window_layers=0),
+        make_network().bfloat16(),
+    ]
+    assert [_cpu.is_supported(network) for network in others] == [False] * len(others)
+
+
+def test_the_switch_turns_the_sampler_off_and_refuses_other_values(monkeypatch):
+    monkeypatch.setenv("PZ_SAMPLER", "transformers")
+    model = load_model("tiny", device="cpu")
+    model.network = make_network()
+    model.generate(make_requests([3]))
+    assert model._sampler is None
+    monkeypatch.setenv("PZ_SAMPLER", "fast")
+    with pytest.raises(ConfigError, match="PZ_SAMPLER is `fast`"):
+        load_model("tiny")
+
+
+def test_a_cpu_without_bfloat16_instructions_warns_once(monkeypatch, caplog):
+    monkeypatch.setattr(_cpu, "_has_bfloat16", lambda: False)
+    _cpu._warn_of_bfloat16.cache_clear()
+    with caplog.at_level(logging.WARNING):
+        assert [_cpu.bfloat16_is_quick(), _cpu.bfloat16_is_quick()] == [False, False]
+    assert caplog.text.count("Computing in float32") == 1
