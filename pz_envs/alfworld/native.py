@@ -9,7 +9,6 @@ place it was taken from shows up "next to" it, and things of a kind are numbered
 
 from __future__ import annotations
 
-import copy
 import functools
 import hashlib
 import itertools
@@ -173,6 +172,22 @@ class World:
     def __reduce__(self) -> tuple[type[World], tuple[str, str, str]]:
         """Copy and pickle the texts; what was made of them holds functions."""
         return World, self._texts
+
+    @functools.cached_property
+    def flat_goal(self) -> Existential | None:
+        """The goal as variables and facts; None where it has another form."""
+        return read_existential(self.formula)
+
+    @functools.cached_property
+    def choices(self) -> dict[str, list[str]]:
+        """For each variable of the goal, the things or receptacles that the fixed facts allow."""
+        return _list_choices(self, self.flat_goal) if self.flat_goal else {}
+
+    @functools.cached_property
+    def goal_things(self) -> frozenset[str]:
+        """All that the goal may be about; no plan depends on where other things are."""
+        atoms = self.flat_goal.atoms if self.flat_goal else ()
+        return frozenset().union(*self.choices.values(), *(terms for _, terms in atoms))
 
     def _fit(self, thing: str, receptacle: str) -> tuple[str, str] | None:
         """Return the types by which ``receptacle`` can contain ``thing``, or None."""
@@ -379,11 +394,13 @@ class _Draft:
         ((_, self.here),) = state["atlocation"]
         self.held = next((thing for _, thing in state["holds"]), None)
         self.opened = {row[0] for row in state["opened"]}
-        self.where = {thing: receptacle for thing, receptacle in sorted(state["inreceptacle"])}
+        places = sorted(row for row in state["inreceptacle"] if row[0] in world.goal_things)
+        self.where = {thing: receptacle for thing, receptacle in places}
         self.moves: list[tuple[str, dict[str, str]]] = []
 
     def copy(self) -> _Draft:
-        other = copy.copy(self)
+        other = _Draft.__new__(_Draft)
+        other.world, other.here, other.held = self.world, self.here, self.held
         other.opened, other.where = set(self.opened), dict(self.where)
         other.moves = list(self.moves)
         return other
@@ -479,7 +496,7 @@ def _plan(world: World, state: Mapping[str, set[Fact]]) -> tuple[str, ...] | Non
     command leads to the goal. Goals of all six task types have this form; for any other, and where
     nothing can meet the goal, there is no plan. The planner sees into closed places.
     """
-    goal = read_existential(world.formula)
+    goal = world.flat_goal
     if goal is None:
         return None
     start = _Draft(world, state)
@@ -494,8 +511,8 @@ def _plan(world: World, state: Mapping[str, set[Fact]]) -> tuple[str, ...] | Non
     return tuple(world.command(action, **arguments)[0] for action, arguments in best)
 
 
-def _assignments(world: World, start: _Draft, goal: Existential) -> Iterator[Mapping[str, str]]:
-    """Yield things and receptacles for the goal's variables that its unchanging facts allow."""
+def _list_choices(world: World, goal: Existential) -> dict[str, list[str]]:
+    """Return the things or receptacles for each variable that the goal's fixed facts allow."""
     choices: dict[str, list[str]] = {}
     for variable, kind in goal.variables.items():
         if kind not in ("object", "receptacle"):
@@ -506,6 +523,12 @@ def _assignments(world: World, start: _Draft, goal: Existential) -> Iterator[Map
                 continue
             things = [thing for thing in things if world.facts.holds(name, (thing, *terms[1:]))]
         choices[variable] = things
+    return choices
+
+
+def _assignments(world: World, start: _Draft, goal: Existential) -> Iterator[Mapping[str, str]]:
+    """Yield the values for the goal's variables with which it may be met."""
+    choices = world.choices
     inside = [terms for name, terms in goal.atoms if name == "inreceptacle"]
     for values in itertools.product(*choices.values()):
         bound = dict(zip(choices, values, strict=True))
@@ -586,6 +609,7 @@ def _names(rows: Iterable[Iterable[Fact]]) -> dict[str, str]:
     return names
 
 
+@functools.lru_cache(maxsize=8)
 def _check_domain(text: str) -> tuple[tuple[str, ...], bool]:
     """Return the types that clean, and whether there is a ``help`` action.
 

@@ -8,6 +8,7 @@ that was not looked at yet. After each command it sees more and plans anew.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping, Set
 
 from pz_envs.alfworld.native import Household, World
@@ -112,6 +113,7 @@ def _plan(
     believed = {
         (thing, _likeliest(world, thing, possible) if receptacle in unseen else receptacle)
         for thing, receptacle in household.facts("inreceptacle")
+        if thing in world.goal_things
     }
     return household.plan_with({fact for fact in believed if fact[1] not in ("", empty)})
 
@@ -119,6 +121,12 @@ def _plan(
 def _likeliest(world: World, thing: str, possible: Set[str]) -> str:
     """Return the receptacle out of ``possible`` where ``thing`` is most likely; empty: none."""
     ((_, kind),) = world.facts.rows("objecttype", (thing, None))
+    return next((place for place in _rank_places(world, kind) if place in possible), "")
+
+
+@functools.lru_cache(maxsize=256)
+def _rank_places(world: World, kind: str) -> list[str]:
+    """Return all receptacles, those first where a kind of thing is most likely."""
     usual = _PLACES.get(kind, [])
 
     def order(receptacle: str) -> tuple[int, int, str]:
@@ -126,7 +134,7 @@ def _likeliest(world: World, thing: str, possible: Set[str]) -> str:
         rank = usual.index(place) if place in usual else len(usual)
         return (rank, *_order(world, receptacle))
 
-    return min(possible, key=order, default="")
+    return sorted(world.spots, key=order)
 
 
 def _order(world: World, receptacle: str) -> tuple[int, str]:
