@@ -1,0 +1,22 @@
+"""Scoring of many prefixes in one call, for any language model."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pz_agents.models.protocol import LanguageModel
+from pz_agents.types import Ids, LogProbs
+
+ScoreRequest = tuple[Ids, Sequence[Ids]]
+"""The arguments of one ``LanguageModel.score``: a prefix and its candidates."""
+
+
+def score_batch(model: LanguageModel, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
+    """Return ``model.score(prefix, candidates)`` for each request, in order.
+
+    A model with a method ``score_batch`` (vLLM, a model in another process) gets all requests in
+    one call. Any other model is asked once for each.
+    """
+    if requests and hasattr(model, "score_batch"):
+        return list(model.score_batch(requests))
+    return [model.score(prefix, candidates) for prefix, candidates in requests]
