@@ -73,7 +73,7 @@ class Question:
     @property
     def has_history(self) -> bool:
         """Whether turns come before the question."""
-        return sum(message["role"] != "system" for message in self.messages) > 1
+        return len([message for message in self.messages if message["role"] != "system"]) > 1
 
 
 def holds_chat(columns: Columns, source: DataSource) -> bool:
@@ -157,7 +157,7 @@ def _read_reply(
     columns: Columns, source: DataSource, *, required: bool
 ) -> tuple[str, list[Message]]:
     """Return the column with the reply and its messages; ("", []) if the row has no such column."""
-    names = (*questions.REPLY_COLUMNS, *questions.ANSWER_COLUMNS)
+    names: tuple[str, ...] = (*questions.REPLY_COLUMNS, *questions.ANSWER_COLUMNS)
     if source.output is not None:
         names = (columns.resolve(source.output, "output"),)
     name, value = columns.first(names)

@@ -22,6 +22,7 @@ from pz_agents.data.settings import DataSource
 from pz_agents.data.table import Entry, Purpose, select_rows
 from pz_envs._records.columns import Columns
 from pz_envs._records.record import RowError
+from pz_envs._records.sources import find_source
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.seeding import generator
 
@@ -132,7 +133,7 @@ class Mixture:
         entry = self._rows[source][number]
         yield read_chat(entry, self._sources[source]), entry.name
         rng = generator(self._seed, "mixture", "substitute", seed)
-        for other in np.roll(np.arange(len(self._rows)), -source):
+        for other in (*range(source, len(self._rows)), *range(source)):
             for index in rng.permutation(len(self._rows[other])):
                 entry = self._rows[other][index]
                 yield read_chat(entry, self._sources[other]), entry.name
@@ -165,11 +166,10 @@ def read_chat(entry: Entry, source: DataSource) -> layouts.Chat:
         raise DataError(f"{entry.name}: {error}") from None
 
 
-@functools.lru_cache(maxsize=8)
 def load_mixture(
     sources: tuple[DataSource, ...], split: Split, seed: int, purpose: Purpose = "any"
 ) -> Mixture:
-    """Return the mixture of a split's rows. It is read once in a process.
+    """Return the mixture of a split's rows. Files are read again only when they have changed.
 
     Raises:
         ConfigError: no data set has rows for the split.
@@ -182,6 +182,15 @@ def load_mixture(
             "`split: both` to hold out a tenth of it"
             + (", or set eval_episodes to 0" if split == "eval" else "")
         )
+    files = tuple(find_source(source.path) for source in chosen)
+    return _make_mixture(tuple(chosen), split, seed, purpose, files)
+
+
+@functools.lru_cache(maxsize=8)
+def _make_mixture(
+    chosen: tuple[DataSource, ...], split: Split, seed: int, purpose: Purpose, files: object
+) -> Mixture:
+    """Return a mixture; ``files`` only makes the cache notice that a file has changed."""
     return Mixture(chosen, seed, split == "eval", purpose, "test" if split == "eval" else "train")
 
 

@@ -33,7 +33,7 @@ def describe_split(env_id: str, env_kwargs: Mapping[str, Any]) -> SplitNote | No
     """
     row = find(env_id)
     arguments = {**row.kwargs, **env_kwargs}
-    split = arguments.get("split", "test") or "all"
+    split: Any = arguments.get("split", "test") or "all"
     selection: Selection[Any]
     if row.id == QUESTIONS_ENV:
         check_split(split)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from pz_agents.algorithms import Algorithm, imitates, load_algorithm
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.env import BARE_TEMPLATE, DataEnv, Questions, env_row
-from pz_agents.data.mixture import ORDERED, run_mixture
+from pz_agents.data.mixture import ORDERED, Mixture, Split, run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.errors import WrongModelError
 from pz_agents.rollout import Limits, RolloutContext, Task
@@ -76,7 +76,7 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
     if settings.eval_episodes:
         splits.append("eval")
     for split in splits:
-        _make_env(settings, None, split)(settings.env).close()
+        _make_env(settings, None, split, partial(run_mixture, settings))(settings.env).close()
     if settings.env == DATA_ENV:
         from pz_agents.data.checks import check_rows
 
@@ -116,12 +116,17 @@ class Player:
         take_precision(model, settings)
         self.policy = model
         self.agent = self._agent(settings.temperature)
+        # Kept for the whole run, so that a file that changes meanwhile changes no draw.
+        self._mixture = functools.cache(partial(run_mixture, settings))
         self._kept = KeptSlots() if env_row(settings.env).family in families() else None
 
     def close(self) -> None:
         """Close the environments; the next batch makes them anew."""
         if self._kept is not None:
             self._kept.close()
+
+    def _make_env(self, split: Literal["train", "eval"]) -> Any:
+        return _make_env(self.settings, self.agent, split, self._mixture)
 
     def _agent(self, temperature: float, template: str | None = None) -> Any:
         from pz_agents.sdk.loading import load_agent
@@ -161,10 +166,10 @@ class Player:
         if self._recites:
             from pz_agents.data.imitation import recite_row
 
-            return [recite_row(self.policy, run_mixture(settings, "train"), task) for task in tasks]
+            return [recite_row(self.policy, self._mixture("train"), task) for task in tasks]
         context = RolloutContext(
             agent=self.agent,
-            make_env=_make_env(settings, self.agent, "train"),
+            make_env=self._make_env("train"),
             limits=Limits(turns=settings.max_turns),
             seed=settings.seed,
             concurrency=settings.concurrency,
@@ -196,14 +201,14 @@ class Player:
             return self._rewards(played, lambda item: questions.row(item.env_seed))
         if self.settings.env != DATA_ENV:
             return self._rewards(played)
-        mixture = run_mixture(self.settings, split)
+        mixture = self._mixture(split)
         return self._rewards(played, lambda item: mixture.row(item.env_seed))
 
     def progress(self, batch: int) -> dict[str, float]:
         """Return how often a data set has been gone through after ``batch`` batches."""
         if self.settings.env != DATA_ENV:
             return {}
-        rows = len(run_mixture(self.settings, "train"))
+        rows = len(self._mixture("train"))
         return {"epoch": batch * self.settings.groups_per_step / rows}
 
     def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
@@ -221,7 +226,7 @@ class Player:
                 seed=settings.seed,
                 concurrency=settings.concurrency,
                 together=self._together,
-                make=_make_env(settings, self.agent, "eval") if own_data else None,
+                make=self._make_env("eval") if own_data else None,
                 first_seed=ORDERED if own_data else None,
             )
         )
@@ -240,15 +245,15 @@ class Player:
         """
         settings = self.settings
         if episodes == "all" and settings.env == DATA_ENV:
-            episodes = len(run_mixture(settings, "eval"))
+            episodes = len(self._mixture("eval"))
         elif episodes == "all":
             episodes = count_tasks(env_row(settings.env).id, **settings.env_kwargs)
         loss: Mapping[str, float] = {}
         if self._recites:
             from pz_agents.data.imitation import are_questions, measure_loss
 
-            loss = measure_loss(self.policy, run_mixture(settings, "eval"), episodes)
-            if not are_questions(run_mixture(settings, "eval")):
+            loss = measure_loss(self.policy, self._mixture("eval"), episodes)
+            if not are_questions(self._mixture("eval")):
                 return dict(loss)
         played = (play or self.play_held_out)(range(episodes))
         played.sort(key=lambda item: int(item.key))
@@ -291,11 +296,13 @@ def _questions_arguments(
     return {"split": "train" if split == "train" else "test", **settings.env_kwargs}
 
 
-def _make_env(settings: TrainSettings, agent: Any, split: Literal["train", "eval"]) -> Any:
+def _make_env(
+    settings: TrainSettings, agent: Any, split: Split, find_mixture: Callable[[Split], Mixture]
+) -> Any:
     from pz_envs.catalog import make_env
 
     if settings.env == DATA_ENV:
-        mixture = run_mixture(settings, split)
+        mixture = find_mixture(split)
         # Imitation teaches a row without an instruction, so it is asked without one.
         bare = {"instruction": ""} if imitates(settings.algorithm) else {}
         return lambda env_id: DataEnv(mixture, **{**settings.env_kwargs, **bare})

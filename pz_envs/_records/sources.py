@@ -48,13 +48,13 @@ class Source:
 
     name: as the user gave it.
     parts: the files, or the names of a hub data set's splits.
-    version: size and modification time of each file.
+    version: inode, size and modification time of each file.
     is_published_split: the parts are the requested split, so the caller must not split them again.
     """
 
     name: str
     parts: tuple[Path | str, ...]
-    version: tuple[tuple[int, int], ...] = ()
+    version: tuple[tuple[int, int, int], ...] = ()
     is_published_split: bool = False
 
     def scan(self, known: Collection[str] = ()) -> Iterator[Record]:
@@ -95,7 +95,7 @@ def find_source(name: str, split: Split = "all") -> Source | None:
         states = [part.stat() for part in chosen if isinstance(part, Path)]
     except OSError as error:
         raise DataError(f"{name} cannot be read: {error.strerror}") from error
-    version = tuple((state.st_size, state.st_mtime_ns) for state in states)
+    version = tuple((state.st_ino, state.st_size, state.st_mtime_ns) for state in states)
     return Source(name, chosen, version, is_published_split=bool(labels))
 
 

@@ -161,3 +161,13 @@ def test_every_command_has_a_summary_and_an_example(pz):
         for name, command in getattr(group, "commands", {}).items():
             assert f" pz-agents {path}{name}" in pz(f"{path}{name} --help").out
             pending.append((f"{path}{name} ", command))
+
+
+def test_a_changed_file_is_read_again_by_the_next_run_and_not_by_this_one(tmp_path):
+    settings = TrainSettings(algorithm="sft", datasets=["chats.jsonl"], steps=1, groups_per_step=1)
+    write_chats(tmp_path, [["Say it.", "first"]])
+    running = Player(settings)
+    assert running.play(1)[0].steps[0].action == "first"
+    write_chats(tmp_path, [["Say it.", "second"]])
+    assert running.play(2)[0].steps[0].action == "first"
+    assert Player(settings, running.policy).play(1)[0].steps[0].action == "second"
