@@ -31,6 +31,8 @@ class Sample:
     token_ids: [N] what it sampled, terminator included; exactly these get gradient.
     log_probs: [N] log-probs of ``token_ids`` under softmax(logits / temperature).
     version: the weights' version that sampled them.
+    allowed: for each token, the sorted ids that it was chosen among; the softmax of ``log_probs``
+        is over these alone. Empty where the reply was free.
     """
 
     prompt_ids: Ids
@@ -39,6 +41,7 @@ class Sample:
     finish: Finish = "stop"
     version: int = 0
     temperature: float = 1.0
+    allowed: tuple[Ids, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 import numpy as np
 
 from pz_agents.errors import ModelError
+from pz_agents.models._choices import Choices, allowed_along
 from pz_agents.types import Finish, Ids, LogProbs, Sample
 
 if TYPE_CHECKING:
@@ -37,6 +38,9 @@ class GenerateRequest:
         is complete.
     goes_on: the conversation's next prompt begins with this one and its reply, so that it pays to
         keep what was computed for them.
+    choices: the reply is one of these token sequences, each with the end-of-turn token at its end.
+        At every position the policy, and so the log-prob, is renormalised over the tokens that
+        continue a choice. Empty: the reply is free. Only models with ``can_choose`` take them.
     """
 
     prompt_ids: Ids
@@ -48,6 +52,7 @@ class GenerateRequest:
     stop_ids: tuple[int, ...] = ()
     stops: tuple[str, ...] = ()
     goes_on: bool = False
+    choices: tuple[tuple[int, ...], ...] = ()
 
 
 class Usage(NamedTuple):
@@ -117,8 +122,13 @@ def is_trainable(completion: Completion) -> bool:
     return 0 < len(completion.token_ids) == len(completion.log_probs)
 
 
-def training_sample(prompt_ids: Ids, completion: Completion, temperature: float) -> Sample | None:
-    """Return the record of a completion for training; None where it cannot be trained on."""
+def training_sample(
+    prompt_ids: Ids, completion: Completion, temperature: float, choices: Choices = ()
+) -> Sample | None:
+    """Return the record of a completion for training; None where it cannot be trained on.
+
+    ``choices`` are those of the request.
+    """
     if not is_trainable(completion):
         return None
     return Sample(
@@ -128,6 +138,7 @@ def training_sample(prompt_ids: Ids, completion: Completion, temperature: float)
         finish=completion.finish,
         version=completion.version,
         temperature=temperature,
+        allowed=allowed_along(choices, completion.token_ids),
     )
 
 
@@ -278,14 +289,37 @@ def check_request(model: LanguageModel, request: GenerateRequest, advice: str = 
     """Check that prompt and reply fit into the model's context.
 
     Raises:
-        ModelError: they do not, or one of them is empty; ``advice`` ends the message.
+        ModelError: they do not, or one of them is empty; ``advice`` ends the message. Or the
+            request has choices and the model cannot keep to them.
     """
+    if request.choices:
+        _check_can_choose(model)
     prompt, new = len(request.prompt_ids), request.max_new_tokens
     if prompt < 1 or new < 1 or prompt + new > model.max_context:
         raise ModelError(
             f"A prompt of {prompt} tokens with max_new_tokens={new} does not fit {model.name}. "
             f"Allowed: at least 1 of each and together {model.max_context}{advice}"
         )
+
+
+def _check_can_choose(model: LanguageModel) -> None:
+    """Raise a ``ModelError`` unless the model can keep its replies to a request's choices."""
+    if not getattr(model, "can_choose", False):
+        raise ModelError(
+            f"`choose` does not work with {model.name} ({type(model).__name__}): this backend "
+            "cannot restrict a reply to the admissible commands. Set choose=false, or use a model "
+            "that transformers loads in this process, such as `mini` or a folder"
+        )
+
+
+def _score_each(model: LanguageModel, pairs: Sequence[tuple[Ids, Ids]]) -> list[LogProbs]:
+    """Return the log-probs [N_k] of each pair's continuation after its own prefix.
+
+    A model with a method ``score_each`` gets all pairs in one call.
+    """
+    if pairs and (score_each := getattr(model, "score_each", None)):
+        return list(score_each(pairs))
+    return [model.score(prefix, [continuation])[0] for prefix, continuation in pairs]
 
 
 def check_candidates(model: LanguageModel, prefix_ids: Ids, candidates: Sequence[Ids]) -> None:
