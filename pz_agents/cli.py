@@ -22,6 +22,8 @@ from typing import Annotated, Any
 
 import typer
 
+from pz_agents.pretraining.cli import pretrain
+
 app = typer.Typer(
     help="Language-model agents for text environments.",
     no_args_is_help=True,
@@ -555,6 +557,8 @@ def _print_figures(figures: Mapping[str, float], as_json: bool) -> None:
     text = " ".join(f"{name} {value:.4g}" for name, value in figures.items())
     print(json.dumps(figures) if as_json else text)
 
+
+app.command(short_help="Make a small model from random weights.")(pretrain)
 
 data_app = typer.Typer(no_args_is_help=True)
 app.add_typer(

@@ -3,6 +3,9 @@
 One JSON object a line, in the chat format of TRL, verl and ms-swift: ``messages`` holds the rules
 as a system message, then observations by the user and commands by the assistant. The other columns
 say which episode it was. The expert is ``TextEnv.teacher_action``, which knows what a player knows.
+
+A demonstration can include mistakes and the way back. A wrong command is marked ``loss: false``, so
+it is context and is not learned; the column ``mistakes`` has what the expert would have done.
 """
 
 from __future__ import annotations
@@ -15,7 +18,8 @@ from pathlib import Path
 from typing import Any
 
 from pz_envs.catalog import find, make_env
-from pz_envs.errors import DataError
+from pz_envs.errors import ConfigError, DataError
+from pz_envs.seeding import derive_seed, generator
 from pz_envs.textenv import TextEnv
 
 
@@ -26,6 +30,7 @@ def write_demos(
     *,
     split: str = "train",
     min_score: float | None = None,
+    mistakes: float = 0.0,
 ) -> Iterator[int]:
     """Append demonstrations to a file until it has ``count``; yields how many there are.
 
@@ -41,10 +46,14 @@ def write_demos(
         split: ``"train"`` for the tasks that trainers play, or another split of the environment.
         min_score: the least ``score_norm``, 0 to 1, of an episode that is kept; None: only what
             succeeded, and in games that are measured by their score what scored at all.
+        mistakes: chance of a wrong command at each turn; see ``play_demo``.
 
     Raises:
+        ConfigError: ``mistakes`` is not a chance.
         DataError: the file has lines of something else, or no episode is good enough.
     """
+    if not 0 <= mistakes < 1:
+        raise ConfigError(f"mistakes={mistakes}: allowed is a chance from 0 to below 1")
     row = find(env_id)
     if min_score is None:
         min_score = 1.0 if row.metric == "success" else 1e-9
@@ -53,11 +62,11 @@ def write_demos(
     path.parent.mkdir(parents=True, exist_ok=True)
     vain = 0
     with (
-        closing(make_env(row.id, admissible_commands=False, **chosen)) as env,
+        closing(make_env(row.id, admissible_commands=mistakes > 0, **chosen)) as env,
         path.open("a", encoding="utf-8") as file,
     ):
         while len(kept) < count and vain < 20:
-            demo = play_demo(env, seed, row.max_turns)
+            demo = play_demo(env, seed, row.max_turns, mistakes)
             seed += 1
             told = _told(demo)
             vain += 1
@@ -75,32 +84,59 @@ def write_demos(
         )
 
 
-def play_demo(env: TextEnv, seed: int, max_turns: int) -> dict[str, Any]:
+def play_demo(env: TextEnv, seed: int, max_turns: int, mistakes: float = 0.0) -> dict[str, Any]:
     """Let the environment's expert play an episode, and return it as a row of demonstrations.
 
     An expert that no longer knows how to go on ends the episode.
+
+    Args:
+        env: the environment.
+        seed: decides the task and the mistakes.
+        max_turns: most turns of the episode.
+        mistakes: chance of a wrong command at each turn. Half of them are admissible commands,
+            where the environment lists any. The others were right earlier or in another task.
     """
+    random = generator(seed, "mistakes")
+    wrong_turns = random.random(max_turns) < mistakes
+    misplaced = _first_commands(env, derive_seed(seed, "other task")) if wrong_turns.any() else []
     observation, info = env.reset(seed=seed, options={"expert": True})
     instruction = str(info["instruction"])
-    messages = [{"role": "system", "content": instruction}] if instruction else []
-    for _ in range(max_turns):
-        command = env.teacher_action()
+    messages: list[dict[str, Any]] = []
+    if instruction:
+        messages.append({"role": "system", "content": instruction})
+    corrections = []
+    for turn, is_wrong in enumerate(wrong_turns):
+        command = right = env.teacher_action()
         if command is None:
             break
-        messages += [
-            {"role": "user", "content": observation},
-            {"role": "assistant", "content": command},
-        ]
+        if is_wrong:
+            admissible = info["admissible_commands"]
+            choices = admissible if admissible and random.random() < 0.5 else misplaced
+            command = choices[random.integers(len(choices))] if choices else command
+        reply: dict[str, Any] = {"role": "assistant", "content": command}
+        if command != right:
+            reply["loss"] = False
+            corrections.append({"turn": turn, "expert": right})
+        messages += [{"role": "user", "content": observation}, reply]
+        misplaced.append(command)
         observation, _, terminated, truncated, info = env.step(command)
         if terminated or truncated:
             break
-    return {
+    row = {
         "seed": seed,
         "task_id": info["task_id"],
         "score": info["score_norm"],
         "success": info["success"],
         "messages": messages,
     }
+    return {**row, "mistakes": corrections, "last_observation": observation} if mistakes else row
+
+
+def _first_commands(env: TextEnv, seed: int) -> list[str]:
+    """Return the expert's first command in the task of ``seed``, or nothing if it has none."""
+    env.reset(seed=seed, options={"expert": True})
+    command = env.teacher_action()
+    return [] if command is None else [command]
 
 
 def _told(demo: Mapping[str, Any]) -> str:

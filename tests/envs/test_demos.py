@@ -52,6 +52,7 @@ def test_a_call_that_was_cut_short_goes_on(tmp_path):
     assert parts.read_bytes() == whole.read_bytes()
 
 
+@pytest.mark.data
 def test_an_expert_with_one_way_to_play_is_written_once(tmp_path):
     path = tmp_path / "demos.jsonl"
     assert list(write_demos("pz/Detective-v0", 5, path)) == [1]

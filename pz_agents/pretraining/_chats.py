@@ -1,0 +1,79 @@
+"""Turns an expert's episodes into chats that teach playing, reporting and following advice.
+
+Chats have the form of the prompt template ``brief``: the instruction as the system message, then
+observations and bare commands.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import closing
+from typing import Any
+
+import numpy as np
+
+from pz_agents.pretraining._recipe import Demonstrations
+from pz_agents.prompting import _short_report
+from pz_envs.catalog import make_env
+from pz_envs.demos import play_demo
+from pz_envs.errors import DataError
+
+Chat = list[dict[str, Any]]
+"""Messages with ``role`` and ``content``; a reply with ``loss: False`` is context only."""
+
+_REPORTS_WITHOUT_MISTAKE = 0.1
+"""Share of the flawless episodes that end with a report; every other episode does."""
+
+
+def play_chats(source: Demonstrations, advice: float, random: np.random.Generator) -> list[Chat]:
+    """Let the expert play the episodes of ``source``, and return them as chats.
+
+    Args:
+        source: the environment and how many episodes.
+        advice: chance that a turn shows the expert's command as advice.
+        random: decides which turns have advice and which episodes a report.
+
+    Raises:
+        DataError: the environment has no expert.
+    """
+    with closing(make_env(source.env, purpose="train", **source.env_kwargs)) as env:
+        demos = (
+            play_demo(env, seed, source.max_turns, source.mistakes)
+            for seed in range(source.episodes)
+        )
+        chats = [_to_chat(demo, source.rewrite, advice, random) for demo in demos]
+    chats = [chat for chat in chats if any(message["role"] == "assistant" for message in chat)]
+    if not chats:
+        raise DataError(f"{source.env} has no expert to learn from; `pz-envs list` shows which do")
+    return chats
+
+
+def _to_chat(
+    demo: Mapping[str, Any], rewrite: Mapping[str, str], advice: float, random: np.random.Generator
+) -> Chat:
+    def taught(command: str) -> str:
+        return next((new for old, new in rewrite.items() if re.fullmatch(old, command)), command)
+
+    chat: Chat = [
+        {**message, "content": message["content"].strip()} for message in demo["messages"]
+    ]
+    turns = [index for index, message in enumerate(chat) if message["role"] == "assistant"]
+    for index in turns:
+        observation, reply = chat[index - 1], chat[index]
+        reply["content"] = taught(reply["content"])
+        if reply.get("loss", True) and random.random() < advice:
+            observation["content"] = _short_report.add_advice(
+                observation["content"], reply["content"]
+            )
+
+    if demo.get("mistakes"):
+        first = demo["mistakes"][0]
+        wrong = chat[turns[first["turn"]]]["content"]
+        report = _short_report.write_report(wrong, taught(first["expert"]))
+    elif "mistakes" in demo and demo["success"] and random.random() < _REPORTS_WITHOUT_MISTAKE:
+        report = _short_report.NOTHING_WRONG
+    else:
+        return chat
+    request = _short_report.request_report(demo["last_observation"])
+    return [*chat, {"role": "user", "content": request}, {"role": "assistant", "content": report}]

@@ -1,0 +1,187 @@
+"""Trains a small Llama from random weights on chats, and saves it with its tokenizer.
+
+The loss is the cross-entropy of the next token, weighted by who wrote it. The same recipe and chats
+give the same weights on the same kind of machine.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from tokenizers import Tokenizer
+from transformers import AttentionInterface, LlamaConfig, LlamaForCausalLM
+
+from pz_agents.models.chat import without_progress_bars
+from pz_agents.pretraining._chats import Chat
+from pz_agents.pretraining._recipe import Recipe
+from pz_agents.pretraining._tokenizer import END, PAD, ROLES, save_tokenizer, train_tokenizer
+from pz_agents.worldmodel.network import product_dtype
+from pz_envs.seeding import generator
+
+_WARMUP_UPDATES = 20
+_DECAY_SHARE = 0.6
+_LOG_EVERY = 100
+_BLOCK = 128
+_ATTENTION = "pz_blocks"
+
+
+class _Row(NamedTuple):
+    """A chat's token ids [L] and the weight [L] of each in the loss."""
+
+    ids: NDArray[np.int64]
+    weights: NDArray[np.float32]
+
+
+def fit_model(
+    chats: Sequence[Chat], recipe: Recipe, folder: Path, say: Callable[[str], None]
+) -> None:
+    """Train a model on ``chats`` and save it in ``folder``; ``say`` gets lines of progress."""
+    tokenizer = train_tokenizer(
+        [message["content"] for chat in chats for message in chat],
+        recipe.vocabulary,
+        recipe.phrases,
+    )
+    rows = [_encode(chat, tokenizer, recipe) for chat in chats]
+    random = generator(recipe.seed, "pretraining order")
+    batches = [
+        batch for _ in range(recipe.epochs) for batch in _batches(rows, recipe.batch_tokens, random)
+    ]
+    with torch.random.fork_rng(devices=[]):
+        torch.manual_seed(recipe.seed)
+        network = LlamaForCausalLM(_config(tokenizer, recipe))
+    tokens = sum(len(row.ids) for row in rows)
+    say(f"{network.num_parameters():,} weights, {len(rows):,} chats, {tokens:,} tokens an epoch")
+    _train(network, batches, recipe, say)
+    with without_progress_bars():
+        network.save_pretrained(folder)
+    save_tokenizer(tokenizer, folder)
+
+
+def _encode(chat: Chat, tokenizer: Tokenizer, recipe: Recipe) -> _Row:
+    ids: list[int] = []
+    weights: list[float] = []
+    by_role = {"system": 0.0, "user": recipe.observation_weight, "assistant": 1.0}
+    for message in chat:
+        body = [*tokenizer.encode(message["content"]).ids, tokenizer.token_to_id(END)]
+        weight = by_role[message["role"]] if message.get("loss", True) else 0.0
+        ids += [tokenizer.token_to_id(ROLES[message["role"]]), *body]
+        weights += [0.0] + [weight] * len(body)
+    return _Row(np.array(ids[: recipe.context]), np.array(weights[: recipe.context], np.float32))
+
+
+def _batches(rows: Sequence[_Row], tokens: int, random: np.random.Generator) -> list[list[_Row]]:
+    """Return one epoch's batches in random order; the rows of a batch are padded to one length."""
+    by_length: dict[int, list[_Row]] = defaultdict(list)
+    for index in random.permutation(len(rows)):
+        by_length[_padded_length(rows[index])].append(rows[index])
+    batches = []
+    for length, alike in by_length.items():
+        size = max(tokens // length, 1)
+        batches += [alike[start : start + size] for start in range(0, len(alike), size)]
+    return [batches[index] for index in random.permutation(len(batches))]
+
+
+def _padded_length(row: _Row) -> int:
+    """Round up to few lengths, since the CPU's bfloat16 kernels are compiled for each shape."""
+    step = 8 if len(row.ids) <= 128 else 64
+    return -(-len(row.ids) // step) * step
+
+
+def _config(tokenizer: Tokenizer, recipe: Recipe) -> Any:
+    return LlamaConfig(
+        vocab_size=tokenizer.get_vocab_size(),
+        hidden_size=recipe.width,
+        intermediate_size=recipe.width * 5 // 2,
+        num_hidden_layers=recipe.layers,
+        num_attention_heads=recipe.heads,
+        num_key_value_heads=recipe.heads,
+        max_position_embeddings=recipe.context,
+        tie_word_embeddings=True,
+        bos_token_id=None,
+        eos_token_id=tokenizer.token_to_id(END),
+        pad_token_id=tokenizer.token_to_id(PAD),
+        pz_template="brief",
+        pz_report="short",
+        attn_implementation=_ATTENTION,
+    )
+
+
+def _train(
+    network: Any, batches: Sequence[Sequence[_Row]], recipe: Recipe, say: Callable[[str], None]
+) -> None:
+    optimizers = list(_optimizers(network, recipe.learning_rate))
+    in_bfloat16 = recipe.precision == "bfloat16" or (
+        recipe.precision == "auto" and product_dtype() is torch.bfloat16
+    )
+    losses: list[float] = []
+    started = time.process_time()
+    for update, batch in enumerate(batches):
+        left = len(batches) - update
+        scale = min((update + 1) / _WARMUP_UPDATES, 1.0, left / (_DECAY_SHARE * len(batches)))
+        with torch.autocast("cpu", torch.bfloat16, enabled=in_bfloat16):
+            loss = _loss(network, batch)
+        torch.autograd.backward(loss)
+        torch.nn.utils.clip_grad_norm_(network.parameters(), 1.0)
+        for optimizer in optimizers:
+            optimizer.param_groups[0]["lr"] = recipe.learning_rate * scale
+            optimizer.step()
+        network.zero_grad()
+        losses.append(loss.item())
+        if len(losses) % _LOG_EVERY == 0 or left == 1:
+            seconds = time.process_time() - started
+            recent = np.mean(losses[-_LOG_EVERY:])
+            say(f"update {len(losses)}/{len(batches)}, loss {recent:.3f}, {seconds:.0f} CPU-s")
+
+
+def _optimizers(network: Any, rate: float) -> Iterator[torch.optim.Optimizer]:
+    """Yield Muon for the layers' matrices and AdamW for embeddings and norms."""
+    matrices = {weight for weight in network.model.layers.parameters() if weight.ndim == 2}
+    weights = list(network.parameters())
+    yield torch.optim.Muon(
+        [weight for weight in weights if weight in matrices], rate, adjust_lr_fn="match_rms_adamw"
+    )
+    others = [weight for weight in weights if weight not in matrices]
+    yield torch.optim.AdamW(others, rate, betas=(0.9, 0.95), weight_decay=0.0)
+
+
+def _loss(network: Any, batch: Sequence[_Row]) -> torch.Tensor:
+    ids = torch.zeros(len(batch), _padded_length(batch[0]) + 1, dtype=torch.long)
+    weights = torch.zeros(ids.shape)
+    for index, row in enumerate(batch):
+        ids[index, : len(row.ids)] = torch.from_numpy(row.ids)
+        weights[index, : len(row.ids)] = torch.from_numpy(row.weights)
+    logits = network(ids[:, :-1], use_cache=False).logits.flatten(0, 1)
+    losses = torch.nn.functional.cross_entropy(logits, ids[:, 1:].flatten(), reduction="none")
+    return (losses * weights[:, 1:].flatten()).sum() / weights.sum().clamp(min=1e-6)
+
+
+def _attend(
+    layer: Any,
+    queries: torch.Tensor,
+    keys: torch.Tensor,
+    values: torch.Tensor,
+    unused_mask: None,
+    *,
+    scaling: float,
+    **_: Any,
+) -> tuple[torch.Tensor, None]:
+    """Causal attention in blocks of queries: on a CPU, twice as quick as torch's in bfloat16."""
+    length = queries.shape[2]
+    q, k, v = (part.to(values.dtype).flatten(0, 1) for part in (queries, keys, values))
+    results = []
+    for start in range(0, length, _BLOCK):
+        end = min(start + _BLOCK, length)
+        mask = torch.full((end - start, end), -torch.inf, dtype=v.dtype).triu_(start + 1)
+        scores = torch.baddbmm(mask, q[:, start:end], k[:, :end].mT, alpha=scaling)
+        results.append(torch.bmm(scores.softmax(-1), v[:, :end]))
+    return torch.cat(results, 1).view(values.shape).transpose(1, 2), None
+
+
+AttentionInterface.register(_ATTENTION, _attend)

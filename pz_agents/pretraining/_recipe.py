@@ -1,0 +1,75 @@
+"""Settings of ``pz-agents pretrain``: the demonstrations, the network's size and the optimizer."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Literal, Self
+
+import pydantic
+
+from pz_agents.config import Settings
+
+
+class Demonstrations(Settings):
+    """Episodes of one environment's expert, on training tasks."""
+
+    env: str
+    """The environment's id."""
+    env_kwargs: dict[str, Any] = pydantic.Field(default_factory=dict)
+    """Arguments of the environment."""
+    episodes: int = pydantic.Field(default=2000, ge=1)
+    """How many episodes the expert plays."""
+    repeats: int = pydantic.Field(default=1, ge=1)
+    """How often each episode is read in one epoch."""
+    max_turns: int = pydantic.Field(default=30, ge=1)
+    """Most turns of an episode."""
+    mistakes: float = pydantic.Field(default=0.05, ge=0, lt=1)
+    """Chance of a wrong command at each turn. Wrong commands are not learned; the way back is."""
+    rewrite: dict[str, str] = pydantic.Field(default_factory=dict)
+    """Regular expression -> the command to teach in place of the expert's commands that match."""
+
+
+class Recipe(Settings):
+    """All that decides a pretrained model."""
+
+    demonstrations: tuple[Demonstrations, ...] = ()
+    """The environments to learn from."""
+    data: tuple[str, ...] = ()
+    """Files of chats to learn from, in any layout that `sft` reads."""
+    seed: int = pydantic.Field(default=0, ge=0)
+    """Decides the first weights and the order of the chats."""
+    epochs: int = pydantic.Field(default=3, ge=1)
+    """How often all chats are read."""
+    advice: float = pydantic.Field(default=0.04, ge=0, le=1)
+    """Chance that a turn comes with advice, so that the model learns to follow R3L's guidance."""
+    vocabulary: int = pydantic.Field(default=1024, ge=300)
+    """Most tokens of the tokenizer, phrases apart."""
+    phrases: int = pydantic.Field(default=200, ge=0)
+    """Most fixed phrases, such as "You arrive at", that get a token of their own."""
+    layers: int = pydantic.Field(default=5, ge=1)
+    """Transformer layers."""
+    width: int = pydantic.Field(default=128, ge=16)
+    """Size of the hidden state."""
+    heads: int = pydantic.Field(default=4, ge=1)
+    """Attention heads."""
+    context: int = pydantic.Field(default=2048, ge=64)
+    """Most tokens of a conversation."""
+    batch_tokens: int = pydantic.Field(default=3072, ge=64)
+    """Tokens of one update."""
+    learning_rate: float = pydantic.Field(default=3e-3, gt=0)
+    """Peak rate of Muon (the layers' matrices) and of AdamW (the other weights)."""
+    observation_weight: float = pydantic.Field(default=0.1, ge=0)
+    """Weight in the loss of an observation's token; a reply's token has 1."""
+    precision: Literal["auto", "float32", "bfloat16"] = "auto"
+    """Of matrix products. `auto` takes bfloat16 where the CPU has instructions for it."""
+
+    def with_sources(self, env_ids: Sequence[str], files: Sequence[str]) -> Self:
+        """Return the recipe with further environments and files to learn from."""
+        played = (*self.demonstrations, *(Demonstrations(env=env_id) for env_id in env_ids))
+        return self.model_copy(update={"demonstrations": played, "data": (*self.data, *files)})
+
+    @pydantic.model_validator(mode="after")
+    def _check_heads(self) -> Self:
+        if self.width % (2 * self.heads):
+            raise ValueError(f"width={self.width} must be a multiple of twice heads={self.heads}")
+        return self

@@ -1,0 +1,103 @@
+"""`pz-agents pretrain`: demonstrations with mistakes, the tokenizer, and a model that plays."""
+
+import json
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pz_agents.models import GenerateRequest, load_model
+from pz_agents.pretraining._chats import play_chats
+from pz_agents.pretraining._make import make_model
+from pz_agents.pretraining._recipe import Demonstrations, Recipe
+from pz_agents.pretraining._tokenizer import train_tokenizer
+from pz_agents.prompting import ZeroShot
+from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
+from pz_envs import ConfigError, make_env
+from pz_envs.demos import play_demo
+
+LINE = "pz/NumberLine-v0"
+SMALL = {"layers": 1, "width": 32, "heads": 2, "vocabulary": 300, "precision": "float32"}
+THINGS = ("desk", "sofa", "shelf", "bed")
+TOKENIZER = train_tokenizer(
+    [f"You arrive at {each} 12. See {each}" for each in THINGS] * 30, 400, 10
+)
+
+
+def test_a_mistake_is_context_and_the_expert_finds_the_way_back():
+    env = make_env(LINE)
+    demos = [play_demo(env, seed, 10, mistakes=0.3) for seed in range(80)]
+    assert demos[3] == play_demo(env, 3, 10, mistakes=0.3)
+    for demo in demos:
+        replies = demo["messages"][2::2]
+        wrong = [turn for turn, reply in enumerate(replies) if reply.get("loss") is False]
+        assert wrong == [mistake["turn"] for mistake in demo["mistakes"]]
+        assert all(replies[each["turn"]]["content"] != each["expert"] for each in demo["mistakes"])
+    assert sum(demo["success"] and bool(demo["mistakes"]) for demo in demos) >= 5
+
+
+def test_an_episode_with_a_mistake_ends_with_a_report_and_advice_is_followed():
+    source = Demonstrations(env=LINE, episodes=30, mistakes=0.3)
+    chats = play_chats(source, 0.5, np.random.default_rng(0))
+    flawed = [chat for chat in chats if any(message.get("loss") is False for message in chat)]
+    assert flawed
+    assert {chat[-1]["content"] for chat in flawed} <= {
+        "wrong:\n+\nbetter:\n-",
+        "wrong:\n-\nbetter:\n+",
+    }
+    advised = [
+        (message["content"][-1], chat[index + 1]["content"])
+        for chat in chats
+        for index, message in enumerate(chat)
+        if "Advice:" in message["content"]
+    ]
+    assert advised
+    assert all(advice == reply for advice, reply in advised)
+
+
+def test_a_fixed_phrase_is_one_token_and_things_and_digits_keep_their_own():
+    pieces = [TOKENIZER.decode([token]) for token in TOKENIZER.encode("You arrive at sofa 12.").ids]
+    assert pieces == ["You arrive at", " sofa", " 1", "2", "."]
+
+
+@given(st.text())
+def test_any_text_decodes_to_itself(text):
+    assert TOKENIZER.decode(TOKENIZER.encode(text).ids, skip_special_tokens=False) == text
+
+
+def test_a_model_from_random_weights_learns_a_file_and_an_environments_commands(tmp_path):
+    file = tmp_path / "chats.jsonl"
+    rows = [{"prompt": thing, "completion": thing[0]} for thing in THINGS] * 50
+    file.write_text("\n".join(map(json.dumps, rows)))
+    source = Demonstrations(env=LINE, episodes=60, mistakes=0.0)
+    recipe = Recipe(demonstrations=[source], data=[str(file)], epochs=8, batch_tokens=256, **SMALL)
+    make_model(recipe, tmp_path / "model", lambda line: None)
+    model = load_model(str(tmp_path / "model"))
+    prompts = [model.render([{"role": "user", "content": thing}]) for thing in THINGS]
+    replies = model.generate([GenerateRequest(prompt, 4, 0, 0.0) for prompt in prompts])
+    assert [reply.text for reply in replies] == [thing[0] for thing in THINGS]
+    agent = ZeroShot(model, temperature=0.0, max_new_tokens=4)
+    specs = [EpisodeSpec(str(seed), LINE, 1000 + seed) for seed in range(8)]
+    played = run_episodes(agent, specs, make_env=make_env, seed=0, limits=Limits(turns=3))
+    assert {step.action for episode in played for step in episode.steps} in (
+        {"+"},
+        {"-"},
+        {"+", "-"},
+    )
+
+
+def test_a_file_of_chats_gives_the_same_model_twice_and_no_folder_is_overwritten(tmp_path):
+    file = tmp_path / "chats.jsonl"
+    file.write_text(
+        "\n".join(json.dumps({"prompt": thing, "completion": "ok"}) for thing in THINGS)
+    )
+    recipe = Recipe(data=[str(file)], **SMALL)
+    for name in "ab":
+        make_model(recipe, tmp_path / name, lambda line: None)
+    first, second = ((tmp_path / name / "model.safetensors").read_bytes() for name in "ab")
+    assert first == second
+    with pytest.raises(ConfigError, match="is there already"):
+        make_model(recipe, tmp_path / "a", lambda line: None)
+    with pytest.raises(ConfigError, match="nothing to learn from"):
+        make_model(Recipe(), tmp_path / "c", lambda line: None)
