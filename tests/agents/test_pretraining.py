@@ -71,7 +71,7 @@ def test_a_model_from_random_weights_learns_a_file_and_an_environments_commands(
     rows = [{"prompt": thing, "completion": thing[0]} for thing in THINGS] * 50
     file.write_text("\n".join(map(json.dumps, rows)))
     source = Demonstrations(env=LINE, episodes=60, mistakes=0.0)
-    recipe = Recipe(demonstrations=[source], data=[str(file)], epochs=8, batch_tokens=256, **SMALL)
+    recipe = Recipe(demonstrations=[source], data=[str(file)], epochs=12, batch_tokens=128, **SMALL)
     make_model(recipe, tmp_path / "model", lambda line: None)
     model = load_model(str(tmp_path / "model"))
     prompts = [model.render([{"role": "user", "content": thing}]) for thing in THINGS]
