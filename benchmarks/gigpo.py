@@ -25,7 +25,7 @@ from tiny_recipe import Recipe, tiny_config
 from transformers import Qwen2ForCausalLM
 
 from pz_agents.algorithms import load_algorithm
-from pz_agents.training.policy import PolicyUpdater
+from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Sample, Step, Trajectory
 from pz_bench.stats import paired_difference

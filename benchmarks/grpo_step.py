@@ -21,8 +21,8 @@ from conversations import ReadsAnew
 from learner import plain_step
 
 from pz_agents.algorithms.rows import TrainRow, rows_of
-from pz_agents.training.player import Player
-from pz_agents.training.policy import PolicyUpdater
+from pz_agents.learner.policy import PolicyUpdater
+from pz_agents.llm_rl.collector import Player
 from pz_agents.training.settings import TrainSettings
 from pz_agents.worldmodel.network import product_dtype
 

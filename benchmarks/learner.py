@@ -33,12 +33,12 @@ from transformers import PrinterCallback, Qwen2Config, Qwen2ForCausalLM, Trainer
 from pz_agents.algorithms.grpo import GRPO, Options
 from pz_agents.algorithms.losses import Tokens, Totals, token_log_probs
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.learner.batching import micro_batches
+from pz_agents.learner.policy import PolicyUpdater, group_numbers, log_probs_of, micro_batch
+from pz_agents.llm_rl.trainer import update_policy
 from pz_agents.rollout import ExperienceStore
-from pz_agents.training.episode_trainer import EpisodeTrainer
 from pz_agents.training.metrics import MetricsLog
-from pz_agents.training.policy import PolicyUpdater, group_numbers, log_probs_of, micro_batch
 from pz_agents.training.settings import TrainSettings
-from pz_agents.training.update import micro_batches
 from pz_agents.types import Sample, Step, Trajectory
 
 LOSS = partial(GRPO.loss, options=Options())
@@ -126,10 +126,8 @@ def time_learner(
         METRICS.update(metrics)
         return True
 
-    with tempfile.TemporaryDirectory() as folder:
-        EpisodeTrainer.of_updater(learner, tiny_tokenizer(), Path(folder)).take_steps(
-            1, len(steps), collect, after_step
-        )
+    for step in range(1, len(steps) + 1):
+        after_step(step, update_policy(learner, step, collect(step)))
     return plain, ours
 
 
@@ -348,10 +346,8 @@ def large() -> None:
         def collect(step: int, rows: list[list[TrainRow]] = rows) -> list[TrainRow]:
             return rows[step - 1]
 
-        with tempfile.TemporaryDirectory() as folder:
-            EpisodeTrainer.of_updater(learner, tiny_tokenizer(), Path(folder)).take_steps(
-                1, 4, collect, after_step
-            )
+        for step in range(1, 4 + 1):
+            after_step(step, update_policy(learner, step, collect(step)))
         tokens = sum(len(row.ids) for step in rows[1:] for row in step)
         speed = tokens / (marks[-1] - marks[0])
         peak = torch.cuda.max_memory_allocated() / 2**30

@@ -22,10 +22,10 @@ from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.learner.critic import policy_and_critic
+from pz_agents.learner.ranks import Team
 from pz_agents.models import load_model
 from pz_agents.runtime import open_runtime
-from pz_agents.training.critic import policy_and_critic
-from pz_agents.training.ranks import Team
 from pz_agents.training.settings import TrainSettings
 
 RECIPE = Recipe(layers=4, hidden=256, key_value_heads=2, feed_forward=1024, context=512)

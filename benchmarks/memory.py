@@ -36,10 +36,10 @@ from torch.utils._pytree import tree_leaves
 from transformers import AutoModelForCausalLM, Qwen2Config
 
 from pz_agents.algorithms.rows import TrainRow
-from pz_agents.training.critic import policy_and_critic
-from pz_agents.training.memory import SHAPES, Machine, Shape, change_text, plan_memory
+from pz_agents.learner.critic import policy_and_critic
+from pz_agents.learner.memory import SHAPES, Machine, Shape, change_text, plan_memory
+from pz_agents.learner.sharding import Shards
 from pz_agents.training.settings import TrainSettings
-from pz_agents.training.sharding import Shards
 
 aten = torch.ops.aten
 

@@ -30,8 +30,9 @@ from tiny_recipe import CHAT_TEMPLATE, SPECIAL_TOKENS
 from pz_agents.models.chat import without_progress_bars
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, Moment
+from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.priorzero.settings import LanguageLearnerSettings
+from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.errors import InfraError
 from pz_envs.seeding import generator
 
@@ -88,7 +89,7 @@ _logger = logging.getLogger(__name__)
 class Lesson:
     """A state of a walkthrough, and the place of the walkthrough's command among its commands."""
 
-    moment: Moment
+    moment: PriorInput
     played: int
 
 
@@ -143,7 +144,7 @@ def lessons_of(
             commands = tuple(info["admissible_commands"] or ())
             played = _place(command, commands)
             if played is not None:
-                moment = Moment(observation, info["instruction"], commands, tuple(history))
+                moment = PriorInput(observation, info["instruction"], commands, tuple(history))
                 lessons.append(Lesson(moment, played))
             before = observation
             observation, reward, terminated, truncated, info = env.step(command)
@@ -206,7 +207,7 @@ def ranks(prior: LanguagePrior, lessons: Sequence[Lesson]) -> dict[str, float]:
     found: list[tuple[float, float, float, float, float]] = []
     for lesson in lessons:
         count = len(lesson.moment.commands)
-        (opinion,) = prior.judge([lesson.moment])
+        (opinion,) = prior.score_actions([lesson.moment])
         if count < 2 or opinion.scores is None:
             continue
         scores = opinion.scores

@@ -26,10 +26,11 @@ from prior_warmup import HELD_OUT, Lesson, WarmupRecipe, teach
 
 from pz_agents.explore import Explorer
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.priorzero.prior import Moment
-from pz_agents.priorzero.settings import PriorZeroSettings, UniZeroSettings
+from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
+from pz_agents.unizero.root_prior import PriorInput
+from pz_agents.unizero.settings import UniZeroSettings
 
 EXPLORED = 300
 """Steps of ``explore`` before its best script is taught."""
@@ -70,7 +71,7 @@ def teach_finds(game: str, seed: int, folder: Path) -> int:
         (text, info), lessons = env.reset(seed=seed), []
         for command in script:
             if command in (commands := env.list_commands() or ()):
-                moment = Moment(text, info["instruction"], commands)
+                moment = PriorInput(text, info["instruction"], commands)
                 lessons.append(Lesson(moment, commands.index(command)))
             text, *_ = env.step(command)
     model = TransformersModel(prior_for(game), device="cpu")

@@ -23,7 +23,7 @@ from priorzero_ppo_warmup import teach_form
 from safetensors.torch import load_file
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
-from pz_agents.priorzero.ppo import PpoSettings
+from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.runtime import open_runtime
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics

@@ -14,16 +14,16 @@ import numpy as np
 
 from pz_agents.algorithms import load_algorithm
 from pz_agents.errors import ModelError
+from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.models import load_model
 from pz_agents.models.chat import without_progress_bars
 from pz_agents.models.protocol import encode_after
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.priorzero.ppo import PpoSettings
-from pz_agents.priorzero.prior import Moment
+from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.priorzero.trials import AnswerPrior
 from pz_agents.training import checkpoint
-from pz_agents.training.policy import PolicyUpdater
 from pz_agents.types import Sample, Step, Trajectory
+from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.seeding import generator
 
 _LETTERS = "aabcdeeefghiiklmnoooprstuvwy"
@@ -67,7 +67,7 @@ def teach_form(
     return folder
 
 
-def _moments(seed: int) -> Iterator[tuple[Moment, int]]:
+def _moments(seed: int) -> Iterator[tuple[PriorInput, int]]:
     """Yield invented turns, each with the place of a command, without end."""
     random = generator("hybrid", "form", seed)
 
@@ -82,11 +82,13 @@ def _moments(seed: int) -> Iterator[tuple[Moment, int]]:
         count = int(random.integers(2, 12))
         commands = tuple(dict.fromkeys(words(1, 4) for _ in range(count)))
         past = tuple((words(3, 9), words(1, 4), 0.0) for _ in range(int(random.integers(0, 4))))
-        moment = Moment(f"{words(4, 30)}.".capitalize(), "", commands, past)
+        moment = PriorInput(f"{words(4, 30)}.".capitalize(), "", commands, past)
         yield moment, int(random.integers(len(commands)))
 
 
-def _taught(model: TransformersModel, prior: AnswerPrior, moment: Moment, place: int) -> Trajectory:
+def _taught(
+    model: TransformersModel, prior: AnswerPrior, moment: PriorInput, place: int
+) -> Trajectory:
     text, prompt = prior.prompt(moment)
     answer = prior.answers(moment.commands)[place]
     [ids] = encode_after(model, "<think>", [f" </think> <answer> {answer} </answer>"])

@@ -20,10 +20,10 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parent))
 
+from pz_agents.cluster import fleet as fleets
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.rollout.store import encode
 from pz_agents.runtime import Resources, open_runtime
-from pz_agents.training import fleet as fleets
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Action
 from pz_envs.textenv import Outcome, TextEnv

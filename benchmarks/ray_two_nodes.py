@@ -21,8 +21,8 @@ from typing import Any
 
 from ray.cluster_utils import Cluster
 
+from pz_agents.cluster.fleet import Fleet
 from pz_agents.runtime import open_runtime
-from pz_agents.training.fleet import Fleet
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings

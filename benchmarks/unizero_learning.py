@@ -26,12 +26,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from pz_agents.priorzero.settings import UniZeroSettings
-from pz_agents.priorzero.trainer import UniZeroTrainer
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.loading import load_agent
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
+from pz_agents.unizero.settings import UniZeroSettings
+from pz_agents.unizero.trainer import UniZeroTrainer
 from pz_agents.worldmodel.replay import Segment
 from pz_bench.stats import paired_difference
 from pz_envs.catalog import make_env

@@ -26,10 +26,10 @@ import numpy as np
 import torch
 from worldmodel_lightzero import COMMANDS, SIMULATIONS
 
-from pz_agents.priorzero.agent import policy_folder, read_policy
-from pz_agents.priorzero.trainer import UniZeroTrainer
 from pz_agents.search.planner import Planner, SearchSettings
 from pz_agents.training import checkpoint
+from pz_agents.unizero.policy_files import policy_folder, read_policy
+from pz_agents.unizero.trainer import UniZeroTrainer
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.learner import LearnerSettings, WorldModelLearner
 from pz_agents.worldmodel.network import WorldModel

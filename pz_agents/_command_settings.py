@@ -49,7 +49,7 @@ def choose_settings(
     Raises:
         ConfigError: a setting does not exist or has a wrong value.
     """
-    from pz_agents.training.run import read_settings
+    from pz_agents.training.loading import read_settings
 
     given = [options.get(name) for name in (*_OPTIONS, "config")]
     is_bare = all(value is None for value in given) and not (options["data"] or options["settings"])
@@ -69,8 +69,8 @@ def choose_settings(
 def _resolve(
     options: Mapping[str, Any], out: Path | None, from_run: Path | None, data_split: str
 ) -> tuple[Any, Path]:
+    from pz_agents.training.loading import resolve_from, settings_of
     from pz_agents.training.presets import merge_settings, read_config, resolve
-    from pz_agents.training.run import resolve_from, settings_of
 
     flags = {name: options[name] for name in _OPTIONS if options.get(name) is not None}
     if options["data"]:

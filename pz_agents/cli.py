@@ -237,7 +237,7 @@ def _start_line(settings: Any, folder: Path) -> str:
 def _check_memory(settings: Any, mode: Mode) -> None:
     """Refuse a run that cannot fit this machine; where it has GPUs, show the plan."""
     from pz_agents.errors import WrongModelError
-    from pz_agents.training import memory
+    from pz_agents.learner import memory
     from pz_agents.training.settings import TrainSettings
     from pz_envs.errors import ConfigError
 
@@ -258,7 +258,7 @@ def _check_memory(settings: Any, mode: Mode) -> None:
 
 
 def _bench(settings: Any, folder: Path) -> None:
-    from pz_agents.training.run import bench
+    from pz_agents.llm_rl.modes import bench
 
     def on_row(row: Mapping[str, float]) -> None:
         parts = {
@@ -274,7 +274,7 @@ def _bench(settings: Any, folder: Path) -> None:
 
 
 def _explore(settings: Any, folder: Path) -> None:
-    from pz_agents.training.run import explore
+    from pz_agents.llm_rl.modes import explore
 
     def on_batch(batch: int, step: int) -> None:
         typer.echo(f"batch {batch} played with the weights of step {step}", err=True)
@@ -286,8 +286,8 @@ def _train_with_progress(settings: Any, out: Path, mode: Mode, resume: str) -> P
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
+    from pz_agents.llm_rl.modes import train_both, train_only
     from pz_agents.training.metrics import epoch_text, step_line
-    from pz_agents.training.run import train_both, train_only
 
     run = train_only if mode is Mode.train else train_both
     asked = resume == "auto" and sys.stdin.isatty() and sys.stderr.isatty()
@@ -372,7 +372,7 @@ def plan(
     Settings are given as to `train`. Exit status 2: the run does not fit.
     """
     from pz_agents._command_settings import choose_settings
-    from pz_agents.training import memory
+    from pz_agents.learner import memory
     from pz_agents.training.settings import TrainSettings
     from pz_envs.errors import ConfigError
 
@@ -625,7 +625,7 @@ def print_episodes(
 
         episodes = read_transcripts(run / "experience.db")
     else:
-        from pz_agents.priorzero.trainer import read_episodes
+        from pz_agents.unizero.replay_files import read_episodes
 
         episodes = read_episodes(run)
     for episode in episodes if last is None else collections.deque(episodes, last):

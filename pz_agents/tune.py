@@ -164,8 +164,8 @@ def run_trial(
         name: of the trial and its folder; the same when it is resumed.
         report: told the figures after every step.
     """
+    from pz_agents.llm_rl.modes import train_both
     from pz_agents.training.metrics import read_metrics
-    from pz_agents.training.run import train_both
 
     os.chdir(fixed["started_in"])
     search = Path(fixed["folder"])
@@ -231,7 +231,7 @@ def trial_settings(base: Mapping[str, Any], drawn: Mapping[str, Any]) -> Any:
     Raises:
         ConfigError: a setting does not exist or has a wrong value.
     """
-    from pz_agents.training.run import settings_of
+    from pz_agents.training.loading import settings_of
     from pz_agents.training.settings import TrainSettings, algorithm_options
 
     values: dict[str, Any] = json.loads(json.dumps(base))

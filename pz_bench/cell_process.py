@@ -181,7 +181,7 @@ def _check_unchanged(cell: store.CellResult) -> None:
 def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     """Train, and put the policy of the best checkpoint beside that of the last."""
     from pz_agents.algorithms import load_trainer
-    from pz_agents.training.run import train_both
+    from pz_agents.llm_rl.modes import train_both
 
     def on_step(step: int, steps: int, metrics: Mapping[str, float]) -> None:
         progress("train", step, steps)
@@ -261,9 +261,9 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
         import torch
 
         from pz_agents.algorithms import load_trainer
+        from pz_agents.cluster.engine import engine_model
+        from pz_agents.llm_rl.collector import take_precision
         from pz_agents.runtime import Resources
-        from pz_agents.training.fleet import engine_model
-        from pz_agents.training.player import take_precision
 
         source = folder if spec.trains else store.cell_folder(folder.parent, spec.source.id)
         policy = _checked_policy(source, best=spec.best)

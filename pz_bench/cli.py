@@ -206,7 +206,7 @@ def plan(
     It takes the options of `run` and lists cells, tokens, hours, dollars, GPUs, memory and disk.
     Nothing is started. A machine without GPUs plans for 8x80.
     """
-    from pz_agents.training.memory import Machine
+    from pz_agents.learner.memory import Machine
     from pz_bench import _notes, store
     from pz_bench import plan as planning
     from pz_bench._selection import read_options
@@ -600,8 +600,8 @@ def _open_node(
     ray: str | None, gpus: str | None, owed: Sequence[Job]
 ) -> Iterator[tuple[Node, int, Launch | None]]:
     """Yield where cells run, its cores, and what starts cells where that is not this machine."""
+    from pz_agents.learner.memory import Machine
     from pz_agents.runtime import open_runtime, ray_runtime
-    from pz_agents.training.memory import Machine
     from pz_bench.node import Node, find_node
     from pz_bench.runner import launch_on
 

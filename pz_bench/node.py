@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.errors import WrongModelError
-from pz_agents.training.memory import Machine, check_plan, plan_memory
+from pz_agents.learner.memory import Machine, check_plan, plan_memory
 from pz_agents.training.settings import TrainSettings, count_ranks
 from pz_bench.cell import CellSpec, training_settings
 from pz_envs.errors import ConfigError

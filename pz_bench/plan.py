@@ -25,8 +25,8 @@ import pydantic
 
 from pz_agents.algorithms import load_algorithm
 from pz_agents.config import Settings
+from pz_agents.learner.memory import OBSERVATION_TOKENS, size_text
 from pz_agents.sdk.loading import BUILT_IN, load_object
-from pz_agents.training.memory import OBSERVATION_TOKENS, size_text
 from pz_agents.training.settings import TrainSettings
 from pz_bench import store
 from pz_bench._training_time import DECODE_FLOPS, LEARN_FLOPS, PREFILL_FLOPS, estimate_training

@@ -27,9 +27,9 @@ from pathlib import Path
 from typing import Any, Literal, Protocol
 
 from pz_agents.errors import ModelError
+from pz_agents.learner.memory import Machine, Plan, size_text
 from pz_agents.models import is_hub_id, model_folder
 from pz_agents.runtime import LostError, Resources, Runtime
-from pz_agents.training.memory import Machine, Plan, size_text
 from pz_bench import store
 from pz_bench.cell import CellSpec, cell_id, identity, is_trained
 from pz_bench.cell_process import DONE, FAILED, LOCKED, TRAINED

@@ -42,13 +42,13 @@ from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING_N
 from pz_agents.algorithms import grpo
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.errors import ModelError
+from pz_agents.learner.policy import PolicyUpdater
+from pz_agents.llm_rl.trainer import update_policy
 from pz_agents.models import model_folder
 from pz_agents.models.adapters import merged_state
 from pz_agents.models.architecture import shares_prefix, takes_padding, takes_tree_mask
 from pz_agents.models.protocol import GenerateRequest
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.training.episode_trainer import EpisodeTrainer
-from pz_agents.training.policy import PolicyUpdater
 from pz_agents.training.settings import TrainSettings
 
 PAGE = Path(__file__).resolve().parents[1] / "docs" / "models.md"
@@ -254,15 +254,7 @@ def try_training(policy: TransformersModel, out: Path, *, rank: int) -> dict[str
     loss = partial(grpo.loss, options=grpo.Options())
     player = copy.deepcopy(policy.network)
     learner = PolicyUpdater(policy.network, settings, loss)
-    gaps: list[float] = []
-
-    def after_step(_: int, metrics: Mapping[str, float]) -> bool:
-        gaps.append(metrics["engine_gap"])
-        return True
-
-    EpisodeTrainer.of_updater(learner, policy.chat.tokenizer, out).take_steps(
-        1, 2, lambda _: replies(policy), after_step
-    )
+    gaps = [update_policy(learner, step, replies(policy))["engine_gap"] for step in (1, 2)]
     policy.network.eval()
     before, weights = player.state_dict(), merged_state(policy.network)
     if learner.updates < 2 or all(torch.equal(before[name], weights[name]) for name in before):

@@ -13,15 +13,28 @@ MODULES = {
     "pz_agents.sdk.protocols": "pz_agents.protocols",
     "pz_agents.sdk.types": "pz_agents.types",
     "pz_agents.training.mixture": "pz_agents.data.mixture",
+    "pz_agents.priorzero.play": "pz_agents.unizero.collector",
+    "pz_agents.priorzero.ppo": "pz_agents.priorzero.ppo_settings",
+    "pz_agents.training.critic": "pz_agents.learner.critic",
+    "pz_agents.training.episode_trainer": "pz_agents.llm_rl.episode_trainer",
+    "pz_agents.training.fleet": "pz_agents.cluster.fleet",
+    "pz_agents.training.language_model": "pz_agents.llm_rl.trainer",
+    "pz_agents.training.memory": "pz_agents.learner.memory",
+    "pz_agents.training.player": "pz_agents.llm_rl.collector",
+    "pz_agents.training.policy": "pz_agents.learner.policy",
+    "pz_agents.training.ranks": "pz_agents.learner.ranks",
+    "pz_agents.training.rewards": "pz_agents.llm_rl.rewards",
+    "pz_agents.training.sharding": "pz_agents.learner.sharding",
+    "pz_agents.training.update": "pz_agents.learner.updater",
 }
 
 _TRAIN = "pz_agents.training.run:train"
 _STEP_LINE = "pz_agents.training.metrics:step_line"
 _LAST_EVALUATION = "pz_agents.training.metrics:last_evaluation"
-_PLAYER = "pz_agents.priorzero.trainer:UniZeroTrainer.player"
-_UNIZERO = "pz_agents.priorzero.settings:UniZeroSettings"
+_PLAYER = "pz_agents.priorzero.trainer:PriorZeroTrainer.player"
+_UNIZERO = "pz_agents.unizero.settings:UniZeroSettings"
 _PRIORZERO = "pz_agents.priorzero.settings:PriorZeroSettings"
-_PPO = "pz_agents.priorzero.ppo:PpoSettings"
+_PPO = "pz_agents.priorzero.ppo_settings:PpoSettings"
 _SETTINGS = "pz_agents.training.settings:TrainSettings"
 
 MOVED = {
@@ -48,6 +61,18 @@ MOVED = {
     "pz_agents.training.mixture:DataSource": "pz_agents.data.settings:DataSource",
     "pz_agents.training.mixture:env_row": "pz_agents.data.env:env_row",
     "pz_agents.training.mixture:read_rows": "pz_agents.data.table:read_rows",
+    "pz_agents.priorzero.agent:UniZeroAgent": "pz_agents.unizero.agent:UniZeroAgent",
+    "pz_agents.priorzero.ppo:PpoTrainer": "pz_agents.priorzero.ppo_trainer:PpoTrainer",
+    "pz_agents.priorzero.prior:Moment": "pz_agents.unizero.root_prior:PriorInput",
+    "pz_agents.priorzero.prior:Opinion": "pz_agents.unizero.root_prior:ActionScores",
+    "pz_agents.training.run:BENCH_EPISODES": "pz_agents.llm_rl.modes:BENCH_EPISODES",
+    "pz_agents.training.run:TrainSettings": "pz_agents.training.settings:TrainSettings",
+    "pz_agents.training.run:bench": "pz_agents.llm_rl.modes:bench",
+    "pz_agents.training.run:explore": "pz_agents.llm_rl.modes:explore",
+    "pz_agents.training.run:read_settings": "pz_agents.training.loading:read_settings",
+    "pz_agents.training.run:resolve_from": "pz_agents.training.loading:resolve_from",
+    "pz_agents.training.run:train_both": "pz_agents.llm_rl.modes:train_both",
+    "pz_agents.training.run:train_only": "pz_agents.llm_rl.modes:train_only",
     "pz_agents.training.settings:FREE_TO_CHANGE": f"{_SETTINGS}.free",
     f"{_PPO}.actor_learning_rate": f"{_PPO}.learning_rate",
     f"{_PPO}.custom_reward_fn": f"{_PPO}.reward_function",
@@ -72,6 +97,7 @@ REBUILT = {
         "the agent's argument `template`",
     ),
     "pz_agents.models.openai:ServerSettings.url": ("adapters:unset", "OpenAIModel(url=)"),
+    "pz_agents.priorzero.prior:LanguagePrior.judge": ("priorzero:judge", "`score_actions`"),
     "pz_agents.priorzero.run:train": ("stand_ins:train_world_model", _TRAIN.replace(":", ".")),
     "pz_agents.priorzero.trainer:train": ("stand_ins:train_world_model", _TRAIN.replace(":", ".")),
     "pz_agents.prompting.presets:GENERIC": ("prompt_presets:GENERIC", "pz_envs.families.Prompt"),

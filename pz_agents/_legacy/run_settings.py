@@ -59,3 +59,45 @@ def spell_options_as_stored(options: Mapping[str, Any]) -> dict[str, Any]:
         del spelled["overlong_factor"]
         spelled["overlong_limit"] = 1_000_000_000
     return spelled
+
+
+def merge_reasoning_into_kind(values: Any) -> Any:
+    """Return a prior's settings with `reasoning: true` and kind `score` as kind `reason`."""
+    if not isinstance(values, Mapping) or "reasoning" not in values:
+        return values
+    others = {key: value for key, value in values.items() if key != "reasoning"}
+    kind, reasoning = others.get("kind", "score"), values["reasoning"]
+    if reasoning is True and kind == "score":
+        return {**others, "kind": "reason"}
+    if reasoning is not (kind == "reason") and kind != "generate":
+        raise ValueError(
+            f"`reasoning` is {reasoning!r} and `kind` {kind}; leave `reasoning` out: the kind "
+            "`reason` is `score` behind the model's thoughts"
+        )
+    return others
+
+
+def split_reasoning_from_kind(language: dict[str, Any]) -> None:
+    """Rewrite a prior's settings in place as cell ids have them: `reason` is `score` and a flag."""
+    language["reasoning"] = language["kind"] == "reason"
+    if language["reasoning"]:
+        language["kind"] = "score"
+
+
+def spell_ppo_as_stored(
+    values: Mapping[str, Any], renamed: Mapping[str, str], settings: Any
+) -> dict[str, Any]:
+    """Return the ``values`` of priorzero-ppo's ``settings`` under the names that cell ids have.
+
+    ``renamed`` maps each of those names to the setting's name today.
+    """
+    stored = dict(values)
+    for old, new in renamed.items():
+        stored[old] = stored.pop(new)
+    if settings.max_grad_norm == 1.0:
+        del stored["max_grad_norm"]
+    return stored | {
+        "wm_training_mode": settings.phase,
+        "use_llm_prior_in_mcts": settings.root.mode != "off",
+        "llm_prior_weight": settings.root.llm_prior_weight,
+    }

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pz_agents.algorithms.losses import Loss
     from pz_agents.algorithms.rows import TrainRow
     from pz_agents.rollout.programs import Program
-    from pz_agents.training.run import Trainer
+    from pz_agents.training.trainer import Trainer
     from pz_agents.types import Trajectory
 
 __all__ = [
@@ -60,16 +60,16 @@ ALGORITHMS: Mapping[str, str] = {
 """Name of each algorithm and where its ``Algorithm`` is."""
 
 TRAINERS: Mapping[str, str] = {
-    "unizero": "pz_agents.priorzero.trainer:UniZeroTrainer",
+    "unizero": "pz_agents.unizero.trainer:UniZeroTrainer",
     "priorzero": "pz_agents.priorzero.trainer:PriorZeroTrainer",
-    "priorzero-ppo": "pz_agents.priorzero.ppo:PpoTrainer",
+    "priorzero-ppo": "pz_agents.priorzero.ppo_trainer:PpoTrainer",
 }
 """Name of each algorithm that learns a world model, and where its ``Trainer`` is.
 
 All others train a language model.
 """
 
-_LANGUAGE_MODELS = "pz_agents.training.language_model:LanguageModelTrainer"
+_LANGUAGE_MODELS = "pz_agents.llm_rl.trainer:LanguageModelTrainer"
 
 
 class Credit(NamedTuple):

@@ -13,7 +13,7 @@ r_t = pi(token_t) / pi_old(token_t), A whitened over the batch, and N tokens, th
     L_V  = 1/N sum_t 1/2 max((V - G)^2, (V_old + clip(V - V_old, -value_clip, value_clip) - G)^2)
 
 The critic is a network of its own with its own optimizer and takes its steps first
-(``training/critic.py``). A group may be one attempt: nothing is compared within groups.
+(``learner/critic.py``). A group may be one attempt: nothing is compared within groups.
 """
 
 from __future__ import annotations

@@ -10,9 +10,10 @@ from pz_agents.errors import AgentError
 from pz_agents.models import load_model
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.prior import Decision, LanguagePrior, LanguageSettings, Moment
+from pz_agents.priorzero.prior import Decision, LanguagePrior, LanguageSettings
 from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_agents.search.planner import softmax
+from pz_agents.unizero.root_prior import PriorInput
 
 _BATCH = 8
 """Finds for one update."""
@@ -48,13 +49,13 @@ class Adviser:
 
     def advise(self, observation: str, commands: Sequence[str]) -> list[float]:
         """Return each command's probability; all alike where the model fails (it is logged)."""
-        (opinion,) = self._prior.judge([Moment(observation, "", tuple(commands))])
+        (opinion,) = self._prior.score_actions([PriorInput(observation, "", tuple(commands))])
         scores = np.zeros(len(commands)) if opinion.scores is None else opinion.scores
         return [float(share) for share in softmax(scores)]
 
     def teach(self, observation: str, commands: Sequence[str], found: str) -> None:
         """Learn that of these commands ``found`` led to something new."""
-        (opinion,) = self._prior.judge([Moment(observation, "", tuple(commands))])
+        (opinion,) = self._prior.score_actions([PriorInput(observation, "", tuple(commands))])
         if opinion.scores is not None:
             played = commands.index(found)
             target = np.eye(len(commands))[played]

@@ -13,30 +13,31 @@ import hashlib
 import json
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple
-from urllib.parse import parse_qsl, quote, unquote_plus
+from urllib.parse import quote, unquote_plus
 
-from pz_agents.config import AnySettings, parse_settings
-from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models._folders import (
     ADAPTER_CONFIG,
     FORMAT_FILE,
-    find_policy,
     folder_label,
-    has_weights,
     holds_model,
     is_adapter,
     is_run,
     read_config,
 )
-from pz_agents.models._template_arguments import separate_options, split_arguments
+from pz_agents.models._specs import KINDS as KINDS
+from pz_agents.models._specs import NAMED as NAMED
+from pz_agents.models._specs import Kind as Kind
+from pz_agents.models._specs import is_hub_id as is_hub_id
+from pz_agents.models._specs import model_folder as model_folder
+from pz_agents.models._specs import parse_name as parse_name
+from pz_agents.models._specs import tiny_folder as tiny_folder
+from pz_agents.models._template_arguments import split_arguments
 from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel, Message
 from pz_envs._formats import FORMAT_VERSION
 from pz_envs.catalog import load_object
 from pz_envs.datasets import cache_dir, files_below, hash_file
-from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.imports import pause_gc
 
 __all__ = [
@@ -49,59 +50,9 @@ __all__ = [
 ]
 
 
-class Kind(NamedTuple):
-    """Models that are named by a word and a colon before what they are made of.
-
-    form: how one is written.
-    about: what it is, in a few words.
-    load: ``"package.module:name"`` of what makes one, given its whole name and ``device``.
-    options: likewise the class of its options, where they follow a folder or a model's name. What
-        that holds is then part of the model's identity; else its whole name is.
-    """
-
-    form: str
-    about: str
-    load: str
-    options: str = ""
-
-
-KINDS: Mapping[str, Kind] = {
-    "vllm": Kind(
-        "vllm:FOLDER",
-        "the same weights in vLLM, where it is installed",
-        "pz_agents.models.vllm:vllm_model",
-        options="pz_agents.models.vllm:EngineSettings",
-    ),
-    "supervised": Kind(
-        "supervised:MODEL",
-        "any of these in a process of its own, restarted when it dies",
-        "pz_agents.models.remote:supervised_model",
-    ),
-    "openai": Kind(
-        "openai:NAME@URL",
-        "a model behind an OpenAI-compatible server, e.g. vLLM; not trainable",
-        "pz_agents.models.openai:openai_model",
-    ),
-    "scripted": Kind(
-        "scripted:A|B",
-        "says A, then B, and again; for tests",
-        "pz_agents.models.scripted:scripted_model",
-    ),
-}
-"""A model server is a file here, with a subclass of ``ChatModel``, and a row in this table."""
-
-_ALLOWED = (
-    "Allowed: `tiny`, `smollm2`, a folder that save_pretrained wrote, a run's folder, "
-    "a .gguf file, `Organisation/Name` of the Hugging Face hub, "
-    f"{', '.join(f'`{kind.form}`' for kind in KINDS.values())}"
-)
-NAMED = ("tiny", "smollm2")
-"""Models that go by a name of their own."""
-
 _TINY = "c6d536b8212b4ed3"
 """Identity of the weights in ``tiny_model``; other weights need another one."""
 
-_HUB_ID = re.compile(r"[A-Za-z0-9][\w.-]*/[A-Za-z0-9][\w.-]*")
 _BASE = "base_model_name_or_path"
 
 
@@ -134,31 +85,6 @@ def name_model(spec: str, folder: Path) -> str:
         return spec
     label = Path(name).stem if name.endswith(".gguf") else folder_label(folder.resolve())
     return label + spec.removeprefix(name)
-
-
-def parse_name(spec: str, options: type[AnySettings]) -> tuple[str, AnySettings]:
-    """Return what ``KIND:NAME?option=value&option=value`` names, and its options.
-
-    Behind ``vllm:`` the name keeps the arguments that are for the chat template.
-
-    Args:
-        spec: a model's whole name.
-        options: the class of its options.
-
-    Raises:
-        ModelError: there is no name, or an option that does not exist.
-    """
-    kind, _, rest = spec.partition(":")
-    name, _, query = rest.partition("?")
-    if not name:
-        raise ModelError(f"`{spec}` names no model. Write {KINDS[kind].form}")
-    if kind == "vllm":
-        query, arguments = separate_options(query, options.model_fields)
-        name += f"?{arguments}" if arguments else ""
-    try:
-        return name, parse_settings(options, dict(parse_qsl(query, keep_blank_values=True)), spec)
-    except ConfigError as error:
-        raise ModelError(str(error)) from error
 
 
 def model_identity(spec: str) -> str:
@@ -241,13 +167,6 @@ def change_folder(spec: str, change: Callable[[str], str]) -> str:
     return change(name) + spec.removeprefix(name)
 
 
-def is_hub_id(spec: str) -> bool:
-    """Return whether ``spec`` names a model of the Hugging Face hub: of its form and no folder."""
-    name = spec.partition("?")[0]
-    is_file = name.endswith(".gguf")
-    return _HUB_ID.fullmatch(name) is not None and not is_file and not Path(name).is_dir()
-
-
 def untrainable(name: str) -> str:
     """Return what to tell whoever would train a model whose weights another process has."""
     return (
@@ -255,60 +174,6 @@ def untrainable(name: str) -> str:
         "folder with a transformers model"
         + (", and set `engines`: they sample with vLLM" if name.startswith("vllm:") else "")
     )
-
-
-def tiny_folder() -> Path:
-    """Return the folder of the model ``tiny``; ``benchmarks/tiny_warmup.py`` made it."""
-    return Path(__file__).with_name("tiny_model")
-
-
-def model_folder(spec: str, *, weights: bool = True) -> Path:
-    """Return where the weights lie: the folder itself, a run's policy, or the hub's local copy.
-
-    Nothing is downloaded: a study of 7B models should not begin with a surprise.
-
-    Args:
-        spec: a local model, with or without template arguments.
-        weights: False accepts a copy from the hub whose weights are not downloaded.
-
-    Raises:
-        ModelError: there is no such folder, or the model was never downloaded; the message has
-            the command that does it.
-    """
-    spec = split_arguments(spec)[0]
-    if spec == "tiny":
-        return tiny_folder()
-    if spec == "smollm2" or spec.endswith(".gguf"):
-        from pz_agents.models import gguf
-
-        file = Path(spec).expanduser()
-        return gguf.smollm2_folder() if spec == "smollm2" else gguf.convert_gguf(file)
-    if is_hub_id(spec):
-        from huggingface_hub import snapshot_download
-        from huggingface_hub.errors import LocalEntryNotFoundError
-
-        try:
-            folder = Path(snapshot_download(spec, local_files_only=True))
-        except LocalEntryNotFoundError:
-            raise WrongModelError(
-                f"No folder {spec}, and no model of that name in the Hugging Face cache. "
-                f"Get it: hf download {spec}"
-            ) from None
-        if weights and not has_weights(folder):
-            raise WrongModelError(
-                f"The Hugging Face cache has files of {spec}, but not all of its weights. "
-                f"Get it: hf download {spec}"
-            )
-        return folder
-    folder = Path(spec).expanduser()
-    if is_run(folder):
-        return find_policy(folder)
-    if not any((folder / name).is_file() for name in ("config.json", "adapter_config.json")):
-        raise WrongModelError(
-            f"No model `{spec}`.{did_you_mean(spec, NAMED)} {_ALLOWED}"
-            + (f"; {folder} holds no config.json" if folder.is_dir() else "")
-        )
-    return folder
 
 
 def merge_adapter(folder: Path, parent: Path | None = None) -> Path:

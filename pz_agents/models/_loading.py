@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents.errors import ModelError, WrongModelError
-from pz_agents.models import model_folder
 from pz_agents.models._folders import ADAPTER_CONFIG, has_tokenizer, is_adapter, read_config
+from pz_agents.models._specs import model_folder
 from pz_agents.models._template_arguments import read_arguments, split_arguments
 from pz_agents.models.chat import ChatTokenizer
 

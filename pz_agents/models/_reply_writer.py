@@ -12,13 +12,10 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from pz_agents.errors import ModelError
 from pz_envs._thoughts import THOUGHT_TAGS, drop_thoughts, unify_thoughts
-
-if TYPE_CHECKING:
-    from pz_agents.models.chat import ChatTemplate
 
 ChatMessage = Mapping[str, Any]
 """``role``, ``content``, and perhaps ``tool_calls``, ``reasoning_content``, ``name`` and more."""
@@ -71,6 +68,33 @@ def read_prompt_end(prompt: str) -> PromptEnd:
     return PromptEnd(match.start(), "" if closed else match["opener"] or "", closed)
 
 
+class GuardedTemplate(Protocol):
+    """What a ``ReplyWriter`` uses of a ``ChatTemplate``."""
+
+    name: str
+
+    @property
+    def variables(self) -> frozenset[str]:
+        """The names of the variables that a user may set for the template."""
+
+    def has_token(self, word: str) -> bool:
+        """Return whether ``word`` is one of the tokenizer's added tokens."""
+
+    def write_guarded(
+        self, messages: Sequence[ChatMessage], *, prompt: bool = False, tools: Tools = None
+    ) -> str:
+        """Return the text of ``messages``, which are guarded already."""
+
+    def guard(self, text: str) -> str:
+        """Return ``text`` so that the marks in it are encoded as text."""
+
+    def guard_all(self, value: Any) -> Any:
+        """Return a JSON ``value`` with every text in it guarded."""
+
+    def marks(self, text: str) -> list[str]:
+        """Return the unguarded marks in ``text``, in order."""
+
+
 class ReplyWriter:
     """Writes replies as one chat template does.
 
@@ -80,7 +104,7 @@ class ReplyWriter:
         closing: all that follows a reply, with ``end`` at its end.
     """
 
-    def __init__(self, template: ChatTemplate, end: str, closing: str) -> None:
+    def __init__(self, template: GuardedTemplate, end: str, closing: str) -> None:
         self._template, self._end, self._closing = template, end, closing
         self._lost: dict[tuple[Any, ...], str] = {}
 

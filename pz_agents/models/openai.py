@@ -30,7 +30,6 @@ import pydantic
 
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError, NoAccessError
-from pz_agents.models import parse_name
 from pz_agents.models._openai_refusals import (
     NO_FILTERS,
     Habits,
@@ -47,6 +46,7 @@ from pz_agents.models._openai_refusals import (
 )
 from pz_agents.models._openai_replies import is_aborted, read_finish, read_reply, restore_stop
 from pz_agents.models._pieces import PieceTokenizer
+from pz_agents.models._specs import parse_name
 from pz_agents.models.chat import ChatTokenizer
 from pz_agents.models.protocol import (
     ChatModel,

@@ -10,19 +10,18 @@ import bisect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import numpy as np
 
 from pz_agents.errors import ModelError
 from pz_agents.models._choices import Choices, allowed_along
+from pz_agents.models._message import Message as Message
 from pz_agents.types import Finish, Ids, LogProbs, Sample
 
 if TYPE_CHECKING:
+    from pz_agents.models._byte_tokenizer import ByteTokenizer
     from pz_agents.models.chat import ChatTokenizer
-    from pz_agents.models.scripted import ByteTokenizer
-
-Message = Mapping[Literal["role", "content"], str]
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -14,10 +14,10 @@ from pathlib import Path
 import numpy as np
 
 from pz_agents.errors import ModelError
+from pz_agents.models._byte_tokenizer import END, SIZE, ByteTokenizer
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
-    Message,
     check_request,
     tokens_to_stop,
 )
@@ -25,58 +25,6 @@ from pz_agents.types import Ids, LogProbs
 
 Script = Callable[[str, int], str]
 """``(text of the prompt, seed) -> reply``."""
-
-_END = 256
-_ROLES = ("system", "user", "assistant")
-_ROLE_IDS = {role: 257 + index for index, role in enumerate(_ROLES)}
-_SIZE = 257 + len(_ROLES)
-
-
-class ByteTokenizer:
-    """Text as UTF-8 bytes, each message between a role mark and an end mark."""
-
-    end_of_turn_id = _END
-    closing_ids: tuple[int, ...] = (_END,)
-    vocabulary = _SIZE
-
-    def encode(self, text: str, *, marks: bool = False) -> Ids:
-        """Return one id a byte; lone surrogates become question marks."""
-        return np.frombuffer(text.encode("utf-8", "replace"), np.uint8).astype(np.int32)
-
-    def decode(self, ids: Ids) -> str:
-        """Return the text of the byte ids; marks are left out."""
-        return bytes(int(i) for i in ids if 0 <= i < 256).decode("utf-8", "replace")
-
-    def render(self, messages: Sequence[Message], *, continuation: bool = False) -> Ids:
-        """Return the ids of ``messages`` with the generation prompt; see ``LanguageModel``."""
-        ids: list[int] = []
-        for message in messages:
-            if message["role"] not in _ROLE_IDS:
-                raise ModelError(f"No role `{message['role']}`. Allowed: {', '.join(_ROLES)}")
-            ids += [_ROLE_IDS[message["role"]], *self.encode(message["content"]).tolist(), _END]
-        return np.asarray([*ids, _ROLE_IDS["assistant"]], np.int32)
-
-    def messages(self, ids: Ids) -> list[Message]:
-        """Return the messages that ``render`` and appended replies made ``ids`` of.
-
-        Raises:
-            ModelError: ``ids`` were not made by this tokenizer.
-        """
-        messages: list[Message] = []
-        rest = np.asarray(ids)
-        while len(rest):
-            role = int(rest[0]) - 257
-            if not 0 <= role < len(_ROLES):
-                raise ModelError(
-                    f"A prompt must be made by this model's own render(); it has the id {rest[0]} "
-                    "where a role mark should be"
-                )
-            ends = np.flatnonzero(rest == _END)
-            end = int(ends[0]) if len(ends) else len(rest)
-            if len(ends) or end > 1:
-                messages.append({"role": _ROLES[role], "content": self.decode(rest[1:end])})
-            rest = rest[end + 1 :]
-        return messages
 
 
 class ScriptedModel(ByteTokenizer):
@@ -133,8 +81,8 @@ class ScriptedModel(ByteTokenizer):
     def _complete(self, request: GenerateRequest) -> Completion:
         check_request(self, request)
         new = request.max_new_tokens
-        ids = np.append(self.encode(self._reply(request)), _END).astype(np.int32)
-        stops = np.flatnonzero(np.isin(ids, [_END, *request.stop_ids]))
+        ids = np.append(self.encode(self._reply(request)), END).astype(np.int32)
+        stops = np.flatnonzero(np.isin(ids, [END, *request.stop_ids]))
         ids = ids[: int(stops[0]) + 1]
         told = tokens_to_stop(self.decode, ids, request.stops)
         ids = ids[:told]
@@ -164,7 +112,7 @@ def _checked(replies: object, source: str) -> tuple[str, ...]:
 
 
 def _log_probs(count: int) -> LogProbs:
-    return np.full(count, -np.log(_SIZE), np.float32)
+    return np.full(count, -np.log(SIZE), np.float32)
 
 
 def scripted_model(spec: str, *, device: str | None = None) -> ScriptedModel:

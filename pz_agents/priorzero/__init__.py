@@ -1,7 +1,6 @@
-"""UniZero and PriorZero: a world model learned from play, a search, and a language model's prior.
+"""PriorZero: UniZero with a language model's prior at the root of every search.
 
-``settings`` is what a run is told, ``trainer`` collects, remembers and learns in turn, ``play``
-plays its episodes, ``agent`` chooses the commands. ``prior`` is how the language model is asked. It
-has two ways of training: ``language``, on what the searches found, and ``ppo``, on replies that are
-tried in the game (``trials``).
+``prior`` asks the language model. ``trainer`` adds it to UniZero's step, on the schedule of
+``phases``. It is trained on what the searches found (``language``), or by PPO or GRPO on replies
+that are tried in the game (``ppo_*`` and ``trials``).
 """

@@ -1,11 +1,11 @@
 """A prior: what a language model thinks of a state's commands, asked at the root of every search.
 
-How it is asked: before each search, ``Actor`` (``agent.py``) gives ``judge`` the moments of all
-live episodes and mixes the scores that come back into the roots' policies. What fails has no
-scores and is counted, never raised: the search then goes by the world model alone. Where the model
-is trained, ``decision`` turns a stored turn into what it learns from.
+How it is asked: before each search, ``Actor`` gives ``score_actions`` the inputs of all live
+episodes and mixes the scores that come back into the roots' policies. What fails has no scores and
+is counted, never raised: the search then goes by the world model alone. Where the model is
+trained, ``decision`` turns a stored turn into what it learns from.
 
-To add another prior, write a subclass of ``LanguagePrior``, usually with its own ``judge``, and
+To add another prior, write a subclass of ``LanguagePrior``, with its own ``score_actions``, and
 name it in ``PRIORS`` at the end of this file: ``language.kind`` chooses it there. It may also lie
 in a file of its own, which ``kind`` names as ``path/file.py:Name``. The one of ``priorzero-ppo``,
 which reads other prompts, is in ``trials.py``.
@@ -20,13 +20,15 @@ import re
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any, Literal, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 from pydantic import Field, field_validator, model_validator
 
+from pz_agents._legacy.priorzero import use_old_judge
+from pz_agents._legacy.run_settings import merge_reasoning_into_kind
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError
 from pz_agents.models.protocol import (
@@ -41,36 +43,51 @@ from pz_agents.models.protocol import (
 from pz_agents.search.planner import entropy, softmax
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids
+from pz_agents.unizero.root_prior import ActionScores, PriorInput
 from pz_envs.catalog import load_object
 from pz_envs.seeding import derive_seed
 
 LABEL = "Action:"
 """Stands before a scored command; it belongs to the prefix and is never scored."""
+
 REASONING = "Reasoning:"
 """Stands before the thoughts."""
 
+
 _FLOOR = 1e-9
 """The share of a command that a ranked list leaves out."""
+
 _MOST_REMEMBERED = 4096
+
 _COMPACT_HISTORY = 3
+
 _COMPACT_CHARS = 400
+
 _THOUGHT_ENDS = ("\n\n", LABEL)
+
 _RANKED = re.compile(r"^\s*(\d+)\s*[.):]\s*(\S.*?)\s*$", re.MULTILINE)
+
 _WORD = re.compile(r"\w+")
 
+
 _RULES = "You are playing a text adventure, one command a turn."
+
 _ANSWER = f"Reply with one line: `{LABEL}`, then one of the valid actions, word for word."
+
 _THINK = (
     f"First think briefly in one paragraph that begins with `{REASONING}`. Then, on a line of its "
     f"own, write `{LABEL}` and one of the valid actions, word for word."
 )
+
 _RANK = (
     "Think step by step about which actions bring the game forward. Then list the {top} best of "
     "the valid actions, the best first, one a line, word for word, in this form:\n"
     "1. action\n2. action\nWrite nothing else."
 )
 
+
 _Result = TypeVar("_Result")
+
 
 _logger = logging.getLogger(__name__)
 
@@ -105,18 +122,7 @@ class LanguageSettings(Settings):
     @classmethod
     def _read_reasoning(cls, values: Any) -> Any:
         """Take `reasoning: true` with kind ``score``, as earlier versions had it, as ``reason``."""
-        if not isinstance(values, Mapping) or "reasoning" not in values:
-            return values
-        others = {key: value for key, value in values.items() if key != "reasoning"}
-        kind, reasoning = others.get("kind", "score"), values["reasoning"]
-        if reasoning is True and kind == "score":
-            return {**others, "kind": "reason"}
-        if reasoning is not (kind == "reason") and kind != "generate":
-            raise ValueError(
-                f"`reasoning` is {reasoning!r} and `kind` {kind}; leave `reasoning` out: the kind "
-                "`reason` is `score` behind the model's thoughts"
-            )
-        return others
+        return merge_reasoning_into_kind(values)
 
     @field_validator("kind")
     @classmethod
@@ -124,40 +130,6 @@ class LanguageSettings(Settings):
         if kind not in PRIORS and ":" not in kind:
             raise ValueError(f"a prior is {', '.join(PRIORS)} or path/file.py:Name")
         return kind
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Moment:
-    """What a prior sees of one root.
-
-    observation: the state's text. instruction: the task's rules; may be empty.
-    commands: the state's real list, in the search's order.
-    history: past (observation, command, reward), oldest first; the prompt takes the last few.
-    seed: decides what is sampled.
-    """
-
-    observation: str
-    instruction: str
-    commands: tuple[str, ...]
-    history: tuple[tuple[str, str, float], ...] = ()
-    seed: int = 0
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Opinion:
-    """What the model said.
-
-    scores: [A] log-probs, or log weights of a ranking; None where it failed. Made for
-        ``search.planner.mix_prior``.
-    prefix_ids: what the commands were scored behind: the prompt, and the reasoning where there is
-        one; keep it for ``LanguagePrior.decision``. Empty where no model was asked.
-    statistics: ``ok`` (0 or 1), ``latency`` (seconds), ``retries``, and where it is ok ``entropy``
-        (nats, of the softmax of the scores); where the model writes, ``cut``: its length ended it.
-    """
-
-    scores: Floats | None = None
-    prefix_ids: Ids = field(default_factory=lambda: np.empty(0, np.int32))
-    statistics: Mapping[str, float] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -187,6 +159,7 @@ class LanguagePrior:
     """
 
     def __init__(self, model: LanguageModel, settings: LanguageSettings) -> None:
+        use_old_judge(self)
         self.model, self.settings = model, settings
         self._writes = settings.reasoning
         self._label = begin_reply(model, LABEL)
@@ -195,14 +168,14 @@ class LanguagePrior:
         self._version = model.version
         self._has_warned = False
 
-    def judge(self, moments: Sequence[Moment]) -> list[Opinion]:
+    def score_actions(self, moments: Sequence[PriorInput]) -> list[ActionScores]:
         """Return one opinion a moment, in order; a failure is an opinion without scores.
 
         A failed attempt is made again with another seed, at most `tries` times in all and not
         after `seconds`. Every moment's ``latency`` is its share of the call's time.
         """
         began = time.monotonic()
-        opinions = [Opinion()] * len(moments)
+        opinions = [ActionScores()] * len(moments)
         retries = [0] * len(moments)
         waiting = list(range(len(moments)))
         for attempt in range(self.settings.tries):
@@ -222,8 +195,8 @@ class LanguagePrior:
             judged.append(replace(opinion, statistics={**statistics, **opinion.statistics}))
         return judged
 
-    def prefix(self, moment: Moment) -> Ids:
-        """Return the ids that ``judge`` conditions on without reasoning.
+    def prefix(self, moment: PriorInput) -> Ids:
+        """Return the ids that ``score_actions`` conditions on without reasoning.
 
         Raises:
             ModelError: no prompt fits into the model's context.
@@ -249,7 +222,7 @@ class LanguagePrior:
         candidates = tuple(self.candidates(commands))
         return Decision(prefix, candidates, np.asarray(visits), played, advantage)
 
-    def _attempt(self, moments: Sequence[Moment], attempt: int) -> list[Opinion]:
+    def _attempt(self, moments: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
         """Ask once about each moment; what fails has no scores."""
         prompts: dict[int, Ids] = {}
         for number, moment in enumerate(moments):
@@ -267,11 +240,11 @@ class LanguagePrior:
                 for number, ids in prompts.items()
             ]
             replies = self._catch(self.model.generate, requests) or replies
-        opinions = [Opinion()] * len(moments)
+        opinions = [ActionScores()] * len(moments)
         for (number, ids), reply in zip(prompts.items(), replies, strict=True):
             if reply is not None or not self._writes:
                 commands = moments[number].commands
-                opinions[number] = self._catch(self._read, ids, commands, reply) or Opinion()
+                opinions[number] = self._catch(self._read, ids, commands, reply) or ActionScores()
         return opinions
 
     def _catch(self, call: Callable[..., _Result], *arguments: Any) -> _Result | None:
@@ -286,7 +259,7 @@ class LanguagePrior:
             self._has_warned = True
             return None
 
-    def _ask(self, moment: Moment) -> Ids:
+    def _ask(self, moment: PriorInput) -> Ids:
         """Return what the model reads before it writes or is scored."""
         if not self.settings.reasoning:
             return self.prefix(moment)
@@ -295,15 +268,17 @@ class LanguagePrior:
         prompt = self._prompt(moment, room + self._longest(moment.commands))
         return np.concatenate([prompt, opening])
 
-    def _read(self, prefix: Ids, commands: tuple[str, ...], reply: Completion | None) -> Opinion:
+    def _read(
+        self, prefix: Ids, commands: tuple[str, ...], reply: Completion | None
+    ) -> ActionScores:
         """Return the scores behind ``prefix`` and, where the model wrote, behind its thoughts."""
         if reply is None:
-            return Opinion(self._score(prefix, commands), prefix)
+            return ActionScores(self._score(prefix, commands), prefix)
         ids = reply.token_ids[:-1] if reply.finish == "stop" else reply.token_ids
         prefix = np.concatenate([prefix, self._thoughts(ids), self._closing])
         whole = any(stop in reply.text for stop in _THOUGHT_ENDS)
         cut = reply.finish == "length" and not whole
-        return Opinion(self._score(prefix, commands), prefix, {"cut": float(cut)})
+        return ActionScores(self._score(prefix, commands), prefix, {"cut": float(cut)})
 
     def _thoughts(self, ids: Ids) -> Ids:
         """Return the sampled ids before the first blank line or answer; no text is encoded anew."""
@@ -331,7 +306,7 @@ class LanguagePrior:
             self._remembered[key] = scores
         return self._remembered[key].copy()
 
-    def _prompt(self, moment: Moment, room: int, top: int = 0) -> Ids:
+    def _prompt(self, moment: PriorInput, room: int, top: int = 0) -> Ids:
         first = max(len(moment.history) - self.settings.history, 0)
         shown = replace(moment, history=moment.history[first:])
         return prompt_ids(self.model, shown, room=room, reasoning=self.settings.reasoning, top=top)
@@ -347,7 +322,7 @@ class RankingPrior(LanguagePrior):
         super().__init__(model, settings)
         self._writes = True
 
-    def prefix(self, moment: Moment) -> Ids:
+    def prefix(self, moment: PriorInput) -> Ids:
         """Return the ids of the prompt; see ``LanguagePrior``."""
         opening = begin_reply(self.model, "")
         room = self.settings.max_new_tokens + len(opening)
@@ -373,10 +348,12 @@ class RankingPrior(LanguagePrior):
             ranking=close_reply(self.model, self.model.encode(lines)) if best else None,
         )
 
-    def _read(self, prefix: Ids, commands: tuple[str, ...], reply: Completion | None) -> Opinion:
+    def _read(
+        self, prefix: Ids, commands: tuple[str, ...], reply: Completion | None
+    ) -> ActionScores:
         assert reply is not None
         cut = float(reply.finish == "length")
-        return Opinion(read_ranking(reply.text, commands), prefix, {"cut": cut})
+        return ActionScores(read_ranking(reply.text, commands), prefix, {"cut": cut})
 
 
 def read_ranking(text: str, commands: Sequence[str]) -> Floats | None:
@@ -414,7 +391,7 @@ def _match_command(line: str, commands: Sequence[str]) -> int | None:
 
 
 def messages_of(
-    moment: Moment, *, compact: bool = False, reasoning: bool = False, top: int = 0
+    moment: PriorInput, *, compact: bool = False, reasoning: bool = False, top: int = 0
 ) -> list[Message]:
     """Return the messages that ask for the next command.
 
@@ -446,7 +423,7 @@ def messages_of(
 
 
 def prompt_ids(
-    model: LanguageModel, moment: Moment, *, room: int, reasoning: bool = False, top: int = 0
+    model: LanguageModel, moment: PriorInput, *, room: int, reasoning: bool = False, top: int = 0
 ) -> Ids:
     """Return the ids of the longest prompt that leaves ``room`` tokens for what comes after it.
 
@@ -466,7 +443,7 @@ def prompt_ids(
     )
 
 
-def shorten(moment: Moment, chars: int | None) -> Iterator[Moment]:
+def shorten(moment: PriorInput, chars: int | None) -> Iterator[PriorInput]:
     """Yield ``moment`` with less and less to show, until a prompt fits.
 
     Past turns are left out first, the oldest before the newest, then the end of the observation and

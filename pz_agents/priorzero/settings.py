@@ -1,102 +1,19 @@
-"""Settings of UniZero and PriorZero, which play one game or several.
-
-The defaults are UniZero's for text games; PriorZero's are its paper's (``training/presets.toml``).
-"""
+"""Settings of PriorZero. The values of its paper are in ``training/presets.toml``."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, Literal, Self
 
 import pydantic
 
-from pz_agents._legacy.run_settings import LOSS_SETTINGS, flatten_loss_section
+from pz_agents._legacy.run_settings import (
+    split_reasoning_from_kind,
+)
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, make_prior
-from pz_agents.search.planner import PriorSettings, SearchSettings
-from pz_agents.training.settings import RankSettings, RunSettings, WeightSettings
-from pz_agents.worldmodel.learner import LearnerSettings
-from pz_agents.worldmodel.network import NetworkSettings
-from pz_agents.worldmodel.replay import ReplaySettings
+from pz_agents.training.settings import RankSettings, WeightSettings
+from pz_agents.unizero.settings import UniZeroSettings
 from pz_envs.errors import ConfigError
-
-
-class UniZeroSettings(RunSettings):
-    """What a run with a world model depends on."""
-
-    own_algorithm: ClassVar[str] = "unizero"
-
-    free: ClassVar[frozenset[str]] = RunSettings.free | {"device"}
-
-    envs: tuple[str, ...] = ()
-    """Further games that the same models play and learn."""
-
-    start_from: str = ""
-    """The folder of another run, whose weights this one begins with; its game may be another."""
-
-    episodes_per_step: int = pydantic.Field(default=8, ge=1)
-    """Episodes collected a step, of each game."""
-
-    slots: int = pydantic.Field(default=8, ge=1)
-    """Episodes of a game alive at once; their searches are one batch."""
-
-    replay_ratio: float = pydantic.Field(default=0.25, gt=0)
-    """The world model's updates a collected turn."""
-
-    wm_every: int = pydantic.Field(default=1, ge=1)
-    """The world model learns every so many steps, and then takes the updates of all of them."""
-
-    off_policy: int = pydantic.Field(default=0, ge=0)
-    """Collections that a step's episodes wait for before they enter the replay; 0: none."""
-
-    temperature: float = pydantic.Field(default=0.25, ge=0)
-    """While collecting, commands are drawn from visits^(1 / temperature)."""
-
-    read_instruction: bool = False
-    """Whether a state's text begins with the task's instruction; for families whose goal stands
-    nowhere else."""
-
-    text_encoder: str = ""
-    """A frozen encoder of the Hugging Face kind that reads the states, by folder or hub id; empty:
-    hashed n-grams, learned."""
-
-    device: str = "cpu"
-    """Where the world model learns and is searched: `cpu`, `cuda`, or one GPU such as `cuda:1`."""
-
-    network: NetworkSettings = NetworkSettings()
-    """The world model's sizes."""
-
-    learner: LearnerSettings = LearnerSettings()
-    """The world model's updates and its loss."""
-
-    replay: ReplaySettings = ReplaySettings()
-    """What is remembered and how it is drawn."""
-
-    search: SearchSettings = SearchSettings()
-    """The tree search."""
-
-    branching: int = pydantic.Field(default=20, ge=1)
-    """Commands offered below the root, where the admissible ones are unknown."""
-
-    root: PriorSettings = PriorSettings()
-    """Noise at the root while collecting."""
-
-    @property
-    def games(self) -> tuple[str, ...]:
-        """All games, each once."""
-        return tuple(dict.fromkeys((self.env, *self.envs)))
-
-    def identity(self) -> dict[str, Any]:
-        """Return the settings that weights depend on, in the sections that cell ids have."""
-        values = super().identity()
-        learner = values["learner"]
-        learner["loss"] = {name: learner.pop(name) for name in LOSS_SETTINGS}
-        return values
-
-    @pydantic.model_validator(mode="before")
-    @classmethod
-    def _read_loss(cls, values: Any) -> Any:
-        return flatten_loss_section(values) if isinstance(values, Mapping) else values
 
 
 class GuidedSettings(RankSettings, UniZeroSettings):
@@ -138,9 +55,7 @@ class GuidedSettings(RankSettings, UniZeroSettings):
         """Return what weights depend on; ids have ``reason`` as ``score`` with `reasoning`."""
         values = super().identity()
         if language := values["language"]:
-            language["reasoning"] = language["kind"] == "reason"
-            if language["reasoning"]:
-                language["kind"] = "score"
+            split_reasoning_from_kind(language)
         return values
 
     @property

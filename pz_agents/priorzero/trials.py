@@ -19,7 +19,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
@@ -32,15 +32,13 @@ from pz_agents.models.protocol import (
     encode_after,
     training_sample,
 )
-from pz_agents.priorzero.prior import LanguagePrior, Moment, shorten
+from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, shorten
 from pz_agents.types import Ids, Step, Trajectory
+from pz_agents.unizero.root_prior import PriorInput
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, EnvError, PzError
 from pz_envs.replies import parse_reply
 from pz_envs.textenv import Info, TextEnv
-
-if TYPE_CHECKING:
-    from pz_agents.priorzero.ppo import PpoSettings
 
 STOPS = ("</answer>", "User:", "Human:", "Assistant:")
 """A reply ends with the token in which the first of these is complete."""
@@ -59,6 +57,38 @@ _TAG = re.compile(r"</?(?:think|answer)>")
 _logger = logging.getLogger(__name__)
 
 
+class TrialSettings(Protocol):
+    """The settings of ``priorzero-ppo`` that prompts and trials read."""
+
+    @property
+    def guide(self) -> LanguageSettings:
+        """The language model and how it is asked."""
+
+    @property
+    def prompt_template(self) -> str:
+        """The jinja file of the prompt; empty for the built-in one."""
+
+    @property
+    def prompt_max_len(self) -> int:
+        """Most tokens of a prompt."""
+
+    @property
+    def max_new_tokens(self) -> int:
+        """Most tokens of a reply."""
+
+    @property
+    def llm_temperature(self) -> float:
+        """The temperature at which replies are sampled."""
+
+    @property
+    def rewards(self) -> RewardSettings:
+        """The terms of a reply's reward."""
+
+    @property
+    def env_kwargs(self) -> Mapping[str, Any]:
+        """Arguments of the games."""
+
+
 class Answer(NamedTuple):
     """What a reply says: the command, None without one, and whether it kept to the form."""
 
@@ -69,7 +99,7 @@ class Answer(NamedTuple):
 class AnswerPrior(LanguagePrior):
     """Writes the prompts, reads the replies, and scores the answers behind an empty thought."""
 
-    def __init__(self, model: LanguageModel, settings: PpoSettings) -> None:
+    def __init__(self, model: LanguageModel, settings: TrialSettings) -> None:
         import jinja2
 
         super().__init__(model, settings.guide)
@@ -87,7 +117,7 @@ class AnswerPrior(LanguagePrior):
         self._room = min(settings.prompt_max_len, model.max_context - self.reply_tokens)
         [self._behind] = encode_after(model, "<think>", [_CLOSING])
 
-    def prompt(self, moment: Moment) -> tuple[str, Ids]:
+    def prompt(self, moment: PriorInput) -> tuple[str, Ids]:
         """Return the text and the ids of the longest prompt of a state that fits.
 
         Raises:
@@ -109,7 +139,7 @@ class AnswerPrior(LanguagePrior):
             "lower max_new_tokens, or take a model with a longer context"
         )
 
-    def prefix(self, moment: Moment) -> Ids:
+    def prefix(self, moment: PriorInput) -> Ids:
         """Return the ids that commands are scored behind; see ``LanguagePrior``."""
         ids = np.concatenate([self.prompt(moment)[1], self._behind])
         longest = self._longest(moment.commands)
@@ -141,7 +171,7 @@ class AnswerPrior(LanguagePrior):
         formed = _FORM.fullmatch(reply) is not None and len(_TAG.findall(reply)) == 3
         return Answer(command or None, formed)
 
-    def _text(self, moment: Moment) -> str:
+    def _text(self, moment: PriorInput) -> str:
         import jinja2
 
         values = {
@@ -249,7 +279,7 @@ class Trials:
         prior: writes the states' prompts and reads the replies.
     """
 
-    def __init__(self, settings: PpoSettings, model: LanguageModel) -> None:
+    def __init__(self, settings: TrialSettings, model: LanguageModel) -> None:
         self._settings, self._model = settings, model
         self.prior = AnswerPrior(model, settings)
         self._envs: dict[str, TextEnv] = {}

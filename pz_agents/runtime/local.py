@@ -25,8 +25,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from pz_agents.runtime import CALL_SECONDS, Event, Handle, LostError, Resources, Runtime, Served
-from pz_envs.errors import InfraError
+from pz_agents.runtime._interface import CALL_SECONDS, Event, Handle, Resources, Runtime, Served
+from pz_envs.errors import InfraError, LostError
 from pz_envs.process import Child, result_of
 from pz_envs.process_child import answer, encode, receive
 

@@ -35,16 +35,15 @@ from types import FrameType
 from typing import Any
 
 from pz_agents.interrupt import Terminated
-from pz_agents.runtime import (
+from pz_agents.runtime._interface import (
     CALL_SECONDS,
     Event,
     Handle,
-    LostError,
     Resources,
     Runtime,
     Served,
 )
-from pz_envs.errors import ConfigError, InfraError, require
+from pz_envs.errors import ConfigError, InfraError, LostError, require
 from pz_envs.process import module_path, result_of
 from pz_envs.process_child import outcome
 

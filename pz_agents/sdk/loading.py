@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from pz_agents._user_code import describe_error
 from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.protocols import Agent, AgentFunction
+from pz_agents.sdk._external import PREFIX as PREFIX
 from pz_agents.sdk.commands import reads_commands
 from pz_agents.types import Action, Turn
 from pz_envs import catalog
@@ -26,6 +27,7 @@ from pz_envs.seeding import generator
 
 if TYPE_CHECKING:
     from pz_agents.models.protocol import LanguageModel
+
 
 BUILT_IN: Mapping[str, str] = {
     "random": "pz_agents.sdk.loading:RandomAgent",
@@ -38,18 +40,17 @@ BUILT_IN: Mapping[str, str] = {
     "react": "pz_agents.prompting.agents:ReAct",
     "reflexion": "pz_agents.prompting.reflection:Reflexion",
     "self-consistency": "pz_agents.prompting.agents:SelfConsistency",
-    "unizero": "pz_agents.priorzero.agent:UniZeroAgent",
+    "unizero": "pz_agents.unizero.agent:UniZeroAgent",
     "priorzero": "pz_agents.priorzero.agent:PriorZeroAgent",
     "webshop-rule": "pz_envs.webshop.expert:rule_agent",
 }
 """Agents that come with the package."""
 
+
 _VERBS = ("look", "inventory", "wait", "north", "south", "east", "west", "up", "down")
 
-ENTRY_POINT_GROUP = "pz_agents.agents"
 
-PREFIX = "external:"
-"""How the name of an agent begins that is a program of its own; its command line follows."""
+ENTRY_POINT_GROUP = "pz_agents.agents"
 
 
 def agent_names() -> tuple[str, ...]:

@@ -36,7 +36,7 @@ import numpy as np
 
 from pz_agents.errors import AgentError
 from pz_agents.models.protocol import LanguageModel, counted, training_sample
-from pz_agents.sdk.loading import PREFIX
+from pz_agents.sdk._external import PREFIX
 from pz_agents.serving.api import Call
 from pz_agents.serving.server import ModelServer, Session
 from pz_agents.types import Action, Sample, Trajectory, Turn

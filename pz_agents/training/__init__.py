@@ -1,1 +1,1 @@
-"""Training: settings, the learner over TRL, checkpoints that resume, metrics."""
+"""The run that all algorithms share: settings, presets, checkpoints, metrics and schedules."""

@@ -1,25 +1,18 @@
 """A training run in a folder: the same for every algorithm, and the same call resumes it.
 
 The run keeps the lock, the checkpoints, the metrics and the log; it evaluates, saves and stops at
-the right steps. What is learned, and from what, is a ``Trainer``'s business: there is one for
-language models (``language_model.py``), one for UniZero and PriorZero, and one for its PPO.
+the right steps. What is learned, and from what, is a ``Trainer``'s business: see ``trainer.py``.
 
 The folder holds ``config.json``, ``metrics.jsonl``, ``timings.jsonl``, ``checkpoints/``, ``logs/``,
 and at the end ``policy/`` and ``training_metrics.png``. What a step does follows from the state
 before it and (run seed, step) alone, and a checkpoint is that whole state. So a run that was killed
 and called again ends with the same bytes as one that was not.
-
-An explorer and a trainer may also be two commands that share the folder: episodes go through
-``experience.db``, weights through ``weights/``. Either may be killed and started again. How far the
-explorer plays ahead follows from the settings (``batches_ahead``); at 0 the two work in turn.
 """
 
 from __future__ import annotations
 
 import contextlib
-import csv
 import gc
-import io
 import logging
 import math
 import os
@@ -29,128 +22,40 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 from pz_agents._legacy.checkpoints import settings_path
 from pz_agents.algorithms import load_trainer
-from pz_agents.config import has_place, parse_settings, set_nested
 from pz_agents.errors import ModelError, PassTooLargeError, is_out_of_memory
 from pz_agents.interrupt import Interrupt
-from pz_agents.models import merge_adapter
-from pz_agents.rollout import ExperienceStore
-from pz_agents.rollout.loop import FailureBudget
-from pz_agents.runtime import LostError, open_runtime
+from pz_agents.runtime import LostError
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import check_json_format, read_json, write_json
 from pz_agents.training.checkpoint import explain_full_disk, room_for_another
-from pz_agents.training.fleet import Fleet
+from pz_agents.training.loading import settings_of as settings_of
 from pz_agents.training.metrics import (
     STEPS,
     MetricsLog,
     Warnings,
     log_to,
     metrics_text,
-    plot_bench,
     plot_metrics,
     read_metrics,
 )
-from pz_agents.training.player import Player
-from pz_agents.training.presets import merge_presets, preset_names, resolve
 from pz_agents.training.schedules import Stopper
-from pz_agents.training.settings import TrainSettings, check_resumable
-from pz_envs.errors import ConfigError, InfraError, PzError
-from pz_envs.files import take_lock, write_atomic
+from pz_agents.training.settings import check_resumable
+from pz_agents.training.trainer import Trainer
+from pz_envs.errors import InfraError, PzError
+from pz_envs.files import take_lock
 
 OnProgress = Callable[[int, int, Mapping[str, float]], None]
-Collect = Callable[[int], None]
-AfterStep = Callable[[int, dict[str, float]], bool]
+
 
 _logger = logging.getLogger(__name__)
 
+
 MOST_RESTARTS = 3
 """How often a run goes on by itself from one checkpoint after a learner rank was lost."""
-
-BENCH_EPISODES = 100
-"""Episodes with which ``bench`` measures a checkpoint, where the settings name none."""
-
-_POLL_SECONDS = 0.05
-_REMIND_SECONDS = 60.0
-
-
-class Trainer:
-    """What an algorithm gives a run: it collects, learns, evaluates, and saves its state.
-
-    It is made with the run's settings and folder, the checkpoint to go on from (None: the run
-    begins), and what ``train`` was given beside the settings.
-    """
-
-    Settings: ClassVar[Any]
-    """The kind of its settings."""
-
-    MODES: ClassVar[frozenset[str]] = frozenset({"both"})
-    """What ``pz-agents train --mode`` can be."""
-
-    def __init__(self, settings: Any, folder: Path, resumed: Path | None, **parts: Any) -> None:
-        raise NotImplementedError
-
-    @staticmethod
-    def check(settings: Any, *, plays: bool = True) -> None:
-        """Raise what is wrong with the settings; ``plays``: this machine needs the environment."""
-
-    @classmethod
-    def check_folder(cls, settings: Any, folder: Path, resume: str, **parts: Any) -> None:
-        """Raise what keeps a run from beginning in ``folder``, before anything in it changes."""
-        cls.check(settings)
-
-    @staticmethod
-    def may_restart(settings: Any, **parts: Any) -> bool:
-        """Return whether the run may go on by itself after a process that it needs was lost."""
-        return False
-
-    @staticmethod
-    def memory_advice(settings: Any) -> str:
-        """Return what to change after memory ran out."""
-        return "Take a smaller model or smaller batches; --print-config lists the settings."
-
-    @staticmethod
-    def player(folder: Path, **kwargs: Any) -> Any:
-        """Return the agent that plays what was learned, from a run's or a policy's folder."""
-        raise NotImplementedError
-
-    @staticmethod
-    def copy_policy(newest: Path, target: Path) -> None:
-        """Copy the policy of the checkpoint ``newest`` into the folder ``target``."""
-        shutil.copytree(newest / "policy", target, dirs_exist_ok=True)
-
-    def collect(self, step: int) -> None:
-        """Play the episodes of a step. A signal may end this, so it changes no saved state."""
-        raise NotImplementedError
-
-    def learn(self, step: int) -> dict[str, float]:
-        """Learn from what was collected and return the step's metrics."""
-        raise NotImplementedError
-
-    def evaluate(self) -> tuple[dict[str, float], float]:
-        """Return metrics of held-out episodes, and the score that checkpoints are compared by."""
-        raise NotImplementedError
-
-    def save(self, folder: Path) -> None:
-        """Write the whole state into a checkpoint's empty folder; what plays goes to ``policy``."""
-        raise NotImplementedError
-
-    def close(self) -> None:
-        """End what was started."""
-
-    def undo_step(self) -> bool:
-        """Go back to the last whole step after one that failed; False where that cannot be."""
-        return False
-
-    def take_steps(self, first: int, last: int, collect: Collect, after_step: AfterStep) -> None:
-        """Take steps ``first`` to ``last``; the run ends early where ``after_step`` says False."""
-        for step in range(first, last + 1):
-            collect(step)
-            if not after_step(step, self.learn(step)):
-                return
 
 
 def train(
@@ -260,11 +165,11 @@ def _train(
         return policy
     with explain_full_disk(folder), log_to(folder / "logs"), Interrupt() as interrupt:
         if not (folder / "config.json").is_file():
-            _write_settings(folder, settings)  # an explorer may start while the model loads
+            write_settings(folder, settings)  # an explorer may start while the model loads
         with contextlib.closing(kind(settings, folder, resumed, **parts)) as trainer:
             run = _Run(settings, folder, trainer, interrupt, done)
             try:
-                _write_settings(folder, settings)  # only now that nothing was refused
+                write_settings(folder, settings)  # only now that nothing was refused
                 if not run.stopper.stopped and not run.finished:
                     run.take_steps(on_progress)
             except LostError as error:
@@ -392,234 +297,10 @@ class _Run:
         shutil.copyfile(self.folder / "config.json", folder / "config.json")
 
 
-def _write_settings(folder: Path, settings: Any) -> None:
+def write_settings(folder: Path, settings: Any) -> None:
+    """Write the run's ``config.json``."""
     write_json(folder / "config.json", settings.resolved(), indent=1)
 
 
 def _draw(folder: Path) -> None:
     plot_metrics(read_metrics(folder / "metrics.jsonl"), folder / "training_metrics")
-
-
-def settings_of(values: Mapping[str, Any], source: str) -> Any:
-    """Return settings of the kind that their algorithm has; presets are filled in.
-
-    Raises:
-        ConfigError: a setting does not exist or has a wrong value, or there is no environment.
-    """
-    if not values.get("env") and not values.get("datasets"):
-        raise ConfigError(
-            "no environment to train on. Name one: --env pz/Countdown-v0; all ids: pz-envs list"
-        )
-    kind = load_trainer(str(values.get("algorithm", ""))).Settings
-    return parse_settings(kind, values, source)
-
-
-def read_settings(folder: Path) -> Any:
-    """Return the settings that the run in ``folder`` was started with; None before it was."""
-    path = folder / "config.json"
-    if not path.is_file():
-        return None
-    return settings_of({**read_json(path), "preset": ""}, str(path))
-
-
-def resolve_from(run: Path, given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return ``given`` with presets filled in, for a new run that begins with another's policy.
-
-    The environment is that run's, unless one is named. Presets match the model that it began with.
-
-    Raises:
-        ConfigError: ``run`` is not finished, a model is given too, or the algorithm cannot use it.
-    """
-    before, policy = read_settings(run), run.resolve() / "policy"
-    if before is None or not policy.is_dir():
-        raise ConfigError(
-            f"--from {run}: needed is the folder of a finished run, with config.json and policy/. "
-            f"To finish one that was stopped: pz-agents train --out {run}"
-        )
-    if "model" in given:
-        raise ConfigError(f"--from {run} and the model {given['model']} are given; leave one out")
-    kind = load_trainer(str(given.get("algorithm", ""))).Settings
-    places = ("model", "language.model") if isinstance(before, TrainSettings) else ("start_from",)
-    place = next((place for place in places if has_place(kind, place)), None)
-    if place is None:
-        raise ConfigError(
-            f"--from {run}: {given.get('algorithm', 'grpo')} cannot begin with what "
-            f"{before.algorithm} has trained. Leave --from out, or: --algorithm {before.algorithm}"
-        )
-    inherited = {"model": before.model} if place == "model" else {}
-    presets = preset_names(str(given.get("preset") or ""), kind.own_algorithm)
-    named = {*given, *merge_presets(presets, kind.own_algorithm)}
-    if not named & {"env", "datasets"} and not getattr(before, "datasets", ()):
-        inherited |= {"env": before.env, "env_kwargs": before.env_kwargs}
-    values = resolve(inherited, given)
-    set_nested(values, place, str(merge_adapter(policy)))
-    return values
-
-
-def train_both(
-    settings: Any,
-    folder: Path,
-    *,
-    resume: str = "auto",
-    on_progress: OnProgress | None = None,
-    **parts: Any,
-) -> Path:
-    """Play and train; in one process where they take turns.
-
-    A fleet plays where the settings of a language model ask for workers, engines or Ray, or let
-    episodes be played ahead, for which one worker is enough.
-
-    Arguments, result and errors are those of ``train``, and:
-
-    Raises:
-        ConfigError: Ray is asked for and does not start.
-        InfraError: a worker died three times over the same tasks.
-    """
-    run = partial(train, settings, folder, resume=resume, on_progress=on_progress, **parts)
-    in_fleet = isinstance(settings, TrainSettings) and (
-        settings.has_fleet or settings.batches_ahead
-    )
-    ended = resume == "auto" and checkpoint.last_step(Path(folder)) >= settings.steps
-    if not in_fleet or ended:
-        return run()
-    with contextlib.closing(open_runtime(settings.runtime)) as runtime:
-        return run(fleet=Fleet(settings, runtime))
-
-
-def train_only(
-    settings: TrainSettings,
-    folder: Path,
-    *,
-    resume: str = "auto",
-    on_progress: OnProgress | None = None,
-) -> Path:
-    """Train on what an explorer, a process of its own, plays into the same folder."""
-    reminded = time.monotonic()
-
-    def wait(ready: int, needed: int) -> None:
-        nonlocal reminded
-        if time.monotonic() - reminded > _REMIND_SECONDS:
-            reminded = time.monotonic()
-            _logger.warning(
-                "%d of %d groups are ready; is `pz-agents train --mode explore --out %s` running?",
-                ready,
-                needed,
-                folder,
-            )
-        time.sleep(_POLL_SECONDS)
-
-    return train(settings, folder, resume=resume, on_progress=on_progress, wait=wait)
-
-
-def explore(
-    settings: TrainSettings,
-    folder: Path,
-    *,
-    on_batch: Callable[[int, int], None] | None = None,
-    goes_on: Callable[[], bool] = lambda: True,
-) -> int:
-    """Play batches into the store until the trainer has taken its last step; return how many.
-
-    Weights are taken up between batches. Before any were published the settings' model plays.
-    ``on_batch`` is called with the number of each batch and the step of the weights that played
-    it; ``goes_on`` is asked before each, and False ends.
-
-    Raises:
-        ConfigError: the settings differ from those the run in ``folder`` began with.
-        InfraError: another process explores in ``folder``, or episodes keep failing.
-    """
-    folder = Path(folder)
-    checkpoint.check_formats(folder)
-    if (folder / "config.json").is_file():
-        check_resumable(read_json(folder / "config.json"), settings, str(folder))
-    else:
-        _write_settings(folder, settings)
-    if checkpoint.last_step(folder) >= settings.steps:
-        return 0
-    limit = (settings.batches_ahead + 1) * settings.groups_per_step
-    played = number = step = 0
-    budget = FailureBudget()
-    with (
-        ExperienceStore(folder / "experience.db", "explorer") as store,
-        contextlib.closing(Player(settings)) as player,
-    ):
-        batch = store.batches
-        while goes_on():
-            # In this order: what makes room is told only after its weights were published.
-            room = store.unspent() < limit
-            latest = checkpoint.newest_weights(folder / "weights")
-            if latest is not None and latest.step >= settings.steps:
-                break
-            if not room:
-                time.sleep(_POLL_SECONDS)
-                continue
-            if latest is not None and latest.number != number:
-                if not _load(player, latest):
-                    continue
-                number, step = latest.number, latest.step
-            batch += 1
-            episodes = player.play(batch)
-            budget.add(episodes)
-            store.append(episodes, step, batch=batch)
-            played += 1
-            if on_batch is not None:
-                on_batch(batch, step)
-    return played
-
-
-def bench(
-    settings: TrainSettings,
-    folder: Path,
-    *,
-    on_row: Callable[[Mapping[str, float]], None] | None = None,
-) -> Path:
-    """Evaluate the starting model and every whole checkpoint; returns the table ``bench.csv``.
-
-    The held-out instances are the same for all. A plot is written beside the table.
-
-    Raises:
-        ConfigError: there is no checkpoint.
-    """
-    folder = Path(folder)
-    checkpoint.check_formats(folder)
-    folders = list(reversed(checkpoint.steps_in(folder / "checkpoints")))
-    if not folders:
-        raise ConfigError(
-            f"there is no checkpoint in {folder / 'checkpoints'} to evaluate; train first: run the "
-            "same command without --mode"
-        )
-    episodes = settings.eval_episodes or BENCH_EPISODES
-    rows: list[Mapping[str, float]] = []
-    for path in (None, *folders):
-        faults = checkpoint.problems(path) if path else []
-        if faults:
-            _logger.warning("checkpoint left out: %s", "; ".join(faults))
-            continue
-        player = Player(settings, path / "policy" if path else None)
-        step = checkpoint.step_of(path) if path else 0
-        rows.append({"step": step, **player.evaluate(episodes)})
-        if on_row is not None:
-            on_row(rows[-1])
-    text = io.StringIO()
-    writer = csv.DictWriter(text, rows[0].keys(), extrasaction="ignore", lineterminator="\n")
-    writer.writeheader()
-    writer.writerows(rows)
-    table = folder / "bench.csv"
-    write_atomic(table, text.getvalue())
-    plot_bench(rows, folder / "bench")
-    return table
-
-
-def _load(player: Player, latest: checkpoint.Published) -> bool:
-    """Take up published weights; False when they were replaced or are damaged."""
-    import torch
-
-    if checkpoint.problems(latest.folder):
-        return False
-    try:
-        state: Any = torch.load(latest.folder / "weights.pt", weights_only=True, map_location="cpu")
-    except FileNotFoundError:
-        return False
-    player.policy.load_state(state)
-    player.policy.version = latest.version
-    return True

@@ -30,8 +30,9 @@ from pydantic import Field
 
 from pz_agents.algorithms.losses import Loss, Totals
 from pz_agents.config import Settings
+from pz_agents.learner.batching import Step
+from pz_agents.learner.updater import Updater
 from pz_agents.training._run_files import read_tensors
-from pz_agents.training.update import Step, Updater
 from pz_agents.worldmodel.kernels import IntegerProducts
 from pz_agents.worldmodel.network import (
     LIMIT,
@@ -163,7 +164,7 @@ class WorldModelLearner(Updater):
         metrics["alarms"] = float(len(alarms(metrics)))
         return metrics, self._learned.priorities
 
-    def share(self, step: Step, numbers: NDArray[np.intp]) -> Loss:
+    def microbatch_loss(self, step: Step, numbers: NDArray[np.intp]) -> Loss:
         """Return the loss of the step's only batch."""
         with (
             torch.autocast(self.device.type, self.autocast, enabled=self.autocast is not None),

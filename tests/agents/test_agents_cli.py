@@ -20,7 +20,7 @@ from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
 from pz_agents.cli import main
-from pz_agents.training.player import Player
+from pz_agents.llm_rl.collector import Player
 from pz_agents.training.settings import TrainSettings
 from pz_envs import make_env
 

@@ -12,9 +12,10 @@ from pz_agents.cli import app
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.imitation import recite_row
 from pz_agents.data.mixture import ORDERED, run_mixture
+from pz_agents.llm_rl.checks import check
+from pz_agents.llm_rl.collector import Player
 from pz_agents.rollout import Task
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.player import Player, check
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError, DataError
 
@@ -111,7 +112,7 @@ def test_questions_are_trained_on_the_rows_that_are_not_scored(sums):
     given = {"env": QUESTIONS_ENV, "env_kwargs": {"path": sums}, "steps": 1, "max_new_tokens": 1}
     paid = f"{__file__}:pay_by_id"
     player = Player(TrainSettings(**given, groups_per_step=20, group_size=2, reward_function=paid))
-    trained = player.pay(player.play(1))
+    trained = player.apply_reward_functions(player.play(1))
     assert all(item.steps[0].observation == f"Add {item.reward:.0f} and 1." for item in trained)
     scored = {item.task_id for item in player.play_held_out(range(10))}
     assert not scored & {item.task_id for item in trained}

@@ -23,7 +23,12 @@ import torch
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
+from pz_agents.cluster.engine import engine_model
+from pz_agents.cluster.fleet import Fleet
+from pz_agents.cluster.process_group import Group
 from pz_agents.errors import EngineMissing
+from pz_agents.llm_rl import modes
+from pz_agents.llm_rl.trainer import LanguageModelTrainer
 from pz_agents.models import load_model, parse_name
 from pz_agents.models.adapters import add_adapter, merged_state
 from pz_agents.models.protocol import GenerateRequest
@@ -33,10 +38,7 @@ from pz_agents.models.vllm import EngineSettings
 from pz_agents.rollout import ExperienceStore
 from pz_agents.runtime import LostError, Resources, connect, open_runtime
 from pz_agents.training import run
-from pz_agents.training.fleet import Fleet, engine_model
-from pz_agents.training.language_model import LanguageModelTrainer
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.ranks import Group
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
 
@@ -228,7 +230,7 @@ def settings(model: Path | str, **changes: Any) -> TrainSettings:
 def in_turn(micro, tmp_path_factory) -> Path:
     """A run of one process."""
     folder = tmp_path_factory.mktemp("in-turn")
-    run.train_both(settings(micro), folder)
+    modes.train_both(settings(micro), folder)
     return folder
 
 
@@ -256,7 +258,7 @@ def test_one_engine_of_three_workers_samples_what_one_process_samples(
 ):
     monkeypatch.delattr(TransformersModel, "generate")  # this process samples nothing
     chosen = settings(micro, runtime=runtime_name, workers=3, engines=1, weights="group")
-    run.train_both(chosen, tmp_path / "run")
+    modes.train_both(chosen, tmp_path / "run")
     assert "files" not in caplog.text
     last, expected = (
         read_metrics(path / "metrics.jsonl")[-1] for path in (tmp_path / "run", in_turn)
@@ -339,7 +341,7 @@ def test_who_asks_for_vllm_without_engines_is_told_of_them(tmp_path):
         settings("tiny", vllm_required=True)
     for engines in (0, 1):
         with pytest.raises(ConfigError, match="set `engines`: they sample with vLLM"):
-            run.train_both(settings("vllm:tiny", engines=engines), tmp_path)
+            modes.train_both(settings("vllm:tiny", engines=engines), tmp_path)
 
 
 # Weights through a group.
@@ -368,8 +370,8 @@ def test_a_tensor_larger_than_a_packet_travels_in_parts(monkeypatch):
 def test_every_bit_arrives_through_a_group_whatever_happens_to_its_engines(
     runtime, runtime_name, micro, weights, monkeypatch, caplog
 ):
-    monkeypatch.setattr("pz_agents.training.fleet.WORKER", "engine_toy:Idle")
-    monkeypatch.setattr("pz_agents.training.fleet.ENGINE", "fleet_toy:Told")
+    monkeypatch.setattr("pz_agents.cluster.fleet.WORKER", "engine_toy:Idle")
+    monkeypatch.setattr("pz_agents.cluster.engine_pool.ENGINE", "fleet_toy:Told")
     fleet = Fleet(settings(micro, runtime=runtime_name, engines=2, weights="group"), runtime)
     engines = fleet.handles[2:]
     adapted = load_model(str(micro))

@@ -16,8 +16,8 @@ from peft import LoraConfig
 from safetensors.torch import load_file
 from transformers import AutoModelForCausalLM, TrainerCallback
 
+from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
 from pz_agents.training import checkpoint
-from pz_agents.training.episode_trainer import EpisodeTrainer
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_envs.errors import ConfigError

@@ -29,6 +29,7 @@ from processes import wait_until_gone
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
+from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import load_model
 from pz_agents.models.remote import ModelHost, SharedModel, pack_files
 from pz_agents.rollout import EpisodeSpec, ExperienceStore, Limits, run_episodes
@@ -36,7 +37,7 @@ from pz_agents.runtime import LostError
 from pz_agents.sdk.loading import load_agent
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.run import train, train_both
+from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Action
 from pz_envs.errors import DataError, InfraError

@@ -28,11 +28,12 @@ import torch
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 from pz_agents import cli
+from pz_agents.cluster.fleet import Fleet
+from pz_agents.llm_rl import modes
 from pz_agents.models import load_model
 from pz_agents.rollout import ExperienceStore
 from pz_agents.runtime import open_runtime
-from pz_agents.training import checkpoint, run
-from pz_agents.training.fleet import Fleet
+from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
@@ -82,7 +83,7 @@ def _toy_fleet_and_one_thread():
 def in_turn(micro, tmp_path_factory) -> Path:
     """A run of one process."""
     folder = tmp_path_factory.mktemp("in-turn")
-    run.train_both(settings(micro), folder)
+    modes.train_both(settings(micro), folder)
     return folder
 
 
@@ -146,7 +147,7 @@ def test_workers_play_the_episodes_of_one_process_though_one_is_killed_in_an_epi
         train(settings(micro, **faulty), tmp_path / "run", on_progress=stop_after_the_first)
     mark.unlink()
     chosen = settings(micro, runtime=runtime_name, workers=2, **faulty)
-    run.train_both(chosen, tmp_path / "run")
+    modes.train_both(chosen, tmp_path / "run")
     assert mark.exists()
     assert caplog.text.count("another plays its share again") == 1
     same_episodes(in_turn, tmp_path / "run")
@@ -165,12 +166,12 @@ def test_workers_play_the_episodes_of_one_process_though_one_is_killed_in_an_epi
 def test_an_engine_that_dies_comes_back_with_the_weights_of_now(
     runtime_name, micro, in_turn, tmp_path, monkeypatch, caplog, fault
 ):
-    monkeypatch.setattr("pz_agents.training.fleet.ENGINE", f"fleet_toy:{fault}Engine")
+    monkeypatch.setattr("pz_agents.cluster.engine_pool.ENGINE", f"fleet_toy:{fault}Engine")
     mark = micro / fleet_toy.ENGINE_MARK
     mark.unlink(missing_ok=True)
     weights = "files" if fault == "HalfLoaded" else "group"
     chosen = settings(micro, runtime=runtime_name, workers=1, engines=1, weights=weights)
-    run.train_both(chosen, tmp_path / "run")
+    modes.train_both(chosen, tmp_path / "run")
     assert mark.exists()
     assert caplog.text.count("it is replaced") == 1
     same_episodes(in_turn, tmp_path / "run")
@@ -182,7 +183,7 @@ def test_an_engine_that_hangs_is_killed_at_its_time_limit_and_another_answers(
     runtime, micro, in_turn, tmp_path, monkeypatch
 ):
     # E19. The limit is as short as this only while the engine hangs: starting one takes longer.
-    limit, restarts = "pz_agents.training.fleet._CALL_SECONDS", []
+    limit, restarts = "pz_agents.cluster.engine_pool._CALL_SECONDS", []
     restart, mark = runtime.restart, micro / fleet_toy.ENGINE_MARK
     mark.unlink(missing_ok=True)
 
@@ -198,7 +199,7 @@ def test_an_engine_that_hangs_is_killed_at_its_time_limit_and_another_answers(
         restart(handle)
 
     monkeypatch.setattr(runtime, "restart", restarted)
-    monkeypatch.setattr("pz_agents.training.fleet.ENGINE", "fleet_toy:HangingEngine")
+    monkeypatch.setattr("pz_agents.cluster.engine_pool.ENGINE", "fleet_toy:HangingEngine")
     chosen = settings(micro, workers=1, engines=1)
     train(chosen, tmp_path / "run", fleet=Watched(chosen, runtime))
     (killed,) = restarts
@@ -241,7 +242,7 @@ def test_sigterm_while_ray_workers_play_leaves_a_checkpoint_and_the_same_command
                 os.kill(os.getpid(), signal.SIGTERM)
             return super().finished(seconds)
 
-    monkeypatch.setattr(run, "Fleet", Stopped)
+    monkeypatch.setattr("pz_agents.llm_rl.modes.Fleet", Stopped)
     chosen = settings(micro, runtime=ray_name, workers=1, save_every=3).model_dump(mode="json")
     (tmp_path / "run.json").write_text(json.dumps(chosen | {"out": str(tmp_path / "run")}))
     monkeypatch.setattr(sys, "argv", ["pz-agents", "train", "--config", str(tmp_path / "run.json")])
@@ -263,7 +264,7 @@ def test_one_step_ahead_among_failures_each_group_is_used_once_and_none_is_too_o
     mark = tmp_path / "mark"
     faulty = {"env_kwargs": {"fault": "die third", "mark": str(mark)}}
     chosen = settings(micro, runtime=runtime_name, workers=1, max_staleness=1, steps=4, **faulty)
-    run.train_both(chosen, tmp_path / "run")
+    modes.train_both(chosen, tmp_path / "run")
     assert mark.exists()
     lines = read_metrics(tmp_path / "run" / "metrics.jsonl")
     assert [line["step"] for line in lines] == [1, 2, 3, 4]
@@ -282,7 +283,7 @@ def test_a_worker_that_hangs_is_killed_and_its_share_played_by_another(
     runtime, micro, tmp_path, monkeypatch
 ):
     # E19.
-    monkeypatch.setattr("pz_agents.training.fleet.WORKER", "fleet_toy:HangingWorker")
+    monkeypatch.setattr("pz_agents.cluster.fleet.WORKER", "fleet_toy:HangingWorker")
     mark = {"mark": str(tmp_path / "mark")}
     fleet = Fleet(settings(micro, workers=2, env_kwargs=mark, worker_seconds=20.0), runtime)
     fleet.publish(lambda folder: (folder / "x").write_text("w"), version=0, step=0)
@@ -301,7 +302,7 @@ def test_workers_go_on_with_a_served_model_after_the_network_was_away(runtime, m
 
     for name in VARIABLES:
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setattr("pz_agents.training.fleet.WORKER", "fleet_toy:ClientWorker")
+    monkeypatch.setattr("pz_agents.cluster.fleet.WORKER", "fleet_toy:ClientWorker")
 
     def cut() -> None:
         before = proxy.passed
@@ -419,7 +420,7 @@ def test_two_thousand_episodes_of_workers_leave_no_memory_files_or_threads_behin
     runtime, monkeypatch
 ):
     # E30, without a model: what is looked at is what carries the episodes.
-    monkeypatch.setattr("pz_agents.training.fleet.WORKER", "fleet_toy:ClientWorker")
+    monkeypatch.setattr("pz_agents.cluster.fleet.WORKER", "fleet_toy:ClientWorker")
     chosen = settings("scripted:ab|abc", workers=2, groups_per_step=10, group_size=5)
     fleet, held = Fleet(chosen, runtime), []
     for number in range(1, 41):
@@ -472,13 +473,13 @@ def test_a_full_disk_and_a_damaged_checkpoint_under_ray_workers(
 
     with small_disk(disk):
         with pytest.raises(InfraError, match=r"disk of .* is full"):
-            run.train_both(chosen, disk / "run", on_progress=fill)
+            modes.train_both(chosen, disk / "run", on_progress=fill)
         filler.unlink()
         newest = checkpoint.newest(disk / "run" / "checkpoints")
         assert newest.name == "step_000002"
         damaged = newest / "optimizer" / "state.pt"
         damaged.write_bytes(damaged.read_bytes()[:-1])
-        run.train_both(chosen, disk / "run")
+        modes.train_both(chosen, disk / "run")
         assert "state.pt is not the file that was saved" in caplog.text
         same_episodes(in_turn, disk / "run")
         assert fleet_toy.weights_apart(in_turn, disk / "run") < 1e-5
@@ -496,7 +497,7 @@ def test_a_second_run_with_ray_workers_in_the_same_folder_is_refused(ray_name, m
         fleet = Fleet(chosen, runtime)
         with pytest.raises(InfraError, match=told):
             train(chosen, tmp_path, fleet=fleet)
-    run.train_both(settings(micro, runtime=ray_name, workers=1, steps=1), tmp_path)
+    modes.train_both(settings(micro, runtime=ray_name, workers=1, steps=1), tmp_path)
     each_group_was_used_once(tmp_path, steps=1)
 
 

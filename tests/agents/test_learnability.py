@@ -12,18 +12,18 @@ import torch
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
+from row_steps import take_row_steps
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
 from pz_agents.algorithms import ALGORITHMS, Algorithm, imitates, load_algorithm
 from pz_agents.algorithms.grpo import GRPO
+from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.reflection import Report
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.rollout.episode import KeptSlots
-from pz_agents.training.episode_trainer import EpisodeTrainer
-from pz_agents.training.policy import PolicyUpdater
 from pz_agents.training.settings import TrainSettings
 from tests.support.toy_envs import Bandit, Echo
 
@@ -94,9 +94,7 @@ def learn(
         partial(algorithm.loss, options=algorithm.defaults),
         reference,
     )
-    EpisodeTrainer.of_updater(learner, model.chat.tokenizer, folder).take_steps(
-        1, steps, collect, lambda step, metrics: True
-    )
+    take_row_steps(learner, 1, steps, collect, lambda step, metrics: True)
     kept.close()
     return success
 

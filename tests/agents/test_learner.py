@@ -14,6 +14,7 @@ import torch
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 import trl
+from row_steps import take_row_steps
 from tokenizers import Tokenizer
 from tokenizers.models import WordLevel
 from transformers import (
@@ -27,9 +28,8 @@ from pz_agents.algorithms import grpo, load_algorithm
 from pz_agents.algorithms.losses import Loss
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.errors import ModelError
-from pz_agents.training import episode_trainer
-from pz_agents.training.episode_trainer import EpisodeTrainer
-from pz_agents.training.policy import PolicyUpdater
+from pz_agents.learner.policy import PolicyUpdater
+from pz_agents.llm_rl import episode_trainer, trl_arguments
 from pz_agents.training.settings import TrainSettings
 
 VOCABULARY = 16
@@ -141,9 +141,7 @@ def learn(model, rows_by_step, tmp_path, *, loss=None, **changes):
         seen.append(dict(metrics))
         return True
 
-    EpisodeTrainer.of_updater(learner, tokenizer(), tmp_path).take_steps(
-        1, len(rows_by_step), lambda step: rows_by_step[step - 1], after_step
-    )
+    take_row_steps(learner, 1, len(rows_by_step), lambda step: rows_by_step[step - 1], after_step)
     return learner, seen
 
 
@@ -156,7 +154,7 @@ def assert_same(left, right):
 
 
 def test_trl_still_has_every_name_and_argument_we_rely_on():
-    say = "TRL {} changed {}; adapt pz_agents/training/episode_trainer.py and pin the version."
+    say = "TRL {} changed {}; adapt pz_agents/llm_rl/episode_trainer.py and pin the version."
 
     def arguments_of(name):
         method = getattr(trl.GRPOTrainer, name, None)
@@ -195,7 +193,7 @@ def test_trl_still_has_every_name_and_argument_we_rely_on():
     source = inspect.getsource(episode_trainer._loop_arguments)
     names = re.findall(r"^ {12}(\w+)=", source, re.MULTILINE)
     assert {"max_steps", "steps_per_generation", "num_generations", "beta"} <= set(names)
-    read = (episode_trainer._SETTINGS, episode_trainer._OPTIONS, episode_trainer._OTHERS)
+    read = (trl_arguments._SETTINGS, trl_arguments._OPTIONS, trl_arguments._OTHERS)
     for name in (*names, *(name for table in read for name in table)):
         assert name in fields, say.format(trl.__version__, f"GRPOConfig.{name}")
     source = inspect.getsource(trl.GRPOTrainer._compute_loss)
@@ -328,10 +326,10 @@ def test_an_update_that_is_not_finite_is_skipped_and_changes_no_bit(tmp_path, po
     states = []
 
     class Watching(PolicyUpdater):
-        def before_update(self):
+        def clip_and_set_lr(self):
             moments = copy.deepcopy(self.optimizer.state_dict()["state"])
             states.append((weights(self.module), moments))
-            return super().before_update()
+            return super().clip_and_set_lr()
 
     model = micro_model()
     rows = rows_for(model)
@@ -342,9 +340,7 @@ def test_an_update_that_is_not_finite_is_skipped_and_changes_no_bit(tmp_path, po
         metrics.append(values)
         return True
 
-    EpisodeTrainer.of_updater(learner, tokenizer(), tmp_path).take_steps(
-        1, 3, lambda step: rows, after_step
-    )
+    take_row_steps(learner, 1, 3, lambda step: rows, after_step)
     assert (learner.updates, learner.skipped) == (2, 1)
     assert_same(states[1][0], states[2][0])
     assert states[1][1].keys() == states[2][1].keys() != set()
@@ -395,9 +391,7 @@ def test_momentum_does_not_move_weights_in_a_step_without_rows(tmp_path):
         return rows if step == 1 else []
 
     learner = PolicyUpdater(model, settings(), loss_of())
-    EpisodeTrainer.of_updater(learner, tokenizer(), tmp_path).take_steps(
-        1, 2, collect, lambda step, metrics: True
-    )
+    take_row_steps(learner, 1, 2, collect, lambda step, metrics: True)
     assert_same(after_first[1], weights(model))
 
 
@@ -409,18 +403,14 @@ def test_a_run_stops_when_told_and_goes_on_bit_for_bit(tmp_path):
 
     halved = micro_model()
     first = PolicyUpdater(halved, settings(**changes), loss_of())
-    EpisodeTrainer.of_updater(first, tokenizer(), tmp_path).take_steps(
-        1, 4, lambda step: steps[step - 1], lambda step, metrics: step < 2
-    )
+    take_row_steps(first, 1, 4, lambda step: steps[step - 1], lambda step, metrics: step < 2)
     assert first.updates == 2
 
     resumed = micro_model(seed=1)
     resumed.load_state_dict(halved.state_dict())
     second = PolicyUpdater(resumed, settings(**changes), loss_of())
     second.load_state(first.state(), first.optimizer.state_dict())
-    EpisodeTrainer.of_updater(second, tokenizer(), tmp_path).take_steps(
-        3, 4, lambda step: steps[step - 1], lambda step, metrics: True
-    )
+    take_row_steps(second, 3, 4, lambda step: steps[step - 1], lambda step, metrics: True)
     assert_same(weights(straight), weights(resumed))
 
 

@@ -23,13 +23,13 @@ from tiny_recipe import tiny_tokenizer
 from transformers import AutoModelForCausalLM
 
 from pz_agents.errors import ModelError
+from pz_agents.learner.devices import autocast_type
+from pz_agents.learner.policy import PolicyUpdater
+from pz_agents.llm_rl.collector import Player
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.adapters import add_adapter, has_adapter, merged_state, without_adapter
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.training.player import Player
-from pz_agents.training.policy import PolicyUpdater
 from pz_agents.training.settings import TrainSettings
-from pz_agents.training.update import autocast_type
 from pz_envs.errors import ConfigError
 
 pytestmark = pytest.mark.timeout(120)
@@ -61,7 +61,7 @@ def test_only_the_adapter_learns_and_the_first_pass_is_on_policy(folder):
     one = updater(policy.network, lora_rank=4)
     step = one.step_rows(rows)
     one.accumulate(step)
-    metrics = one.before_update()
+    metrics = one.clip_and_set_lr()
     one.optimizer.step()
     assert metrics["engine_gap"] <= 1e-5
     trained = sum(p.numel() for p in policy.network.parameters() if p.requires_grad)
@@ -82,7 +82,7 @@ def taught(folder, **changes) -> tuple[TransformersModel, PolicyUpdater]:
     one = updater(policy.network, lora_rank=4, learning_rate=0.05, **changes)
     for seed in range(2):
         one.accumulate(one.step_rows(own_log_probs(policy.network, random_rows(seed=seed))))
-        one.before_update()
+        one.clip_and_set_lr()
         one.optimizer.step()
         policy.network.zero_grad()
     return policy, one
@@ -134,7 +134,7 @@ def test_learning_goes_on_from_a_saved_adapter_bit_for_bit(folder, tmp_path):
     other.load_state(one.state(), copy.deepcopy(one.optimizer.state_dict()))
     for each in (one, other):
         each.accumulate(each.step_rows(rows))
-        each.before_update()
+        each.clip_and_set_lr()
         each.optimizer.step()
     left, right = policy.network.state_dict(), again.network.state_dict()
     assert left.keys() == right.keys()
@@ -149,7 +149,7 @@ def test_the_module_without_its_adapter_can_be_the_reference(folder):
     for reference in (policy.network, start):
         one = updater(policy.network, loss=loss_of(beta=0.5), reference=reference)
         one.accumulate(one.step_rows(rows))
-        found.append((gradients(policy.network), one.before_update()["kl"]))
+        found.append((gradients(policy.network), one.clip_and_set_lr()["kl"]))
         policy.network.zero_grad()
     assert found[0][1] > 1e-4
     assert found[0][1] == pytest.approx(found[1][1], rel=1e-4)
@@ -187,7 +187,7 @@ def test_bfloat16_products_leave_weights_log_probs_and_loss_in_float32():
         module = network()
         one = updater(module, precision=precision)
         value = one.accumulate(one.step_rows(rows))
-        found[precision] = (value, gradients(module), one.before_update())
+        found[precision] = (value, gradients(module), one.clip_and_set_lr())
         assert {p.dtype for p in module.parameters()} == {torch.float32}
         assert value.dtype == found[precision][1].dtype == torch.float32
     exact, rough = found["float32"], found["bfloat16"]
@@ -213,7 +213,7 @@ def test_a_sampler_with_bfloat16_products_agrees_with_such_a_learner(folder):
         advantages=mask.astype(np.float32),
     )
     one.accumulate(one.step_rows([row]))
-    assert one.before_update()["engine_gap"] < 0.05
+    assert one.clip_and_set_lr()["engine_gap"] < 0.05
 
 
 def test_weights_in_bfloat16_are_trained_in_float32_and_an_adapters_base_stays():

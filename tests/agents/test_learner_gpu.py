@@ -12,7 +12,7 @@ from transformers import Qwen2Config, Qwen2ForCausalLM
 
 from pz_agents.algorithms import grpo
 from pz_agents.algorithms.rows import TrainRow
-from pz_agents.training.policy import PolicyUpdater
+from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.training.settings import TrainSettings
 
 pytestmark = [
@@ -82,7 +82,7 @@ def test_a_step_of_a_model_of_a_billion_weights_moves_what_is_trained(rank):
     torch.cuda.reset_peak_memory_stats()
     for _ in range(2):
         one.accumulate(step)
-        metrics = one.before_update()
+        metrics = one.clip_and_set_lr()
         one.optimizer.step()
         module.zero_grad(set_to_none=True)
     assert one.updates == 2
@@ -108,4 +108,4 @@ def test_out_of_memory_on_the_gpu_halves_the_micro_batches():
         torch.cuda.set_per_process_memory_fraction(1.0)
     assert one.out_of_memory >= 1
     assert one.budget < 16 * 1024
-    assert np.isfinite(one.before_update()["grad_norm"])
+    assert np.isfinite(one.clip_and_set_lr()["grad_norm"])

@@ -6,12 +6,12 @@ import pytest
 import torch
 import transformers
 from learner_cases import loss_of, own_log_probs, random_rows, settings
-from tiny_recipe import tiny_tokenizer
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
-from pz_agents.training.episode_trainer import EpisodeTrainer
-from pz_agents.training.policy import PolicyUpdater
+from row_steps import take_row_steps
+
+from pz_agents.learner.policy import PolicyUpdater
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -72,17 +72,15 @@ def test_the_learner_has_the_samplers_log_probs_in_networks_with_noise(tmp_path,
         steps.append(metrics)
         return True
 
-    update = learner.before_update
+    update = learner.clip_and_set_lr
 
-    def before_update():
+    def clip_and_set_lr():
         trained = [p for p in module.parameters() if p.requires_grad]
         gradients.append(torch.cat([p.grad.flatten() for p in trained]))
         return update()
 
-    learner.before_update = before_update
-    EpisodeTrainer.of_updater(learner, tiny_tokenizer(64), tmp_path).take_steps(
-        1, 2, lambda step: rows, after_step
-    )
+    learner.clip_and_set_lr = clip_and_set_lr
+    take_row_steps(learner, 1, 2, lambda step: rows, after_step)
     assert len(steps) == 2
     for metrics in steps:
         assert metrics["engine_gap"] <= 1e-5

@@ -28,12 +28,12 @@ from pz_agents.algorithms.losses import (
 )
 from pz_agents.algorithms.rows import TrainRow, rows_of
 from pz_agents.errors import ModelError
+from pz_agents.learner.batching import micro_batches
+from pz_agents.learner.memory import advice
+from pz_agents.learner.policy import group_numbers, log_probs_of, micro_batch
 from pz_agents.models.architecture import head_is_plain
-from pz_agents.training.memory import advice
-from pz_agents.training.policy import group_numbers, log_probs_of, micro_batch
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings, algorithm_options
-from pz_agents.training.update import micro_batches
 from pz_agents.types import Sample, Step, Trajectory
 from pz_envs.errors import ConfigError
 
@@ -121,7 +121,7 @@ def test_loss_and_gradient_do_not_depend_on_micro_batches_or_the_order_of_rows(a
         )
         values.append(one.accumulate(one.step_rows(rows[::order])))
         found.append(gradients(module))
-        figures.append(one.before_update())
+        figures.append(one.clip_and_set_lr())
         module.zero_grad()
     assert [f["micro_batches"] for f in figures][:2] == [1, 24]
     assert figures[0]["padding"] > figures[3]["padding"] > figures[1]["padding"] == 0
@@ -166,7 +166,7 @@ def test_junk_off_the_mask_and_ids_behind_a_row_change_no_bit(monkeypatch, junk)
     for spoil in (False, True):
         module = network()
         if spoil:
-            monkeypatch.setattr("pz_agents.training.policy.micro_batch", spoiled)
+            monkeypatch.setattr("pz_agents.learner.policy.micro_batch", spoiled)
         one = updater(
             module,
             reference=network(1),
@@ -217,7 +217,7 @@ def test_an_architecture_that_caps_its_logits_gets_all_of_them():
     rows = own_log_probs(module, random_rows())
     one = updater(module, max_tokens_per_microbatch=30)
     one.accumulate(one.step_rows(rows))
-    assert one.before_update()["engine_gap"] <= 1e-5
+    assert one.clip_and_set_lr()["engine_gap"] <= 1e-5
 
 
 # Memory
@@ -256,7 +256,7 @@ def test_out_of_memory_halves_the_micro_batches_and_changes_no_bit_of_the_result
             Memory(module, limit, backward=backward)
         one = updater(module, max_tokens_per_microbatch=budget)
         value = one.accumulate(one.step_rows(rows))
-        metrics = one.before_update()
+        metrics = one.clip_and_set_lr()
         found.append((value, gradients(module), metrics["micro_batches"], metrics["loss"]))
         assert one.out_of_memory == (2 if limit else 0)
         assert one.budget == 20
@@ -316,11 +316,11 @@ def test_logits_in_chunks_give_the_same_gradients_and_are_not_kept(monkeypatch):
         ):
             one.accumulate(one.step_rows(random_rows()))
         kept = any(module.config.vocab_size in shape for shape in shapes)
-        return gradients(module), one.before_update(), kept
+        return gradients(module), one.clip_and_set_lr(), kept
 
     wanted, expected, kept = learn()
     assert kept
-    monkeypatch.setattr("pz_agents.training.policy.LOGITS", 2000)
+    monkeypatch.setattr("pz_agents.learner.policy.LOGITS", 2000)
     found, metrics, kept = learn()
     assert not kept
     torch.testing.assert_close(found, wanted, atol=1e-6, rtol=0)
@@ -379,7 +379,7 @@ def test_a_correction_weighs_each_token_and_takes_the_ratio_to_the_learners_own(
     rows = shifted(own)
     one = updater(module, correction=how, max_tokens_per_microbatch=30)
     value = one.accumulate(one.step_rows(rows))
-    found, metrics = gradients(module), one.before_update()
+    found, metrics = gradients(module), one.clip_and_set_lr()
 
     module.zero_grad()
     batch, learner = whole(rows), whole(own).log_probs
@@ -402,7 +402,7 @@ def test_how_far_the_sampler_was_is_measured_before_anything_is_cut():
     rows = shifted(own)
     one = updater(module, max_tokens_per_microbatch=30)
     one.accumulate(one.step_rows(rows))
-    metrics = one.step_metrics([one.before_update()])
+    metrics = one.step_metrics([one.clip_and_set_lr()])
     batch, learner = whole(rows), whole(own).log_probs
     moved = (learner - batch.log_probs)[batch.mask]
     assert metrics["mismatch_max_ratio"] == pytest.approx(float(moved.abs().max().exp()), rel=1e-4)
@@ -423,7 +423,7 @@ def test_later_passes_are_compared_with_the_weights_of_the_first():
     ratios = []
     for _ in range(2):
         one.accumulate(step)
-        ratios.append(one.before_update()["ratio"])
+        ratios.append(one.clip_and_set_lr()["ratio"])
         one.optimizer.step()
         module.zero_grad()
     assert ratios[0] == pytest.approx(1.0, abs=1e-5)
@@ -473,7 +473,7 @@ def test_kl_in_the_reward_takes_off_what_each_episode_moved_from_the_reference()
         abs=1e-4,
     )
     tokens = sum(int(row.mask.sum()) for row in here)
-    assert one.kl_figures == {"kl": pytest.approx(sum(moved) / tokens), "kl_weight": 0.25}
+    assert one.kl_metrics == {"kl": pytest.approx(sum(moved) / tokens), "kl_weight": 0.25}
     assert one.step_rows(rows).reference is None
 
 
@@ -538,7 +538,7 @@ def test_rows_far_from_what_sampled_them_are_left_out_with_a_correction_too():
     for correction in ("none", "seq_truncate"):
         one = updater(module, loss=loss_of(off_policy_delta=0.05), correction=correction)
         one.accumulate(one.step_rows(rows))
-        assert one.before_update()["off_policy"] == pytest.approx(1.0)
+        assert one.clip_and_set_lr()["off_policy"] == pytest.approx(1.0)
 
 
 def test_kl_in_the_reward_and_in_the_loss_is_refused():

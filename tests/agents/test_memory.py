@@ -10,8 +10,7 @@ from memory import KL, PPO, Case, make_updaters, measure, update, write_case
 from transformers import GPT2Config
 
 from pz_agents.errors import WrongModelError
-from pz_agents.models import load_model
-from pz_agents.training.memory import (
+from pz_agents.learner.memory import (
     SHAPES,
     Machine,
     Shape,
@@ -23,6 +22,7 @@ from pz_agents.training.memory import (
     plan_text,
     shape_of,
 )
+from pz_agents.models import load_model
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
 

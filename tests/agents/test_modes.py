@@ -21,12 +21,14 @@ import torch
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 
+from pz_agents.llm_rl.collector import Player
+from pz_agents.llm_rl.modes import explore, train_both
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.store import encode
 from pz_agents.training import checkpoint
+from pz_agents.training.loading import read_settings
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.player import Player
-from pz_agents.training.run import explore, read_settings, train, train_both
+from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
 from pz_envs import catalog
 from pz_envs.errors import ConfigError
@@ -282,7 +284,7 @@ folder = Path(folder)
 spec = importlib.util.spec_from_file_location("tests.agents.test_modes", source)
 toy = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
 spec.loader.exec_module(toy)
-import pz_agents.training.episode_trainer
+import pz_agents.llm_rl.episode_trainer
 from pz_agents.training.run import train_only
 chosen = toy.settings(model)
 

@@ -12,10 +12,10 @@ import time
 import fleet_toy
 import pytest
 
-from pz_agents.priorzero import ppo
-from pz_agents.priorzero.ppo import PpoSettings
+from pz_agents.cluster.placement import rank_count, reserve_resources, resources_of
+from pz_agents.priorzero import ppo_engines
+from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.runtime import Resources, open_runtime
-from pz_agents.training.fleet import rank_count, resources_of, take_places
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
 
@@ -41,7 +41,7 @@ def probe(tmp_path_factory):
     (folder / "pz_places_probe.py").write_text(PROBE)
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(str(folder))
-        patch.setattr(ppo, "ENGINE", FACTORY)
+        patch.setattr("pz_agents.priorzero.ppo_engines.ENGINE", FACTORY)
         yield
 
 
@@ -70,7 +70,7 @@ def of_fleet(**changes):
 
 def seen_by_engines(settings, runtime, resources):
     """Return what engines of priorzero-ppo see, and which processes they are after a restart."""
-    engines = ppo.start_engines(settings, "tiny", runtime, resources)
+    engines = ppo_engines.start_engines(settings, "tiny", runtime, resources)
     handles = engines.handles
     before = [runtime.call(handle, "gpus").result() for handle in handles]
     runtime.restart(handles[-1])
@@ -87,7 +87,7 @@ def seen(settings, kind, count, runtime):
 def test_on_a_cluster_the_hybrids_engine_is_on_another_gpu_than_the_learner(cluster):
     chosen = of_hybrid(runtime="ray", vllm_num_engines=1)
     with contextlib.closing(open_runtime("ray")) as runtime:
-        resources = ppo.reserve_devices(chosen, runtime)
+        resources = ppo_engines.reserve_devices(chosen, runtime)
         mine = os.environ["CUDA_VISIBLE_DEVICES"]
         assert sorted([mine, *seen_by_engines(chosen, runtime, resources)]) == ["0", "1"]
         assert os.environ["CUDA_VISIBLE_DEVICES"] == mine
@@ -97,7 +97,7 @@ def test_on_a_cluster_the_hybrids_engine_is_on_another_gpu_than_the_learner(clus
 def test_on_a_cluster_the_hybrids_engines_share_each_its_own_gpu(cluster):
     chosen = of_hybrid(runtime="ray", vllm_num_engines=2, colocate_all=True)
     with contextlib.closing(open_runtime("ray")) as runtime:
-        found = seen_by_engines(chosen, runtime, ppo.reserve_devices(chosen, runtime))
+        found = seen_by_engines(chosen, runtime, ppo_engines.reserve_devices(chosen, runtime))
         assert sorted(found) == ["0", "1"]
         assert found[0] == os.environ["CUDA_VISIBLE_DEVICES"]
 
@@ -106,7 +106,7 @@ def test_a_learner_alone_is_not_where_a_fleets_engine_is(cluster, monkeypatch):
     monkeypatch.setattr("torch.cuda.device_count", lambda: 2)
     chosen = of_fleet(runtime="ray", engines=1, workers=1, resources={"engine": {"gpus": 1}})
     with contextlib.closing(open_runtime("ray")) as runtime:
-        take_places(chosen, runtime)
+        reserve_resources(chosen, runtime)
         found = seen(chosen, "engine", 1, runtime)
         assert sorted([os.environ["CUDA_VISIBLE_DEVICES"], *found]) == ["0", "1"]
 
@@ -118,24 +118,29 @@ def test_more_gpus_than_a_cluster_has_free_are_refused_before_anything_waits(clu
         with pytest.raises(
             ConfigError, match=r"8 GPUs \(learner 2, engines 6.* 2 of the cluster's 2"
         ):
-            take_places(of_fleet(engines=6, learner_ranks=2, **given), runtime)
+            reserve_resources(of_fleet(engines=6, learner_ranks=2, **given), runtime)
         runtime.reserve(1, Resources(0.0, 1.0), 0.0)
         while runtime.free_gpus(0) > 1:
             time.sleep(0.05)
         monkeypatch.setattr("pz_agents.runtime.ray._RELEASE_SECONDS", 0.0)
         with pytest.raises(ConfigError, match=r"takes 2 GPUs .* 1 of the cluster's 2 are free"):
-            take_places(of_fleet(engines=2, learner_ranks=2, colocate_all=True, **given), runtime)
+            reserve_resources(
+                of_fleet(engines=2, learner_ranks=2, colocate_all=True, **given), runtime
+            )
 
 
 def test_on_one_machine_the_hybrids_engines_have_the_gpus_behind_the_learners(three):
     with contextlib.closing(open_runtime("local", cpus=2)) as runtime:
         apart = of_hybrid(vllm_num_engines=2)
-        assert seen_by_engines(apart, runtime, ppo.reserve_devices(apart, runtime)) == ["5", "6"]
+        assert seen_by_engines(apart, runtime, ppo_engines.reserve_devices(apart, runtime)) == [
+            "5",
+            "6",
+        ]
         together = of_hybrid(vllm_num_engines=3, colocate_all=True)
-        resources = ppo.reserve_devices(together, runtime)
+        resources = ppo_engines.reserve_devices(together, runtime)
         assert seen_by_engines(together, runtime, resources) == ["4", "5", "6"]
         with pytest.raises(ConfigError, match="4 GPUs, and runtime local has 3; set engines"):
-            ppo.reserve_devices(of_hybrid(vllm_num_engines=3), runtime)
+            ppo_engines.reserve_devices(of_hybrid(vllm_num_engines=3), runtime)
 
 
 def test_on_one_machine_ranks_come_first_and_then_engines(three):

@@ -11,17 +11,17 @@ import torch
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
+from row_steps import take_row_steps
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
 from pz_agents.algorithms.ppo import PPO, Options
+from pz_agents.learner.critic import Critic
+from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.rollout.episode import KeptSlots
-from pz_agents.training.critic import Critic
-from pz_agents.training.episode_trainer import EpisodeTrainer
-from pz_agents.training.policy import PolicyUpdater
 from pz_agents.training.settings import TrainSettings
 from tests.support.toy_envs import Bandit, Echo
 
@@ -82,9 +82,7 @@ def learn(make_env, folder, *, steps, seed=0, turns=1, change=as_played):
 
     loss = partial(PPO.loss, options=options)
     learner = PolicyUpdater(model.network, settings, loss)
-    EpisodeTrainer.of_updater(learner, model.chat.tokenizer, folder).take_steps(
-        1, steps, collect, lambda step, metrics: True
-    )
+    take_row_steps(learner, 1, steps, collect, lambda step, metrics: True)
     kept.close()
     return success, explained
 

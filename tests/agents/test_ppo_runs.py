@@ -20,12 +20,12 @@ from transformers import AutoModelForCausalLM, AutoModelForSequenceClassificatio
 from pz_agents.algorithms import load_algorithm, ppo
 from pz_agents.algorithms.rows import rows_of
 from pz_agents.errors import ModelError
+from pz_agents.learner.critic import Critic, classifier
+from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.models import load_model
 from pz_agents.rollout import ExperienceStore
 from pz_agents.training import checkpoint
-from pz_agents.training.critic import Critic, classifier
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.policy import PolicyUpdater
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
 from pz_envs.textenv import Outcome, TextEnv
@@ -253,7 +253,7 @@ def test_memory_that_runs_out_changes_nothing_but_the_micro_batches(policy, monk
     returns, found = returns_for(rows), []
     for fails in (False, True):
         critic = critic_of(policy, critic_update_steps=1)
-        share, calls = critic.share, []
+        share, calls = critic.microbatch_loss, []
 
         def failing(step, numbers, share=share, calls=calls, fails=fails):
             calls.append(len(numbers))
@@ -261,7 +261,7 @@ def test_memory_that_runs_out_changes_nothing_but_the_micro_batches(policy, monk
                 raise torch.OutOfMemoryError
             return share(step, numbers)
 
-        monkeypatch.setattr(critic, "share", failing)
+        monkeypatch.setattr(critic, "microbatch_loss", failing)
         found.append(critic.learn(rows, critic.values(rows), returns)["critic_grad_norm"])
     assert critic.out_of_memory > 0
     assert found[1] == pytest.approx(found[0], rel=1e-5)
@@ -351,7 +351,7 @@ def test_the_weight_of_the_kl_is_steered_and_saved(learner, paid_rows):
     mean = total / sum(int(row.mask.sum()) for row in paid_rows)
     learner.with_kl_in_token_rewards(paid_rows, 6)
     change = 0.2 if mean > 0 else -0.2
-    assert learner.kl_figures == {"kl": pytest.approx(mean), "kl_weight": 0.5}  # before the step
+    assert learner.kl_metrics == {"kl": pytest.approx(mean), "kl_weight": 0.5}  # before the step
     assert learner.kl_weight == pytest.approx(0.5 * (1 + change * 6 / 60))
     assert json.loads(json.dumps(learner.state()))["kl_weight"] == learner.kl_weight
 
@@ -371,7 +371,7 @@ def test_a_mini_batch_has_the_gradient_of_its_rows_alone(policy):
     step = whole.step_rows(rows)
     assert sorted(len(part) for part in step.minibatches) == [2, 3]
     for _ in range(4):  # a later pass over the same mini-batches
-        numbers = step.numbers
+        numbers = step.indices
         alone = updater()
         expected = alone.accumulate(alone.step_rows([rows[number] for number in numbers]))
         whole.module.zero_grad()

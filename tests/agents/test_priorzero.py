@@ -11,15 +11,11 @@ import torch
 from safetensors.torch import load_file
 
 from pz_agents.models import load_model
-from pz_agents.priorzero import trainer as phases
-from pz_agents.priorzero.agent import Actor, PriorZeroAgent, UniZeroAgent, policy_folder
+from pz_agents.priorzero import phases
+from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, Moment
-from pz_agents.priorzero.settings import (
-    LanguageLearnerSettings,
-    PriorZeroSettings,
-    UniZeroSettings,
-)
+from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
+from pz_agents.priorzero.settings import LanguageLearnerSettings, PriorZeroSettings
 from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
@@ -28,6 +24,11 @@ from pz_agents.search.planner import Planner, mix_prior
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import last_evaluation, read_metrics
 from pz_agents.training.run import train
+from pz_agents.unizero.actor import Actor
+from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.policy_files import policy_folder
+from pz_agents.unizero.root_prior import PriorInput
+from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.texts import FrozenEncoder, Texts
@@ -90,7 +91,7 @@ def guide(micro, tmp_path_factory):
     lessons, past = [], ()
     for room, right in zip(ROOMS, House.right, strict=False):
         seen = f"You are in the {room}."
-        prefix = prior.prefix(Moment(seen, "", COMMANDS, past))
+        prefix = prior.prefix(PriorInput(seen, "", COMMANDS, past))
         lessons.append(prior.decision(prefix, COMMANDS, np.eye(4)[right], right, 0.0))
         past = (*past, (seen, COMMANDS[right], 1.0))
     for _ in range(80):
@@ -156,7 +157,7 @@ def test_the_searched_root_prior_is_the_mix_to_the_last_bit(guide, monkeypatch, 
     positions = positions_of(actor)
     actor.choose(positions, [np.random.default_rng(n) for n in range(2)])
     prior = LanguagePrior(load_model(str(guide)), given.language)
-    said = prior.judge([each.moment for each in positions])
+    said = prior.score_actions([each.moment for each in positions])
     mixed = [mix_prior(w, o.scores, given.root) for w, o in zip(worlds, said, strict=True)]
     assert np.array_equal(searched[0], np.concatenate(mixed))
     assert not np.array_equal(mixed[0], worlds[0])

@@ -25,16 +25,12 @@ from pz_agents.models.architecture import (
 )
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.priorzero.language import LanguageLearner, normalised
-from pz_agents.priorzero.prior import (
-    Decision,
-    LanguagePrior,
-    LanguageSettings,
-    Moment,
-    make_prior,
-)
+from pz_agents.priorzero.advantages import normalised
+from pz_agents.priorzero.language import LanguageLearner
+from pz_agents.priorzero.prior import Decision, LanguagePrior, LanguageSettings, make_prior
 from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_agents.search.planner import softmax
+from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.datasets import find_file
 
 pytestmark = pytest.mark.timeout(240)
@@ -89,7 +85,7 @@ def decisions(model, *, seed: int = 0, count: int = 8) -> list[Decision]:
     made = []
     for number in range(count):
         observation, commands = STATES[number % len(STATES)]
-        moment = Moment(f"{observation} {number}", "", commands)
+        moment = PriorInput(f"{observation} {number}", "", commands)
         visits = random.integers(0, 9, len(commands)) + np.eye(len(commands))[0]
         played = int(random.integers(len(commands)))
         advantage = float(random.normal())
@@ -169,7 +165,7 @@ def test_the_learners_loss_is_that_of_the_prior_that_plays(folder, reduction, te
     expected, agreed = [], []
     for number, each in enumerate(lessons):
         observation, commands = STATES[number % len(STATES)]
-        (opinion,) = prior.judge([Moment(f"{observation} {number}", "", commands)])
+        (opinion,) = prior.score_actions([PriorInput(f"{observation} {number}", "", commands)])
         shares = each.visits / each.visits.sum()
         policy = softmax(opinion.scores, temperature)
         expected.append(-(shares * np.log(policy)).sum())
@@ -185,7 +181,7 @@ def test_a_ranked_list_is_imitated_token_by_token(folder):
     model = fresh(folder)
     prior = make_prior(model, LanguageSettings(kind="generate", max_new_tokens=40))
     observation, commands = STATES[0]
-    prefix = prior.prefix(Moment(observation, "", commands))
+    prefix = prior.prefix(PriorInput(observation, "", commands))
     lesson = prior.decision(prefix, commands, np.array([2.0, 0.0, 7.0]), 2, 0.0)
     expected = -model.score(prefix, [lesson.ranking])[0].mean()
     figures = learner(model, microbatch=1).learn([lesson])
@@ -457,11 +453,11 @@ def test_a_resumed_learner_goes_on_bit_for_bit(folder, tmp_path, rank):
 def test_what_plays_plays_with_the_new_weights(folder):
     model = fresh(folder)
     prior = LanguagePrior(model, LanguageSettings())
-    moment = Moment(*STATES[0][:1], "", STATES[0][1])
-    before = prior.judge([moment])[0].scores
+    moment = PriorInput(*STATES[0][:1], "", STATES[0][1])
+    before = prior.score_actions([moment])[0].scores
     learner(model).learn(decisions(model))
     assert model.version == 1
-    assert np.abs(prior.judge([moment])[0].scores - before).max() > 1e-4
+    assert np.abs(prior.score_actions([moment])[0].scores - before).max() > 1e-4
 
 
 # Learning
@@ -507,7 +503,7 @@ def invented_lessons(seed: int, count: int) -> list[Lesson]:
         commands = (f"go {way}", f"take {thing}")
         if random.random() < 0.5:
             commands = commands[::-1]
-        moment = Moment(f"A place. You see a {thing} here.", "", commands)
+        moment = PriorInput(f"A place. You see a {thing} here.", "", commands)
         lessons.append(Lesson(moment, commands.index(f"take {thing}")))
     return lessons
 

@@ -13,14 +13,10 @@ from pz_agents.errors import EngineMissing, ModelError
 from pz_agents.models import load_model
 from pz_agents.models.remote import pack_files
 from pz_agents.models.scripted import ScriptedModel
-from pz_agents.priorzero import trainer as phases
-from pz_agents.priorzero.ppo import (
-    Engine,
-    PpoSettings,
-    reply_figures,
-    reserve_devices,
-)
-from pz_agents.priorzero.prior import Moment
+from pz_agents.priorzero import phases
+from pz_agents.priorzero.ppo_engines import Engine, reserve_devices
+from pz_agents.priorzero.ppo_learner import reply_metrics
+from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.priorzero.trials import (
     Answer,
     AnswerPrior,
@@ -30,6 +26,7 @@ from pz_agents.priorzero.trials import (
     reward_terms,
 )
 from pz_agents.runtime import open_runtime
+from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError, DataError
 from tests.support.house import DOORS, HOUSE
@@ -135,7 +132,7 @@ def test_debug_mode_is_the_preset_where_none_is_named(monkeypatch):
 
 
 def test_more_engines_than_there_are_cores_are_refused(monkeypatch):
-    monkeypatch.setattr("pz_agents.priorzero.ppo.local_devices", list)
+    monkeypatch.setattr("pz_agents.priorzero.ppo_engines.local_devices", list)
     engines = {"vllm_num_engines": 2}
     with contextlib.closing(open_runtime("local", cpus=2)) as runtime:
         with pytest.raises(ConfigError, match="3 cores, and runtime local has 2; set engines"):
@@ -144,10 +141,10 @@ def test_more_engines_than_there_are_cores_are_refused(monkeypatch):
 
 
 def test_vllm_is_demanded_of_engines_alone(monkeypatch):
-    monkeypatch.setattr("pz_agents.priorzero.ppo.vllm.available", lambda: False)
+    monkeypatch.setattr("pz_agents.models.vllm.available", lambda: False)
     with pytest.raises(EngineMissing, match="pip install"):
         settings(vllm_required=True)
-    monkeypatch.setattr("pz_agents.priorzero.ppo.vllm.available", lambda: True)
+    monkeypatch.setattr("pz_agents.models.vllm.available", lambda: True)
     with pytest.raises(ConfigError, match="engines is 0"):
         settings(vllm_required=True)
 
@@ -241,7 +238,7 @@ def test_the_world_models_share_of_all_updates_is_what_was_asked_for(ratio, crit
 
 # Prompts and replies.
 
-MOMENT = Moment(
+MOMENT = PriorInput(
     "A street.\n", "Play well.", LIST, (("A hall.", "go east", 0.0), ("A door.", "open door", 5.0))
 )
 
@@ -345,11 +342,11 @@ def test_a_reply_ends_with_its_first_stop_and_keeps_its_ids_and_log_probs():
 def test_the_prior_scores_answers_behind_the_prompt_that_is_trained(micro):
     model = load_model(str(micro))
     prior = AnswerPrior(model, settings(prompt_max_len=70, generate_max_len=8))
-    moment = Moment("A hall.", "", LIST)
+    moment = PriorInput("A hall.", "", LIST)
     text, _ = prior.prompt(moment)
     assert model.decode(prior.prefix(moment)) == f"{text} </think> <answer>"
     assert [model.decode(each) for each in prior.candidates(LIST)][2] == " 3 </answer>"
-    (opinion,) = prior.judge([moment])
+    (opinion,) = prior.score_actions([moment])
     wanted = model.score(prior.prefix(moment), prior.candidates(LIST))
     assert np.allclose(opinion.scores, [each.mean() for each in wanted])
 
@@ -447,7 +444,7 @@ def test_a_command_is_tried_in_the_true_game(game, path, scoring):
     assert (bad.score, bad.reward) == (info["score"], pytest.approx(-0.4))
     assert none.reward == -0.5
     assert none.final_observation == seen
-    assert reply_figures(played)["score_gain"] == 0.5
+    assert reply_metrics(played)["score_gain"] == 0.5
 
 
 def test_a_state_is_played_again_where_the_engine_takes_no_snapshot():
@@ -467,7 +464,7 @@ def test_a_state_that_is_not_reached_again_is_a_failure_and_the_others_are_playe
     played = trials.play([lost, found])
     assert [item.status for item in played] == ["failed", "failed", "ok", "ok"]
     assert "and not 'You are in the tower.'" in played[0].error
-    assert reply_figures(played)["failed"] == 0.5
+    assert reply_metrics(played)["failed"] == 0.5
 
 
 def test_a_state_travels_as_plain_data():

@@ -17,14 +17,15 @@ from transformers import Qwen2ForCausalLM
 
 from pz_agents.cli import app
 from pz_agents.errors import AgentError, FailureBudgetError
+from pz_agents.learner.critic import Critic
+from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.priorzero.agent import PriorZeroAgent
-from pz_agents.priorzero.ppo import PpoGuidance, PpoSettings
+from pz_agents.priorzero.ppo_learner import PpoPriorTrainer
+from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.runtime import open_runtime
 from pz_agents.sdk.check import check_agent
 from pz_agents.training import checkpoint
-from pz_agents.training.critic import Critic
 from pz_agents.training.metrics import last_evaluation, read_metrics
-from pz_agents.training.policy import PolicyUpdater
 from pz_agents.training.run import train
 from pz_agents.worldmodel.learner import WorldModelLearner
 from tests.support.house import HOUSE, House
@@ -142,7 +143,7 @@ def test_a_step_begins_a_rollout_and_teaches_each_half_in_its_order(
 
         monkeypatch.setattr(kind, method, call)
 
-    noted("rollout", PpoGuidance, "lessons")
+    noted("rollout", PpoPriorTrainer, "draw_examples")
     noted("world", WorldModelLearner, "learn")
     noted("critic", Critic, "learn")
     noted("policy", PolicyUpdater, "take")

@@ -14,19 +14,21 @@ from pz_agents.models.transformers import TransformersModel
 from pz_agents.priorzero.prior import (
     LanguagePrior,
     LanguageSettings,
-    Moment,
     make_prior,
     messages_of,
     prompt_ids,
     read_ranking,
 )
 from pz_agents.search.planner import PriorSettings, mix_prior, softmax
+from pz_agents.unizero.root_prior import PriorInput
 
 pytestmark = pytest.mark.timeout(120)
 
 COMMANDS = ("go", "go north", "take lamp", "look")
 HISTORY = (("A cellar.", "up", 0.0), ("A kitchen.", "take knife", 5.0))
-MOMENT = Moment("A dark hall. A lamp lies here.", "Find the treasure.", COMMANDS, HISTORY, seed=7)
+MOMENT = PriorInput(
+    "A dark hall. A lamp lies here.", "Find the treasure.", COMMANDS, HISTORY, seed=7
+)
 
 
 @pytest.fixture(autouse=True)
@@ -72,7 +74,7 @@ def text_of(messages) -> str:
 
 
 def test_a_chat_prompt_tells_rules_turns_observation_and_commands():
-    messages = messages_of(Moment("A hall.", "Find gold.", COMMANDS, HISTORY))
+    messages = messages_of(PriorInput("A hall.", "Find gold.", COMMANDS, HISTORY))
     assert [message["role"] for message in messages] == ["system", "user"]
     text = text_of(messages)
     wanted = ("Find gold.", "A cellar.", "take knife", "Reward: 5", "A hall.", "go; go north;")
@@ -81,9 +83,9 @@ def test_a_chat_prompt_tells_rules_turns_observation_and_commands():
 
 
 def test_each_way_of_asking_says_how_to_reply():
-    plain = text_of(messages_of(Moment("A hall.", "", COMMANDS)))
-    thinking = text_of(messages_of(Moment("A hall.", "", COMMANDS), reasoning=True))
-    ranking = text_of(messages_of(Moment("A hall.", "", COMMANDS), top=5))
+    plain = text_of(messages_of(PriorInput("A hall.", "", COMMANDS)))
+    thinking = text_of(messages_of(PriorInput("A hall.", "", COMMANDS), reasoning=True))
+    ranking = text_of(messages_of(PriorInput("A hall.", "", COMMANDS), top=5))
     assert "HISTORY" not in plain
     assert "Reasoning:" in thinking
     assert "Reasoning:" not in plain
@@ -95,7 +97,7 @@ def test_what_does_not_fit_leaves_out_the_oldest_turns_first():
 
     def shown(context: int) -> str:
         model = ScriptedModel(["-"], max_context=context, template="chat")
-        ids = prompt_ids(model, Moment("A hall.", "", COMMANDS, history), room=50)
+        ids = prompt_ids(model, PriorInput("A hall.", "", COMMANDS, history), room=50)
         assert len(ids) + 50 <= context
         return model.decode(ids)
 
@@ -109,11 +111,11 @@ def test_what_does_not_fit_leaves_out_the_oldest_turns_first():
 def test_a_prompt_that_cannot_fit_is_refused():
     model = ScriptedModel(["-"], max_context=100, template="chat")
     with pytest.raises(ModelError, match="100 tokens"):
-        prompt_ids(model, Moment("A hall.", "", COMMANDS), room=50)
+        prompt_ids(model, PriorInput("A hall.", "", COMMANDS), room=50)
 
 
 def test_a_compact_prompt_is_the_last_commands_and_the_observation():
-    messages = messages_of(Moment("A hall.", "Find gold.", COMMANDS, HISTORY), compact=True)
+    messages = messages_of(PriorInput("A hall.", "Find gold.", COMMANDS, HISTORY), compact=True)
     assert [dict(each) for each in messages] == [
         {"role": "user", "content": "> up\n> take knife\nA hall."}
     ]
@@ -125,7 +127,7 @@ def test_a_compact_prompt_is_the_last_commands_and_the_observation():
 @pytest.mark.parametrize("reduction", ["mean", "sum"])
 def test_scores_are_those_of_separate_full_forward_passes(model, reduction):
     prior = LanguagePrior(model, LanguageSettings(reduction=reduction))
-    (opinion,) = prior.judge([MOMENT])
+    (opinion,) = prior.score_actions([MOMENT])
     for score, ids in zip(opinion.scores, prior.candidates(COMMANDS), strict=True):
         row = torch.from_numpy(np.concatenate([opinion.prefix_ids, ids]).astype(np.int64))
         with torch.no_grad():
@@ -148,7 +150,7 @@ def test_with_its_terminator_a_command_is_not_the_beginning_of_another(model):
 
 def test_the_prefix_is_the_one_that_was_judged_and_ends_with_the_label(model):
     prior = LanguagePrior(model, LanguageSettings(history=1))
-    (opinion,) = prior.judge([MOMENT])
+    (opinion,) = prior.score_actions([MOMENT])
     np.testing.assert_array_equal(opinion.prefix_ids, prior.prefix(MOMENT))
     assert model.decode(opinion.prefix_ids).endswith("Action:")
     assert "take knife" in model.decode(opinion.prefix_ids)
@@ -156,7 +158,7 @@ def test_the_prefix_is_the_one_that_was_judged_and_ends_with_the_label(model):
 
 
 def test_an_injected_prior_is_the_softmax_of_the_scores(model):
-    (opinion,) = LanguagePrior(model, LanguageSettings()).judge([MOMENT])
+    (opinion,) = LanguagePrior(model, LanguageSettings()).score_actions([MOMENT])
     mixed = mix_prior(np.full(4, 0.25), opinion.scores, PriorSettings(mode="replace"))
     np.testing.assert_array_equal(mixed, softmax(opinion.scores))
 
@@ -171,17 +173,19 @@ def test_scores_are_remembered_until_the_weights_change(model):
 
     counting = Counting(["-"])
     prior = LanguagePrior(counting, LanguageSettings())
-    first = prior.judge([MOMENT, MOMENT])
+    first = prior.score_actions([MOMENT, MOMENT])
     first[0].scores[:] = 0.0
-    assert prior.judge([MOMENT])[0].scores.sum() != 0.0
+    assert prior.score_actions([MOMENT])[0].scores.sum() != 0.0
     assert calls == [4]
     counting.version += 1
-    prior.judge([MOMENT])
+    prior.score_actions([MOMENT])
     assert calls == [4, 4]
 
 
 def test_a_state_without_commands_has_an_opinion_about_nothing(model):
-    (opinion,) = LanguagePrior(model, LanguageSettings()).judge([Moment("The end.", "", ())])
+    (opinion,) = LanguagePrior(model, LanguageSettings()).score_actions(
+        [PriorInput("The end.", "", ())]
+    )
     assert opinion.scores.shape == (0,)
     assert opinion.statistics["ok"] == 1.0
 
@@ -189,7 +193,7 @@ def test_a_state_without_commands_has_an_opinion_about_nothing(model):
 def test_thoughts_come_first_and_end_before_the_answer():
     model = ScriptedModel([" The lamp is useful.\nAction: take lamp"])
     prior = LanguagePrior(model, LanguageSettings(kind="reason"))
-    (opinion,) = prior.judge([MOMENT])
+    (opinion,) = prior.score_actions([MOMENT])
     text = model.decode(opinion.prefix_ids)
     assert text.endswith("Reasoning: The lamp is useful.\n\nAction:")
     assert opinion.scores.shape == (4,)
@@ -224,7 +228,7 @@ def test_a_list_without_any_command_is_a_failure(text):
 
 def test_a_generated_ranking_is_an_opinion():
     prior = make_prior(ScriptedModel(["1. look\n2. go"]), LanguageSettings(kind="generate"))
-    (opinion,) = prior.judge([MOMENT])
+    (opinion,) = prior.score_actions([MOMENT])
     np.testing.assert_allclose(softmax(opinion.scores), [1 / 3, 0, 0, 2 / 3], atol=1e-8)
 
 
@@ -241,18 +245,18 @@ def test_a_list_to_imitate_names_the_most_visited():
 
 FIRST = """
 import numpy as np
-from pz_agents.priorzero.prior import LanguagePrior, Opinion
+from pz_agents.priorzero.prior import LanguagePrior, ActionScores
 
 class First(LanguagePrior):
-    def judge(self, moments):
-        return [Opinion(-np.arange(float(len(each.commands)))) for each in moments]
+    def score_actions(self, moments):
+        return [ActionScores(-np.arange(float(len(each.commands)))) for each in moments]
 """
 
 
 def test_a_prior_may_lie_in_a_file_of_its_own(tmp_path):
     (tmp_path / "first.py").write_text(FIRST)
     settings = LanguageSettings(kind=f"{tmp_path / 'first.py'}:First")
-    (opinion,) = make_prior(ScriptedModel(["-"]), settings).judge([MOMENT])
+    (opinion,) = make_prior(ScriptedModel(["-"]), settings).score_actions([MOMENT])
     assert opinion.scores.tolist() == [0.0, -1.0, -2.0, -3.0]
     with pytest.raises(ValueError, match=r"score, reason, generate or path/file\.py:Name"):
         LanguageSettings(kind="scores")
@@ -269,7 +273,7 @@ def test_another_seed_is_tried_after_a_reply_that_cannot_be_read():
         return "no idea" if len(seeds) < 3 else "1. look"
 
     prior = make_prior(ScriptedModel(reply), LanguageSettings(kind="generate"))
-    (opinion,) = prior.judge([MOMENT])
+    (opinion,) = prior.score_actions([MOMENT])
     assert opinion.scores is not None
     assert opinion.statistics["retries"] == 2.0
     assert len(set(seeds)) == 3
@@ -277,7 +281,7 @@ def test_another_seed_is_tried_after_a_reply_that_cannot_be_read():
 
 def test_a_prior_that_never_answers_is_counted_and_leaves_the_world_model_alone():
     prior = make_prior(ScriptedModel(["no idea"]), LanguageSettings(kind="generate"))
-    opinions = prior.judge([MOMENT, MOMENT])
+    opinions = prior.score_actions([MOMENT, MOMENT])
     assert [each.scores for each in opinions] == [None, None]
     assert all(each.statistics["ok"] == 0.0 for each in opinions)
     assert all(each.statistics["retries"] == 2.0 for each in opinions)
@@ -288,22 +292,22 @@ def test_a_prior_that_never_answers_is_counted_and_leaves_the_world_model_alone(
 @pytest.mark.parametrize("settings", [{}, {"kind": "reason"}, {"kind": "generate"}])
 def test_a_broken_model_is_never_fatal(settings, caplog):
     prior = make_prior(Broken(["-"]), LanguageSettings(**settings))
-    (opinion,) = prior.judge([MOMENT])
+    (opinion,) = prior.score_actions([MOMENT])
     assert opinion.scores is None
-    prior.judge([MOMENT])
+    prior.score_actions([MOMENT])
     assert caplog.text.count("the server is gone") == 1
 
 
 def test_scores_that_are_no_numbers_are_a_failure():
-    (opinion,) = LanguagePrior(Nan(["-"]), LanguageSettings()).judge([MOMENT])
+    (opinion,) = LanguagePrior(Nan(["-"]), LanguageSettings()).score_actions([MOMENT])
     assert opinion.scores is None
 
 
 @pytest.mark.parametrize("settings", [{}, {"kind": "reason", "max_new_tokens": 40}])
 def test_one_prompt_that_does_not_fit_spoils_no_other(settings):
     prior = LanguagePrior(ScriptedModel(["-"], max_context=120), LanguageSettings(**settings))
-    huge = Moment("A hall.", "", ("x" * 200,))
-    failed, fine = prior.judge([huge, Moment("A hall.", "", COMMANDS)])
+    huge = PriorInput("A hall.", "", ("x" * 200,))
+    failed, fine = prior.score_actions([huge, PriorInput("A hall.", "", COMMANDS)])
     assert failed.scores is None
     assert fine.scores is not None
 
@@ -316,7 +320,7 @@ def test_no_attempt_begins_after_the_time_is_up():
         return "no idea"
 
     prior = make_prior(ScriptedModel(reply), LanguageSettings(seconds=1e-9, kind="generate"))
-    (opinion,) = prior.judge([MOMENT])
+    (opinion,) = prior.score_actions([MOMENT])
     assert opinion.scores is None
     assert len(asked) == 1
 
@@ -332,8 +336,8 @@ def test_reasoning_may_be_given_beside_the_kind_as_it_was_earlier():
 def test_what_is_generated_follows_from_the_moments_seed(model):
     prior = LanguagePrior(model, LanguageSettings(kind="reason", max_new_tokens=12))
     one, again, other = (
-        prior.judge([moment])[0].prefix_ids.tolist()
-        for moment in (MOMENT, MOMENT, Moment("A dark hall.", "", COMMANDS, seed=8))
+        prior.score_actions([moment])[0].prefix_ids.tolist()
+        for moment in (MOMENT, MOMENT, PriorInput("A dark hall.", "", COMMANDS, seed=8))
     )
     assert one == again
     assert one != other
@@ -344,5 +348,5 @@ def test_what_is_generated_follows_from_the_moments_seed(model):
 )
 def test_a_thought_that_its_length_ended_is_counted(said, cut):
     settings = LanguageSettings(kind="reason", max_new_tokens=10)
-    (opinion,) = LanguagePrior(ScriptedModel([said]), settings).judge([MOMENT])
+    (opinion,) = LanguagePrior(ScriptedModel([said]), settings).score_actions([MOMENT])
     assert opinion.statistics["cut"] == cut

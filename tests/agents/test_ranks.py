@@ -25,20 +25,24 @@ import rank_toy
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
+from pz_agents.cluster.placement import rank_count, reserve_resources, resources_of
+from pz_agents.cluster.process_group import backend_for
 from pz_agents.errors import PassTooLargeError
+from pz_agents.learner import ranks
+from pz_agents.learner.batching import balance_rows
+from pz_agents.learner.critic import policy_and_critic
+from pz_agents.learner.ranks import Team
+from pz_agents.learner.state import trained_weights
+from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import load_model
-from pz_agents.priorzero.language import make_learners
 from pz_agents.priorzero.prior import Decision
+from pz_agents.priorzero.prior_trainer import make_learners
 from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.runtime import LostError, open_runtime
-from pz_agents.training import checkpoint, ranks
-from pz_agents.training.critic import policy_and_critic
-from pz_agents.training.fleet import rank_count, resources_of, take_places
+from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.ranks import Team, backend_for
-from pz_agents.training.run import MOST_RESTARTS, train, train_both
+from pz_agents.training.run import MOST_RESTARTS, train
 from pz_agents.training.settings import TrainSettings, algorithm_options
-from pz_agents.training.update import balance_rows, trained_weights
 from pz_envs.errors import ConfigError
 from tests.support.learner_cases import random_rows
 
@@ -433,7 +437,7 @@ def test_an_engine_and_a_rank_share_each_gpu_and_the_driver_has_the_first(micro,
         resources={"engine": {"cpus": 0.5}, "rank": {"cpus": 0.5}},
     )
     with contextlib.closing(open_runtime("ray")) as runtime:
-        take_places(chosen, runtime)
+        reserve_resources(chosen, runtime)
         engines = where(runtime, 2, resources_of(chosen, "engine", runtime))
         others = where(runtime, rank_count(chosen, runtime), resources_of(chosen, "rank", runtime))
         assert sorted(engines) == ["0", "1"]
@@ -449,7 +453,7 @@ def test_places_that_a_cluster_has_no_room_for_are_refused(micro, toy, cluster, 
         contextlib.closing(open_runtime("ray")) as runtime,
         pytest.raises(ConfigError, match=r"no room for 2 places .* has 2 CPUs and 2 GPUs"),
     ):
-        take_places(chosen, runtime)
+        reserve_resources(chosen, runtime)
 
 
 def test_ranks_on_ray_of_which_one_dies_learn_what_one_process_learns(

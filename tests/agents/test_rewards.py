@@ -13,11 +13,12 @@ from tiny_recipe import tiny_tokenizer
 from transformers import AutoModelForSequenceClassification
 
 from pz_agents.errors import AgentError, ModelError, WrongModelError
+from pz_agents.learner.critic import classifier, value_network
+from pz_agents.llm_rl.checks import check
+from pz_agents.llm_rl.rewards import MAX_SCORE, RewardModel, Rewards, call_rewards
 from pz_agents.models import load_model
-from pz_agents.training.critic import classifier, value_network
-from pz_agents.training.player import check
-from pz_agents.training.rewards import MAX_SCORE, RewardModel, Rewards, call_rewards, load_function
 from pz_agents.training.settings import TrainSettings
+from pz_agents.training.user_functions import load_function
 from pz_agents.types import Sample, Step, Trajectory
 from pz_envs.errors import ConfigError
 
@@ -230,7 +231,7 @@ def test_a_reward_model_must_have_a_head_with_one_score(policy, micro, judge, tm
 
 
 def test_a_critic_may_begin_from_tiny(policy, micro, monkeypatch):
-    monkeypatch.setattr("pz_agents.models.tiny_folder", lambda: micro)
+    monkeypatch.setattr("pz_agents.models._specs.tiny_folder", lambda: micro)
     check(settings(algorithm="ppo", model=str(micro), options={"critic_model": "tiny"}))
     module = value_network(policy.network, "tiny")
     assert not module.score.weight.any()

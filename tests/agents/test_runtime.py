@@ -22,11 +22,11 @@ from processes import is_alive
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 from pz_agents import cli
+from pz_agents.cluster.fleet import capacity
 from pz_agents.config import parse_settings
 from pz_agents.errors import ModelError
 from pz_agents.runtime import Handle, LostError, Resources, connect, open_runtime
 from pz_agents.training import run
-from pz_agents.training.fleet import capacity
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.settings import TrainSettings
 from pz_agents.tune import parse_draw, tune

@@ -14,11 +14,11 @@ from pz_agents.algorithms.sft import recite
 from pz_agents.data.mixture import ORDERED, Mixture
 from pz_agents.data.settings import DataSource
 from pz_agents.errors import ModelError
+from pz_agents.llm_rl.collector import Player, episode_metrics
 from pz_agents.models import load_model
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.training.metrics import read_metrics, step_line
-from pz_agents.training.player import Player, episode_figures
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs.catalog import make_env
@@ -219,7 +219,7 @@ def test_without_a_maximum_no_success_is_logged_and_the_reward_is_the_score():
     env = f"{__file__}:UntoldDoors"
     player = Player(TrainSettings(env=env, model="tiny", steps=1, max_turns=1, max_new_tokens=1))
     episodes, evaluation = player.play(1, [0]), player.evaluate(2)
-    names = {*episode_figures(episodes, 0), *retry_figures(episodes), *evaluation}
+    names = {*episode_metrics(episodes, 0), *retry_figures(episodes), *evaluation}
     assert not names & {"success", "retry_success", "score_norm", "low", "high"}
     assert player.score(evaluation) == 2
     assert step_line({"eval_reward": 2.0}) == "eval reward 2.000"

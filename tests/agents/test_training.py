@@ -419,7 +419,7 @@ def test_a_run_killed_with_sigkill_again_and_again_ends_with_the_same_bytes(
         spec = importlib.util.spec_from_file_location("tests.agents.test_training", source)
         toy = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
         spec.loader.exec_module(toy)
-        import pz_agents.training.episode_trainer
+        import pz_agents.llm_rl.episode_trainer
         for point in points:
             if os.fork() == 0:
                 signal.alarm(240)

@@ -14,9 +14,6 @@ import pytest
 import torch
 
 from pz_agents.errors import AgentError
-from pz_agents.priorzero.agent import UniZeroAgent
-from pz_agents.priorzero.settings import UniZeroSettings
-from pz_agents.priorzero.trainer import BARREN_COLLECTIONS, UniZeroTrainer
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
 from pz_agents.sdk.loading import load_agent
@@ -24,6 +21,9 @@ from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import train
 from pz_agents.types import Episode
+from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.settings import UniZeroSettings
+from pz_agents.unizero.trainer import MAX_EMPTY_COLLECTIONS, UniZeroTrainer
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.seeding import evaluation_seed
 from tests.support.house import HOUSE, House
@@ -232,7 +232,7 @@ def test_an_environment_that_always_breaks_ends_the_run(tmp_path, monkeypatch):
     monkeypatch.setattr(House, "breaks", staticmethod(lambda: next(calls) >= 0))
     with pytest.raises(InfraError, match="the engine has gone"):
         train(settings(steps=50), tmp_path)
-    assert next(calls) == BARREN_COLLECTIONS * 6
+    assert next(calls) == MAX_EMPTY_COLLECTIONS * 6
 
 
 def test_an_environment_without_commands_is_refused(tmp_path):
@@ -262,7 +262,7 @@ def test_the_agent_plays_what_was_evaluated(tmp_path):
     reward = read_metrics(tmp_path / "metrics.jsonl")[-1]["evaluator_step/reward_mean"]
     seed = evaluation_seed(HOUSE, 0)
     for agent in (
-        load_agent("pz_agents.priorzero.agent:UniZeroAgent", kwargs={"folder": str(tmp_path)}),
+        load_agent("pz_agents.unizero.agent:UniZeroAgent", kwargs={"folder": str(tmp_path)}),
         UniZeroAgent(folder=str(policy), slots=2),
     ):
         specs = [EpisodeSpec(str(number), "toy", seed) for number in range(4)]

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 import pytest
 
+from pz_agents.cluster import placement
+from pz_agents.learner.memory import Machine
 from pz_agents.runtime import open_runtime
-from pz_agents.training import fleet
-from pz_agents.training.memory import Machine
 from pz_bench import cli, runner, store
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.matrix import expand, load_matrix
@@ -116,7 +116,7 @@ def test_a_run_puts_its_processes_where_the_plan_says(train, monkeypatch):
     monkeypatch.setattr("torch.cuda.device_count", lambda: len(devices))
     settings, runtime = training_settings(spec), open_runtime("local")
     kinds = ("rank", "engine")
-    dealt = {f"{kind}s": fleet.resources_of(settings, kind, runtime).devices for kind in kinds}
+    dealt = {f"{kind}s": placement.resources_of(settings, kind, runtime).devices for kind in kinds}
     runtime.close()
     assert dealt == need.roles(devices)
 

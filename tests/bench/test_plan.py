@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from pz_agents.algorithms import ALGORITHMS
-from pz_agents.training.memory import Machine
+from pz_agents.learner.memory import Machine
 from pz_bench import cli, plan
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import BUILT_IN, expand, load_matrix

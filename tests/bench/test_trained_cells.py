@@ -8,9 +8,9 @@ import pytest
 import torch
 from safetensors.numpy import load_file
 
+from pz_agents.learner.memory import Machine
 from pz_agents.models import merge_adapter, tiny_folder
 from pz_agents.training import checkpoint
-from pz_agents.training.memory import Machine
 from pz_agents.training.metrics import read_metrics
 from pz_bench import cell_process, cli, report, runner, store
 from pz_bench.cell import training_settings

@@ -10,7 +10,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 FLOORS = ("pz_envs", "pz_agents", "pz_bench")
 ONLY_IN = {
-    "trl": "pz_agents/training/",
+    "trl": "pz_agents/llm_rl/",
     "ray": "pz_agents/runtime/",
     "vllm": "pz_agents/models/vllm.py",
 }

@@ -59,7 +59,7 @@ class Member:
         """Join as rank 1; return the sums of the tensors that come."""
         import torch
 
-        from pz_agents.training.ranks import Group
+        from pz_agents.cluster.process_group import Group
 
         group = Group(1, 2, host, port, backend, 120.0)
         found = group.receive([torch.empty(size, device="meta") for size in sizes])

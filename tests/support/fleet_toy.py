@@ -10,9 +10,10 @@ import hashlib
 import os
 import time
 
+from pz_agents.cluster.engine import Engine
 from pz_agents.errors import ModelError
+from pz_agents.llm_rl.worker import RolloutWorker
 from pz_agents.runtime import connect
-from pz_agents.training.fleet import Engine, RolloutWorker
 from pz_envs.textenv import Outcome, TextEnv
 
 ENGINE_MARK = "engine-mark"

@@ -14,8 +14,9 @@ import signal
 import sys
 from pathlib import Path
 
+from pz_agents.llm_rl import modes
 from pz_agents.models import load_model
-from pz_agents.training import checkpoint, run
+from pz_agents.training import checkpoint
 from pz_agents.training import run as training
 from pz_agents.training.settings import TrainSettings, algorithm_options
 
@@ -69,7 +70,7 @@ def attempt(chosen: TrainSettings, folder: Path, counter: Counter, after: int = 
 
         if after == 0:
             counter.start()
-        run.train_both(chosen, folder, on_progress=on_progress)
+        modes.train_both(chosen, folder, on_progress=on_progress)
         sys.setprofile(None)
         os.write(write, str(counter.made).encode())
         os._exit(0)
@@ -120,7 +121,7 @@ def tell(*values: object) -> None:
 
 
 if __name__ == "__main__":
-    import pz_agents.training.episode_trainer  # noqa: F401
+    import pz_agents.llm_rl.episode_trainer  # noqa: F401
 
     how, given, where, count = sys.argv[1:]
     work = {"everywhere": everywhere, "one_run": one_run}[how]

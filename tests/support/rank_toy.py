@@ -9,7 +9,7 @@ from pathlib import Path
 import safetensors.torch
 import torch
 
-from pz_agents.training.ranks import Rank
+from pz_agents.learner.ranks import Rank
 
 
 def live_bytes() -> int:

@@ -14,13 +14,13 @@ from typing import Any
 
 import pytest
 
+from pz_agents.cluster.fleet import Fleet
 from pz_agents.errors import ModelError
+from pz_agents.llm_rl.collector import Player
 from pz_agents.models.remote import SharedModel
 from pz_agents.runtime import connect, open_runtime
 from pz_agents.training import run
-from pz_agents.training.fleet import Fleet
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.player import Player
 from pz_agents.training.settings import TrainSettings
 
 

@@ -1,7 +1,7 @@
-"""The playing side of a run: the policy, the agent that plays with it, its tasks, its evaluation.
+"""Collects a language model's episodes: training batches and held-out evaluations.
 
-Batch ``n`` of a run is the same tasks under the same keys wherever and whenever it is played; with
-the same weights it is the same episodes.
+Batch ``n`` of a run has the same tasks and keys wherever and whenever it is played. With the same
+weights it has the same episodes.
 """
 
 from __future__ import annotations
@@ -21,69 +21,13 @@ from pz_agents.errors import WrongModelError
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluate import play_held_out, summarize
-from pz_agents.training.schedules import check_metric
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Trajectory, drop_untold, share_cut
-from pz_envs._records.splits import warn_once
 from pz_envs.catalog import count_tasks, families
-from pz_envs.errors import require
 from pz_envs.seeding import derive_seed
 
 if TYPE_CHECKING:
-    from pz_agents.training.rewards import Rewards
-
-
-def check(settings: TrainSettings, *, plays: bool = True) -> None:
-    """Raise what is wrong with the settings before a run begins, as far as that is quickly seen.
-
-    With ``plays`` this machine plays, so it must have the environment and its data.
-
-    Raises:
-        AgentError: there is no such reward function, or no such function for ``eval_metrics``.
-        ConfigError: an environment, algorithm, model, option or argument does not exist, or a
-            package is not installed.
-        DataError: a file that is trained or evaluated on cannot be read.
-        WrongModelError: there is no such model, it cannot be trained, or it is no critic or no
-            reward model.
-    """
-    from pz_agents.models import KINDS, model_folder, untrainable
-
-    options = algorithm_options(settings)
-    env_row(settings.env)
-    require("trl", "pz-agents[train]")
-    for name in (settings.reward_function, settings.eval_metrics):
-        if name:
-            from pz_agents.training.rewards import load_function
-
-            load_function(name)
-    check_metric(
-        settings.early_stopping,
-        evaluates=settings.eval_episodes != 0,
-        own_metrics=bool(settings.eval_metrics),
-    )
-    critic = str(getattr(options, "critic_model", ""))
-    if critic or settings.reward_model:
-        from pz_agents.training.critic import classifier_folder
-
-        if critic:
-            classifier_folder(critic, "critic_model")
-        if settings.reward_model:
-            classifier_folder(settings.reward_model, "reward_model")
-    if settings.model.partition(":")[0] in KINDS:
-        raise WrongModelError(f"{untrainable(settings.model)}.")
-    model_folder(settings.model)
-    splits: list[Literal["train", "eval"]] = ["train"] if plays else []
-    if settings.eval_episodes:
-        splits.append("eval")
-    for split in splits:
-        _make_env(settings, None, split, partial(run_mixture, settings))(settings.env).close()
-    if settings.env == DATA_ENV:
-        from pz_agents.data.checks import check_rows
-
-        reply_tokens = None if imitates(settings.algorithm) else settings.max_new_tokens
-        for split in splits:
-            for line in check_rows(run_mixture(settings, split), settings.model, reply_tokens):
-                warn_once(line)
+    from pz_agents.llm_rl.rewards import Rewards
 
 
 class Player:
@@ -126,7 +70,7 @@ class Player:
             self._kept.close()
 
     def _make_env(self, split: Literal["train", "eval"]) -> Any:
-        return _make_env(self.settings, self.agent, split, self._mixture)
+        return env_factory(self.settings, self.agent, split, self._mixture)
 
     def _agent(self, temperature: float, template: str | None = None) -> Any:
         from pz_agents.sdk.loading import load_agent
@@ -186,11 +130,11 @@ class Player:
         """What pays episodes beside, or in place of, the environment."""
         if not self.settings.reward_function and not self.settings.reward_model:
             return None
-        from pz_agents.training.rewards import Rewards
+        from pz_agents.llm_rl.rewards import Rewards
 
         return Rewards(self.settings, self.policy)
 
-    def pay(
+    def apply_reward_functions(
         self, played: Sequence[Trajectory], split: Literal["train", "eval"] = "train"
     ) -> list[Trajectory]:
         """Return the episodes with what the settings' function and reward model pay for them."""
@@ -257,28 +201,28 @@ class Player:
                 return dict(loss)
         played = (play or self.play_held_out)(range(episodes))
         played.sort(key=lambda item: int(item.key))
-        played = self.pay(played, "eval")
+        played = self.apply_reward_functions(played, "eval")
         measured: Mapping[str, float] = {}
         if settings.eval_metrics:
-            from pz_agents.training.rewards import call_metrics
+            from pz_agents.training.user_functions import call_metrics
 
             measured = call_metrics(settings.eval_metrics, played)
         return {**measured, **loss, **summarize(played)}
 
-    def score(self, figures: Mapping[str, float]) -> float:
-        """Return the figure of ``evaluate`` that the environment's tables show, else the reward.
+    def score(self, metrics: Mapping[str, float]) -> float:
+        """Return the metric of ``evaluate`` that the environment's tables show, else the reward.
 
         Imitation of data sets is judged by its held-out loss, with the sign turned.
         """
         if self._recites:
-            return -figures["loss"]
-        return figures.get(env_row(self.settings.env).metric, figures["reward"])
+            return -metrics["loss"]
+        return metrics.get(env_row(self.settings.env).metric, metrics["reward"])
 
 
 def take_precision(model: Any, settings: TrainSettings) -> None:
     """Let a model in this process compute in the run's ``precision``; an engine keeps its own."""
     if hasattr(model, "network"):
-        from pz_agents.training.update import autocast_type
+        from pz_agents.learner.devices import autocast_type
 
         model.autocast = autocast_type(settings.precision, model.network.device)
 
@@ -296,9 +240,10 @@ def _questions_arguments(
     return {"split": "train" if split == "train" else "test", **settings.env_kwargs}
 
 
-def _make_env(
+def env_factory(
     settings: TrainSettings, agent: Any, split: Split, find_mixture: Callable[[Split], Mixture]
 ) -> Any:
+    """Return the function that makes the run's environment for ``split`` from its id."""
     from pz_envs.catalog import make_env
 
     if settings.env == DATA_ENV:
@@ -313,7 +258,7 @@ def _make_env(
     return partial(make_env, purpose=split, **kwargs)
 
 
-def episode_figures(trajectories: Sequence[Trajectory], version: int) -> dict[str, float]:
+def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[str, float]:
     """Return means over the step's episodes; a failed one counts as reward 0, no success.
 
     Where a program also retries and reflects, the means are over its first attempts alone.
@@ -324,7 +269,7 @@ def episode_figures(trajectories: Sequence[Trajectory], version: int) -> dict[st
     """
     first = [item for item in trajectories if item.kind == "base"]
     versions = [step.sample.version for item in trajectories for step in item.steps if step.sample]
-    figures = {
+    metrics = {
         "reward": _mean([item.reward for item in first]),
         "success": _mean([float(item.success) for item in first]),
         "turns": _mean([float(len(item.steps)) for item in first]),
@@ -338,7 +283,7 @@ def episode_figures(trajectories: Sequence[Trajectory], version: int) -> dict[st
         "failed": float(sum(item.status == "failed" for item in trajectories)),
         "staleness": version - _mean([float(number) for number in versions]) if versions else 0.0,
     }
-    return drop_untold(figures, first)
+    return drop_untold(metrics, first)
 
 
 def _mean(values: Sequence[float]) -> float:

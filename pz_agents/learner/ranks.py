@@ -5,10 +5,6 @@ process of the run is none of them. It sends them a step's rows, asks for each u
 the new weights into its own whole copy of the policy, which plays and is saved (``Team``). So
 nothing in it (TRL, accelerate) takes itself to be distributed, ranks write no file, and when one
 is lost all can be ended and the run goes on from a checkpoint with new ones.
-
-``Group`` joins the process of the run with its engines (``fleet.py``): a process group of
-torch.distributed that belongs to its object alone. Gloo joins CPUs and processes that share a GPU,
-NCCL processes with a GPU each.
 """
 
 from __future__ import annotations
@@ -22,7 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from pathlib import Path
 from pkgutil import resolve_name
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 import safetensors.torch
@@ -33,203 +29,41 @@ from torch import Tensor
 
 from pz_agents.algorithms import load_trainer
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.cluster.placement import rank_count, resources_of
+from pz_agents.cluster.process_group import (
+    Backend,
+    backend_for,
+    device_name,
+    dist,
+    open_store,
+    own_address,
+)
 from pz_agents.errors import is_out_of_memory
+from pz_agents.learner.batching import Step
+from pz_agents.learner.policy import pack_rows, unpack_rows
+from pz_agents.learner.updater import Updater
 from pz_agents.models import load_model
 from pz_agents.models.remote import limit_threads
 from pz_agents.models.transformers import HOST, default_device
 from pz_agents.runtime import Call, Runtime
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.training.fleet import rank_count, resources_of
-from pz_agents.training.policy import pack_rows, unpack_rows
 from pz_agents.training.settings import RunSettings, TrainSettings
-from pz_agents.training.update import PACKET, Step, Updater, packets
 from pz_envs.errors import InfraError, PzError
 
-dist: Any = torch.distributed
-"""Not all of what is used here has types."""
+FACTORY = "pz_agents.learner.ranks:Rank"
 
-Backend = Literal["gloo", "nccl"]
-
-FACTORY = "pz_agents.training.ranks:Rank"
 
 LIMITS = "memory.json"
 """The file in a run's folder that says how much ranks take at once since memory ran out."""
 
-_MEET_SECONDS = 300.0
 _GRACE_SECONDS = 5.0
-_WORK_SECONDS = 0.0003
-"""Between two looks at whether an operation of the group has ended."""
+
 _CALL_SECONDS = 0.003
 """Between two looks at whether the ranks have answered."""
-_WATCH_SECONDS = 0.05
+
 
 _SAME = ("loss", "tokens", "grad_norm", "learning_rate")
-"""Figures of an update that are the same on every rank."""
-
-
-class Group:
-    """A rank's side of the group.
-
-    Args:
-        rank: of this process, from 0.
-        size: how many there are.
-        host: where rank 0 is reached.
-        meeting: the port that rank 0 listens on; rank 0 itself gives the socket.
-        backend: what carries the tensors.
-        seconds: after which an operation that has not ended has failed.
-        watch: called now and then while this rank waits, with None, and with the error when an
-            operation failed; it may raise a better one.
-
-    Raises:
-        RuntimeError: the others did not come, or went.
-    """
-
-    def __init__(
-        self,
-        rank: int,
-        size: int,
-        host: str,
-        meeting: int | socket.socket,
-        backend: Backend,
-        seconds: float,
-        watch: Callable[[RuntimeError | None], None] = lambda _: None,
-    ) -> None:
-        self._watch, self._backend = watch, backend
-        self._device = torch.device("cuda" if backend == "nccl" else "cpu")
-        self._store = _open_store(host, meeting)
-        port = self._store.port
-        try:
-            self._group: Any = _process_group(self._store, rank, size, host, port, backend, seconds)
-        except RuntimeError as error:
-            watch(error)
-            raise
-
-    @torch.no_grad()
-    def send(self, tensors: Sequence[Tensor]) -> None:
-        """Send rank 0's tensors, to the bit, to the others, who call ``receive`` meanwhile.
-
-        They may lie in the host's memory: one packet at a time is on the group's device.
-        """
-        flat = [tensor.detach().contiguous().view(-1).view(torch.uint8) for tensor in tensors]
-        for part in packets([piece for data in flat for piece in torch.split(data, PACKET)]):
-            self._send(torch.cat([piece.to(self._device) for piece in part]))
-
-    def receive(self, kinds: Sequence[Tensor]) -> list[Tensor]:
-        """Return what rank 0 sends, in the host's memory.
-
-        Args:
-            kinds: tensors of the same types and shapes, which may hold nothing (``meta``).
-        """
-        tensors = [torch.empty(kind.shape, dtype=kind.dtype, device="cpu") for kind in kinds]
-        flat = [tensor.view(-1).view(torch.uint8) for tensor in tensors]
-        for part in packets([piece for data in flat for piece in torch.split(data, PACKET)]):
-            sizes = [len(piece) for piece in part]
-            packet = torch.empty(sum(sizes), dtype=torch.uint8, device=self._device)
-            self._send(packet)
-            for piece, arrived in zip(part, torch.split(packet, sizes), strict=True):
-                piece.copy_(arrived)
-        return tensors
-
-    def close(self, *, abort: bool = False) -> None:
-        """Leave the group.
-
-        Args:
-            abort: others are lost, and an operation may hang on a GPU.
-        """
-        if abort and self._backend == "nccl":
-            self._group.abort()
-        self._group = self._store = None
-
-    def _send(self, tensor: Tensor) -> None:
-        """Put rank 0's values into ``tensor``."""
-        whole = tensor.contiguous()
-        self._wait(self._group.broadcast([whole], dist.BroadcastOptions()))
-        if whole is not tensor:
-            tensor.copy_(whole)
-
-    def _wait(self, work: Any) -> None:
-        looked = time.monotonic()
-        while not work.is_completed():
-            time.sleep(_WORK_SECONDS)
-            if time.monotonic() - looked > _WATCH_SECONDS:
-                self._watch(None)
-                looked = time.monotonic()
-        try:
-            work.wait()
-        except RuntimeError as error:
-            self._watch(error)
-            raise
-
-
-def open_group(
-    devices: Sequence[str],
-    host: str,
-    seconds: float,
-    invite: Callable[[list[list[Any]]], None],
-    watch: Callable[[RuntimeError | None], None],
-) -> Group:
-    """Return a group of this process, rank 0, and one process on each of the other devices.
-
-    Args:
-        devices: of all ranks, as ``device_name`` returns them.
-        host: where the others reach this process.
-        seconds: see ``Group``.
-        invite: begins the calls by which the others make their ``Group``; it is given the arguments
-            of each, rank 1's first.
-        watch: see ``Group``.
-    """
-    backend, size = backend_for(devices), len(devices)
-    meeting = socket.create_server((host, 0))
-    port = meeting.getsockname()[1]
-    invite([[rank, size, host, port, backend, seconds] for rank in range(1, size)])
-    return Group(0, size, host, meeting, backend, seconds, watch)
-
-
-def device_name(device: torch.device) -> str:
-    """Return ``cpu``, or which GPU of all machines' ``device`` is."""
-    if device.type != "cuda":
-        return device.type
-    return str(torch.cuda.get_device_properties(device).uuid)
-
-
-def backend_for(devices: Sequence[str]) -> Backend:
-    """Return what joins ranks on these devices: NCCL wants a GPU a rank."""
-    apart = "cpu" not in devices and len(set(devices)) == len(devices)
-    return "nccl" if apart and dist.is_nccl_available() else "gloo"
-
-
-def _process_group(
-    store: Any, rank: int, size: int, host: str, port: int, backend: Backend, seconds: float
-) -> Any:
-    limit = timedelta(seconds=seconds)
-    if backend == "nccl":
-        # Else torch ends this process when another one of the group dies.
-        os.environ.setdefault("TORCH_NCCL_ASYNC_ERROR_HANDLING", "2")
-        options = dist.ProcessGroupNCCL.Options()
-        options._timeout = limit
-        return dist.ProcessGroupNCCL(store, rank, size, options)
-    options = dist.ProcessGroupGloo._Options()
-    options._timeout = limit
-    options._devices = [dist.ProcessGroupGloo.create_device(hostname=_own_address(host, port))]
-    return dist.ProcessGroupGloo(store, rank, size, options)
-
-
-def _open_store(host: str, meeting: int | socket.socket) -> Any:
-    """Return the store where a group meets: at a port of ``host``, or here, behind a socket."""
-    listening: dict[str, Any] = {"port": meeting}
-    if isinstance(meeting, socket.socket):
-        # The store takes the descriptor over, and listens where the socket does.
-        port = meeting.getsockname()[1]
-        listening = {"port": port, "is_master": True, "master_listen_fd": meeting.detach()}
-    limit = timedelta(seconds=_MEET_SECONDS)
-    return dist.TCPStore(host, wait_for_workers=False, timeout=limit, **listening)
-
-
-def _own_address(host: str, port: int) -> str:
-    """Return the address of this machine from which it reaches ``host``."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as way:
-        way.connect((host, port))  # nothing is sent
-        return str(way.getsockname()[0])
+"""Metrics of an update that are the same on every rank."""
 
 
 class Rank:
@@ -252,7 +86,7 @@ class Rank:
         import psutil
 
         # Listen only where the run is reached: on one machine that is the loopback.
-        address = _own_address(host, port)
+        address = own_address(host, port)
         for interface, entries in psutil.net_if_addrs().items():
             if any(entry.address == address for entry in entries):
                 os.environ.setdefault(f"{backend.upper()}_SOCKET_IFNAME", interface)
@@ -260,7 +94,7 @@ class Rank:
             torch.cuda.set_device(0)  # the only one that this process sees
         dist.init_process_group(
             backend,
-            store=_open_store(host, port),
+            store=open_store(host, port),
             rank=self._number,
             world_size=size,
             timeout=timedelta(seconds=seconds),
@@ -268,7 +102,7 @@ class Rank:
 
     def build(self, factory: str, values: dict[str, Any], model: str) -> None:
         """Load the model and keep this rank's shards of its networks; see ``Team.build``."""
-        from pz_agents.training.sharding import Shards
+        from pz_agents.learner.sharding import Shards
 
         settings = load_trainer(values["algorithm"]).Settings.model_validate(values)
         limit_threads(settings.threads)
@@ -363,7 +197,7 @@ class Team:
         """
         if self._store is None:
             backend, host = backend_for(self.ask("device")), self._runtime.host()
-            self._store = _open_store(host, socket.create_server((host, 0)))
+            self._store = open_store(host, socket.create_server((host, 0)))
             self.ask("join", self.size, host, self._store.port, backend, self._seconds)
         values = settings.model_dump(mode="json") | {"preset": ""}
         self.ask("build", f"{factory.__module__}:{factory.__name__}", values, model)
@@ -378,7 +212,7 @@ class Team:
         answers = self.ask("update", updater.name, updater.state(), step.updates, packed)
         metrics, counters = zip(*answers, strict=True)
         updater.load_counters(counters[0])
-        return _merge_figures(metrics)
+        return _merge_metrics(metrics)
 
     def per_token(self, updater: Updater, rows: Sequence[TrainRow]) -> list[NDArray[np.float32]]:
         """Return ``RowUpdater.per_token``, of which every rank works out its share."""
@@ -480,8 +314,8 @@ class Team:
         return errors
 
 
-def _merge_figures(shares: Sequence[Mapping[str, float]]) -> dict[str, float]:
-    """Return one update's figures over the ranks from each one's own."""
+def _merge_metrics(shares: Sequence[Mapping[str, float]]) -> dict[str, float]:
+    """Return one update's metrics over the ranks from each one's own."""
     merged = {name: value for share in shares for name, value in share.items()}
     for name in merged.keys() - set(_SAME):
         values = [share[name] for share in shares if name in share]

@@ -40,26 +40,32 @@ from pz_agents.algorithms.losses import (
     token_log_probs,
 )
 from pz_agents.algorithms.rows import TrainRow, rows_of
+from pz_agents.learner.batching import Step
+from pz_agents.learner.devices import autocast_type, learning_device
+from pz_agents.learner.memory import LOGITS, advice, longest_row
+from pz_agents.learner.updater import Updater
 from pz_agents.models.adapters import without_adapter
 from pz_agents.models.architecture import head_is_plain, logits_at, states_at
 from pz_agents.models.packed import packed_batches, packed_size, packed_states, packs
-from pz_agents.training.memory import LOGITS, advice, longest_row
 from pz_agents.training.schedules import Schedule
 from pz_agents.training.settings import RankSettings, TrainSettings, algorithm_options
-from pz_agents.training.update import Step, Updater, autocast_type, learning_device
 from pz_agents.types import Trajectory
 
 if TYPE_CHECKING:
-    from pz_agents.training.sharding import Shards
+    from pz_agents.learner.sharding import Shards
+
 
 _FIELDS = {"ids": np.int32, "mask": np.bool_, "log_probs": np.float32, "advantages": np.float32}
 """What networks and losses need of a row."""
+
 
 ENGINE_GAP = {None: 1e-3, torch.bfloat16: 1.0}
 """Log-probs of a sampler with the learner's weights should agree to this, in nats. Rounding to
 bfloat16 alone parts those of smollm2 by up to 0.5."""
 
+
 LossFunction = Callable[..., Loss]
+
 
 _logger = logging.getLogger(__name__)
 
@@ -86,12 +92,12 @@ class StepRows(Step):
 class MicroBatch:
     """Some rows of a step, padded on the right to the longest; [B, L] unless said.
 
-    numbers: [B] where the rows stand in the step. ids: token ids. mask: True on sampled tokens.
+    indices: [B] where the rows stand in the step. ids: token ids. mask: True on sampled tokens.
     log_probs: as the sampler reported them. advantages: 0 off the mask.
     groups: [B] the number of each row's group.
     """
 
-    numbers: Tensor
+    indices: Tensor
     ids: Tensor
     mask: Tensor
     log_probs: Tensor
@@ -106,28 +112,28 @@ class MicroBatch:
 
 def group_numbers(rows: Sequence[TrainRow]) -> list[int]:
     """Return the number of each row's group, in order of appearance."""
-    numbers: dict[str, int] = {}
-    return [numbers.setdefault(row.group_id, len(numbers)) for row in rows]
+    indices: dict[str, int] = {}
+    return [indices.setdefault(row.group_id, len(indices)) for row in rows]
 
 
 def micro_batch(
     rows: Sequence[TrainRow],
-    numbers: NDArray[np.intp],
+    indices: NDArray[np.intp],
     groups: Sequence[int],
     device: torch.device | None = None,
 ) -> MicroBatch:
-    """Return the rows with these ``numbers`` [B] side by side, on ``device``.
+    """Return the rows with these ``indices`` [B] side by side, on ``device``.
 
-    ``groups`` are the numbers of all rows' groups.
+    ``groups`` are the indices of all rows' groups.
     """
-    chosen = [rows[number] for number in numbers]
+    chosen = [rows[number] for number in indices]
     return MicroBatch(
-        numbers=torch.from_numpy(np.asarray(numbers, np.int64)).to(device),
+        indices=torch.from_numpy(np.asarray(indices, np.int64)).to(device),
         ids=side_by_side([row.ids for row in chosen]).long().to(device),
         mask=side_by_side([row.mask for row in chosen]).to(device),
         log_probs=side_by_side([row.log_probs for row in chosen]).to(device),
         advantages=side_by_side([row.advantages for row in chosen]).to(device),
-        groups=torch.tensor([groups[number] for number in numbers], device=device),
+        groups=torch.tensor([groups[number] for number in indices], device=device),
     )
 
 
@@ -233,7 +239,7 @@ class RowUpdater(Updater):
     """What learns from rows of tokens, by itself or as one of several ranks.
 
     Attributes:
-        cut_rows: the numbers of the last step's rows that did not fit into memory whole.
+        cut_rows: the indices of the last step's rows that did not fit into memory whole.
     """
 
     def __init__(
@@ -364,7 +370,7 @@ class RowUpdater(Updater):
         for part, _ in self.parts(rows, np.arange(len(rows))):
             batch = micro_batch(rows, part, [0] * len(rows), self.device)
             values = self.measure(batch).cpu().numpy()
-            for index, number in enumerate(batch.numbers.tolist()):
+            for index, number in enumerate(batch.indices.tolist()):
                 measured[number] = values[index, : len(rows[number].ids)]
         return measured
 
@@ -392,7 +398,7 @@ class PolicyUpdater(RowUpdater):
         shards: of this process, where it is a learner rank.
 
     Attributes:
-        kl_figures: the KL a token of the last episodes, and the weight with which it was taken off
+        kl_metrics: the KL a token of the last episodes, and the weight with which it was taken off
             their rewards.
     """
 
@@ -424,13 +430,13 @@ class PolicyUpdater(RowUpdater):
         self.loss = loss
         self.reference: Any = reference
         self.kl_weight = settings.kl_reward
-        self.kl_figures: dict[str, float] = {}
+        self.kl_metrics: dict[str, float] = {}
 
-    def together(self, rows: Sequence[TrainRow]) -> list[NDArray[np.intp]]:
+    def make_microbatches(self, rows: Sequence[TrainRow]) -> list[NDArray[np.intp]]:
         """Return which rows make a micro-batch: where they are packed, those that begin alike."""
         if self._packs:
             return packed_batches([row.ids for row in rows], self.budget)
-        return super().together(rows)
+        return super().make_microbatches(rows)
 
     def size(self, rows: Sequence[TrainRow]) -> int:
         """Return the tokens that a micro-batch of ``rows`` takes."""
@@ -445,41 +451,41 @@ class PolicyUpdater(RowUpdater):
             step.reference = torch.zeros(shape, device=self.device)
         if len(step.minibatches) > 1 and step.old is not None:
             # Later mini-batches are seen first after an update.
-            for numbers in step.minibatches:
-                for part, _ in self.parts(step.rows, numbers):
+            for indices in step.minibatches:
+                for part, _ in self.parts(step.rows, indices):
                     batch = micro_batch(step.rows, part, step.groups, self.device)
                     with torch.no_grad():
-                        step.old[batch.numbers, : batch.mask.shape[1]] = self._log_probs(batch)[0]
+                        step.old[batch.indices, : batch.mask.shape[1]] = self._log_probs(batch)[0]
         return step
 
-    def share(self, step: StepRows, numbers: NDArray[np.intp]) -> Loss:
-        """Return a micro-batch's share of the algorithm's loss, and of figures to log."""
-        batch = micro_batch(step.rows, numbers, step.groups, self.device)
+    def microbatch_loss(self, step: StepRows, indices: NDArray[np.intp]) -> Loss:
+        """Return a micro-batch's share of the algorithm's loss, and of metrics to log."""
+        batch = micro_batch(step.rows, indices, step.groups, self.device)
         mask, totals = batch.mask, step.totals
         if step.first_pass and step.reference is not None:
-            step.reference[batch.numbers, : mask.shape[1]] = self._reference_log_probs(batch)
+            step.reference[batch.indices, : mask.shape[1]] = self._reference_log_probs(batch)
         now, entropy = self._log_probs(batch, entropy_gradient=self._entropy_gradient)
-        figures: dict[str, Tensor] = {}
+        metrics: dict[str, Tensor] = {}
         if step.updates == 0:
             if step.old is not None and len(step.minibatches) == 1:
-                step.old[batch.numbers, : mask.shape[1]] = now.detach()
+                step.old[batch.indices, : mask.shape[1]] = now.detach()
             gap = mismatch(now.detach(), batch.log_probs, mask, totals)
-            figures["mismatch_kl"] = gap.kl
-            figures["mismatch_ratio"] = gap.ratio
-            figures["mismatch_square"] = gap.square
+            metrics["mismatch_kl"] = gap.kl
+            metrics["mismatch_ratio"] = gap.ratio
+            metrics["mismatch_square"] = gap.square
             # Of the gap the largest is wanted and not the sum.
             largest = torch.as_tensor(self._sums["engine_gap"], device=self.device)
             self._sums["engine_gap"] = torch.maximum(largest, gap.largest)
         old, advantages = batch.log_probs, batch.advantages
         if step.old is not None:
-            old = step.old[batch.numbers, : mask.shape[1]]
+            old = step.old[batch.indices, : mask.shape[1]]
             weights = rollout_weights(old, batch.log_probs, mask, self.settings.correction)
             # No weight is negative, and for one sign of the advantage every loss is linear in it.
             advantages = advantages * weights
-            figures["correction"] = aggregate(weights, mask, "token_mean", totals)
+            metrics["correction"] = aggregate(weights, mask, "token_mean", totals)
         reference = None
         if step.reference is not None:
-            reference = step.reference[batch.numbers, : mask.shape[1]]
+            reference = step.reference[batch.indices, : mask.shape[1]]
         loss, stats = self.loss(
             Tokens(
                 log_probs=now,
@@ -493,8 +499,8 @@ class PolicyUpdater(RowUpdater):
                 rollout_log_probs=batch.log_probs,
             )
         )
-        figures["entropy"] = entropy.detach().sum() / max(totals.tokens, 1.0)
-        return Loss(loss, {**figures, **stats})
+        metrics["entropy"] = entropy.detach().sum() / max(totals.tokens, 1.0)
+        return Loss(loss, {**metrics, **stats})
 
     def step_metrics(self, updates: Sequence[Mapping[str, float]]) -> dict[str, float]:
         """Return the means of a step's updates; how far the sampler was is the first one's.
@@ -590,7 +596,7 @@ class PolicyUpdater(RowUpdater):
         settings, weight = self.settings, self.kl_weight
         tokens = sum(int(row.mask.sum()) for row in rows)
         mean = sum(float(values.sum()) for values in divergences) / max(tokens, 1)
-        self.kl_figures = {"kl": mean, "kl_weight": weight}
+        self.kl_metrics = {"kl": mean, "kl_weight": weight}
         if settings.kl_target is not None:
             target, horizon = settings.kl_target
             self.kl_weight = adapt_weight(weight, mean, target, rollouts, horizon)

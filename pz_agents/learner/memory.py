@@ -31,22 +31,29 @@ from pz_envs.errors import ConfigError
 USABLE = 0.9
 """Share of a GPU that tensors may take; the rest is for CUDA, NCCL and gaps between tensors."""
 
+
 PROMPT_TOKENS = 512
 """Tokens that an episode is assumed to begin with."""
+
 
 OBSERVATION_TOKENS = 150
 """Tokens that an environment is assumed to add each turn."""
 
+
 LOGITS = 2**26
 """Most logits that the learner holds at a time."""
+
 
 _SAMPLED_TOKENS = 32_768
 """Tokens of a batch that transformers samples."""
 
+
 _PREFILL_TOKENS = 8192
 """Tokens that vLLM reads in one pass."""
 
+
 _MOST_TOKENS = 2**20
+
 
 Parts = Mapping[str, int]
 """Bytes by what they hold."""

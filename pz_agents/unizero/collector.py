@@ -1,19 +1,15 @@
-"""Plays the episodes of a run: many at once to learn from, and held-out ones to evaluate.
+"""Collects UniZero's episodes, many at once.
 
-While collecting, all slots step, all are waited for, and one search answers them all. So what is
-searched in one batch, and with it every number, does not depend on how quick an environment is. An
-episode whose environment breaks, or does not answer in time, is reported as failed; its slot gets a
-new environment and the others go on.
-
-An evaluation plays without noise, by both halves together (``evaluator_step/reward_mean``) and by
-each alone (``wm_reward_mean``, ``llm_reward_mean``). With several games it is their mean, and each
-game's own stands under its name.
+All slots step, all are waited for, and one search answers them all. So the results do not depend on
+how fast an environment is. An episode whose environment breaks or hangs is reported as failed. Its
+slot gets a new environment, and the other episodes go on.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+import sys
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -22,17 +18,13 @@ from functools import partial
 from queue import Empty
 from typing import Any
 
-import numpy as np
-
-from pz_agents.priorzero.agent import Actor, ActorAgent, Choice, Mode, Position
-from pz_agents.priorzero.language import Origin
-from pz_agents.priorzero.prior import LanguagePrior
-from pz_agents.priorzero.settings import UniZeroSettings
 from pz_agents.rollout import Limits
 from pz_agents.rollout.episode import EnvSlot, Finished, KeptSlots
 from pz_agents.rollout.evaluate import play_held_out
-from pz_agents.training.rewards import call_metrics
-from pz_agents.types import Trajectory, drop_untold
+from pz_agents.types import Trajectory
+from pz_agents.unizero.actor import Actor, ActorAgent, Choice, Position
+from pz_agents.unizero.origin import Origin
+from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs import catalog
@@ -42,11 +34,10 @@ from pz_envs.seeding import derive_seed, generator
 HUNG_SECONDS = 600.0
 """An operation of an environment that takes longer is a failure."""
 
-_PREFIX = "evaluator_step/"
-_FEWER = ("reward_mean", "score", "success")
 
 MakeActor = Callable[..., Actor]
 """Makes an actor of the keyword arguments ``explore``, ``commands``, ``prior`` and ``alone``."""
+
 
 _logger = logging.getLogger(__name__)
 
@@ -88,7 +79,7 @@ class _Live:
     rewards: list[float] = field(default_factory=list)
 
 
-class Game:
+class Collector:
     """One game of a run: its environments, and the commands offered below its roots.
 
     Several games share models, texts and replay; each has an actor of its own, so that what is
@@ -235,6 +226,8 @@ class Game:
         thoughts = tuple(choice.thoughts for choice in live.choices)
         thought = any(ids is not None for ids in thoughts)
         instruction = live.positions[0].moment.instruction
+        seen = tuple(sys.intern(str(position.moment.observation)) for position in live.positions)
+        origin = Origin(instruction, thoughts if thought else None, self.env, live.env_seed, seen)
         segment = Segment(
             observations=(*(position.state for position in live.positions), last),
             actions=tuple(choice.command for choice in live.choices),
@@ -242,7 +235,7 @@ class Game:
             lists=tuple(position.commands for position in live.positions),
             visits=tuple(choice.policy for choice in live.choices),
             terminated=terminated,
-            origin=Origin(instruction, thoughts if thought else None, self.env, live.env_seed),
+            origin=origin,
         )
         return Played(
             segment=segment,
@@ -255,7 +248,7 @@ class Game:
 def merge_means(
     rows: Sequence[Mapping[str, float]], add: Callable[[list[float]], float] = math.fsum
 ) -> dict[str, float]:
-    """Return the mean of each figure over the rows that have it, by name; ``add`` sums them up."""
+    """Return the mean of each metric over the rows that have it, by name; ``add`` sums them up."""
     columns = {
         name: [row[name] for row in rows if name in row]
         for name in sorted({name for row in rows for name in row})
@@ -268,7 +261,7 @@ def mean(values: Sequence[float]) -> float:
     return math.fsum(values) / len(values) if values else 0.0
 
 
-def collected_figures(played: Sequence[Played]) -> dict[str, float]:
+def collection_metrics(played: Sequence[Played]) -> dict[str, float]:
     """Return what is logged of a collection; means are over whole episodes."""
     whole = [episode for episode in played if episode.segment is not None]
     segments = [episode.segment for episode in played if episode.segment is not None]
@@ -286,71 +279,3 @@ def collected_figures(played: Sequence[Played]) -> dict[str, float]:
         ),
         "collector_iter/failed": float(len(played) - len(whole)),
     }
-
-
-def evaluate(
-    games: Sequence[Game],
-    make_actor: MakeActor,
-    prior: LanguagePrior | None,
-    *,
-    mixed: bool,
-    eval_metrics: str,
-) -> tuple[dict[str, float], float]:
-    """Play every game in every mode; ``mixed``: the search that is trained asks the prior.
-
-    ``eval_metrics`` names a function that also measures the episodes of the mode that counts.
-
-    Returns:
-        What to log, and the score by which checkpoints are compared. A failed episode counts as
-        nothing gained.
-    """
-    modes: list[Mode] = ["wm"]
-    if prior is not None:
-        modes = ["both", "wm", "llm"] if mixed else ["wm", "llm"]
-    figures: dict[str, float] = {}
-    score = 0.0
-    for mode in modes:
-        is_first = mode == modes[0]  # the one that counts
-        rows, played = [], []
-        for game in games:
-            actor = make_actor(
-                explore=False,
-                commands=game.commands,
-                prior=None if mode == "wm" else prior,
-                alone=mode == "llm",
-            )
-            episodes = game.evaluate(actor)
-            played += episodes
-            row = _held_out_figures(episodes)
-            rows.append(row)
-            if is_first:
-                metric = "success" if game.metric == "success" else "score"
-                score += row.get(metric, row["reward_mean"]) / len(games)
-            if len(games) > 1:
-                prefix = f"{_PREFIX}{game.name}/" + ("" if is_first else f"{mode}_")
-                figures |= {f"{prefix}{name}": row[name] for name in _FEWER if name in row}
-        merged = {name: mean([row[name] for row in rows if name in row]) for name in rows[0]}
-        if is_first and eval_metrics:
-            merged = call_metrics(eval_metrics, played) | merged
-        if is_first:
-            figures |= {f"{_PREFIX}{name}": value for name, value in merged.items()}
-        if prior is not None and mode != "both":
-            figures |= {
-                f"{_PREFIX}{mode}_{name}": merged[name] for name in _FEWER if name in merged
-            }
-    return figures, score
-
-
-def _held_out_figures(played: Sequence[Trajectory]) -> dict[str, float]:
-    # What was gained of the score, as in training: some environments reward other things too.
-    rewards = [episode.score if episode.status == "ok" else 0.0 for episode in played]
-    figures = {
-        "reward_mean": mean(rewards),
-        "reward_max": max(rewards),
-        "reward_std": float(np.std(rewards)),
-        "score": mean([episode.score_norm for episode in played]),
-        "success": mean([float(episode.success) for episode in played]),
-        "truncated": mean([float(episode.truncated != "") for episode in played]),
-        "failed": float(sum(episode.status == "failed" for episode in played)),
-    }
-    return drop_untold(figures, played)

@@ -22,21 +22,21 @@ import torch
 from numpy.typing import NDArray
 
 from pz_agents.errors import AgentError
+from pz_agents.learner.batching import micro_batches
+from pz_agents.learner.critic import classifier, classifier_folder
+from pz_agents.learner.policy import side_by_side
 from pz_agents.models.architecture import context_of
 from pz_agents.models.chat import ChatTemplate
 from pz_agents.models.protocol import ChatModel, Message
 from pz_agents.models.transformers import TransformersModel, default_device
-from pz_agents.sdk.loading import load_object
-from pz_agents.training.critic import classifier, classifier_folder
-from pz_agents.training.policy import side_by_side
 from pz_agents.training.settings import TrainSettings
-from pz_agents.training.update import micro_batches
+from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
 from pz_envs._records.columns import normalize_name
-from pz_envs.errors import ConfigError
 
 MAX_SCORE = 10.0
 """A reward model's score is clipped to plus and minus this."""
+
 
 Columns = Callable[[Trajectory], Mapping[str, Any]]
 
@@ -165,23 +165,6 @@ class RewardModel:
         return np.asarray(self._tokenizer.encode(text, verbose=False), np.int64)
 
 
-def load_function(spec: str) -> Callable[..., Any]:
-    """Return the function that ``package.module:name`` or ``path/file.py:name`` names.
-
-    Raises:
-        ConfigError: ``spec`` is not of that form, or names something that cannot be called.
-        AgentError: there is no such module, file or name.
-    """
-    if ":" not in spec:
-        raise ConfigError(
-            f"`{spec}` names no function; give package.module:name or path/file.py:name"
-        )
-    function = load_object(spec)
-    if not callable(function):
-        raise ConfigError(f"{spec} is a {type(function).__name__} and no function")
-    return function  # type: ignore[no-any-return]  # callable
-
-
 def call_rewards(function: Callable[..., Any], given: Mapping[str, Any]) -> list[float | None]:
     """Return what a reward function gives, one a completion; None where it has no answer.
 
@@ -218,21 +201,6 @@ def call_rewards(function: Callable[..., Any], given: Mapping[str, Any]) -> list
             )
         rewards.append(None if value is None else float(value))
     return rewards
-
-
-def call_metrics(spec: str, played: Sequence[Trajectory]) -> dict[str, float]:
-    """Return what the function that ``spec`` names measures of episodes.
-
-    Raises:
-        ConfigError: ``spec`` names no function.
-        AgentError: the function is not there, raised, or gave something else than numbers.
-    """
-    function = load_function(spec)
-    try:
-        answer = function(list(played))
-        return {str(name): float(value) for name, value in dict(answer).items()}
-    except Exception as error:  # foreign code: whatever it raises, there are no metrics
-        raise AgentError(f"the metrics of {spec} raised {type(error).__name__}: {error}") from error
 
 
 async def _await(answer: Any) -> Any:

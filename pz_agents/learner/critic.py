@@ -22,14 +22,7 @@ from pz_agents.algorithms.losses import Loss
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError, WrongModelError
-from pz_agents.models import is_hub_id, model_folder
-from pz_agents.models.adapters import add_adapter, merged_state
-from pz_agents.models.architecture import states_at
-from pz_agents.models.chat import without_progress_bars
-from pz_agents.models.protocol import Message, past_reply
-from pz_agents.models.transformers import Origin, TransformersModel
-from pz_agents.training._run_files import read_tensors, write_tensors
-from pz_agents.training.policy import (
+from pz_agents.learner.policy import (
     MicroBatch,
     PolicyUpdater,
     RowUpdater,
@@ -37,22 +30,33 @@ from pz_agents.training.policy import (
     at_mask,
     micro_batch,
 )
+from pz_agents.models import is_hub_id, model_folder
+from pz_agents.models.adapters import add_adapter, merged_state
+from pz_agents.models.architecture import states_at
+from pz_agents.models.chat import without_progress_bars
+from pz_agents.models.protocol import Message, past_reply
+from pz_agents.models.transformers import Origin, TransformersModel
+from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Trajectory
 from pz_envs.seeding import derive_seed
 
 if TYPE_CHECKING:
-    from pz_agents.training.sharding import Shards
+    from pz_agents.learner.sharding import Shards
+
 
 _TAKES = {
     "critic_model": "`tiny`, a folder with a causal language model or a sequence classifier",
     "reward_model": "a folder with a transformers sequence classifier of one label",
 }
+
 _ALSO = "or such a model of the Hugging Face hub that was downloaded (hf download ORG/NAME)"
+
 _MAKE = (
     "To make one, train AutoModelForSequenceClassification.from_pretrained(FOLDER, num_labels=1) "
     "on what replies are worth, and save_pretrained it together with its tokenizer"
 )
+
 
 GOES_ON = ("turns", "tokens", "time")
 """Limits after which an episode could have gone on; being cut for what was said is an end."""
@@ -204,19 +208,19 @@ class Critic(RowUpdater):
         mask = np.zeros(len(ids), np.bool_)
         mask[-1] = True
         zeros = np.zeros(len(ids), np.float32)
-        numbers = np.zeros(len(ids), np.int32)
+        indices = np.zeros(len(ids), np.int32)
         return TrainRow(
-            ids, mask, zeros, numbers, numbers, zeros, row.trajectory_id, row.group_id, zeros
+            ids, mask, zeros, indices, indices, zeros, row.trajectory_id, row.group_id, zeros
         )
 
-    def share(self, step: StepRows, numbers: NDArray[np.intp]) -> Loss:
+    def microbatch_loss(self, step: StepRows, indices: NDArray[np.intp]) -> Loss:
         """Return a micro-batch's share of the critic's loss, and of figures to log."""
-        batch = micro_batch(step.rows, numbers, step.groups, self.device)
+        batch = micro_batch(step.rows, indices, step.groups, self.device)
         width = slice(0, batch.mask.shape[1])
         loss: Loss = self._rule.loss(
             self.measure(batch),
-            step.targets["values"][batch.numbers, width],
-            step.targets["returns"][batch.numbers, width],
+            step.targets["values"][batch.indices, width],
+            step.targets["returns"][batch.indices, width],
             batch.mask,
             step.totals,
             self._options,

@@ -1,56 +1,67 @@
-"""How a run trains a language model: play, store, give credit, learn.
+"""The training step of a language model, from episodes to new weights.
 
-Episodes go through ``experience.db`` in the run's folder. Each step's tasks, sampling and row order
-follow from (run seed, step) alone. So a run that was cut short ends with the same bytes as one that
-was not, where one process plays and learns in turn. Where other processes play (``run.py``), no
-group is lost or trained on twice.
+``collect`` fills the run's ``experience.db`` with episodes. ``learn`` takes them out, computes
+rewards and advantages, updates the policy and publishes its weights.
+
+A step's tasks, sampling and row order depend only on the run's seed and the step. So a run in which
+one process plays and learns ends with the same bytes whether or not it was interrupted. When other
+processes play (``modes.py``), no group of episodes is lost or trained on twice.
 """
 
 from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents._legacy.checkpoints import upgrade_updater_state
+from pz_agents.cluster.fleet import Fleet, capacity
+from pz_agents.cluster.placement import reserve_resources
+from pz_agents.learner.memory import advice
+from pz_agents.llm_rl.checks import check
+from pz_agents.llm_rl.collector import episode_metrics
 from pz_agents.models import load_model, starting_model
-from pz_agents.rollout import ExperienceStore, Lease
+from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.rollout.store import Role, check_free
 from pz_agents.runtime import open_runtime
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_tensors, write_tensors
-from pz_agents.training.fleet import Fleet, capacity, take_places
-from pz_agents.training.memory import advice
-from pz_agents.training.player import check, episode_figures
-from pz_agents.training.run import AfterStep, Collect, Trainer
 from pz_agents.training.settings import TrainSettings, check_resumable
+from pz_agents.training.trainer import AfterStep, Collect, Trainer
 from pz_envs.errors import DataError
 from pz_envs.files import write_atomic
 from pz_envs.imports import pause_gc
+from pz_envs.seeding import derive_seed
 
 if TYPE_CHECKING:
     from pz_agents.algorithms.rows import TrainRow
-    from pz_agents.training.episode_trainer import EpisodeTrainer
-    from pz_agents.training.policy import RowUpdater
-    from pz_agents.training.ranks import Team
+    from pz_agents.learner.policy import PolicyUpdater, RowUpdater
+    from pz_agents.learner.ranks import Team
+    from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
     from pz_agents.types import Trajectory
 
+
 Wait = Callable[[int, int], None]
+
 
 _logger = logging.getLogger(__name__)
 
 
 class LanguageModelTrainer(Trainer):
-    """Trains a language model by an algorithm of ``pz_agents.algorithms``.
+    """Trains a language model with an algorithm of ``pz_agents.algorithms``.
 
-    This process plays the episodes, or a ``fleet`` of others that it looks after, or, with
-    ``wait``, one that was started apart. That plays into the store with the weights that are
-    published in ``folder/weights``, and ``wait`` is called over and over with the number of groups
-    there are and that are needed. ``loop`` has the model and learns; None: one is made.
+    Args:
+        settings: the run's settings.
+        folder: the run's folder.
+        resumed: the checkpoint to resume; None starts a new run.
+        wait: given when a separate explorer plays the episodes. It is called repeatedly with the
+            number of groups that are ready and the number that are needed.
+        fleet: the worker processes that play. Without it and ``wait``, this process plays.
+        loop: TRL's trainer, with the models loaded; None builds one.
     """
 
     Settings = TrainSettings
@@ -67,8 +78,8 @@ class LanguageModelTrainer(Trainer):
         loop: EpisodeTrainer | None = None,
     ) -> None:
         with pause_gc():
-            from pz_agents.training.critic import policy_and_critic
-            from pz_agents.training.episode_trainer import EpisodeTrainer
+            from pz_agents.learner.critic import policy_and_critic
+            from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
 
         self.settings, self.folder = settings, folder
         self.wait, self.fleet = wait, fleet
@@ -81,9 +92,9 @@ class LanguageModelTrainer(Trainer):
             self.store = stack.enter_context(_open_store(folder, resumed, _role(wait)))
             self.team = stack.enter_context(_team(settings, fleet, folder))
             self.loop = loop or EpisodeTrainer.of_settings(settings, folder)
-            self.actor, self.policy = self.loop.player, self.loop.policy
-            stack.callback(self.actor.close)
-            self.critic, self.learner = self.loop.critic, self.loop.updater
+            self.collector, self.learner, self.critic = self.loop.models
+            self.policy = self.collector.policy
+            stack.callback(self.collector.close)
             self.updaters: list[RowUpdater] = [self.learner]
             if self.critic is not None:
                 self.updaters.append(self.critic)
@@ -97,7 +108,7 @@ class LanguageModelTrainer(Trainer):
             self.store.rollback(self.done if resumed or wait is not None else -1)
             self._opened = stack.pop_all()
         self._has_own_rewards = bool(settings.reward_function or settings.reward_model)
-        if self._has_own_rewards and hasattr(self.actor.options, "max_rounds"):
+        if self._has_own_rewards and hasattr(self.collector.options, "max_rounds"):
             _logger.warning(
                 "%s's dynamic sampling is off: `reward_function` and `reward_model` pay after a "
                 "step's episodes are played. Groups with equal rewards are left out, not replaced",
@@ -105,13 +116,11 @@ class LanguageModelTrainer(Trainer):
             )
         self.whole = [updater.state() for updater in self.updaters]
         self.policy.version = self.learner.updates
-        self.lease: Lease | None = None
         self.stale = 0
-        self.metrics: dict[str, float] = {}
 
     @staticmethod
     def check(settings: Any, *, plays: bool = True) -> None:
-        """Raise what is wrong with the settings; see ``player.check``."""
+        """Raise what is wrong with the settings; see ``checks.check``."""
         check(settings, plays=plays and settings.runtime == "local")
 
     @classmethod
@@ -156,69 +165,76 @@ class LanguageModelTrainer(Trainer):
 
         return load_agent("zeroshot", model=load_model(str(folder)), kwargs=kwargs)
 
-    def take_steps(self, first: int, last: int, collect: Collect, after_step: AfterStep) -> None:
-        """Take steps ``first`` to ``last`` in TRL's loop."""
-
-        def rows_of(step: int) -> Sequence[TrainRow]:
-            collect(step)
-            return self._rows(step)
-
-        def learned(step: int, metrics: Mapping[str, float]) -> bool:
-            self._complete(step)
-            complete = {**self.metrics, **metrics}
-            goes_on = after_step(step, complete)
-            self.loop.track(complete)
-            return goes_on
-
-        self._publish(self.done)
-        self.loop.take_steps(first, last, rows_of, learned)
-
     def collect(self, step: int) -> None:
-        """Have enough groups of episodes in the store."""
-        self.stale = self._gather(step)
+        """Play, or wait for other processes, until the store has enough groups of episodes."""
+        settings, needed = self.settings, self.settings.groups_per_step
+        usable = range(step - 1 - settings.max_staleness, step)
+        self.stale = self.store.drop_stale(usable, step)
+        if not self.in_turn:
+            self._wait_for_groups(usable, step)
+        elif self.store.unspent() < needed:
+            play = self.collector.play if self.fleet is None else self.fleet.play
+            self._keep(play(step), step - 1)
         if self.fleet is not None:
             self.fleet.make_room()
 
-    def _rows(self, step: int) -> Sequence[TrainRow]:
-        """Take the step's episodes out of the store and return their rows."""
+    def learn(self, step: int) -> dict[str, float]:
+        """Update the policy from the collected episodes and return the step's metrics."""
         settings = self.settings
-        # Who plays in turn with the learner trains on all that was played, also on groups that
-        # a program played in place of others.
+
+        # A run that plays in turn uses all that was played, including replacement groups.
         count = self.store.unspent() if self.in_turn else settings.groups_per_step
-        self.lease = self.store.lease(count, settings.sampling, seed=step)
-        unpaid = [item for group in self.lease.groups for item in group]
-        played = self.actor.pay(unpaid)
-        rows, metrics = self._give_credit(step, played)
-        self.metrics = {
+        lease = self.store.lease(count, settings.sampling, seed=step)
+        played = [episode for group in lease.groups for episode in group]
+        episodes = self.collector.apply_reward_functions(played)
+
+        rows, credit_metrics = self._compute_advantages(step, episodes)
+        metrics = {
             "version": float(self.policy.version),
-            **episode_figures(played, self.policy.version),
-            **metrics,
-            **self.actor.progress(step),
+            **episode_metrics(episodes, self.policy.version),
+            **credit_metrics,
+            **self.collector.progress(step),
             "rows": float(len(rows)),
             "stale_groups": float(self.stale),
         }
         if self._has_own_rewards:
-            self.metrics["env_reward"] = episode_figures(unpaid, self.policy.version)["reward"]
-        return rows
+            metrics["env_reward"] = episode_metrics(played, self.policy.version)["reward"]
 
-    def _complete(self, step: int) -> None:
-        """Publish the weights that a step has left, and give back its episodes."""
-        settings = self.settings
-        assert self.lease is not None
+        update_metrics = update_policy(self.learner, step, rows)
+
         self.policy.version = self.learner.updates
         for updater in self.updaters:
-            updater.schedule.observe(self.metrics["reward"])
+            updater.schedule.observe(metrics["reward"])
         self._publish(step)
-        self.store.ack(self.lease, step, settings.max_uses)
+        self.store.ack(lease, step, settings.max_uses)
         self.done = step
         self.whole = [updater.state() for updater in self.updaters]
+        return metrics | update_metrics
+
+    def _compute_advantages(
+        self, step: int, episodes: Sequence[Trajectory]
+    ) -> tuple[Sequence[TrainRow], dict[str, float]]:
+        """Return token rows with advantages, and their metrics. A critic is also updated here."""
+        algorithm, options = self.collector.algorithm, self.collector.options
+        if self.critic is None:
+            credit = algorithm.credit(self.learner.with_kl_in_rewards(episodes), options)
+            return credit.rows, {**credit.stats, **self.learner.kl_metrics}
+        credit = algorithm.credit(episodes, options)
+        rows = self.learner.with_kl_in_token_rewards(credit.rows, len(episodes))
+        rows, critic_metrics = self.critic.judge(step, episodes, rows)
+        return rows, {**credit.stats, **self.learner.kl_metrics, **critic_metrics}
+
+    def take_steps(self, first: int, last: int, collect: Collect, after_step: AfterStep) -> None:
+        """Let TRL's loop call ``collect`` and ``learn`` for steps ``first`` to ``last``."""
+        self._publish(self.done)
+        self.loop.take_steps(first, last, collect, self.learn, after_step)
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Return what held-out episodes measure, and what the environment's tables show of it."""
         play = self.fleet.play_held_out if self.fleet and self.settings.engines else None
-        metrics = self.actor.evaluate(self.settings.eval_episodes, play)
+        metrics = self.collector.evaluate(self.settings.eval_episodes, play)
         named = {f"eval_{name}": value for name, value in metrics.items()}
-        return named, self.actor.score(metrics)
+        return named, self.collector.score(metrics)
 
     def undo_step(self) -> bool:
         """Return whether no weight has moved since the last step; the counters go back to it."""
@@ -235,37 +251,16 @@ class LanguageModelTrainer(Trainer):
         """Close the environments, end the learner ranks and close the store."""
         self._opened.close()
 
-    def _give_credit(
-        self, step: int, played: Sequence[Trajectory]
-    ) -> tuple[Sequence[TrainRow], dict[str, float]]:
-        """Return the rows of the step's episodes with their advantages, and figures about them."""
-        algorithm, options = self.actor.algorithm, self.actor.options
-        if self.critic is None:
-            credit = algorithm.credit(self.learner.with_kl_in_rewards(played), options)
-            return credit.rows, {**credit.stats, **self.learner.kl_figures}
-        credit = algorithm.credit(played, options)
-        rows = self.learner.with_kl_in_token_rewards(credit.rows, len(played))
-        rows, figures = self.critic.judge(step, played, rows)
-        return rows, {**credit.stats, **self.learner.kl_figures, **figures}
-
-    def _gather(self, step: int) -> int:
-        """Have enough groups in the store; returns how many were too old to be used."""
-        settings, needed = self.settings, self.settings.groups_per_step
-        usable = range(step - 1 - settings.max_staleness, step)
-        stale = self.store.drop_stale(usable, step)
-        if self.in_turn:
-            if self.store.unspent() < needed:
-                play = self.actor.play if self.fleet is None else self.fleet.play
-                self._keep(play(step), step - 1)
-            return stale
+    def _wait_for_groups(self, usable: range, step: int) -> None:
+        """Wait until other processes have played enough groups with weights of ``usable`` steps."""
+        needed = self.settings.groups_per_step
         while (ready := self._play_ahead()) < needed:
             if self.wait is not None:
                 self.wait(ready, needed)
             elif self.fleet is not None:
                 for share in self.fleet.finished():
                     self._keep(share.episodes, share.step, max(share.number, self.store.batches))
-            stale += self.store.drop_stale(usable, step)
-        return stale
+            self.stale += self.store.drop_stale(usable, step)
 
     def _play_ahead(self) -> int:
         """Ask a fleet for as many batches as may be begun; returns how many groups are ready."""
@@ -327,6 +322,16 @@ class LanguageModelTrainer(Trainer):
         )
 
 
+def update_policy(updater: PolicyUpdater, step: int, rows: Sequence[TrainRow]) -> dict[str, float]:
+    """Take the optimizer steps of training step ``step`` on ``rows``; return their mean metrics."""
+    import torch
+
+    # Seeding at every step means that no generator state has to be saved.
+    torch.manual_seed(derive_seed(updater.settings.seed, "learner", step))
+    batch = updater.step_rows(rows)
+    return updater.step_metrics(updater.take(batch, count_empty=True))
+
+
 def _role(wait: Wait | None) -> Role:
     return "both" if wait is None else "trainer"
 
@@ -337,12 +342,12 @@ def _team(settings: TrainSettings, fleet: Fleet | None, folder: Path) -> Iterato
     if not settings.sharded:
         yield None
         return
-    from pz_agents.training.ranks import Team
+    from pz_agents.learner.ranks import Team
 
     with contextlib.ExitStack() as stack:
         if fleet is None:
             runtime = stack.enter_context(contextlib.closing(open_runtime(settings.runtime)))
-            take_places(settings, runtime)
+            reserve_resources(settings, runtime)
         else:
             runtime = fleet.runtime
         yield stack.enter_context(contextlib.closing(Team(settings, runtime, folder)))

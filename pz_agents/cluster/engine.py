@@ -1,0 +1,96 @@
+"""An engine: a process that serves one model to several workers.
+
+Weights that arrive through a process group replace the served ones only when all have arrived.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any
+
+from pz_agents.errors import EngineMissing
+from pz_agents.models.remote import ModelHost
+from pz_agents.runtime import Resources
+from pz_agents.training.settings import FleetSettings
+from pz_envs.errors import InfraError
+
+if TYPE_CHECKING:
+    from pz_agents.cluster.process_group import Group
+
+
+_logger = logging.getLogger(__name__)
+
+
+def engine_model(settings: FleetSettings, source: str, resources: Resources) -> str:
+    """Return what engines with these ``resources`` load for the model ``source``, and log it.
+
+    That is vLLM where it is installed and they have GPUs, or it is a build for CPUs.
+
+    Raises:
+        EngineMissing: the settings require vLLM, and it is not so.
+    """
+    from pz_agents.models import vllm
+
+    has_gpu = bool(resources.gpus or resources.devices)
+    if not vllm.available():
+        reason = f"vLLM is not installed. Install it: {vllm.INSTALL}"
+    elif not has_gpu and not vllm.runs_on_cpu():
+        reason = "vLLM needs a GPU, and engines have none"
+    else:
+        where = f"{settings.engine_share:g} of a GPU's memory each" if has_gpu else "on the CPU"
+        _logger.warning("engines (%d) sample with vLLM, %s", settings.engines, where)
+        return f"vllm:{source}?required=true&memory={settings.engine_share}"
+    if settings.vllm_required:
+        raise EngineMissing(f"`vllm_required` is set, but {reason}")
+    _logger.warning("engines (%d) sample with transformers: %s", settings.engines, reason)
+    return source
+
+
+def own_device() -> str:
+    """Return the GPU of this process, or ``cpu`` where it has none."""
+    from pz_agents.cluster.process_group import device_name
+    from pz_agents.models.transformers import default_device
+
+    return device_name(default_device())
+
+
+class Engine(ModelHost):
+    """What runs in an engine: a ``ModelHost`` that can also get weights through a group."""
+
+    _group: Group | None = None
+
+    def device(self) -> str:
+        """Return which device the model is on."""
+        return own_device()
+
+    def join(self, *arguments: Any) -> None:
+        """Join a ``Group`` in which rank 0 sends weights."""
+        from pz_agents.cluster.process_group import Group
+
+        self._group = Group(*arguments)
+
+    def receive(self, kinds: list[tuple[str, str, list[int]]], version: int) -> int:
+        """Take up the weights that rank 0 sends, all at once when they are here.
+
+        ``kinds`` are each tensor's name, type and shape.
+
+        Raises:
+            InfraError: they did not arrive whole; the engine has what it had.
+        """
+        import torch
+
+        if self._group is None:
+            raise InfraError("this engine has joined no group to get weights through")
+        empty = [
+            torch.empty(shape, dtype=getattr(torch, dtype), device="meta")
+            for _, dtype, shape in kinds
+        ]
+        try:
+            tensors = self._group.receive(empty)
+        except RuntimeError as error:
+            self._group = None
+            raise InfraError(f"weights {version} did not arrive whole: {error}") from error
+        state = {name: tensor for (name, *_), tensor in zip(kinds, tensors, strict=True)}
+        with self.new_weights(version):
+            self.model.load_state(state)
+        return version

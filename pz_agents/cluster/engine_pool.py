@@ -1,0 +1,233 @@
+"""Starts a run's engines, sends them weights, and replaces those that die or hang.
+
+Weights go as files, or through a process group whose rank 0 is the run's process. A group that
+broke or lost an engine is aborted, and the next weights open a new one. An engine that shares its
+GPU with a learner sleeps from the end of a batch until its next weights.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from pz_agents.cluster.engine import engine_model, own_device
+from pz_agents.cluster.placement import resources_of
+from pz_agents.cluster.weights import Weights
+from pz_agents.models import starting_model
+from pz_agents.runtime import Call, Handle, LostError, Runtime
+from pz_agents.training.settings import TrainSettings
+from pz_envs.errors import InfraError, PzError
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+    from pz_agents.cluster.process_group import Group
+
+
+ENGINE = "pz_agents.cluster.engine:Engine"
+
+MOST_DEATHS = 6
+"""How often in a row an engine may die without an answer; each time it is given a second more."""
+
+
+_CALL_SECONDS = 600.0
+
+CHECK_SECONDS = 2.0
+
+POLL_SECONDS = 0.005
+
+
+_logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Member:
+    """An engine: the weights it was sent, and the one call under way that tells how it is.
+
+    That call brings weights (``by_group``: not as files), or asks, now and then, for how long its
+    oldest request has been served.
+    """
+
+    handle: Handle
+    sent: Weights | None = None
+    call: Call | None = None
+    by_group: bool = False
+    asked: float = 0.0
+    failures: int = 0
+
+
+class Engines:
+    """The engines of a fleet, as many as the settings ask for; there may be none.
+
+    ``replaced`` counts those that were replaced. ``take_turns`` says that they share GPUs with the
+    learner and never work while it does.
+    """
+
+    def __init__(self, settings: TrainSettings, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._uses_group = settings.weights == "group" and settings.engines > 0
+        self._group: Group | None = None
+        self._weights: Weights | None = None
+        self.replaced = 0
+        self.take_turns = settings.colocate_all and not settings.batches_ahead
+        resources = resources_of(settings, "engine", runtime)
+        source = starting_model(settings.model)
+        model = engine_model(settings, source, resources) if settings.engines else ""
+        spawned = runtime.spawn(
+            ENGINE,
+            settings.engines,
+            resources,
+            {"model": model, "threads": settings.threads, "sleeps": self.take_turns},
+            # Every worker, new weights, and some that did not arrive.
+            concurrency=max(settings.workers, 1) + 2,
+        )
+        self._members = [_Member(handle) for handle in spawned]
+
+    @property
+    def handles(self) -> list[Handle]:
+        """Return the engines' handles; a replacement keeps its predecessor's."""
+        return [member.handle for member in self._members]
+
+    def publish(self, weights: Weights, state: Callable[[], Mapping[str, Tensor]] | None) -> None:
+        """Begin to bring new weights to all engines; see ``Fleet.publish``."""
+        if self.take_turns:
+            import torch
+
+            torch.cuda.empty_cache()  # an engine wakes into what the learner no longer uses
+        if self._uses_group and state is not None:
+            self._send(weights, state())
+        else:
+            weights.pack(self._runtime)
+        self._weights = weights
+        self.poll()
+
+    def poll(self) -> None:
+        """Replace engines that are dead or hung, and begin what each needs next.
+
+        Raises:
+            InfraError: an engine dies again and again, or cannot load the weights.
+        """
+        for member in self._members:
+            if member.call is not None:
+                if not member.call.done():
+                    continue
+                self._check(member, member.call)
+            weights = self._weights
+            if weights is not None and member.sent is not weights:
+                files = weights.pack(self._runtime)
+                member.sent = weights
+                member.call = self._call(member, "load", files, weights.version)
+            elif time.monotonic() - member.asked > CHECK_SECONDS:
+                member.asked = time.monotonic()
+                member.call = self._runtime.busy(member.handle, _CALL_SECONDS)
+
+    def pause(self) -> None:
+        """Wait until no engine answers before its next weights; those that take turns sleep."""
+        self._settle()
+        self._call_all("pause", [[]] * len(self._members))
+        self._settle()
+
+    def leave_group(self) -> None:
+        """Abort the process group after a member died."""
+        if self._group is not None:
+            self._group.close(abort=True)
+            self._group = None
+
+    def _check(self, member: _Member, call: Call) -> None:
+        """Hear how a call went, and replace an engine that is lost or hung."""
+        by_group, member.by_group, member.call = member.by_group, False, None
+        try:
+            answer = call.result()
+            # `busy` answers with seconds, new weights with their version.
+            if isinstance(answer, float) and answer > _CALL_SECONDS:
+                raise LostError(
+                    f"{member.handle.name} did not answer a request within {_CALL_SECONDS:g} s"
+                )
+            member.failures = 0
+        except LostError as error:
+            member.failures += 1
+            if member.failures >= MOST_DEATHS:
+                raise InfraError(
+                    f"an engine died {MOST_DEATHS} times without an answer: {error}"
+                ) from error
+            _logger.warning("%s; it is replaced", error)
+            # A cluster takes a while to notice that a node has gone.
+            time.sleep(member.failures - 1)
+            self.leave_group()
+            self._runtime.restart(member.handle)
+            self.replaced += 1
+            member.sent, member.asked = None, 0.0
+        except InfraError as error:
+            if not by_group:
+                raise
+            _logger.warning("%s; %s gets files", error, member.handle.name)
+            self.leave_group()
+            member.sent = None
+
+    def _settle(self) -> None:
+        """Wait for the calls under way; an engine that is started anew gets no weights yet."""
+        self._weights = None
+        while any(member.call is not None for member in self._members):
+            self.poll()
+            time.sleep(POLL_SECONDS)
+
+    def _send(self, weights: Weights, state: Mapping[str, Tensor]) -> None:
+        """Send weights to all engines through the group; if that fails, they get files later."""
+        self._settle()
+        kinds = [
+            [name, str(tensor.dtype).removeprefix("torch."), list(tensor.shape)]
+            for name, tensor in state.items()
+        ]
+        try:
+            if self._group is None:
+                self._group = self._join()
+            self._call_all("receive", [[kinds, weights.version]] * len(self._members))
+            self._group.send(list(state.values()))
+            for member in self._members:
+                member.sent, member.by_group = weights, True
+            return
+        except (PzError, RuntimeError) as error:
+            reason = str(error)
+        # Only now nothing holds the group any more; those that are left hear that it has gone.
+        self.leave_group()
+        for member in self._members:
+            with contextlib.suppress(PzError):
+                self._answer(member)
+        _logger.warning(
+            "the engines did not get weights through a group: %s; they get files", reason
+        )
+
+    def _join(self) -> Group:
+        """Make a group with all engines; this process sends by its GPU, wherever weights lie."""
+        from pz_agents.cluster.process_group import open_group
+
+        self._call_all("device", [[]] * len(self._members))
+        devices = [own_device(), *map(self._answer, self._members)]
+        invite = partial(self._call_all, "join")
+        group = open_group(devices, self._runtime.host(), _CALL_SECONDS, invite, self._watch)
+        for member in self._members:
+            self._answer(member)
+        return group
+
+    def _call(self, member: _Member, method: str, *arguments: Any) -> Call:
+        return self._runtime.call(member.handle, method, *arguments, timeout=_CALL_SECONDS)
+
+    def _call_all(self, method: str, arguments: Sequence[Sequence[Any]]) -> None:
+        for member, values in zip(self._members, arguments, strict=True):
+            member.call = self._call(member, method, *values)
+
+    def _answer(self, member: _Member) -> Any:
+        """Wait for the answer of a call that `_call_all` began."""
+        call, member.call = member.call, None
+        return call and call.result()
+
+    def _watch(self, broken: RuntimeError | None) -> None:
+        """Raise what an engine failed with, if one has; see ``Group``."""
+        for member in self._members:
+            if member.call is not None and member.call.done():
+                member.call.result()

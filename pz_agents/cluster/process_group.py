@@ -1,0 +1,199 @@
+"""A torch.distributed process group that carries weights from one process to others.
+
+A ``Group`` belongs to its object alone and is not torch's default group. It uses gloo for CPUs and
+for processes that share a GPU, and NCCL when each process has a GPU of its own.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+from typing import Any, Literal
+
+import torch
+import torch.distributed
+from torch import Tensor
+
+from pz_agents.cluster.packets import PACKET, packets
+
+dist: Any = torch.distributed
+"""Not all of what is used here has types."""
+
+
+Backend = Literal["gloo", "nccl"]
+
+
+_MEET_SECONDS = 300.0
+
+_WORK_SECONDS = 0.0003
+"""Between two looks at whether an operation of the group has ended."""
+
+_WATCH_SECONDS = 0.05
+
+
+class Group:
+    """A rank's side of the group.
+
+    Args:
+        rank: of this process, from 0.
+        size: how many there are.
+        host: where rank 0 is reached.
+        meeting: the port that rank 0 listens on; rank 0 itself gives the socket.
+        backend: what carries the tensors.
+        seconds: after which an operation that has not ended has failed.
+        watch: called now and then while this rank waits, with None, and with the error when an
+            operation failed; it may raise a better one.
+
+    Raises:
+        RuntimeError: the others did not come, or went.
+    """
+
+    def __init__(
+        self,
+        rank: int,
+        size: int,
+        host: str,
+        meeting: int | socket.socket,
+        backend: Backend,
+        seconds: float,
+        watch: Callable[[RuntimeError | None], None] = lambda _: None,
+    ) -> None:
+        self._watch, self._backend = watch, backend
+        self._device = torch.device("cuda" if backend == "nccl" else "cpu")
+        self._store = open_store(host, meeting)
+        port = self._store.port
+        try:
+            self._group: Any = _process_group(self._store, rank, size, host, port, backend, seconds)
+        except RuntimeError as error:
+            watch(error)
+            raise
+
+    @torch.no_grad()
+    def send(self, tensors: Sequence[Tensor]) -> None:
+        """Send rank 0's tensors, to the bit, to the others, who call ``receive`` meanwhile.
+
+        They may lie in the host's memory: one packet at a time is on the group's device.
+        """
+        flat = [tensor.detach().contiguous().view(-1).view(torch.uint8) for tensor in tensors]
+        for part in packets([piece for data in flat for piece in torch.split(data, PACKET)]):
+            self._send(torch.cat([piece.to(self._device) for piece in part]))
+
+    def receive(self, kinds: Sequence[Tensor]) -> list[Tensor]:
+        """Return what rank 0 sends, in the host's memory.
+
+        Args:
+            kinds: tensors of the same types and shapes, which may hold nothing (``meta``).
+        """
+        tensors = [torch.empty(kind.shape, dtype=kind.dtype, device="cpu") for kind in kinds]
+        flat = [tensor.view(-1).view(torch.uint8) for tensor in tensors]
+        for part in packets([piece for data in flat for piece in torch.split(data, PACKET)]):
+            sizes = [len(piece) for piece in part]
+            packet = torch.empty(sum(sizes), dtype=torch.uint8, device=self._device)
+            self._send(packet)
+            for piece, arrived in zip(part, torch.split(packet, sizes), strict=True):
+                piece.copy_(arrived)
+        return tensors
+
+    def close(self, *, abort: bool = False) -> None:
+        """Close the process group.
+
+        Args:
+            abort: others are lost, and an operation may hang on a GPU.
+        """
+        if abort and self._backend == "nccl":
+            self._group.abort()
+        self._group = self._store = None
+
+    def _send(self, tensor: Tensor) -> None:
+        """Put rank 0's values into ``tensor``."""
+        whole = tensor.contiguous()
+        self._wait(self._group.broadcast([whole], dist.BroadcastOptions()))
+        if whole is not tensor:
+            tensor.copy_(whole)
+
+    def _wait(self, work: Any) -> None:
+        looked = time.monotonic()
+        while not work.is_completed():
+            time.sleep(_WORK_SECONDS)
+            if time.monotonic() - looked > _WATCH_SECONDS:
+                self._watch(None)
+                looked = time.monotonic()
+        try:
+            work.wait()
+        except RuntimeError as error:
+            self._watch(error)
+            raise
+
+
+def open_group(
+    devices: Sequence[str],
+    host: str,
+    seconds: float,
+    invite: Callable[[list[list[Any]]], None],
+    watch: Callable[[RuntimeError | None], None],
+) -> Group:
+    """Return a group of this process, rank 0, and one process on each of the other devices.
+
+    Args:
+        devices: of all ranks, as ``device_name`` returns them.
+        host: where the others reach this process.
+        seconds: see ``Group``.
+        invite: begins the calls by which the others make their ``Group``; it is given the arguments
+            of each, rank 1's first.
+        watch: see ``Group``.
+    """
+    backend, size = backend_for(devices), len(devices)
+    meeting = socket.create_server((host, 0))
+    port = meeting.getsockname()[1]
+    invite([[rank, size, host, port, backend, seconds] for rank in range(1, size)])
+    return Group(0, size, host, meeting, backend, seconds, watch)
+
+
+def device_name(device: torch.device) -> str:
+    """Return ``cpu``, or which GPU of all machines' ``device`` is."""
+    if device.type != "cuda":
+        return device.type
+    return str(torch.cuda.get_device_properties(device).uuid)
+
+
+def backend_for(devices: Sequence[str]) -> Backend:
+    """Return what joins ranks on these devices: NCCL wants a GPU a rank."""
+    apart = "cpu" not in devices and len(set(devices)) == len(devices)
+    return "nccl" if apart and dist.is_nccl_available() else "gloo"
+
+
+def _process_group(
+    store: Any, rank: int, size: int, host: str, port: int, backend: Backend, seconds: float
+) -> Any:
+    limit = timedelta(seconds=seconds)
+    if backend == "nccl":
+        # Else torch ends this process when another one of the group dies.
+        os.environ.setdefault("TORCH_NCCL_ASYNC_ERROR_HANDLING", "2")
+        options = dist.ProcessGroupNCCL.Options()
+        options._timeout = limit
+        return dist.ProcessGroupNCCL(store, rank, size, options)
+    options = dist.ProcessGroupGloo._Options()
+    options._timeout = limit
+    options._devices = [dist.ProcessGroupGloo.create_device(hostname=own_address(host, port))]
+    return dist.ProcessGroupGloo(store, rank, size, options)
+
+
+def open_store(host: str, meeting: int | socket.socket) -> Any:
+    """Return the store where a group meets: at a port of ``host``, or here, behind a socket."""
+    listening: dict[str, Any] = {"port": meeting}
+    if isinstance(meeting, socket.socket):
+        # The store takes the descriptor over, and listens where the socket does.
+        port = meeting.getsockname()[1]
+        listening = {"port": port, "is_master": True, "master_listen_fd": meeting.detach()}
+    limit = timedelta(seconds=_MEET_SECONDS)
+    return dist.TCPStore(host, wait_for_workers=False, timeout=limit, **listening)
+
+
+def own_address(host: str, port: int) -> str:
+    """Return the address of this machine from which it reaches ``host``."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as way:
+        way.connect((host, port))  # nothing is sent
+        return str(way.getsockname()[0])

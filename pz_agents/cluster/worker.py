@@ -1,0 +1,86 @@
+"""The base class of worker processes, which play tasks with a model of their own or an engine."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from pz_agents.models._loading import load_tokenizer
+from pz_agents.models.remote import ModelHost, SharedModel, limit_threads
+from pz_agents.rollout.store import encode
+from pz_agents.runtime import Resources, connect
+from pz_agents.types import Trajectory
+
+
+class Worker:
+    """Plays shares of batches; a subclass says how, in ``play_tasks``.
+
+    Args:
+        model: see ``load_model``.
+        threads: torch's, on a CPU.
+        engines: addresses of engines that serve the model; none: it is loaded here.
+        number: of the worker; decides which engine it asks.
+        sleeps: see ``ModelHost``.
+
+    Attributes:
+        model: what plays.
+    """
+
+    def __init__(
+        self,
+        model: str,
+        threads: int,
+        engines: Sequence[str] = (),
+        number: int = 0,
+        sleeps: bool = False,
+    ) -> None:
+        self._host: ModelHost | None = None
+        if engines:
+            limit_threads(threads)
+            chat = load_tokenizer(model).chat
+            self.model: Any = SharedModel(connect(engines[number % len(engines)]), chat)
+        else:
+            self._host = ModelHost(model, number, threads, sleeps=sleeps)
+            self.model = self._host.model
+
+    def play(
+        self, batch: int, tasks: list[Any], version: int, weights: bytes | None
+    ) -> list[bytes]:
+        """Play tasks of a batch and return the encoded episodes.
+
+        Args:
+            batch: its number.
+            tasks: what ``Fleet.request`` was given, or a part of it.
+            version: of the weights to play with.
+            weights: their files; None: they are here already, or an engine's business.
+
+        Raises:
+            LostError: the weights that are here are older.
+        """
+        if self._host is None:
+            self.model.wanted = version
+            return [encode(episode) for episode in self.play_tasks(batch, tasks)]
+        with self._host.awake():
+            if weights is not None:
+                self._host.load(weights, version)
+            self._host.require(version)
+            return [encode(episode) for episode in self.play_tasks(batch, tasks)]
+
+    def play_tasks(self, batch: int, tasks: list[Any]) -> Sequence[Trajectory]:
+        """Return the episodes of ``tasks``, in order."""
+        raise NotImplementedError
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerKind:
+    """Workers that do not play a run's own tasks.
+
+    factory: import path of a subclass of ``Worker``.
+    kwargs: plain data for it.
+    resources: of each; their places on a cluster are taken.
+    """
+
+    factory: str
+    kwargs: Mapping[str, Any]
+    resources: Resources

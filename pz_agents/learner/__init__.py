@@ -1,0 +1,1 @@
+"""Trains networks: the optimizer step, batching, policy, critic, ranks and the memory plan."""

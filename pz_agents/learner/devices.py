@@ -1,0 +1,37 @@
+"""Chooses the device and the precision that a network is trained with."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal
+
+import torch
+
+from pz_agents.errors import ModelError
+
+if TYPE_CHECKING:
+    from pz_agents.training.settings import RankSettings
+
+
+def learning_device(module: torch.nn.Module, ranks: RankSettings | None) -> torch.device:
+    """Return where ``module`` is trained: ranks take a GPU wherever its weights were loaded."""
+    if ranks is not None and ranks.sharded and torch.cuda.is_available():
+        return torch.device("cuda")
+    return next(module.parameters()).device
+
+
+def autocast_type(
+    precision: Literal["auto", "float32", "bfloat16"], device: torch.device
+) -> torch.dtype | None:
+    """Return the type that matrix products are cast to; None: that of the weights.
+
+    Raises:
+        ModelError: bfloat16 was asked for and the device has none.
+    """
+    on_gpu = device.type == "cuda" and torch.cuda.is_bf16_supported(including_emulation=False)
+    if precision == "float32" or (precision == "auto" and not on_gpu):
+        return None
+    if not on_gpu and device.type != "cpu":
+        raise ModelError(
+            f"This device ({device.type}) has no bfloat16; set `precision` to float32 or auto"
+        )
+    return torch.bfloat16

@@ -1,0 +1,37 @@
+"""What an updater needs of the learner ranks. ``ranks.Team`` implements it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from torch import Tensor
+
+
+class RankTeam(Protocol):
+    """The learner ranks as an updater in the run's process uses them; see ``ranks.Team``."""
+
+    size: int
+
+    def update(self, updater: Any, step: Any) -> dict[str, float]:
+        """Take the next optimizer step of ``step`` on all ranks and return its metrics."""
+
+    def per_token(self, updater: Any, rows: Sequence[Any]) -> list[NDArray[np.float32]]:
+        """Return the network's output for each token of each row."""
+
+    def gather(
+        self, updater: Any, kind: str, names: Sequence[str], dtype: torch.dtype = ...
+    ) -> dict[str, Tensor]:
+        """Return whole tensors, joined from the ranks' shards."""
+
+    def scatter(self, updater: Any, kind: str, tensors: Mapping[str, Tensor]) -> None:
+        """Give every rank its shard of whole tensors."""
+
+    def remember_limits(self, updater: Any) -> None:
+        """Store the updater's micro-batch limits, for ranks that are started later."""
+
+    def recall_limits(self, updater: Any) -> None:
+        """Give the updater the limits that ``remember_limits`` stored."""

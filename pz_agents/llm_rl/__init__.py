@@ -1,0 +1,1 @@
+"""Reinforcement learning of language models. The training step is in ``trainer.py``."""

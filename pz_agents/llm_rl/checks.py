@@ -1,0 +1,70 @@
+"""Checks the settings of a language-model run before any model is loaded."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Literal
+
+from pz_agents.algorithms import imitates
+from pz_agents.data.env import env_row
+from pz_agents.data.mixture import run_mixture
+from pz_agents.data.settings import DATA_ENV
+from pz_agents.errors import WrongModelError
+from pz_agents.llm_rl.collector import env_factory
+from pz_agents.training.schedules import check_metric
+from pz_agents.training.settings import TrainSettings, algorithm_options
+from pz_envs._records.splits import warn_once
+from pz_envs.errors import require
+
+
+def check(settings: TrainSettings, *, plays: bool = True) -> None:
+    """Raise what is wrong with the settings before a run begins, as far as that is quickly seen.
+
+    With ``plays`` this machine plays, so it must have the environment and its data.
+
+    Raises:
+        AgentError: there is no such reward function, or no such function for ``eval_metrics``.
+        ConfigError: an environment, algorithm, model, option or argument does not exist, or a
+            package is not installed.
+        DataError: a file that is trained or evaluated on cannot be read.
+        WrongModelError: there is no such model, it cannot be trained, or it is no critic or no
+            reward model.
+    """
+    from pz_agents.models import KINDS, model_folder, untrainable
+
+    options = algorithm_options(settings)
+    env_row(settings.env)
+    require("trl", "pz-agents[train]")
+    for name in (settings.reward_function, settings.eval_metrics):
+        if name:
+            from pz_agents.training.user_functions import load_function
+
+            load_function(name)
+    check_metric(
+        settings.early_stopping,
+        evaluates=settings.eval_episodes != 0,
+        own_metrics=bool(settings.eval_metrics),
+    )
+    critic = str(getattr(options, "critic_model", ""))
+    if critic or settings.reward_model:
+        from pz_agents.learner.critic import classifier_folder
+
+        if critic:
+            classifier_folder(critic, "critic_model")
+        if settings.reward_model:
+            classifier_folder(settings.reward_model, "reward_model")
+    if settings.model.partition(":")[0] in KINDS:
+        raise WrongModelError(f"{untrainable(settings.model)}.")
+    model_folder(settings.model)
+    splits: list[Literal["train", "eval"]] = ["train"] if plays else []
+    if settings.eval_episodes:
+        splits.append("eval")
+    for split in splits:
+        env_factory(settings, None, split, partial(run_mixture, settings))(settings.env).close()
+    if settings.env == DATA_ENV:
+        from pz_agents.data.checks import check_rows
+
+        reply_tokens = None if imitates(settings.algorithm) else settings.max_new_tokens
+        for split in splits:
+            for line in check_rows(run_mixture(settings, split), settings.model, reply_tokens):
+                warn_once(line)

@@ -1,0 +1,154 @@
+"""Translates TRL's ``GRPOConfig`` and peft's ``LoraConfig`` into the settings of a run."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+import trl
+
+from pz_agents.algorithms import load_algorithm
+from pz_agents.llm_rl.modes import BENCH_EPISODES
+from pz_agents.models.adapters import SCALE
+from pz_envs.errors import ConfigError
+
+_SETTINGS = {
+    "learning_rate": "learning_rate",
+    "max_grad_norm": "max_grad_norm",
+    "temperature": "temperature",
+    "seed": "seed",
+    "num_generations": "group_size",
+    "max_completion_length": "max_new_tokens",
+    "num_iterations": "iterations",
+}
+"""Arguments of ``GRPOConfig`` and the settings that they are."""
+
+
+_OPTIONS = {
+    "beta": "beta",
+    "epsilon": "clip_low",
+    "epsilon_high": "clip_high",
+    "delta": "dual_clip",
+    "entropy_coef": "entropy_coef",
+    "off_policy_mask_threshold": "off_policy_delta",
+}
+"""Arguments of ``GRPOConfig`` and the options that they are, where the algorithm has them."""
+
+
+TRACKING = (
+    *("logging_strategy", "logging_steps", "logging_first_step", "log_level", "disable_tqdm"),
+    *("report_to", "run_name", "project", "trackio_space_id", "trackio_bucket_id"),
+    "trackio_static_space_id",
+)
+"""Arguments of ``GRPOConfig`` that TRL's loop reads itself."""
+
+
+_OTHERS = (
+    *("output_dir", "use_cpu", "max_steps", "lr_scheduler_type", "warmup_steps", "bf16"),
+    *("per_device_train_batch_size", "gradient_accumulation_steps", "steps_per_generation"),
+    *("generation_batch_size", "save_strategy", "save_steps", "save_total_limit"),
+    *("eval_strategy", "eval_steps", "do_eval"),
+    *("gradient_checkpointing", "activation_checkpointing"),
+)
+"""Arguments of ``GRPOConfig`` that ``settings_from_arguments`` takes one by one."""
+
+
+_ADAPTER = (
+    *("r", "lora_alpha", "use_rslora", "rank_pattern", "alpha_pattern"),
+    *("target_modules", "exclude_modules", "layers_to_transform", "layers_pattern"),
+)
+"""Arguments of ``LoraConfig`` that an adapter here can have."""
+
+
+_SCHEDULES = {
+    "constant": "constant",
+    "constant_with_warmup": "constant",
+    "linear": "linear",
+    "cosine": "cosine",
+    "reduce_lr_on_plateau": "plateau",
+}
+
+
+def settings_from_arguments(args: trl.GRPOConfig, given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings that TRL's arguments stand for, where ``given`` has no others.
+
+    Raises:
+        ConfigError: an argument has no meaning here; the message names it.
+    """
+    algorithm = load_algorithm(str(given["algorithm"]))
+    usual = type(args)(args.output_dir, use_cpu=True)
+    known = {*_SETTINGS, *TRACKING, *_OTHERS}
+    options = {}
+    for name in type(args).__dataclass_fields__:
+        value = getattr(args, name)
+        if name in known or value == getattr(usual, name):
+            continue
+        if _OPTIONS.get(name) not in type(algorithm.defaults).model_fields:
+            raise ConfigError(
+                f"GRPOConfig: `{name}` ({value!r}) has no meaning for {given['algorithm']} on "
+                "episodes; leave it out. All settings of a run can be given to EpisodeTrainer by "
+                "their names: pz-agents train --print-config"
+            )
+        options[_OPTIONS[name]] = value
+    values: dict[str, Any] = {name: getattr(args, key) for key, name in _SETTINGS.items()}
+    if options:
+        values["options"] = options
+    minibatches = max(args.steps_per_generation // args.gradient_accumulation_steps, 1)
+    updates = minibatches * args.num_iterations
+    if args.max_steps < 1 and "steps" not in given:
+        raise ConfigError(
+            "GRPOConfig: set `max_steps`, the number of updates; an environment's tasks have no end"
+        )
+    schedule = str(getattr(args.lr_scheduler_type, "value", args.lr_scheduler_type))
+    if schedule not in _SCHEDULES:
+        raise ConfigError(
+            f"GRPOConfig: `lr_scheduler_type` is {schedule}; allowed are {', '.join(_SCHEDULES)}"
+        )
+    steps = given.get("steps") or math.ceil(args.max_steps / updates)
+    values |= {
+        "steps": steps,
+        "schedule": _SCHEDULES[schedule],
+        "warmup_updates": args.get_warmup_steps(steps * updates),
+        "groups_per_step": max(args.generation_batch_size // args.num_generations, 1),
+        "policy_update_steps": minibatches,
+        "precision": "auto" if args.bf16 else "float32",
+        "gradient_checkpointing": bool(args.gradient_checkpointing),
+        "save_every": _every("save", args, steps, updates) or steps,
+        "keep_checkpoints": args.save_total_limit or steps,
+    }
+    if evaluates := _every("eval", args, steps, updates):
+        values |= {"eval_every": evaluates, "eval_episodes": BENCH_EPISODES}
+    return values
+
+
+def _every(what: str, args: trl.GRPOConfig, steps: int, updates: int) -> int | None:
+    """Return how many steps lie between saving or evaluating; None: never."""
+    strategy = str(getattr(getattr(args, f"{what}_strategy"), "value", ""))
+    if strategy == "no":
+        return None
+    if strategy != "steps":
+        raise ConfigError(f"GRPOConfig: `{what}_strategy` is {strategy}; allowed are steps and no")
+    every = getattr(args, f"{what}_steps") or args.logging_steps
+    between: float = every * steps if every < 1 else every / updates
+    return math.ceil(between)
+
+
+def adapter_setting(config: Any) -> int | dict[str, Any]:
+    """Return the setting `lora_rank` that peft's configuration of an adapter stands for."""
+    usual = type(config)().to_dict()
+    changed = {key: value for key, value in config.to_dict().items() if value != usual[key]}
+    unfit = changed.keys() - {*_ADAPTER, "task_type"}
+    if config.peft_type != "LORA" or unfit:
+        raise ConfigError(
+            f"peft_config: {', '.join(sorted(unfit)) or config.peft_type} has no meaning here. "
+            f"Allowed is a LoraConfig with {', '.join(_ADAPTER)}; leave out what else it has"
+        )
+    if changed.get("target_modules") == "all-linear":
+        del changed["target_modules"]  # that is what is usual here
+    arguments = {"r": config.r, "lora_alpha": config.lora_alpha}
+    for key in changed.keys() & set(_ADAPTER):
+        value = changed[key]
+        arguments[key] = sorted(value) if isinstance(value, set) else value
+    plain = arguments == {"r": config.r, "lora_alpha": SCALE * config.r}
+    return config.r if plain else arguments

@@ -1,0 +1,27 @@
+"""The worker process that plays the tasks of a language-model run."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from pz_agents.cluster.fleet import HELD_OUT
+from pz_agents.cluster.worker import Worker
+from pz_agents.llm_rl.collector import Player
+from pz_agents.training.settings import TrainSettings
+from pz_agents.types import Trajectory
+
+
+class RolloutWorker(Worker):
+    """Plays a training run's tasks, which are their places in the batch."""
+
+    def __init__(self, settings: dict[str, Any], engines: list[str], number: int) -> None:
+        chosen = TrainSettings(**settings)
+        super().__init__(chosen.model, chosen.threads, engines, number)
+        self._player = Player(chosen, self.model)
+
+    def play_tasks(self, batch: int, tasks: list[int]) -> Sequence[Trajectory]:
+        """Return the episodes of the tasks at these places of the batch."""
+        if batch == HELD_OUT:
+            return self._player.play_held_out(tasks)
+        return self._player.play(batch, tasks)

@@ -1,0 +1,268 @@
+"""Trains the language model of ``priorzero-ppo`` on replies that were tried in the game.
+
+The weights that sample a rollout also learn from it, so with one update per rollout the policy
+ratio is 1. The critic, the losses and the updater are those of ``learner`` and ``algorithms``. With
+gamma = lambda = 1 and one turn per episode, every token's advantage is the reward minus the
+critic's value, normalised over the rollout.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import torch
+
+from pz_agents._legacy.checkpoints import upgrade_priorzero_ppo_state
+from pz_agents.algorithms import load_algorithm
+from pz_agents.cluster.fleet import Fleet
+from pz_agents.errors import ModelError
+from pz_agents.learner.critic import Critic, policy_and_critic
+from pz_agents.learner.policy import PolicyUpdater
+from pz_agents.learner.ranks import Team
+from pz_agents.llm_rl.rewards import Rewards
+from pz_agents.models import untrainable
+from pz_agents.models.chat import without_progress_bars
+from pz_agents.priorzero.model_files import FOLDER
+from pz_agents.priorzero.ppo_settings import PpoSettings
+from pz_agents.priorzero.prior_trainer import PriorTrainer
+from pz_agents.priorzero.replay_view import ReplayView
+from pz_agents.priorzero.trials import State, Trials
+from pz_agents.rollout.loop import FailureBudget
+from pz_agents.training._run_files import read_tensors, write_tensors
+from pz_agents.training.settings import (
+    algorithm_options,
+)
+from pz_agents.types import Trajectory
+from pz_agents.worldmodel.learner import WorldModelLearner
+from pz_envs.seeding import derive_seed
+
+if TYPE_CHECKING:
+    from pz_agents.learner.sharding import Shards
+
+
+_STATE = "state.pt"
+
+_BETAS = (0.9, 0.95)
+
+_LOGGED = (
+    *("policy_loss", "value_loss", "entropy", "ratio", "approx_kl", "kl", "clip_low", "clip_high"),
+    *("value_clip", "advantage", "advantage_std", "value", "return", "explained_variance"),
+    *("grad_norm", "critic_grad_norm", "learning_rate", "critic_learning_rate", "engine_gap"),
+    *("skipped_updates", "critic_skipped_updates", "out_of_memory", "usable_groups", "groups"),
+    "cut_rows",
+)
+"""What is logged of the updates, as far as the algorithm has it."""
+
+
+Rollout = Sequence[State]
+
+
+def make_learners(
+    settings: PpoSettings, model: Any, shards: Shards | None = None
+) -> tuple[PolicyUpdater, Critic | None]:
+    """Return policy and critic, in the process of the run or, with ``shards``, in a rank."""
+    updaters = policy_and_critic(settings.training(), model, shards=shards)
+    for updater in filter(None, updaters):
+        for group in updater.optimizer.param_groups:
+            group["betas"] = _BETAS
+    return updaters
+
+
+class PpoPriorTrainer(PriorTrainer):
+    """Trains the language model on rollouts: replies to states, each tried in its game.
+
+    ``engines`` sample and try the replies; without them this process does.
+    """
+
+    engines: Fleet | None = None
+
+    def __init__(self, settings: PpoSettings, source: str) -> None:
+        from pz_agents.models.transformers import TransformersModel
+
+        super().__init__(settings, source)
+        model = self.model
+        if not isinstance(model, TransformersModel):
+            raise ModelError(untrainable(model.name))
+        self.settings, self._trained = settings, model
+        self._trials = Trials(settings, model)
+        training = settings.training()
+        self._algorithm = load_algorithm(training.algorithm)
+        self._options = algorithm_options(training)
+        self._learner, self._critic = make_learners(settings, model)
+        model.autocast = self._learner.autocast
+        self._rewards = Rewards(training, model) if settings.reward_function else None
+        self._budget = FailureBudget()
+        self.rollouts = 0
+        self._unfit = 0
+
+    def hand_to(self, team: Team) -> None:
+        """Let learner ranks do the learning."""
+        team.build(make_learners, self.settings, self.source, [self._learner, self._critic])
+
+    def draw_examples(
+        self,
+        memory: ReplayView,
+        updates: int,
+        world: WorldModelLearner,
+        random: np.random.Generator,
+    ) -> list[Rollout]:
+        """Draw the states of the rollouts that ``updates`` updates make up.
+
+        Engines begin with the first at once.
+        """
+        count = updates // self.settings.updates_per_rollout
+        numbers = range(self.rollouts + 1, self.rollouts + 1 + count)
+        rollouts = [self._states(memory, random, number) for number in numbers]
+        self._begin(rollouts[0])
+        return rollouts
+
+    def learn(self, examples: list[Rollout]) -> dict[str, float]:
+        """Play the rollouts of ``examples``, each with the weights that the last one left.
+
+        Returns:
+            Means over the rollouts, to be logged, and what was done so far.
+        """
+        rows = []
+        for number, states in enumerate(examples):
+            if number:
+                self._begin(states)
+            played = self.engines.collect() if self.engines else self._trials.play(states)
+            self.rollouts += 1
+            if played:
+                rows.append(self._update(played))
+            self.model.version = self._learner.updates
+        names = dict.fromkeys(name for row in rows for name in row)
+        metrics = {
+            name: float(np.mean([row[name] for row in rows if name in row])) for name in names
+        }
+        metrics |= {
+            "rollouts": self.rollouts,
+            "updates": self._learner.updates,
+            "unfit_states": self._unfit,
+        }
+        if self._critic:
+            metrics["critic_updates"] = self._critic.updates
+        return {f"train/llm_{name}": float(value) for name, value in metrics.items()}
+
+    def save(self, folder: Path) -> None:
+        """Write what is trained into a checkpoint's folder."""
+        into = folder / FOLDER
+        (into / "optimizer").mkdir(parents=True)
+        self._trained.save(into / "model")
+        state: dict[str, Any] = {
+            "rollouts": self.rollouts,
+            "unfit": self._unfit,
+            "policy": self._learner.checkpoint(into),
+        }
+        if self._critic:
+            self._critic.save(into)
+            state["critic"] = self._critic.state()
+        write_tensors(into / _STATE, state)
+
+    def load(self, folder: Path) -> None:
+        """Go on from ``save``, bit for bit."""
+        source = folder / FOLDER
+        state = upgrade_priorzero_ppo_state(
+            read_tensors(source / _STATE), self._learner.module, source
+        )
+        self._learner.resume(state["policy"], source)
+        if self._critic:
+            self._critic.load(source, state["critic"])
+        self.rollouts, self._unfit = state["rollouts"], state["unfit"]
+        self.model.version = self._learner.updates
+
+    def close(self) -> None:
+        """End the engines, or close the games."""
+        if self.engines is not None:
+            self.engines.close()
+        self._trials.close()
+
+    def _states(self, memory: ReplayView, random: np.random.Generator, number: int) -> Rollout:
+        """Draw the states of a rollout; one that fits no prompt is left out and counted."""
+        settings = self.settings
+        states = []
+        for place, (segment, turn) in enumerate(memory.draw(settings.groups_per_step, random)):
+            moment = memory.moment(segment, turn, settings.guide.history)
+            try:
+                text, ids = self._trials.prior.prompt(moment)
+            except ModelError:
+                self._unfit += 1
+                continue
+            seeds = [
+                derive_seed(settings.seed, "reply", number, place, attempt) % 2**31
+                for attempt in range(settings.group_size)
+            ]
+            states.append(
+                State(
+                    key=f"rollout{number:06d}/prompt{place:04d}",
+                    env=segment.origin.env,
+                    env_seed=segment.origin.env_seed,
+                    before=memory.strings(segment.actions[:turn]),
+                    seen=moment.observation,
+                    commands=moment.commands,
+                    prompt=text,
+                    prompt_ids=ids,
+                    seeds=tuple(seeds),
+                )
+            )
+        return states
+
+    def _begin(self, states: Rollout) -> None:
+        """Let engines begin to play a rollout, with the weights as they are now."""
+        if self.engines is not None:
+            if self.settings.colocate_all:
+                torch.cuda.empty_cache()  # an engine wakes into what the learner no longer uses
+            with without_progress_bars():
+                save = self._trained.network.save_pretrained
+                self.engines.publish(save, self._learner.updates, self.rollouts)
+            self.engines.request(self.rollouts + 1, [state.plain() for state in states])
+
+    def _update(self, played: Sequence[Trajectory]) -> dict[str, float]:
+        """Learn from a rollout: the critic's updates, then the policy's."""
+        self._budget.add(played)
+        custom: dict[str, float] = {}
+        if self._rewards is not None:
+            before = played
+            played = self._rewards(
+                played, lambda item: {"commands": item.steps[0].notes["commands"]}
+            )
+            gains = [
+                item.reward - old.reward
+                for old, item in zip(before, played, strict=True)
+                if item.status == "ok"
+            ]
+            custom = {"reward_custom": float(np.mean(gains))} if gains else {}
+        credit = self._algorithm.credit(played, self._options)
+        rows, metrics = credit.rows, dict(credit.stats)
+        with torch.random.fork_rng(devices=[]):
+            if self._critic:
+                rows, judged = self._critic.judge(self.rollouts, played, rows)
+                metrics |= judged
+            torch.manual_seed(derive_seed(self.settings.seed, "learner", self.rollouts))
+            if rows:
+                step = self._learner.step_rows(rows)
+                metrics |= self._learner.step_metrics(self._learner.take(step))
+                metrics["policy_loss"] = metrics["loss"]
+        logged = {name: metrics[name] for name in _LOGGED if name in metrics}
+        return reply_metrics(played) | custom | logged
+
+
+def reply_metrics(played: Sequence[Trajectory]) -> dict[str, float]:
+    """Return means over a rollout's replies; a failed one counts under ``failed`` alone."""
+    columns: defaultdict[str, list[float]] = defaultdict(list)
+    for item in played:
+        columns["failed"].append(float(not item.steps))
+        if item.status != "ok":
+            continue
+        step = item.steps[0]
+        columns["reward_mean"].append(item.reward)
+        columns["score_gain"].append(float(step.notes["gain"] > 0))
+        columns["valid"].append(float(step.valid))
+        columns["format"].append(float(not step.format_error))
+        columns["response_length"].append(float(step.sampled_tokens))
+        columns["cut"].append(float(item.truncated != ""))
+    return {name: sum(values) / len(values) for name, values in columns.items()}

@@ -1,0 +1,105 @@
+"""Shows the replay's turns as the language model saw them.
+
+A turn becomes a ``Decision`` when it is drawn. Its prompt is written again from the segment's
+texts, unless the model reasoned before the turn; then the sampled ids are used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from pz_agents._legacy.priorzero import observation_of_state
+from pz_agents.errors import ModelError
+from pz_agents.priorzero.advantages import estimate_advantages
+from pz_agents.priorzero.prior import Decision, LanguagePrior
+from pz_agents.search.tree import Floats
+from pz_agents.unizero.root_prior import PriorInput
+from pz_agents.worldmodel.learner import WorldModelLearner
+from pz_agents.worldmodel.replay import Replay, Segment
+from pz_agents.worldmodel.texts import Texts
+
+
+class ReplayView:
+    """A replay's turns as a language model sees them; its segments have an ``Origin``.
+
+    With ``read_instruction`` the states' texts begin with the instruction.
+    """
+
+    def __init__(self, replay: Replay, texts: Texts, *, read_instruction: bool) -> None:
+        self._replay, self._texts, self._read_instruction = replay, texts, read_instruction
+
+    def draw(self, count: int, random: np.random.Generator) -> list[tuple[Segment, int]]:
+        """Return drawn turns, each with its segment and at most once if there are enough."""
+        total, segments = len(self._replay), self._replay.segments
+        if not total:
+            return []
+        chosen = random.choice(total, size=count, replace=count > total)
+        return [(segments[owner], turn) for owner, turn in self._replay.locate(chosen)]
+
+    def decisions(
+        self,
+        drawn: Sequence[tuple[Segment, int]],
+        prior: LanguagePrior,
+        world: WorldModelLearner | None,
+    ) -> list[Decision]:
+        """Return drawn turns as the language learner takes them; what fits no prompt is left out.
+
+        Their advantages are the world model's or, where there is none, the rewards.
+        """
+        advantages: dict[Segment, Floats] = {}
+        decisions = []
+        for segment, turn in drawn:
+            if segment not in advantages:
+                advantages[segment] = (
+                    np.array(segment.rewards)
+                    if world is None
+                    else estimate_advantages(world, segment, self._texts)
+                )
+            moment = self.moment(segment, turn, prior.settings.history)
+            prefix = segment.origin.prefixes[turn] if segment.origin.prefixes else None
+            try:
+                decisions.append(
+                    prior.decision(
+                        prior.prefix(moment) if prefix is None else prefix,
+                        moment.commands,
+                        segment.visits[turn],
+                        segment.lists[turn].index(segment.actions[turn]),
+                        float(advantages[segment][turn]),
+                    )
+                )
+            except ModelError:
+                # No prompt fits, which was counted when the turn was played.
+                continue
+        return decisions
+
+    def moment(self, segment: Segment, turn: int, history: int) -> PriorInput:
+        """Return a turn as a language model sees it, with up to ``history`` past turns."""
+        return PriorInput(
+            self._observation(segment, turn),
+            segment.origin.instruction,
+            self.strings(segment.lists[turn]),
+            tuple(
+                (
+                    self._observation(segment, past),
+                    self._texts.string(segment.actions[past]),
+                    segment.rewards[past],
+                )
+                for past in range(max(turn - history, 0), turn)
+            ),
+        )
+
+    def strings(self, numbers: Sequence[int]) -> tuple[str, ...]:
+        """Return the texts of these numbers."""
+        return tuple(map(self._texts.string, numbers))
+
+    def _observation(self, segment: Segment, turn: int) -> str:
+        """Return what the environment said before a turn."""
+        if segment.origin.observations:
+            return str(segment.origin.observations[turn])
+        return observation_of_state(
+            self._texts.string(segment.observations[turn]),
+            self.strings(segment.lists[turn]),
+            segment.origin.instruction if self._read_instruction else None,
+        )

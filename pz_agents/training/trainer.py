@@ -1,0 +1,93 @@
+"""The contract between a run and an algorithm: ``collect``, ``learn``, ``evaluate`` and ``save``.
+
+It is implemented in ``llm_rl/trainer.py``, ``unizero/trainer.py`` and ``priorzero/``.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, ClassVar
+
+Collect = Callable[[int], None]
+
+Learn = Callable[[int], dict[str, float]]
+
+AfterStep = Callable[[int, dict[str, float]], bool]
+
+
+class Trainer:
+    """What an algorithm gives a run: it collects, learns, evaluates, and saves its state.
+
+    It is made with the run's settings and folder, the checkpoint to go on from (None: the run
+    begins), and what ``train`` was given beside the settings.
+    """
+
+    Settings: ClassVar[Any]
+    """The kind of its settings."""
+
+    MODES: ClassVar[frozenset[str]] = frozenset({"both"})
+    """What ``pz-agents train --mode`` can be."""
+
+    def __init__(self, settings: Any, folder: Path, resumed: Path | None, **parts: Any) -> None:
+        raise NotImplementedError
+
+    @staticmethod
+    def check(settings: Any, *, plays: bool = True) -> None:
+        """Raise what is wrong with the settings; ``plays``: this machine needs the environment."""
+
+    @classmethod
+    def check_folder(cls, settings: Any, folder: Path, resume: str, **parts: Any) -> None:
+        """Raise what keeps a run from beginning in ``folder``, before anything in it changes."""
+        cls.check(settings)
+
+    @staticmethod
+    def may_restart(settings: Any, **parts: Any) -> bool:
+        """Return whether the run may go on by itself after a process that it needs was lost."""
+        return False
+
+    @staticmethod
+    def memory_advice(settings: Any) -> str:
+        """Return what to change after memory ran out."""
+        return "Take a smaller model or smaller batches; --print-config lists the settings."
+
+    @staticmethod
+    def player(folder: Path, **kwargs: Any) -> Any:
+        """Return the agent that plays what was learned, from a run's or a policy's folder."""
+        raise NotImplementedError
+
+    @staticmethod
+    def copy_policy(newest: Path, target: Path) -> None:
+        """Copy the policy of the checkpoint ``newest`` into the folder ``target``."""
+        shutil.copytree(newest / "policy", target, dirs_exist_ok=True)
+
+    def collect(self, step: int) -> None:
+        """Play the episodes of a step. A signal may end this, so it changes no saved state."""
+        raise NotImplementedError
+
+    def learn(self, step: int) -> dict[str, float]:
+        """Learn from what was collected and return the step's metrics."""
+        raise NotImplementedError
+
+    def evaluate(self) -> tuple[dict[str, float], float]:
+        """Return metrics of held-out episodes, and the score that checkpoints are compared by."""
+        raise NotImplementedError
+
+    def save(self, folder: Path) -> None:
+        """Write the whole state into a checkpoint's empty folder; what plays goes to ``policy``."""
+        raise NotImplementedError
+
+    def close(self) -> None:
+        """End what was started."""
+
+    def undo_step(self) -> bool:
+        """Go back to the last whole step after one that failed; False where that cannot be."""
+        return False
+
+    def take_steps(self, first: int, last: int, collect: Collect, after_step: AfterStep) -> None:
+        """Take steps ``first`` to ``last``; the run ends early where ``after_step`` says False."""
+        for step in range(first, last + 1):
+            collect(step)
+            if not after_step(step, self.learn(step)):
+                return

@@ -1,0 +1,1 @@
+"""UniZero: collects episodes with a tree search and trains a world model on them."""

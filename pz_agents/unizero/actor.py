@@ -1,0 +1,299 @@
+"""Chooses commands for many episodes at once, with one batched search.
+
+While exploring, the root's policy gets Dirichlet noise and the command is drawn from the visits.
+Otherwise the most visited command is played. The Gumbel rule has its own noise and its own choice.
+A prior's scores are mixed into the root's policy before the noise, and nowhere else. When the prior
+plays alone, nothing is searched.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, ClassVar, Literal
+
+import numpy as np
+
+from pz_agents.errors import AgentError
+from pz_agents.search.planner import (
+    Planner,
+    Roots,
+    add_noise,
+    mix_prior,
+    root_notes,
+    root_statistics,
+    visit_policy,
+)
+from pz_agents.search.tree import Floats
+from pz_agents.types import Action, Episode, Ids, Trajectory, Turn
+from pz_agents.unizero.root_prior import ActionScores, PriorInput, RootPrior
+from pz_agents.unizero.settings import UniZeroSettings
+from pz_agents.worldmodel.imagination import Imagination
+from pz_agents.worldmodel.network import WorldModel
+from pz_agents.worldmodel.texts import Texts, state_text
+from pz_envs.seeding import generator
+
+Mode = Literal["wm", "both", "llm"]
+"""Who plays: the search by the world model, with the prior, or the language model alone."""
+
+
+_NO_COMMANDS = ("look",)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Position:
+    """Where a slot is: the state's text and its commands, by number, and the one played before.
+
+    ``before`` is None at the start of an episode; ``moment`` is the same place as a language model
+    sees it, with the turns before it.
+    """
+
+    slot: int
+    state: int
+    commands: tuple[int, ...]
+    before: int | None
+    moment: PriorInput
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Choice:
+    """The command to play, by number, and what the search said.
+
+    policy: [A] what the world model's policy should become: shares of visits; nothing where
+        nothing was searched.
+    visits, prior: [A] of the search, the prior as it was searched with; empty likewise.
+    thoughts: what the language model thought before it was asked, behind its prompt; None where it
+        did not think, or failed.
+    """
+
+    command: int
+    policy: Floats
+    value: float
+    visits: Floats = field(default_factory=lambda: np.zeros(0))
+    prior: Floats = field(default_factory=lambda: np.zeros(0))
+    statistics: Mapping[str, float] = field(default_factory=dict)
+    thoughts: Ids | None = None
+
+
+class Actor:
+    """Chooses the commands of many episodes, each in a slot, with one search over all of them.
+
+    Args:
+        slots: episodes alive at once.
+        explore: noise and sampling.
+        commands: the commands, by number, that may be offered below a root from the beginning.
+        prior: the language model's; None: the world model plays alone.
+        alone: the language model plays alone.
+    """
+
+    def __init__(
+        self,
+        model: WorldModel,
+        texts: Texts,
+        settings: UniZeroSettings,
+        *,
+        slots: int,
+        explore: bool,
+        commands: Sequence[int] = (),
+        prior: RootPrior | None = None,
+        alone: bool = False,
+    ) -> None:
+        self._texts, self._settings, self._explore = texts, settings, explore
+        self._prior, self._alone = prior, alone
+        # What each slot's episode was like so far, and its last observation with its score.
+        self._past: list[list[tuple[str, str, float]]] = [[] for _ in range(slots)]
+        self._last: list[tuple[str, float]] = [("", 0.0)] * slots
+        self._planner = Planner(settings.search)
+        self.imagination = Imagination(
+            model,
+            texts,
+            slots=slots,
+            nodes_per_tree=self._planner.nodes_per_tree,
+            branching=settings.branching,
+            discount=settings.learner.discount,
+        )
+        self.imagination.learn_commands(commands)
+
+    def position(
+        self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
+    ) -> Position:
+        """Return where a slot is, after the command ``before``.
+
+        Raises:
+            AgentError: the environment does not list its admissible commands.
+        """
+        listed = info["admissible_commands"]
+        if listed is None:
+            raise AgentError(
+                "unizero chooses from a list of commands, and this environment names none in "
+                "`admissible_commands`; play a family that does"
+            )
+        commands = tuple(dict.fromkeys(listed)) or _NO_COMMANDS
+        past, score = self._past[slot], float(info["score"])
+        if before is None:
+            past.clear()
+        else:
+            seen, earlier = self._last[slot]
+            past.append((seen, self._texts.string(before), score - earlier))
+        self._last[slot] = (observation, score)
+        history = self._prior.settings.history if self._prior else 0
+        shown = tuple(past[max(len(past) - history, 0) :])
+        moment = PriorInput(observation, info["instruction"], commands, shown)
+        if self._settings.read_instruction:
+            observation = f"{info['instruction']}\n{observation}"
+        state = self._texts.intern(state_text(observation, commands))
+        return Position(slot, state, tuple(map(self._texts.intern, commands)), before, moment)
+
+    def choose(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> list[Choice]:
+        """Search from all positions at once; each has a slot and a random stream of its own."""
+        if not positions:
+            return []
+        opinions = [ActionScores()] * len(positions)
+        if self._prior is not None:
+            moments = [
+                replace(position.moment, seed=int(stream.integers(2**31)))
+                for position, stream in zip(positions, streams, strict=True)
+            ]
+            opinions = self._prior.score_actions(moments)
+        if self._alone:
+            return list(map(_choose_alone, positions, opinions, streams))
+        slots = [position.slot for position in positions]
+        imagination = self.imagination
+        imagination.forget([position.slot for position in positions if position.before is None])
+        imagination.observe(
+            slots,
+            [position.state for position in positions],
+            [position.before for position in positions],
+        )
+        lists = [position.commands for position in positions]
+        roots, policies = imagination.roots(slots, lists)
+        root = self._settings.root
+        if self._prior is not None:
+            policies = [
+                mix_prior(policy, opinion.scores, root)
+                for policy, opinion in zip(policies, opinions, strict=True)
+            ]
+        gumbel = self._settings.search.rule == "gumbel"
+        if self._explore and not gumbel:
+            policies = [
+                add_noise(policy, stream, root)
+                for policy, stream in zip(policies, streams, strict=True)
+            ]
+        result = self._planner.search(
+            Roots.join(policies, roots.values),
+            imagination,
+            streams if self._explore or not gumbel else None,
+        )
+        thinks = self._prior is not None and self._prior.settings.reasoning
+        choices = []
+        for number, (stream, opinion) in enumerate(zip(streams, opinions, strict=True)):
+            at = result.at(number)
+            visits, prior = result.visits[at], result.prior[at]
+            place = int(result.chosen[number])
+            if self._explore and not gumbel:
+                shares = visit_policy(visits, self._settings.temperature)
+                place = int(stream.choice(len(shares), p=shares))
+            choices.append(
+                Choice(
+                    command=lists[number][place],
+                    policy=result.policy[at].copy(),
+                    value=float(result.values[number]),
+                    visits=visits.copy(),
+                    prior=prior.copy(),
+                    statistics=root_statistics(prior, visits) | _prior_metrics(opinion, visits),
+                    thoughts=opinion.prefix_ids if thinks and opinion.scores is not None else None,
+                )
+            )
+        return choices
+
+
+def _choose_alone(position: Position, opinion: ActionScores, stream: np.random.Generator) -> Choice:
+    """Return the language model's favourite; where it failed, any command."""
+    count = len(position.commands)
+    scores = opinion.scores
+    place = int(stream.integers(count)) if scores is None else int(np.argmax(scores))
+    metrics = _prior_metrics(opinion, None)
+    return Choice(position.commands[place], np.zeros(0), 0.0, statistics=metrics)
+
+
+def _prior_metrics(opinion: ActionScores, visits: Floats | None) -> dict[str, float]:
+    """Return what a log wants to know of an opinion; nothing where none was asked for.
+
+    ``llm_agreement`` is 1 where the language model's favourite is among the most visited.
+    """
+    metrics = {
+        f"llm_{'success' if name == 'ok' else name}": value
+        for name, value in opinion.statistics.items()
+    }
+    if opinion.scores is not None and visits is not None:
+        metrics["llm_agreement"] = float(visits[int(np.argmax(opinion.scores))] == visits.max())
+    return metrics
+
+
+class ActorAgent:
+    """Plays with actors: all turns of a game are answered with one search.
+
+    Args:
+        make_actor: makes the actor of the environment of that id.
+        slots: most episodes alive at once.
+    """
+
+    needs_admissible_commands: ClassVar[bool] = True
+
+    def __init__(self, texts: Texts, make_actor: Callable[[str], Actor], *, slots: int) -> None:
+        self._texts, self._make_actor = texts, make_actor
+        self._actors: dict[str, Actor] = {}
+        self._free = list(reversed(range(slots)))
+        self._slots: dict[str, int] = {}
+        self._before: dict[str, int] = {}
+
+    def start(self, episodes: Sequence[Episode]) -> None:
+        """Give each episode a slot; AgentError where all are taken."""
+        for episode in episodes:
+            self._slot_of(episode.key)
+
+    def act(self, turns: Sequence[Turn]) -> list[Action]:
+        """Return the searched command of each turn."""
+        answers: dict[str, Action] = {}
+        for env in dict.fromkeys(turn.episode.env_id for turn in turns):
+            if env not in self._actors:
+                self._actors[env] = self._make_actor(env)
+            actor = self._actors[env]
+            asked = [turn for turn in turns if turn.episode.env_id == env]
+            positions = [
+                actor.position(
+                    self._slot_of(turn.episode.key),
+                    turn.observation,
+                    turn.info,
+                    self._before.get(turn.episode.key),
+                )
+                for turn in asked
+            ]
+            choices = actor.choose(positions, [generator(turn.seed, "search") for turn in asked])
+            for turn, position, choice in zip(asked, positions, choices, strict=True):
+                self._before[turn.episode.key] = choice.command
+                commands = position.moment.commands
+                notes: dict[str, Any] = {"value": choice.value, **choice.statistics}
+                if len(choice.visits):
+                    notes |= root_notes(commands, choice.visits, choice.prior)
+                answers[turn.episode.key] = Action(self._texts.string(choice.command), notes=notes)
+        return [answers[turn.episode.key] for turn in turns]
+
+    def end(self, trajectory: Trajectory) -> None:
+        """Free the episode's slot."""
+        self._before.pop(trajectory.key, None)
+        slot = self._slots.pop(trajectory.key, None)
+        if slot is not None:
+            self._free.append(slot)
+
+    def _slot_of(self, key: str) -> int:
+        if key not in self._slots:
+            if not self._free:
+                raise AgentError(
+                    f"unizero has {len(self._slots)} slots and all are taken; give it more with "
+                    "the argument `slots`, or play fewer episodes at once"
+                )
+            self._slots[key] = self._free.pop()
+        return self._slots[key]

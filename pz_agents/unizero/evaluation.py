@@ -1,0 +1,89 @@
+"""Evaluates a world model, and a prior if there is one, on held-out episodes without noise.
+
+``evaluator_step/reward_mean`` is for both together, ``wm_reward_mean`` and ``llm_reward_mean`` for
+each alone. With several games these are means, and each game also has metrics under its own name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from pz_agents.training.user_functions import call_metrics
+from pz_agents.types import Trajectory, drop_untold
+from pz_agents.unizero.actor import Mode
+from pz_agents.unizero.collector import Collector, MakeActor, mean
+from pz_agents.unizero.root_prior import RootPrior
+
+_PREFIX = "evaluator_step/"
+
+_FEWER = ("reward_mean", "score", "success")
+
+
+def evaluate(
+    games: Sequence[Collector],
+    make_actor: MakeActor,
+    prior: RootPrior | None,
+    *,
+    mixed: bool,
+    eval_metrics: str,
+) -> tuple[dict[str, float], float]:
+    """Play every game in every mode; ``mixed``: the search that is trained asks the prior.
+
+    ``eval_metrics`` names a function that also measures the episodes of the mode that counts.
+
+    Returns:
+        What to log, and the score by which checkpoints are compared. A failed episode counts as
+        nothing gained.
+    """
+    modes: list[Mode] = ["wm"]
+    if prior is not None:
+        modes = ["both", "wm", "llm"] if mixed else ["wm", "llm"]
+    metrics: dict[str, float] = {}
+    score = 0.0
+    for mode in modes:
+        is_first = mode == modes[0]  # the one that counts
+        rows, played = [], []
+        for game in games:
+            actor = make_actor(
+                explore=False,
+                commands=game.commands,
+                prior=None if mode == "wm" else prior,
+                alone=mode == "llm",
+            )
+            episodes = game.evaluate(actor)
+            played += episodes
+            row = _held_out_metrics(episodes)
+            rows.append(row)
+            if is_first:
+                metric = "success" if game.metric == "success" else "score"
+                score += row.get(metric, row["reward_mean"]) / len(games)
+            if len(games) > 1:
+                prefix = f"{_PREFIX}{game.name}/" + ("" if is_first else f"{mode}_")
+                metrics |= {f"{prefix}{name}": row[name] for name in _FEWER if name in row}
+        merged = {name: mean([row[name] for row in rows if name in row]) for name in rows[0]}
+        if is_first and eval_metrics:
+            merged = call_metrics(eval_metrics, played) | merged
+        if is_first:
+            metrics |= {f"{_PREFIX}{name}": value for name, value in merged.items()}
+        if prior is not None and mode != "both":
+            metrics |= {
+                f"{_PREFIX}{mode}_{name}": merged[name] for name in _FEWER if name in merged
+            }
+    return metrics, score
+
+
+def _held_out_metrics(played: Sequence[Trajectory]) -> dict[str, float]:
+    # What was gained of the score, as in training: some environments reward other things too.
+    rewards = [episode.score if episode.status == "ok" else 0.0 for episode in played]
+    metrics = {
+        "reward_mean": mean(rewards),
+        "reward_max": max(rewards),
+        "reward_std": float(np.std(rewards)),
+        "score": mean([episode.score_norm for episode in played]),
+        "success": mean([float(episode.success) for episode in played]),
+        "truncated": mean([float(episode.truncated != "") for episode in played]),
+        "failed": float(sum(episode.status == "failed" for episode in played)),
+    }
+    return drop_untold(metrics, played)

@@ -1,0 +1,50 @@
+"""The origin of a replay segment: its game, its seed and the texts that a language model reads."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import torch
+
+from pz_agents.types import Ids
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Origin:
+    """What a replay segment keeps of its episode beside the world model's data.
+
+    instruction: the task's rules.
+    prefixes: [L] what the model thought before each turn; None where the prompt says it all.
+    env, env_seed: the game's id and what decided the episode, so that it can be played again.
+    observations: [L] what the environment said before each turn; empty in replays of formats 0, 1.
+    """
+
+    instruction: str
+    prefixes: tuple[Ids | None, ...] | None = None
+    env: str = ""
+    env_seed: int = 0
+    observations: tuple[str, ...] = ()
+
+    def plain(self) -> list[Any]:
+        """Return plain objects and tensors, for torch.save."""
+        prefixes = self.prefixes and [
+            None if ids is None else torch.from_numpy(np.asarray(ids)) for ids in self.prefixes
+        ]
+        return [self.instruction, prefixes, self.env, self.env_seed, list(self.observations)]
+
+    @staticmethod
+    def of(
+        instruction: str,
+        prefixes: Sequence[Any] | None,
+        env: str = "",
+        env_seed: int = 0,
+        observations: Sequence[str] = (),
+    ) -> Origin:
+        """Rebuild an origin from the values of ``plain``; earlier releases saved fewer of them."""
+        thoughts = tuple(None if ids is None else ids.numpy() for ids in prefixes or ())
+        texts = tuple(map(sys.intern, observations))
+        return Origin(sys.intern(instruction), thoughts or None, env, env_seed, texts)

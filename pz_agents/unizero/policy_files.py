@@ -1,0 +1,71 @@
+"""Builds a world model, and reads a trained one from a run's folder."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+import torch
+
+from pz_agents.algorithms import load_trainer
+from pz_agents.config import parse_settings
+from pz_agents.training import checkpoint
+from pz_agents.training._run_files import check_json_format, read_json
+from pz_agents.unizero.settings import UniZeroSettings
+from pz_agents.worldmodel.network import WorldModel
+from pz_agents.worldmodel.texts import FrozenEncoder, Texts
+from pz_envs._formats import NewerFormatError
+from pz_envs.errors import ConfigError, DataError
+
+
+def make_world_model(settings: UniZeroSettings) -> tuple[WorldModel, Texts]:
+    """Return a fresh world model and what numbers the texts that it reads."""
+    spec = settings.text_encoder
+    if settings.network.text_width and not spec:
+        raise ConfigError(
+            f"`network.text_width` is {settings.network.text_width}, and there is no "
+            "`text_encoder` that gives such vectors. Name one, or leave the width out"
+        )
+    encoder = FrozenEncoder(spec, settings.device) if spec else None
+    width = encoder.width if encoder else 0
+    # The first weights are drawn on the CPU, so that they are the same on every device.
+    model = WorldModel(settings.network, width).to(settings.device)
+    return model, Texts(settings.network.buckets, encoder)
+
+
+def load_weights(model: WorldModel, policy: Path) -> None:
+    """Read a policy's weights into a model of the same sizes."""
+    check_json_format(policy / "config.json")
+    path = policy / "model.pt"
+    try:
+        model.load_state_dict(torch.load(path, weights_only=True, map_location="cpu"))
+    except (OSError, RuntimeError, pickle.UnpicklingError) as error:
+        raise DataError(f"{path} is no whole model, or of another size: {error}") from None
+
+
+def policy_folder(folder: Path) -> Path:
+    """Return the policy of a run, finished or not, or of a policy's own folder."""
+    for policy in (folder, folder / "policy"):
+        if (policy / "model.pt").is_file():
+            return policy
+    newest = checkpoint.newest(folder / "checkpoints")
+    if newest is None:
+        raise ConfigError(
+            f"nothing trained in {folder}: it has no policy/model.pt and no checkpoint. Train "
+            "with: pz-agents train --algorithm unizero --env ID --out FOLDER"
+        )
+    return newest / "policy"
+
+
+def read_policy(folder: Path) -> tuple[UniZeroSettings, Mapping[str, Sequence[str]]]:
+    """Return a policy's settings, and the commands of each game that was played."""
+    try:
+        saved = read_json(folder / "config.json")
+        commands = read_json(folder / "commands.json")
+    except NewerFormatError:
+        raise
+    except DataError as error:
+        raise DataError(f"{folder} is no whole policy: {error}") from None
+    kind = load_trainer(saved.get("algorithm", "unizero")).Settings
+    return parse_settings(kind, {**saved, "preset": ""}, str(folder)), commands

@@ -1,0 +1,50 @@
+"""Reads the replay in a run's checkpoint."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from pz_agents.training import checkpoint
+from pz_agents.training._run_files import read_json, read_tensors
+from pz_agents.unizero.origin import Origin
+from pz_agents.worldmodel.replay import Replay, ReplaySettings
+from pz_agents.worldmodel.texts import Texts
+from pz_envs.errors import ConfigError
+
+
+def load_replay(replay: Replay, folder: Path) -> Any:
+    """Fill ``replay`` from a checkpoint; return the state of the batches that wait to enter it."""
+    saved = read_tensors(folder / "memory.pt")
+    origins = [Origin.of(*origin) for origin in saved["margins"]]
+    replay.load_state(read_tensors(folder / "replay.pt"), origins)
+    return saved.get("waiting")
+
+
+def read_episodes(run: Path) -> Iterator[dict[str, Any]]:
+    """Yield the episodes in the replay of a run's newest checkpoint as plain values, oldest first.
+
+    Raises:
+        ConfigError: the run has no checkpoint with a replay.
+    """
+    newest = checkpoint.newest(run / "checkpoints")
+    if newest is None or not (newest / "replay.pt").is_file():
+        raise ConfigError(
+            f"{run} has no checkpoint of unizero, priorzero or priorzero-ppo. Name the folder "
+            "that such a run was given as --out"
+        )
+    strings = read_json(newest / "run.json")["texts"]
+    replay = Replay(Texts(1), ReplaySettings())
+    load_replay(replay, newest)
+    for segment in replay.segments:
+        yield {
+            "env": segment.origin.env,
+            "seed": segment.origin.env_seed,
+            "states": [strings[state] for state in segment.observations],
+            "actions": [strings[action] for action in segment.actions],
+            "rewards": segment.rewards,
+            "commands": [[strings[command] for command in listed] for listed in segment.lists],
+            "visits": [shares.tolist() for shares in segment.visits],
+            "terminated": segment.terminated,
+        }

@@ -1,0 +1,96 @@
+"""Settings of UniZero, which plays one game or several. The defaults are for text games."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
+import pydantic
+
+from pz_agents._legacy.run_settings import (
+    LOSS_SETTINGS,
+    flatten_loss_section,
+)
+from pz_agents.search.planner import PriorSettings, SearchSettings
+from pz_agents.training.settings import RunSettings
+from pz_agents.worldmodel.learner import LearnerSettings
+from pz_agents.worldmodel.network import NetworkSettings
+from pz_agents.worldmodel.replay import ReplaySettings
+
+
+class UniZeroSettings(RunSettings):
+    """What a run with a world model depends on."""
+
+    own_algorithm: ClassVar[str] = "unizero"
+
+    free: ClassVar[frozenset[str]] = RunSettings.free | {"device"}
+
+    envs: tuple[str, ...] = ()
+    """Further games that the same models play and learn."""
+
+    start_from: str = ""
+    """The folder of another run, whose weights this one begins with; its game may be another."""
+
+    episodes_per_step: int = pydantic.Field(default=8, ge=1)
+    """Episodes collected a step, of each game."""
+
+    slots: int = pydantic.Field(default=8, ge=1)
+    """Episodes of a game alive at once; their searches are one batch."""
+
+    replay_ratio: float = pydantic.Field(default=0.25, gt=0)
+    """The world model's updates a collected turn."""
+
+    wm_every: int = pydantic.Field(default=1, ge=1)
+    """The world model learns every so many steps, and then takes the updates of all of them."""
+
+    off_policy: int = pydantic.Field(default=0, ge=0)
+    """Collections that a step's episodes wait for before they enter the replay; 0: none."""
+
+    temperature: float = pydantic.Field(default=0.25, ge=0)
+    """While collecting, commands are drawn from visits^(1 / temperature)."""
+
+    read_instruction: bool = False
+    """Whether a state's text begins with the task's instruction; for families whose goal stands
+    nowhere else."""
+
+    text_encoder: str = ""
+    """A frozen encoder of the Hugging Face kind that reads the states, by folder or hub id; empty:
+    hashed n-grams, learned."""
+
+    device: str = "cpu"
+    """Where the world model learns and is searched: `cpu`, `cuda`, or one GPU such as `cuda:1`."""
+
+    network: NetworkSettings = NetworkSettings()
+    """The world model's sizes."""
+
+    learner: LearnerSettings = LearnerSettings()
+    """The world model's updates and its loss."""
+
+    replay: ReplaySettings = ReplaySettings()
+    """What is remembered and how it is drawn."""
+
+    search: SearchSettings = SearchSettings()
+    """The tree search."""
+
+    branching: int = pydantic.Field(default=20, ge=1)
+    """Commands offered below the root, where the admissible ones are unknown."""
+
+    root: PriorSettings = PriorSettings()
+    """Noise at the root while collecting."""
+
+    @property
+    def games(self) -> tuple[str, ...]:
+        """All games, each once."""
+        return tuple(dict.fromkeys((self.env, *self.envs)))
+
+    def identity(self) -> dict[str, Any]:
+        """Return the settings that weights depend on, in the sections that cell ids have."""
+        values = super().identity()
+        learner = values["learner"]
+        learner["loss"] = {name: learner.pop(name) for name in LOSS_SETTINGS}
+        return values
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def _read_loss(cls, values: Any) -> Any:
+        return flatten_loss_section(values) if isinstance(values, Mapping) else values

@@ -1,0 +1,261 @@
+"""UniZero's training step: collect episodes with the search, add them to the replay, update.
+
+A checkpoint holds the model, its target, the optimizer, the texts, the replay and the counters.
+Failed episodes are counted. The run ends only after several collections in a row without one whole
+episode.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, ClassVar
+
+import torch
+
+from pz_agents.training._run_files import read_json, write_json, write_tensors
+from pz_agents.training.trainer import Trainer
+from pz_agents.training.user_functions import load_function
+from pz_agents.unizero.actor import Actor
+from pz_agents.unizero.agent import TrainedAgent
+from pz_agents.unizero.collector import Collector, Played, collection_metrics, mean
+from pz_agents.unizero.delay import DelayedBatches
+from pz_agents.unizero.evaluation import evaluate
+from pz_agents.unizero.policy_files import load_weights, make_world_model, policy_folder
+from pz_agents.unizero.replay_files import load_replay
+from pz_agents.unizero.root_prior import RootPrior
+from pz_agents.unizero.settings import UniZeroSettings
+from pz_agents.worldmodel.learner import WorldModelLearner
+from pz_agents.worldmodel.network import device_names
+from pz_agents.worldmodel.replay import Replay, Segment
+from pz_envs.catalog import find
+from pz_envs.errors import ConfigError, InfraError
+from pz_envs.files import write_atomic
+from pz_envs.seeding import derive_seed, generator
+
+Alter = Callable[[list[Segment]], list[Segment]]
+
+
+MAX_EMPTY_COLLECTIONS = 3
+"""Collections in a row without one whole episode, after which a run gives up."""
+
+
+_LOSSES = ("total", "latent", "reward", "value", "policy")
+
+
+class UniZeroTrainer(Trainer):
+    """Trains a world model on episodes that its own search plays.
+
+    ``alter`` changes a step's episodes before they enter the replay, for control experiments.
+    PriorZero's trainers add a language model in ``_start_prior`` and ``_update``.
+
+    Attributes:
+        pending: the turns that were not learned from yet (``wm_turns``, ``llm_turns``), and the
+            world model's updates in this phase (``stretch``). Checkpoints store these keys.
+    """
+
+    Settings: ClassVar[Any] = UniZeroSettings
+
+    def __init__(
+        self,
+        settings: UniZeroSettings,
+        folder: Path,
+        resumed: Path | None,
+        *,
+        alter: Alter | None = None,
+    ) -> None:
+        torch.set_num_threads(settings.threads)
+        self.settings, self.folder, self.alter = settings, folder, alter
+        with torch.random.fork_rng(devices=[]):
+            torch.manual_seed(derive_seed(settings.seed, "weights"))
+            model, self.texts = make_world_model(settings)
+        start = policy_folder(Path(settings.start_from)) if settings.start_from else None
+        if start and not resumed:
+            load_weights(model, start)
+        self.learner = WorldModelLearner(model, settings.learner)
+        self.replay = Replay(self.texts, settings.replay)
+        self.delayed = DelayedBatches(self.texts, settings.off_policy)
+        self.played: list[tuple[Collector, list[Played]]] = []
+        names = ("env_steps", "episodes", "failed_episodes", "barren_collections")
+        self.counters = dict.fromkeys(names, 0)
+        self.pending: dict[str, float] = {"wm_turns": 0, "llm_turns": 0, "stretch": 0}
+        self.prior: RootPrior | None = None
+        self.searches_with_prior = False
+        with contextlib.ExitStack() as stack:
+            self._start_prior(stack, start, resumed=resumed is not None)
+            commands = self._load(resumed) if resumed else {}
+            prior = self.prior if self.searches_with_prior else None
+            make_actor = partial(self._actor, prior=prior)
+            self.games = []
+            for number, env in enumerate(settings.games):
+                known = commands.get(find(env).id, ())
+                game = Collector(env, number, settings, self.texts, make_actor, known)
+                stack.callback(game.close)
+                self.games.append(game)
+            self._opened = stack.pop_all()
+        self._remember_order()
+
+    @staticmethod
+    def check(settings: Any, *, plays: bool = True) -> None:
+        """Raise where an environment, the device or the function `eval_metrics` does not exist."""
+        if settings.eval_metrics:
+            load_function(settings.eval_metrics)
+        for env in settings.games:
+            find(env)
+        if settings.device != "cpu" and settings.device not in device_names():
+            raise ConfigError(
+                f"`device` is {settings.device}, and this machine has {', '.join(device_names())}. "
+                "Set one of these; `pz-agents doctor gpu` says why a GPU is not seen"
+            )
+
+    @staticmethod
+    def player(folder: Path, **kwargs: Any) -> TrainedAgent:
+        """Return the agent that plays what was learned, from a run's or a policy's folder."""
+        return TrainedAgent(folder=str(folder), **kwargs)
+
+    def collect(self, step: int) -> None:
+        """Play the step's episodes.
+
+        An interruption changes only the order of new texts, which is not saved.
+        """
+        self.played = [(game, game.collect(step)) for game in self.games]
+
+    def learn(self, step: int) -> dict[str, float]:
+        """Add the episodes to the replay, take the updates that are due and return the metrics."""
+        metrics = self._store(step) if self.played else {}
+        metrics |= self._update(step)
+        self._remember_order()
+        return {**self.counters, **metrics}
+
+    def evaluate(self) -> tuple[dict[str, float], float]:
+        """Play held-out episodes; with a prior, also with each model alone."""
+        metrics, score = evaluate(
+            self.games,
+            self._actor,
+            self.prior,
+            mixed=self.searches_with_prior,
+            eval_metrics=self.settings.eval_metrics,
+        )
+        self._remember_order()
+        return metrics, score
+
+    def close(self) -> None:
+        """Close the environments, and end what ``_start_prior`` started."""
+        self._opened.close()
+
+    def _start_prior(
+        self, stack: contextlib.ExitStack, start: Path | None, *, resumed: bool
+    ) -> None:
+        """Set ``prior`` in a subclass that has one; ``start`` is the policy of `start_from`."""
+
+    def _actor(self, **kwargs: Any) -> Actor:
+        settings = self.settings
+        return Actor(self.learner.model, self.texts, settings, slots=settings.slots, **kwargs)
+
+    def _store(self, step: int) -> dict[str, float]:
+        """Remember the whole episodes and return metrics of them all."""
+        counters = self.counters
+        episodes = [episode for _, played in self.played for episode in played]
+        segments = [episode.segment for episode in episodes if episode.segment is not None]
+        errors = [episode.error for episode in episodes if episode.error is not None]
+        counters["episodes"] += len(segments)
+        counters["failed_episodes"] += len(errors)
+        counters["barren_collections"] = 0 if segments else counters["barren_collections"] + 1
+        if counters["barren_collections"] >= MAX_EMPTY_COLLECTIONS:
+            raise InfraError(
+                f"{MAX_EMPTY_COLLECTIONS} collections in a row without one whole episode, the "
+                f"last in step {step}: {errors[-1]}. Mend the environment; the same command goes "
+                "on from the last checkpoint"
+            )
+        counters["env_steps"] += sum(len(segment.actions) for segment in segments)
+        if self.prior is not None:
+            counters["failed_priors"] += sum(episode.failed_priors for episode in episodes)
+        for segment in self.delayed.push(self.alter(segments) if self.alter else segments):
+            self.replay.add(segment)
+            for name in ("wm_turns", "llm_turns"):
+                self.pending[name] += len(segment.actions)
+        metrics = collection_metrics(episodes)
+        if len(self.games) > 1:
+            for game, played in self.played:
+                rewards = [episode.reward for episode in played if episode.segment is not None]
+                metrics[f"collector_iter/{game.name}/reward_mean"] = mean(rewards)
+        return metrics
+
+    def _update(self, step: int) -> dict[str, float]:
+        """Take the updates that are due in ``step`` and return their mean metrics."""
+        count = world_updates(self.settings, self.pending, step)
+        metrics = self._learn_world(step, count)
+        if count:
+            self.pending |= {"wm_turns": 0, "stretch": self.pending["stretch"] + count}
+        return metrics
+
+    def _learn_world(self, step: int, count: int) -> dict[str, float]:
+        if not count:
+            return {}
+        seed = self.settings.seed
+        random = generator(seed, "learn", step)
+        with torch.random.fork_rng(devices=[]):
+            torch.manual_seed(derive_seed(seed, "dropout", step))
+            rows = [self.learner.learn(self.replay, random) for _ in range(count)]
+        for game in self.games:
+            game.actor.imagination.refresh()
+        metrics = {"train/updates": float(self.learner.updates)}
+        for name in rows[0]:
+            shown = f"wm_{name}_loss" if name in _LOSSES else name
+            metrics[f"train/{shown}"] = mean([row[name] for row in rows])
+        return metrics
+
+    def _remember_order(self) -> None:
+        """Note the texts and commands of whole steps: a resumed run must find the same order."""
+        self.order = (len(self.texts), {game.env: game.commands for game in self.games})
+
+    def save(self, folder: Path) -> None:
+        """Write the world model, its optimizer, the replay and the counters."""
+        count, commands = self.order
+        self.learner.save(folder / "learner.pt")
+        write_tensors(folder / "replay.pt", self.replay.state())
+        origins = [segment.origin.plain() for segment in self.replay.segments]
+        write_tensors(folder / "memory.pt", {"margins": origins, "waiting": self.delayed.state()})
+        vectors = {text: vector for text, vector in self.texts.vectors.items() if text < count}
+        torch.save(vectors, folder / "vectors.pt")
+        state = {
+            "counters": self.counters,
+            "owed": self.pending,
+            "texts": self.texts.strings()[:count],
+            "commands": commands,
+        }
+        write_json(folder / "run.json", state)
+        policy = folder / "policy"
+        write_json(policy / "config.json", self.settings.resolved(), indent=1)
+        torch.save(self.learner.model.state_dict(), policy / "model.pt")
+        listed = {env: list(map(self.texts.string, texts)) for env, texts in commands.items()}
+        write_atomic(policy / "commands.json", json.dumps(listed))
+
+    def _load(self, resumed: Path) -> Mapping[str, Sequence[int]]:
+        """Take over a checkpoint; returns the commands that each game's searches knew."""
+        self.learner.load(resumed / "learner.pt")
+        state = read_json(resumed / "run.json")
+        for text in state["texts"]:
+            self.texts.intern(text)
+        self.texts.vectors.update(torch.load(resumed / "vectors.pt", weights_only=True))
+        waiting = load_replay(self.replay, resumed)
+        if self.settings.off_policy:
+            self.delayed.load_state(waiting)
+        self.counters |= {name: state["counters"][name] for name in self.counters}
+        self.pending.update(state["owed"])
+        commands: Mapping[str, Sequence[int]] = state["commands"]
+        return commands
+
+
+def world_updates(settings: UniZeroSettings, pending: Mapping[str, float], step: int) -> int:
+    """Return how many updates the world model takes in ``step`` for the ``pending`` turns."""
+    turns = 0 if step % settings.wm_every else pending["wm_turns"]
+    return round_updates(turns * settings.replay_ratio)
+
+
+def round_updates(number: float) -> int:
+    """Round a number of updates; a positive one becomes at least 1."""
+    return max(1, round(number)) if number > 0 else 0

@@ -1,0 +1,10 @@
+"""Training steps on rows that a test makes itself, without an environment."""
+
+from pz_agents.llm_rl.trainer import update_policy
+
+
+def take_row_steps(updater, first, last, rows_of, after_step):
+    """Learn from ``rows_of(step)`` until step ``last``, or until ``after_step`` returns False."""
+    for step in range(first, last + 1):
+        if not after_step(step, update_policy(updater, step, rows_of(step))):
+            return
