@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Literal
 import torch
 
 from pz_agents.errors import ModelError
+from pz_agents.models._cpu import bfloat16_is_quick
 
 if TYPE_CHECKING:
     from pz_agents.training.settings import RankSettings
@@ -34,4 +35,6 @@ def autocast_type(
         raise ModelError(
             f"This device ({device.type}) has no bfloat16; set `precision` to float32 or auto"
         )
+    if not on_gpu and not bfloat16_is_quick():
+        return None
     return torch.bfloat16

@@ -44,6 +44,7 @@ from pz_agents.learner.batching import Step
 from pz_agents.learner.devices import autocast_type, learning_device
 from pz_agents.learner.memory import LOGITS, advice, longest_row
 from pz_agents.learner.updater import Updater
+from pz_agents.models._cpu import rounding_gap
 from pz_agents.models.adapters import without_adapter
 from pz_agents.models.architecture import head_is_plain, logits_at, states_at
 from pz_agents.models.packed import packed_batches, packed_size, packed_states, packs
@@ -519,7 +520,7 @@ class PolicyUpdater(RowUpdater):
         )
         metrics["mismatch_max_ratio"] = math.exp(min(gap, MAX_LOG_RATIO)) if gap == gap else gap
         expected = self._warned_of_gap or self.settings.correction != "none"
-        if gap > ENGINE_GAP[self.autocast] and not expected:
+        if gap > ENGINE_GAP[self.autocast] and not expected and gap > rounding_gap(self.module):
             self._warned_of_gap = True
             _logger.warning(
                 "the learner's log-probs differ from the sampler's by up to %.2g nats. Where "
