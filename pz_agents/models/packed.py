@@ -7,6 +7,7 @@ one call of attention a row that is made here.
 
 ``Packed`` samples so. ``packed_states`` is the learner's pass, with gradient: a task's rollouts
 are the same up to the first token in which they part, and all tasks begin with one instruction.
+Where pz's own kernels fit the network, ``_cpu`` does both in their place.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from torch import Tensor
 from torch.nn.functional import scaled_dot_product_attention
 from transformers import AttentionInterface, PreTrainedModel
 
+from pz_agents.models import _cpu
 from pz_agents.models.architecture import keeps_conversations
 from pz_agents.models.conversations import Prefix, shared_length
 from pz_agents.types import Ids
@@ -31,7 +33,7 @@ from pz_agents.types import Ids
 ARCHITECTURES = ("llama", "qwen2", "qwen3")
 """Those that are tested to know of other tokens through attention and positions alone."""
 
-LEAST_WIDTH = 256
+LEAST_WIDTH = _cpu.LEAST_WIDTH
 """Of the hidden states of a network that is no toy."""
 
 _SPARE = 256
@@ -187,6 +189,13 @@ def packed_states(network: Any, where: Tensor, input_ids: Tensor) -> Tensor:
     reads = starts < ends
     seen = places[reads & (positions < ends)]
     spans = [*map(range, starts[reads].tolist(), ends[reads].tolist())]
+    if torch.get_num_threads() == 1 and _cpu.is_enabled() and _cpu.is_supported(network):
+        from pz_agents.models._cpu.learning import Packing, compute_states
+
+        owners = np.repeat(np.arange(len(spans)), [*map(len, spans)])
+        bounds = np.cumsum([0, *(span.stop for span in spans)])
+        packing = Packing(positions[new].numpy(), owners, seen.numpy(), bounds)
+        return compute_states(network, input_ids[new], packing, places[where])
 
     def known(layer: int, pairs: Tensor) -> Sequence[Tensor]:
         return pairs.index_select(2, seen).split_with_sizes([span.stop for span in spans], 2)

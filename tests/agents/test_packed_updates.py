@@ -6,6 +6,8 @@ import torch
 from learner_cases import wide_network
 
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.learner import policy
+from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.models import packed
 from pz_agents.models.packed import (
     ARCHITECTURES,
@@ -13,8 +15,6 @@ from pz_agents.models.packed import (
     packed_size,
     packed_states,
 )
-from pz_agents.training import policy
-from pz_agents.training.policy import PolicyUpdater
 from pz_agents.training.settings import TrainSettings
 
 # Capitals were sampled: forks, twins, a row within another, and one with nothing in common.
@@ -65,6 +65,7 @@ def test_the_gradients_are_those_of_padded_rows(changes, monkeypatch):
 @pytest.mark.parametrize(("block", "most_keys"), [(2, 100), (128, 100), (2, 4), (2, 0)])
 @pytest.mark.parametrize("architecture", ARCHITECTURES)
 def test_bfloat16_only_rounds_the_gradients(architecture, block, most_keys, monkeypatch):
+    monkeypatch.setenv("PZ_SAMPLER", "transformers")
     monkeypatch.setattr(packed, "_BLOCK", block)
     monkeypatch.setattr(packed, "_MOST_KEYS", most_keys)
     _, exact = gradients_of(updater_of(architecture))
@@ -98,8 +99,10 @@ def test_fewer_rows_go_together_when_memory_runs_out():
     assert not updater.cut_rows
 
 
+@pytest.mark.parametrize("sampler", ["auto", "transformers"])
 @pytest.mark.parametrize("seed", range(5))
-def test_rows_in_any_order_have_the_states_of_a_plain_pass(seed):
+def test_rows_in_any_order_have_the_states_of_a_plain_pass(seed, sampler, monkeypatch):
+    monkeypatch.setenv("PZ_SAMPLER", sampler)
     network, random = wide_network(), np.random.default_rng(seed)
     ids = torch.from_numpy(random.random((12, 7)) < 0.2).long()
     where = torch.from_numpy(random.random((12, 7)) < 0.25)
@@ -117,7 +120,8 @@ def test_every_row_is_in_one_batch_within_the_budget(budget):
         assert len(batch) == 1 or packed_size([rows[number] for number in batch]) <= budget
 
 
-def test_long_rows_keep_one_mask_for_all_layers():
+def test_long_rows_keep_one_mask_for_all_layers(monkeypatch):
+    monkeypatch.setenv("PZ_SAMPLER", "transformers")
     masks = {}
 
     def note(tensor):

@@ -22,6 +22,7 @@ Singles = NDArray[np.float32]
 Integers = NDArray[np.int64]
 
 _BLOCK = 64  # rows that stay in the cache while all panels pass
+_QUERIES = 32  # that attend together in the learner's pass
 _GOLDEN = np.uint64(0x9E3779B97F4A7C15)
 
 _Function = TypeVar("_Function", bound=Callable[..., object])
@@ -131,36 +132,53 @@ def gate(rows: Singles) -> Singles:
 
 
 @_compile()
-def rotate_and_store(
-    states: Singles,
-    key_heads: int,
-    rotations: Singles,
-    positions: Integers,
-    tables: Integers,
-    pages: Integers,
-    layer: int,
+def rotate(
+    states: Singles, key_heads: int, rotations: Singles, positions: Integers, direction: float
 ) -> None:
-    """Rotate queries and keys in place by their positions, and write keys and values to pages.
+    """Rotate queries and keys in place by their positions.
 
     Args:
         states: [N, heads + 2 key heads, width] queries, keys and values of each token.
         key_heads: how many heads have keys.
         rotations: [positions, width] cosines, then sines.
         positions: [N] of each token in its text.
+        direction: 1, or -1 to rotate back.
+    """
+    count, parts, width = states.shape
+    half, sign = width // 2, np.float32(direction)
+    for token in range(count):
+        cosines, sines = rotations[positions[token], :half], rotations[positions[token], half:]
+        for head in range(parts - key_heads):
+            lows, highs = states[token, head, :half], states[token, head, half:]
+            for lane in range(half):
+                low, high, sine = lows[lane], highs[lane], sign * sines[lane]
+                lows[lane] = low * cosines[lane] - high * sine
+                highs[lane] = high * cosines[lane] + low * sine
+
+
+@_compile()
+def store_keys(
+    states: Singles,
+    key_heads: int,
+    positions: Integers,
+    tables: Integers,
+    pages: Integers,
+    layer: int,
+) -> None:
+    """Write keys and values to their pages.
+
+    Args:
+        states: [N, heads + 2 key heads, width] queries, keys and values of each token.
+        key_heads: how many heads have keys.
+        positions: [N] of each token in its text.
         tables: [N] where in ``pages`` each token's text begins.
         pages: addresses.
         layer: its index.
     """
     count, parts, width = states.shape
-    half, padded = width // 2, width + -width % LANES
+    padded = width + -width % LANES
     for token in range(count):
         position = positions[token]
-        for head in range(parts - key_heads):
-            for lane in range(half):
-                low, high = states[token, head, lane], states[token, head, half + lane]
-                cosine, sine = rotations[position, lane], rotations[position, half + lane]
-                states[token, head, lane] = low * cosine - high * sine
-                states[token, head, half + lane] = high * cosine + low * sine
         page, slot = pages[tables[token] + position // LANES], position % LANES
         for head in range(key_heads):
             keys = (layer * key_heads + head) * (width + padded) * LANES
@@ -201,7 +219,7 @@ def attend(
     """Return what some tokens see up to their own positions: [T, heads, padded width].
 
     ``tokens`` [T] are rising indices of ``states``. ``scores`` [4, whole pages] is room to work in.
-    The other arguments are those of ``rotate_and_store``.
+    The other arguments are those of ``store_keys``.
     """
     _, parts, width = states.shape
     heads, padded = parts - 2 * key_heads, width + -width % LANES
@@ -273,6 +291,153 @@ def attend(
 
 
 @_compile()
+def _zeros(height: int, width: int) -> Singles:
+    """Return a matrix of zeros that begins at a cache line."""
+    room = np.zeros(height * width + LANES, np.float32)
+    start = -_address(room, 0) // 4 % LANES
+    return room[start : start + height * width].reshape(height, width)
+
+
+@_compile()
+def _multiply(
+    left: Singles, right: Singles, out: Singles, height: int, count: int, width: int, adds: bool
+) -> None:
+    """Set out[:height, :width] to left @ right, or with ``adds`` add left.T @ right to it.
+
+    A sum has ``count`` terms. ``height`` is rounded up to fours, ``width`` to whole vectors.
+    """
+    across, down = (4, left.shape[1]) if adds else (4 * left.shape[1], 1)
+    stride, out_stride = right.shape[1], out.shape[1]
+    for column in range(0, width, LANES):
+        for row in range(0, height, 4):
+            start, target = _address(left, 0) + row * across, row * out_stride + column
+            first = second = third = fourth = v.repeat(0.0)
+            if adds:
+                first, second = v.load(out, target), v.load(out, target + out_stride)
+                third = v.load(out, target + 2 * out_stride)
+                fourth = v.load(out, target + 3 * out_stride)
+            for index in range(count):
+                terms, step = v.load(right, index * stride + column), index * down
+                first = v.multiply_add(v.load_repeated(start, step), terms, first)
+                second = v.multiply_add(v.load_repeated(start + across, step), terms, second)
+                third = v.multiply_add(v.load_repeated(start + 2 * across, step), terms, third)
+                fourth = v.multiply_add(v.load_repeated(start + 3 * across, step), terms, fourth)
+            v.store(out, target, first)
+            v.store(out, target + out_stride, second)
+            v.store(out, target + 2 * out_stride, third)
+            v.store(out, target + 3 * out_stride, fourth)
+
+
+@_inline
+def _softmax(scores: Singles, row: int, seen: int, count: int, scale: float) -> None:
+    """Turn the first ``seen`` of a row's ``count`` scores into weights, and the others into 0."""
+    start = _address(scores, row * scores.shape[1])
+    for column in range(seen, count + LANES, LANES):
+        v.store(start, column, v.repeat(-np.inf))
+    share = v.repeat(1 / _exponentiate(start, count, scale, start)[1])
+    for column in range(0, count, LANES):
+        v.store(start, column, v.multiply(v.load(start, column), share))
+
+
+@_inline
+def _softmax_gradient(
+    weights: Singles, errors: Singles, row: int, count: int, scale: float
+) -> None:
+    """Turn a row's gradient of the weights into that of the scores."""
+    start, total = row * weights.shape[1], v.repeat(0.0)
+    for column in range(start, start + count, LANES):
+        total = v.multiply_add(v.load(weights, column), v.load(errors, column), total)
+    mean = v.repeat(-v.sum_lanes(total))
+    for column in range(start, start + count, LANES):
+        factor = v.multiply(v.load(weights, column), v.repeat(scale))
+        v.store(errors, column, v.multiply(v.add(v.load(errors, column), mean), factor))
+
+
+@_compile()
+def attend_packed(
+    states: Singles,
+    key_heads: int,
+    tokens: Integers,
+    positions: Integers,
+    rows: Integers,
+    seen: Integers,
+    starts: Integers,
+    gradient: Singles,
+) -> Singles:
+    """Return what ``tokens`` [T] of a ``learning.Packing`` see: [T, heads, width].
+
+    Given a ``gradient`` of that result that is not empty, return the gradient of ``states``.
+    ``tokens`` rise; ``states`` are as in ``rotate``.
+    """
+    total, parts, width = states.shape
+    heads, padded, backward = parts - 2 * key_heads, width + -width % LANES, len(gradient) > 0
+    group, scale = heads // key_heads, width**-0.5
+    out = np.zeros((total, parts, width) if backward else (len(tokens), heads, width), np.float32)
+    room = (positions.max() // LANES + 3 | 1) * LANES  # an odd multiple spreads over the cache
+    keys, values = _zeros(room, padded), _zeros(room, padded)
+    key_columns, value_columns = _zeros(width, room), _zeros(width, room)
+    key_errors, value_errors = _zeros(room, padded), _zeros(room, padded)
+    queries, errors = _zeros(_QUERIES, padded), _zeros(_QUERIES, padded)
+    weights, weight_errors = _zeros(_QUERIES, room), _zeros(_QUERIES, room)
+    results = _zeros(_QUERIES, padded)
+    first = 0
+    while first < len(tokens):
+        row, last = rows[tokens[first]], first + 1
+        while last < len(tokens) and rows[tokens[last]] == row:
+            last += 1
+        places = seen[starts[row] : starts[row] + positions[tokens[last - 1]] + 1]
+        for key_head in range(key_heads):
+            key_part, value_part = heads + key_head, heads + key_heads + key_head
+            for index, place in enumerate(places):
+                for lane in range(width):
+                    keys[index, lane] = key_columns[lane, index] = states[place, key_part, lane]
+                    values[index, lane] = states[place, value_part, lane]
+                if backward:
+                    for lane in range(width):
+                        value_columns[lane, index] = values[index, lane]
+                        key_errors[index, lane] = value_errors[index, lane] = 0
+            for start in range(first * group, last * group, _QUERIES):
+                height = min(_QUERIES, last * group - start)
+                count = positions[tokens[(start + height - 1) // group]] + 1
+                for query in range(height):
+                    index, head = (
+                        (start + query) // group,
+                        key_head * group + (start + query) % group,
+                    )
+                    for lane in range(width):
+                        queries[query, lane] = states[tokens[index], head, lane]
+                        errors[query, lane] = gradient[index, head, lane] if backward else 0
+                _multiply(queries, key_columns, weights, height, width, count, False)
+                for query in range(height):
+                    position = positions[tokens[(start + query) // group]]
+                    _softmax(weights, query, position + 1, count, scale)
+                if backward:
+                    _multiply(errors, value_columns, weight_errors, height, width, count, False)
+                    for query in range(height):
+                        _softmax_gradient(weights, weight_errors, query, count, scale)
+                    _multiply(weights, errors, value_errors, count, height, width, True)
+                    _multiply(weight_errors, queries, key_errors, count, height, width, True)
+                    _multiply(weight_errors, keys, results, height, count, width, False)
+                else:
+                    _multiply(weights, values, results, height, count, width, False)
+                for query in range(height):
+                    index, head = (
+                        (start + query) // group,
+                        key_head * group + (start + query) % group,
+                    )
+                    target = tokens[index] if backward else index
+                    for lane in range(width):
+                        out[target, head, lane] = results[query, lane]
+            if backward:
+                for index, place in enumerate(places):
+                    for lane in range(width):
+                        out[place, key_part, lane] += key_errors[index, lane]
+                        out[place, value_part, lane] += value_errors[index, lane]
+        first = last
+    return out
+
+
+@_compile()
 def log_softmax(logits: Singles, temperature: float) -> Singles:
     """Return the log-probs of logits [V] at a temperature; V is a multiple of ``LANES``."""
     out, scale = np.empty(len(logits), np.float32), 1 / temperature
@@ -299,7 +464,7 @@ def _draw_uniform(stream: np.uint64, token: int) -> float:
 
 @_compile()
 def draw_token(log_probs: Singles, likeliest: int, seed: int, position: int) -> int:
-    """Return argmax(log_probs + noise), with the noise of ``transformers.gumbel_noise``.
+    """Return argmax(log_probs + noise), with the noise of ``_sampling.gumbel_noise``.
 
     The noise of a uniform u is below -log(1 - u). That rules out most tokens without a logarithm.
     """

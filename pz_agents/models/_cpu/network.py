@@ -74,7 +74,7 @@ class Network:
         self._width = body.layers[0].self_attn.head_dim
         self._key_heads = config.num_key_value_heads
         self._epsilon = float(config.rms_norm_eps)
-        self._frequencies = body.rotary_emb.inv_freq.float()
+        self._frequencies = body.rotary_emb.inv_freq
         self._rotations = np.empty((0, self._width), np.float32)
         self._embeddings = _to_array(body.embed_tokens.weight)
         integers = config.hidden_size >= INTEGER_WIDTH
@@ -108,7 +108,8 @@ class Network:
         wanted = np.full(len(positions), every)
         wanted[ends - 1] = True
         ids = np.concatenate(additions)
-        self._cover_positions(int(lengths.max()))
+        if lengths.max() > len(self._rotations):
+            self._rotations = make_rotations(self._frequencies, 2 * lengths.max())
         parts = [slice(start, start + _PASS_TOKENS) for start in range(0, len(ids), _PASS_TOKENS)]
         states = [
             self._forward(ids[part], positions[part], tables[part], pages, wanted[part])
@@ -134,13 +135,6 @@ class Network:
             pages[index].filled = min(end - index * LANES, LANES)
         return Text(np.concatenate([text.ids, ids]), tuple(pages))
 
-    def _cover_positions(self, count: int) -> None:
-        """Make sure that there are rotations for ``count`` positions."""
-        if count > len(self._rotations):
-            positions = np.arange(2 * count, dtype=np.float32)
-            angles = np.outer(positions, self._frequencies.numpy()).astype(np.float64)
-            self._rotations = np.hstack([np.cos(angles), np.sin(angles)]).astype(np.float32)
-
     def _forward(
         self, ids: Ids, positions: Integers, tables: Integers, pages: Integers, wanted: Any
     ) -> Singles:
@@ -155,7 +149,8 @@ class Network:
                 normalized = kernels.normalize(rows, weight, epsilon)
                 states[:, heads] = normalized.reshape(len(ids), -1, self._width)
             places = positions, tables, pages, index
-            kernels.rotate_and_store(states, self._key_heads, self._rotations, *places)
+            kernels.rotate(states, self._key_heads, self._rotations, positions, 1.0)
+            kernels.store_keys(states, self._key_heads, *places)
             if layer is self._layers[-1]:
                 hidden, tokens = hidden[wanted], tokens[wanted]
                 if not len(tokens):
@@ -229,6 +224,13 @@ class _Linear:
 
         out = _share_work(multiply_part, self._count, (len(rows) + _WEIGHT_READ) * self._size, 1)
         return out if out.shape[1] == self._outputs else out[:, : self._outputs].copy()
+
+
+def make_rotations(frequencies: Tensor, count: int) -> Singles:
+    """Return [count, head width]: the cosines, then the sines, of the first positions."""
+    angles = np.outer(np.arange(count, dtype=np.float32), frequencies.float().numpy())
+    exact = angles.astype(np.float64)
+    return np.hstack([np.cos(exact), np.sin(exact)]).astype(np.float32)
 
 
 def _join(layers: Sequence[Any], multiple: int = 1) -> tuple[Tensor, Tensor]:
