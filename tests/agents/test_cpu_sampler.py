@@ -11,6 +11,7 @@ from transformers import AutoConfig, AutoModelForCausalLM
 
 from pz_agents.models import GenerateRequest, _cpu, load_model
 from pz_agents.models.architecture import score_whole
+from pz_agents.models.packed import packed_states
 from pz_envs.errors import ConfigError
 
 pytest.importorskip("numba")
@@ -97,6 +98,15 @@ def test_sampling_settings_mean_what_they_mean_in_transformers(model, settings):
     assert_same(model.generate(requests), reference_of(model).generate(requests), 1e-4)
 
 
+def test_choices_restrict_both_samplers_alike(model):
+    end = model.end_of_turn_id
+    choices = ((7, 8, 9, end), (7, 8, 10, 11, end), (7, 8, end), (12, 13, end))
+    requests = [*make_requests(range(1, 20), choices=choices), *make_requests([5])]
+    found = model.generate(requests)
+    assert {tuple(reply.token_ids.tolist()) for reply in found[:-1]} <= set(choices)
+    assert_same(found, reference_of(model).generate(requests), 1e-4)
+
+
 def test_each_row_ends_by_its_own_rule(model):
     requests = make_requests([5, 6, 7, 8])
     whole = model.generate(requests)
@@ -155,6 +165,31 @@ def test_integer_products_stay_close_and_threads_change_no_bit(model, monkeypatc
     assert gaps.max() < _cpu.rounding_gap(model.network)
     monkeypatch.setattr(torch, "get_num_threads", lambda: 3)
     np.testing.assert_array_equal(copy.copy(model).score(IDS[:100], candidates)[0], found)
+
+
+@pytest.mark.parametrize("name", NETWORKS)
+@pytest.mark.parametrize(("autocast", "tolerance"), [(False, 1e-4), (True, 0.05)])
+def test_the_compiled_learner_has_the_gradient_of_a_plain_pass(
+    name, autocast, tolerance, monkeypatch
+):
+    monkeypatch.setattr(torch, "get_num_threads", lambda: 1)
+    architecture, settings = NETWORKS[name]
+    network = make_network(architecture, **settings)
+    ids = torch.from_numpy(IDS[:97]).long().repeat(4, 1)
+    ids[1, 40:], ids[3] = ids[1, 40:].flip(0), ids[3].flip(0)
+    where, direction = torch.rand(ids.shape) < 0.2, torch.randn(network.config.hidden_size)
+    where[0, -1], where[3, 33:] = True, False
+
+    def differentiate(states):
+        loss = (states @ direction).square().sum()
+        return states, *torch.autograd.grad(loss, [*network.model.parameters()])
+
+    expected = differentiate(network.model(ids).last_hidden_state[where])
+    monkeypatch.setattr(network.model.__class__, "forward", None)
+    with torch.autocast("cpu", torch.bfloat16, enabled=autocast):
+        states = packed_states(network, where, ids)
+    for found, wanted in zip(differentiate(states), expected, strict=True):
+        assert (found - wanted).norm() < tolerance * wanted.norm()
 
 
 def step_fused_optimizer(model):

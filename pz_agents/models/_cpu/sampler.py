@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 
+from pz_agents.models._choices import allowed_next
 from pz_agents.models._cpu import kernels
 from pz_agents.models._cpu.kernels import Singles
 from pz_agents.models._cpu.network import EMPTY, Network, Text
@@ -119,15 +120,9 @@ class Sampler:
         kept = [self._conversations.find(ids, 0) for ids in prompts]
         texts = [text or self._find_opening(ids) for text, ids in zip(kept, prompts, strict=True)]
         additions = [ids[len(text.ids) :] for ids, text in zip(prompts, texts, strict=True)]
-        live = list(range(len(replies)))
-        while live:
-            logits = self._read(texts, additions)
-            for row in live:
-                _sample_token(replies[row], logits[row])
-                additions[row] = EMPTY.ids
-            live = [row for row in live if not has_ended(replies[row])]
-            for row in live:
-                additions[row] = np.array(replies[row].tokens[-1:], np.int32)
+        while any(map(len, additions)):
+            for row, logits in self._read(texts, additions).items():
+                additions[row] = _extend_reply(replies[row], logits, has_ended)
         for reply, before in zip(replies, kept, strict=True):
             if before and reply.request.goes_on:
                 self._conversations.forget(before)
@@ -185,12 +180,28 @@ def _plan_reading(
         }
 
 
-def _sample_token(reply: Reply, logits: Singles) -> None:
-    """Append the next token and its log-prob to ``reply``.
+def _extend_reply(reply: Reply, logits: Singles, has_ended: Callable[[Reply], bool]) -> Ids:
+    """Sample a token; return the ids to read before the next one, none if the reply has ended.
 
-    Other rows may share ``logits`` [V]. A token whose logit is -inf is never drawn.
+    A token that the request's choices leave no doubt about follows at once, without a pass.
     """
+    choices, start = reply.request.choices, len(reply.tokens)
+    _sample_token(reply, logits)
+    while not has_ended(reply):
+        if not choices or len(allowed := allowed_next(choices, reply.tokens)) != 1:
+            return np.array(reply.tokens[start:], np.int32)
+        reply.tokens.append(int(allowed[0]))
+        reply.log_probs.append(0.0)
+    return EMPTY.ids
+
+
+def _sample_token(reply: Reply, logits: Singles) -> None:
+    """Append the next token and its log-prob to ``reply``; other rows may share ``logits`` [V]."""
     request = reply.request
+    if request.choices and len(allowed := allowed_next(request.choices, reply.tokens)):
+        restricted = np.full_like(logits, -np.inf)
+        restricted[allowed] = logits[allowed]
+        logits = restricted
     kept = log_probs = kernels.log_softmax(logits, float(request.temperature or 1))
     token = int(log_probs.argmax())
     if request.temperature:
