@@ -54,16 +54,11 @@ nav:
   - Guides:
       - Installing on a GPU node: guides/gpu-node.md
       - An agent from anywhere: guides/agent.md
-      - A new environment: guides/new-environment.md
+      - Your own environment: guides/new-environment.md
       - A new algorithm: guides/new-algorithm.md
-      - Other trainers:
-          - Overview: guides/other-trainers.md
-          - OpenEnv and HTTP: guides/openenv.md
-          - TRL: guides/trl.md
-          - verifiers: guides/verifiers.md
-          - verl-agent: guides/verl-agent.md
+      - Other trainers: guides/other-trainers.md
   - Environments:
-      - All families: environments.md
+      - Overview: environments.md
       - Countdown: envs/countdown.md
       - Jericho: envs/jericho.md
       - ALFWorld: envs/alfworld.md
@@ -73,9 +68,9 @@ nav:
       - Sokoban: envs/sokoban.md
       - Cards and numbers: envs/cards.md
       - Mathematics: envs/math.md
-      - Of other projects: envs/foreign.md
-      - Playing by hand: envs/play.md
-      - Many at once: envs/vector.md
+      - Other projects: envs/foreign.md
+      - Play and check: envs/play.md
+      - Vector environments: envs/vector.md
   - Players:
       - Prompted players: prompted.md
       - Engines and servers: engines.md
@@ -97,7 +92,6 @@ nav:
       - The R3L study: studies/r3l.md
   - Figures:
       - Performance: performance.md
-      - Before and after the redesign: two-builds.md
       - Reliability: reliability.md
       - Several GPUs: scaling.md
       - The memory plan: memory.md

@@ -31,7 +31,7 @@ HERE = Path(__file__).resolve().parent
 PAGE = HERE.parent / "docs" / "performance.md"
 TABLE = tomllib.loads((HERE / "figures.toml").read_text("utf-8"))
 COMMANDS: dict[str, str] = {
-    section["run"].partition(".py")[0]: section["run"] for section in TABLE["section"]
+    Path(section["run"].partition(".py")[0]).name: section["run"] for section in TABLE["section"]
 }
 """What is run, by the script's name."""
 
@@ -69,10 +69,11 @@ def render(results: Mapping[str, str], left: Sequence[str] = ()) -> str:
 def _others() -> list[str]:
     """Return a line for each script that the table does not run: the first of its docstring."""
     lines = []
-    for path in sorted(HERE.glob("*.py")):
+    for path in sorted(HERE.rglob("*.py")):
         if path.stem not in COMMANDS and path != Path(__file__).resolve():
             documentation = ast.get_docstring(ast.parse(path.read_text("utf-8"))) or path.stem
-            lines.append(f"- `benchmarks/{path.name}`: {documentation.splitlines()[0]}")
+            name = path.relative_to(HERE).as_posix()
+            lines.append(f"- `benchmarks/{name}`: {documentation.splitlines()[0]}")
     return lines
 
 

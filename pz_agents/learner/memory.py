@@ -2,8 +2,8 @@
 
 A plan is arithmetic on a model's ``Shape``, the settings and a ``Machine``. It loads no weights and
 needs no GPU, so the machine may be one that is only described. The formulas are those of decoders
-like Qwen2; ``benchmarks/memory.py`` compares them with what the updater allocates. For other
-architectures the weights are counted and the activations are a guess.
+like Qwen2; ``benchmarks/studies/memory.py`` compares them with what the updater allocates. For
+other architectures the weights are counted and the activations are a guess.
 
 A run is refused only if not even one turn fits. Where long episodes do not, the plan says so.
 """

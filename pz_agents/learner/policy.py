@@ -39,7 +39,7 @@ from pz_agents.algorithms.losses import (
     rollout_weights,
     token_log_probs,
 )
-from pz_agents.algorithms.rows import TrainRow, rows_of
+from pz_agents.algorithms.rows import TrainRow, _allowed_table, rows_of
 from pz_agents.learner.batching import Step
 from pz_agents.learner.devices import autocast_type, learning_device
 from pz_agents.learner.memory import LOGITS, advice, longest_row
@@ -50,7 +50,7 @@ from pz_agents.models.architecture import head_is_plain, logits_at, states_at
 from pz_agents.models.packed import packed_batches, packed_size, packed_states, packs
 from pz_agents.training.schedules import Schedule
 from pz_agents.training.settings import RankSettings, TrainSettings, algorithm_options
-from pz_agents.types import Trajectory
+from pz_agents.types import _UNSCORED, Trajectory
 
 if TYPE_CHECKING:
     from pz_agents.learner.sharding import Shards
@@ -96,6 +96,8 @@ class MicroBatch:
     indices: [B] where the rows stand in the step. ids: token ids. mask: True on sampled tokens.
     log_probs: as the sampler reported them. advantages: 0 off the mask.
     groups: [B] the number of each row's group.
+    allowed: [N, W] the ids that each of the N sampled tokens was chosen among, padded with -1;
+        None where all were sampled from the whole vocabulary.
     """
 
     indices: Tensor
@@ -104,6 +106,7 @@ class MicroBatch:
     log_probs: Tensor
     advantages: Tensor
     groups: Tensor
+    allowed: Tensor | None = None
 
     @property
     def predicting(self) -> Tensor:
@@ -128,6 +131,7 @@ def micro_batch(
     ``groups`` are the indices of all rows' groups.
     """
     chosen = [rows[number] for number in indices]
+    allowed = _allowed_table(chosen)
     return MicroBatch(
         indices=torch.from_numpy(np.asarray(indices, np.int64)).to(device),
         ids=side_by_side([row.ids for row in chosen]).long().to(device),
@@ -135,6 +139,7 @@ def micro_batch(
         log_probs=side_by_side([row.log_probs for row in chosen]).to(device),
         advantages=side_by_side([row.advantages for row in chosen]).to(device),
         groups=torch.tensor([groups[number] for number in indices], device=device),
+        allowed=None if allowed is None else torch.from_numpy(allowed).to(device),
     )
 
 
@@ -142,6 +147,8 @@ def pack_rows(rows: Sequence[TrainRow], **arrays: Any) -> bytes:
     """Return what networks and losses need of rows, and further arrays, for another process."""
     for name, kind in _FIELDS.items():
         arrays[name] = np.concatenate([np.empty(0, kind), *(getattr(row, name) for row in rows)])
+    arrays["allowed"] = np.concatenate([np.empty((0, 2), np.int32), *(row.allowed for row in rows)])
+    arrays["allowed_lengths"] = [len(row.allowed) for row in rows]
     buffer = io.BytesIO()
     np.savez(buffer, lengths=[len(row.ids) for row in rows], **arrays)
     return buffer.getvalue()
@@ -153,9 +160,10 @@ def unpack_rows(packed: bytes) -> tuple[list[TrainRow], dict[str, NDArray[Any]]]
         arrays = dict(file)
     lengths, nothing = arrays.pop("lengths"), np.empty(0, np.int32)
     columns = [_split(arrays.pop(name), lengths) for name in _FIELDS]
+    columns.append(_split(arrays.pop("allowed"), arrays.pop("allowed_lengths")))
     rows = [
-        TrainRow(ids, mask, log_probs, nothing, nothing, advantages, "", "")
-        for ids, mask, log_probs, advantages in zip(*columns, strict=True)
+        TrainRow(ids, mask, log_probs, nothing, nothing, advantages, "", "", allowed=allowed)
+        for ids, mask, log_probs, advantages, allowed in zip(*columns, strict=True)
     ]
     return rows, arrays
 
@@ -193,17 +201,19 @@ def log_probs_of(
     packed = packed and len(ids) > 0
     if (len(ids) <= size and not packed) or not head_is_plain(module):
         logits = logits_at(module, batch.predicting, autocast, input_ids=batch.ids)
-        chosen, entropy = pick(logits, ids)
+        chosen, entropy = pick(logits, ids, allowed=batch.allowed)
     else:
 
-        def of_chunk(states: Tensor, ids: Tensor) -> tuple[Tensor, Tensor]:
-            return pick(module.get_output_embeddings()(states), ids)
+        def of_chunk(
+            states: Tensor, ids: Tensor, allowed: Tensor | None = None
+        ) -> tuple[Tensor, Tensor]:
+            return pick(module.get_output_embeddings()(states), ids, allowed=allowed)
 
         with torch.autocast(ids.device.type, autocast, enabled=autocast is not None):
             read = packed_states if packed else states_at
             states = read(module, batch.predicting, input_ids=batch.ids)
             again = partial(checkpoint, of_chunk, use_reentrant=False)
-            parts = torch.split(states, size), torch.split(ids, size)
+            parts = [each.split(size) for each in (states, ids, batch.allowed) if each is not None]
             chunks = [*map(again if len(ids) > size else of_chunk, *parts)]
         chosen, entropy = map(torch.cat, zip(*chunks, strict=True))
     return at_mask(chosen, batch.mask), entropy
@@ -422,6 +432,7 @@ class PolicyUpdater(RowUpdater):
             if getattr(options, "beta", 0.0) or settings.kl_reward:
                 reference = reference_of(module, bool(settings.lora_rank), settings, shards)
         # Whatever is random in training mode would part the learner from what sampled.
+        # TRL's `disable_dropout` is not enough: it misses the attention dropout of Llama and Qwen.
         module.eval()
         plain = shards is None and not settings.sharded and not settings.gradient_checkpointing
         self._packs = plain and packs(module) and (reference is None or packs(reference))
@@ -466,6 +477,8 @@ class PolicyUpdater(RowUpdater):
         if step.first_pass and step.reference is not None:
             step.reference[batch.indices, : mask.shape[1]] = self._reference_log_probs(batch)
         now, entropy = self._log_probs(batch, entropy_gradient=self._entropy_gradient)
+        unscored = batch.log_probs == _UNSCORED
+        batch = replace(batch, log_probs=torch.where(unscored, now.detach(), batch.log_probs))
         metrics: dict[str, Tensor] = {}
         if step.updates == 0:
             if step.old is not None and len(step.minibatches) == 1:

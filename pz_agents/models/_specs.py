@@ -62,12 +62,12 @@ KINDS: Mapping[str, Kind] = {
 
 
 _ALLOWED = (
-    "Allowed: `tiny`, `smollm2`, a folder that save_pretrained wrote, a run's folder, "
+    "Allowed: `tiny`, `mini`, `smollm2`, a folder that save_pretrained wrote, a run's folder, "
     "a .gguf file, `Organisation/Name` of the Hugging Face hub, "
     f"{', '.join(f'`{kind.form}`' for kind in KINDS.values())}"
 )
 
-NAMED = ("tiny", "smollm2")
+NAMED = ("tiny", "mini", "smollm2")
 """Models that go by a name of their own."""
 
 
@@ -107,7 +107,7 @@ def is_hub_id(spec: str) -> bool:
 
 
 def tiny_folder() -> Path:
-    """Return the folder of the model ``tiny``; ``benchmarks/tiny_warmup.py`` made it."""
+    """Return the folder of the model ``tiny``; ``benchmarks/studies/tiny_warmup.py`` made it."""
     return Path(__file__).with_name("tiny_model")
 
 
@@ -127,6 +127,8 @@ def model_folder(spec: str, *, weights: bool = True) -> Path:
     spec = split_arguments(spec)[0]
     if spec == "tiny":
         return tiny_folder()
+    if spec == "mini":
+        return Path(__file__).with_name("mini_model")
     if spec == "smollm2" or spec.endswith(".gguf"):
         from pz_agents.models import gguf
 

@@ -38,6 +38,7 @@ _TAIL_CHARS = 64  # enough for the mark and the role's name before a reply
 _REPLY_TAG = re.compile(r"</?(?:think|answer|action|tool_call)>", re.IGNORECASE)
 _THOUGHT_MARKS = frozenset({*CHANNEL_MARKS, *THOUGHT_TAGS, *THOUGHT_TAGS.values()})
 _CHANNEL_MARK = re.compile("|".join(map(re.escape, CHANNEL_MARKS)))
+# `encode_special_tokens` cannot replace this: a Unigram tokenizer still finds `</s>` in text.
 _GUARD = "\ue0f0"  # of Unicode's private use; stands in every mark that a message has written
 
 

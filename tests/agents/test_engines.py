@@ -353,8 +353,8 @@ def test_a_tensor_larger_than_a_packet_travels_in_parts(monkeypatch):
             sizes.append(tensor.nbytes)
             super()._send(tensor)
 
-    for module in ("ranks", "update"):
-        monkeypatch.setattr(f"pz_agents.training.{module}.PACKET", 50)
+    for module in ("process_group", "packets"):
+        monkeypatch.setattr(f"pz_agents.cluster.{module}.PACKET", 50)
     sizes: list[int] = []
     sent = [torch.tensor(7), torch.randn(9, 11).T, torch.randn(3).bfloat16(), torch.randn(2)]
     with socket.create_server(("127.0.0.1", 0)) as meeting, ThreadPoolExecutor(1) as pool:

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 from typing import Any, ClassVar
 
 import numpy as np
-import planners
+import planner_runs
 import pytest
 
 from pz_agents.errors import AgentError
@@ -392,9 +392,11 @@ def test_a_seed_decides_all_and_a_script_replays_in_another_process(tmp_path):
 @pytest.mark.skipif(find_file("jericho", "zork1.z5") is None, reason="needs zork1.z5 (PZ_DATA)")
 def test_what_was_found_in_zork_can_be_played_again():
     runs = [
-        run for key, run in planners.read(planners.STORE).items() if key[:2] == ("explore", "zork1")
+        run
+        for key, run in planner_runs.read(planner_runs.STORE).items()
+        if key[:2] == ("explore", "zork1")
     ]
-    scores = [planners.replay(run) for run in runs]
+    scores = [planner_runs.replay(run) for run in runs]
     assert scores == [run["rises"][-1][1] for run in runs]
     assert np.median(scores) > 103
 
@@ -433,16 +435,19 @@ def test_the_table_of_planners_keeps_to_the_budget_and_marks_runs_that_were_cut(
         run("zork1", 1000),
         run("zork2", 9, (5, 60)),
     ]
-    assert planners.table(runs, 1000).splitlines()[2:] == [
+    assert planner_runs.table(runs, 1000).splitlines()[2:] == [
         "| zork1 | 5.0 (2) | 29.5 XTX (800,000 steps) |",
-        f"| zork2 | ≥ 15.0 | 4.0 {planners.published('zork2')[1]} |",
+        f"| zork2 | ≥ 15.0 | 4.0 {planner_runs.published('zork2')[1]} |",
         "| median | 10.0 to 52.5 | 16.8 |",
         "| above published | 1 of 2 |  |",
     ]
     others = [run("zork3", 1000) | {"player": "explore"}]
-    assert "| median | 5.0 to 100.0 |  |" in planners.table(runs + others, 1000)
+    assert "| median | 5.0 to 100.0 |  |" in planner_runs.table(runs + others, 1000)
 
 
 def test_the_page_has_the_tables_of_the_stored_runs():
     page = Path(__file__).parents[2] / "docs" / "algorithms" / "explore.md"
-    assert planners.tables(list(planners.read(planners.STORE).values())) in page.read_text()
+    assert (
+        planner_runs.tables(list(planner_runs.read(planner_runs.STORE).values()))
+        in page.read_text()
+    )

@@ -6,7 +6,7 @@ import re
 
 import pytest
 import torch
-from memory import KL, PPO, Case, make_updaters, measure, update, write_case
+from memory_cases import KL, PPO, Case, make_updaters, measure, update, write_case
 from transformers import GPT2Config
 
 from pz_agents.errors import WrongModelError

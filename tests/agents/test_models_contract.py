@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from tiny_warmup import WarmupRecipe, build_tiny
+from tiny_training import WarmupRecipe, build_tiny
 
 from pz_agents.errors import ModelError
 from pz_agents.models import GenerateRequest, LanguageModel, load_model, model_identity

@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 import torch
 from golden_losses import golden_cases
-from prior_warmup import Lesson, WarmupRecipe, lessons_of, ranks, warm_up
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
+from walkthrough_prior import Lesson, WarmupRecipe, lessons_of, ranks, warm_up
 
 from pz_agents.algorithms.losses import soft_cross_entropy
 from pz_agents.errors import ModelError

@@ -15,7 +15,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 from tiny_recipe import tiny_tokenizer
-from tiny_warmup import (
+from tiny_training import (
     PUZZLES,
     WarmupRecipe,
     build_tiny,

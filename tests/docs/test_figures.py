@@ -68,7 +68,7 @@ def test_the_page_is_what_its_commands_printed_and_nothing_else(tmp_path: Path) 
 def test_no_other_page_repeats_a_figure_that_the_command_measures() -> None:
     for page in OTHER_PAGES:
         for section in re.split(r"^(?=## )", page.read_text("utf-8"), flags=re.MULTILINE):
-            named = set(re.findall(r"benchmarks/(\w+\.py)", section))
+            named = set(re.findall(r"benchmarks/([\w/]+\.py)", section))
             assert not named & SCRIPTS, f"{page.name}: link to performance.md instead"
             assert named or not _RATE.search(section), f"{page.name}: printed by no script"
 

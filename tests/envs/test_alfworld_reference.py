@@ -1,6 +1,6 @@
 """ALFWorld's two engines side by side: text, admissible commands and win, command by command.
 
-A sample; ``benchmarks/alfworld_compare.py`` takes any number of files.
+A sample; ``benchmarks/studies/alfworld_compare.py`` takes any number of files.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from alfworld_compare import compare, reference_engine
+from alfworld_engines import compare, reference_engine
 
 from pz_envs.alfworld.env import ALFWorldEnv
 from pz_envs.alfworld.games import load_games

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from engine_toy import Here
-from tiny_warmup import WarmupRecipe, build_tiny
+from tiny_training import WarmupRecipe, build_tiny
 
 from pz_agents.cluster.engine import Engine
 from pz_agents.cluster.process_group import Group
