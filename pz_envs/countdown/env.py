@@ -44,19 +44,18 @@ class CountdownEnv(TextEnv):
     ``info["instruction"]``.
 
     Args:
-        split: ``"train"`` or ``"test"``; the two never share a puzzle. By default train. A file
-            is taken whole by default and with ``"all"``; its test split is a fifth of its puzzles.
-        numbers: how many numbers a generated puzzle has: one count, or several to choose from.
-        max_number: generated numbers are 1 to this.
-        min_target: smallest target of generated puzzles.
-        max_target: largest target of generated puzzles.
-        operators: what hidden solutions are built from; fewer make easier puzzles.
-        tries: answers an episode allows; after a wrong one the observation says what was wrong.
-        format_reward: paid once an episode for the first well-formed expression that came in a
-            reply, right or wrong; added to the reward, never to the score.
-        source: ``"generated"``, ``"tasks"`` (the published Countdown-Tasks rows of ``split``) or
-            a file of puzzles (see ``puzzles``). ``reset(options={"index": i})`` picks a row, else
-            the seed.
+        split: ``"train"`` or ``"test"``; None is train, or all of a file. The two never share a
+            puzzle. ``"all"`` also takes a whole file; its test split is a fifth of its puzzles.
+        numbers: numbers in a puzzle: one count, or several to choose from.
+        max_number: largest generated number. The smallest is 1.
+        min_target: smallest generated target.
+        max_target: largest generated target.
+        operators: operators of the hidden solution. Fewer make easier puzzles.
+        tries: answers allowed, with feedback after a wrong one.
+        format_reward: reward for the first well-formed expression, right or wrong. It is paid once
+            an episode and never added to the score.
+        source: ``"generated"``, ``"tasks"`` (published puzzles) or a file. See ``puzzles`` for the
+            columns. ``reset(options={"index": i})`` picks a row, else the seed does.
         admissible_commands: accepted for uniformity; there is no list of commands.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.

@@ -38,16 +38,15 @@ class OpenEnv(TextEnv):
 
     Args:
         name: address of the server, e.g. ``"http://localhost:8000"``.
-        field: the action's field that takes the command, where it has several and one is enough.
-        max_score: the most that an episode can give; it is then a success to end with that. None:
-            the server does not tell it.
-        reset_options: sent with every reset, beside the seed.
-        timeout_s: seconds that the server may take for an answer.
+        field: the action field that takes the command, if there are several.
+        max_score: the highest score; ending with it is success. None means that it is unknown.
+        reset_options: extra data sent with every reset.
+        timeout_s: seconds allowed for an answer.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
-        token: sent as ``Authorization: Bearer TOKEN``. Without it, ``$PZ_ENVS_TOKEN`` is sent if
-            the server asks for it as ``pz-envs serve`` does. Prefer the variable in a benchmark,
-            which stores these arguments.
+        token: bearer token; prefer ``$PZ_ENVS_TOKEN``, because a benchmark stores its arguments. It
+            is sent as ``Authorization: Bearer TOKEN``. The variable is sent only if the server asks
+            for it as ``pz-envs serve`` does.
 
     Raises:
         ConfigError: the action has no such field, or the package ``websockets`` is missing.

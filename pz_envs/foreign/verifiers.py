@@ -26,10 +26,9 @@ class Verifiers(TextEnv):
     Args:
         name: the taskset's id, a package or module that exports it.
         config: settings of the taskset, e.g. ``{"game": "Hangman-v0"}``.
-        num_tasks: how many tasks are played of a taskset without an end.
-        max_score: the most that an episode can give; to get it is then success. None: the taskset
-            does not tell it.
-        timeout_s: seconds that the taskset may take for an answer.
+        num_tasks: tasks to take from an endless taskset.
+        max_score: the highest score; ending with it is success. None means that it is unknown.
+        timeout_s: seconds allowed for an answer.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 

@@ -36,7 +36,7 @@ class BlackjackEnv(GymCardsEnv):
 
     Args:
         admissible_commands: whether info lists ``stand`` and ``hit``.
-        image: whether ``info["extra"]["image"]`` holds a picture, [240, 320, 3] uint8 RGB.
+        image: put a 240×320 RGB picture into ``info["extra"]["image"]``. Its type is uint8.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
     """

@@ -26,9 +26,9 @@ class NumberLineEnv(GymCardsEnv):
     ``valid`` is False for anything but a move, and for a move that the end of the line stops.
 
     Args:
-        max_position: the numbers are 0 to this; an episode has at most twice as many moves.
+        max_position: largest number in NumberLine; an episode has at most twice as many moves.
         admissible_commands: whether info lists the moves that go somewhere.
-        image: whether ``info["extra"]["image"]`` holds a picture, [240, 320, 3] uint8 RGB.
+        image: put a 240×320 RGB picture into ``info["extra"]["image"]``. Its type is uint8.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 

@@ -58,10 +58,10 @@ class PointsEnv(GymCardsEnv):
     Args:
         game: ``"ezpoints"`` (two cards, 12, ``+ *``) or ``"points24"`` (four cards, 24,
             ``+ - * / ( )``).
-        deal: ``"original"`` deals Points24 as the original does, so that some hands have no
-            solution; ``"solvable"`` deals again until one has. EZPoints hands always have one.
+        deal: in Points24, ``"original"`` also deals unsolvable hands; ``"solvable"`` does not.
+            EZPoints hands always have a solution.
         admissible_commands: whether info lists the symbols that are not refused.
-        image: whether ``info["extra"]["image"]`` holds a picture, [240, 320, 3] uint8 RGB.
+        image: put a 240×320 RGB picture into ``info["extra"]["image"]``. Its type is uint8.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 

@@ -135,15 +135,15 @@ class JerichoEnv(InterpreterEnv):
 
     Args:
         game: its short name, such as ``"zork1"`` (``games.GAMES``).
-        story: its story file; without one the data folders are searched.
+        story: path of the story file; None searches the data folders.
         admissible_commands: list in info the commands that would change something; costs from
             milliseconds to seconds a step.
-        admissible_mode: ``"exact"`` lists every effect; ``"fast"`` is up to six times as fast
-            and misses some, in one game 39 % of them; ``"quick"`` searches only what is new in the
-            episode, so a list depends on those before it.
-        isolated: run the engine in a child process.
-        timeout_s: seconds for one step, and again for listing commands; only when isolated can a
-            hung engine be stopped.
+        admissible_mode: ``"exact"``, ``"fast"`` or ``"quick"``. Exact lists every effect. Fast is
+            up to six times as fast and misses some, in one game 39 % of them. Quick searches only
+            what is new in the episode, so a list depends on those before it.
+        isolated: run the engine in a child process, so a crash or hang costs one episode.
+        timeout_s: seconds allowed for a step, and again for listing commands. A hung engine can be
+            stopped only when isolated.
         reply_format: see ``TextEnv``.
         render_mode: None or ``"ansi"``.
 

@@ -40,15 +40,15 @@ class MathEnv(TextEnv):
     Args:
         dataset: ``"generated"`` for procedural problems, which need no data and no extra package
             and are graded as exact numbers, or a name in ``sets.SETS``.
-        path: a file of one's own in place of ``dataset``; see ``sets``.
-        split: ``"train"`` or ``"test"``; the two never share a problem. By default train where
-            the set has it. A file is taken whole by default and with ``"all"``; its test split is
-            a tenth of its problems, chosen by their text.
+        path: your own file of questions and answers. It replaces ``dataset``; see ``sets``.
+        split: ``"train"`` or ``"test"``; None is train if there is one, or all of a file. The two
+            never share a problem. ``"all"`` also takes a whole file; its test split is a tenth of
+            its problems, chosen by their text.
         level: difficulty of generated problems, 1 to 5; None mixes them.
-        tries: answers an episode allows; after a wrong one the problem is shown again.
-        format_reward: paid once an episode for the first answer that could be read, right or
-            wrong; added to the reward, never to the score. With ``reply_format="tags"`` that is
-            an answer in a tag or a box.
+        tries: answers allowed. After a wrong one the problem is shown again.
+        format_reward: reward for the first readable answer, right or wrong. It is paid once an
+            episode and never added to the score. With ``reply_format="tags"`` the answer must be in
+            a tag or a box.
         admissible_commands: accepted for uniformity; there is no list of commands.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.

@@ -44,15 +44,16 @@ class ScienceWorldEnv(TextEnv):
 
     Args:
         task: a task's name, such as ``"boil"`` (``tasks.TASKS``); None is all 30.
-        split: ``"train"``, ``"dev"``, ``"test"`` (official), ``"all"``, or ``"fork_train"``,
-            ``"fork_test"`` (R3L's). ``reset(options={"index": i})`` picks an episode by its place
-            in the split, else the seed does.
-        simplifications: ``"easy"``, or some of ``tasks.SIMPLIFICATIONS``.
+        split: ``"train"``, ``"dev"``, ``"test"``, ``"all"``, ``"fork_train"`` or ``"fork_test"``.
+            The first three are official; the fork splits are R3L's. ``reset(options={"index": i})``
+            picks an episode by its place in the split, else the seed does.
+        simplifications: ``"easy"``, or some of ``teleportAction``, ``openDoors``,
+            ``openContainers``, ``selfWateringFlowerPots``, ``noElectricalAction``.
         admissible_commands: list all valid commands in ``info``: thousands, at tens of
             milliseconds a step.
-        heap_mb: Java's heap in MiB at most, which all environments of a process share; one takes
-            about 13.
-        timeout_s: seconds that the engine may take for one call; then its process is killed.
+        heap_mb: Java's heap limit in MiB; an environment takes about 13. All environments of a
+            process share it.
+        timeout_s: seconds allowed for one engine call. Then the engine's process is killed.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 

@@ -54,18 +54,18 @@ class SokobanEnv(TextEnv):
     an optional ``move``, ``push``, ``go`` or ``step``; all of these mean the same step.
 
     Args:
-        source: ``"generated"``, ``"boxoban"`` or the path of a file of levels.
-            ``reset(options={"index": i})`` picks a level of a file, else the seed.
-        split: ``"train"``, ``"valid"`` or ``"test"``; a file given by path is taken whole.
-        difficulty: of Boxoban levels: ``"unfiltered"``, ``"medium"`` (no test) or ``"hard"``.
-        view: ``"symbols"`` draws the room, ``"text"`` says in words where everything is.
-        reward: ``"boxes"`` pays +1 for a box put on a target and -1 for one taken off;
-            ``"gym-sokoban"`` also pays -0.1 a step and +10 for the last box.
-        size: side of generated rooms, one number or smallest and largest.
-        boxes: boxes in generated rooms, one number or fewest and most.
-        min_pushes: pushes that a generated level needs at least.
-        expert_limit: work that the expert does before it gives up, which is logged; see
-            ``solver.solve``. The default is seconds, in any level.
+        source: ``"generated"``, ``"boxoban"`` or a file of levels. ``reset(options={"index": i})``
+            picks a level of a file, else the seed does.
+        split: ``"train"``, ``"valid"`` or ``"test"``; your own file is not split.
+        difficulty: for Boxoban: ``"unfiltered"``, ``"medium"`` (no test split) or ``"hard"``.
+        view: ``"symbols"`` draws the room; ``"text"`` describes it.
+        reward: ``"boxes"``: +1 for a box onto a target, -1 for one off; ``"gym-sokoban"`` adds -0.1
+            a step and +10 for winning.
+        size: side of generated rooms: a number or a range.
+        boxes: boxes in generated rooms: a number or a range.
+        min_pushes: fewest pushes that a generated level needs.
+        expert_limit: search work before the expert gives up. The default takes seconds in any
+            level, and giving up is logged; see ``solver.solve``.
         admissible_commands: whether info lists the steps that change something.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.

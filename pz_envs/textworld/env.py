@@ -55,18 +55,19 @@ class TextWorldEnv(InterpreterEnv):
 
     Args:
         challenge: ``"cooking"``, ``"treasure"``, ``"coin"``, or ``"mixed"``: each in turn.
-        game: path of a ``.z8`` file made by TextWorld, its ``.json`` beside it for admissible
-            commands and the expert; ``challenge`` and all that shapes generated games is unused.
-        split: ``"train"``, ``"valid"`` or ``"test"``, disjoint sets of games.
-        games: how many games the set has; ``reset(options={"index": i})`` picks one.
-        level: of treasure and coin games, see ``games.Options``; one number, or lowest and highest.
-        recipe: ingredients of cooking games, one number, or fewest and most.
-        rooms: of cooking games.
-        skills: of cooking games.
-        route: tell the whole way in the opening text of treasure and coin games.
+        game: a ``.z8`` file made by TextWorld, played instead of generated games. Its ``.json``
+            beside it gives admissible commands and the expert.
+        split: ``"train"``, ``"valid"`` or ``"test"``. They share no game.
+        games: number of games in the split. ``reset(options={"index": i})`` picks one.
+        level: level or range of levels; None is 11–20 for treasure, 105–115 for coin. See
+            ``games.Options``.
+        recipe: ingredients in cooking: a number or a range.
+        rooms: rooms in cooking: 1, 6, 9 or 12.
+        skills: skills that cooking needs; ``"drop"`` is also allowed.
+        route: tell the whole route at the start of treasure and coin games.
         admissible_commands: list in info what can be done; a step takes up to 1.6 times as long.
-        isolated: run the engine in a child process.
-        timeout_s: seconds for one step; only when isolated can a hung engine be stopped.
+        isolated: run the engine in a child process, so a crash or hang costs one episode.
+        timeout_s: seconds allowed for a step. A hung engine can be stopped only when isolated.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 

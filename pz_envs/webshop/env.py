@@ -52,21 +52,22 @@ class WebShopEnv(TextEnv):
     it searches for the instruction's words. As in the original, searching works on every page.
 
     Args:
-        source: ``"builtin"`` (a catalogue that pz makes itself), ``"products_1000"`` (the
-            published small shop), a shop folder made by ``pz-envs data import-webshop``, or a
-            folder with the original's files; see ``open_shop``.
-        num_products: how many records of the source to take; None for all (10,000 built in).
-        goals: ``"human"`` instructions or ``"synthetic"`` ones.
-        split: ``"train"``, ``"eval"``, ``"test"``, ``"all"``; ``"product_train"`` and
-            ``"product_test"``, which share no product (``Goals.in_split``); or ``"fork_train"`` and
-            ``"fork_test"``, the ranges of the published R3L runs.
+        source: ``"builtin"``, ``"products_1000"`` or a folder. The first is a catalogue that pz
+            generates, the second the published small shop. A folder is made by
+            ``pz-envs data import-webshop`` or holds the original's files; see ``open_shop``.
+        num_products: use only the first N records. None takes all (10,000 built in).
+        goals: ``"human"`` or ``"synthetic"`` instructions.
+        split: ``"train"``, ``"eval"``, ``"test"``, ``"all"``, ``"product_train"``,
+            ``"product_test"``, ``"fork_train"`` or ``"fork_test"``. The product splits share no
+            product (``Goals.in_split``). The fork splits are the ranges of the published R3L runs.
         observation_mode: ``"text_rich"``, ``"text"`` or ``"url"``.
-        draw: how a seed picks a goal of the split: ``"uniform"``, or ``"faithful"`` to the
-            original's shifted weights. ``reset(options={"index": i})`` picks goal ``i`` of all.
-        price_seed: seed of purchase prices within ranges and of price bounds.
-        show_attributes: whether product pages link to their attributes.
-        num_prev_obs: earlier observations put before the current one, oldest first.
-        num_prev_actions: earlier actions put between them.
+        draw: how a seed picks a goal: ``"uniform"``, or ``"faithful"`` to the original's weights.
+            The original shifts every weight by one goal. ``reset(options={"index": i})`` picks goal
+            ``i`` of all.
+        price_seed: seed of prices and price limits.
+        show_attributes: link product pages to their attributes.
+        num_prev_obs: earlier observations to show. They come before the current one, oldest first.
+        num_prev_actions: earlier actions to show. They stand between the observations.
         admissible_commands: whether ``info`` lists them.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
