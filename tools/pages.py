@@ -1,20 +1,25 @@
-"""Fills in what the documentation takes from the program: ids, definitions, transcripts.
+"""Fills in the parts of the manual that come from the code: ids, arguments and transcripts.
 
-A page marks such a place with a comment, and this script writes what belongs between the comment
-and ``<!-- end -->``:
+A page marks such a place with a comment. This script writes the text between the comment and
+``<!-- end -->``:
 
     <!-- family countdown -->                     the family's ids, score and success
-    <!-- transcript pz/Countdown-v0 seed=0 -->    an episode, played now; also turns=8 to show
+    <!-- arguments countdown -->                  a table of the family's arguments, or those of a
+                                                  class (module:Class); each is described by the
+                                                  first sentence of its entry under ``Args:``
+    <!-- transcript pz/Countdown-v0 seed=0 -->    an episode of the expert; also turns=8 to show
                                                   so many, player=random, and arguments of the
                                                   environment as name=JSON
 
 Run ``python tools/pages.py`` after a change; ``--check`` writes nothing and fails if a page is old.
-What cannot be played here (no story file, no Java) keeps the transcript it has.
+An environment that cannot be played here (no story file, no Java) keeps its transcript.
 """
 
 from __future__ import annotations
 
+import inspect
 import json
+import pkgutil
 import re
 import sys
 from collections.abc import Iterator
@@ -27,8 +32,12 @@ from pz_envs.textenv import TextEnv
 
 DOCS = Path(__file__).resolve().parents[1] / "docs"
 
-_PLACE = re.compile(r"(<!-- (family|transcript) ([^>]*?) -->\n)(.*?)(<!-- end -->)", re.DOTALL)
-_LONG = 700
+_PLACE = re.compile(
+    r"(<!-- (family|arguments|transcript) ([^>]*?) -->\n)(.*?)(<!-- end -->)", re.DOTALL
+)
+_LONGEST_OBSERVATION = 200
+_COMMON_ARGUMENTS = ("admissible_commands", "reply_format", "render_mode")
+"""Described once for all families, in environments.md."""
 
 
 def filled(text: str) -> str:
@@ -36,7 +45,7 @@ def filled(text: str) -> str:
 
     def write(match: re.Match[str]) -> str:
         head, kind, words, old, end = match.groups()
-        new = family(words) if kind == "family" else transcript(words)
+        new = {"family": family, "arguments": arguments, "transcript": transcript}[kind](words)
         return f"{head}{old if new is None else new}{end}"
 
     return _PLACE.sub(write, text)
@@ -45,14 +54,55 @@ def filled(text: str) -> str:
 def family(name: str) -> str:
     """Return what a family's page says of it: every id, the score and the success."""
     chosen = families()[name]
-    lines = ["", "| id | metric | suggested turns | expert |", "|---|---|---|---|"]
-    for row in chosen.rows:
-        expert = "–" if not row.expert else "yes"
-        if row.expert and row.expert_score is not None:
-            expert = f"to a score of {row.expert_score:g}"
-        lines.append(f"| `{row.id}` | {row.metric} | {row.max_turns} | {expert} |")
-    lines += ["", f"**Score.** {chosen.score}", "", f"**Success.** {chosen.success}", "", ""]
-    return "\n".join(lines)
+    rows = chosen.rows
+    metrics = dict.fromkeys(f"`{row.metric}`" for row in rows)
+    turns = [str(row.max_turns) for row in rows]
+    facts = {
+        "Ids": [f"`{row.id}`" for row in rows],
+        "Score": [chosen.score],
+        "Success": [chosen.success],
+        "Leaderboard metric": list(metrics),
+        "Turn limit": turns if len(set(turns)) > 1 else turns[:1],
+        "Expert may fall short": [f"`{row.id}`" for row in rows if row.expert_score is not None],
+        "No expert": [f"`{row.id}`" for row in rows if not row.expert],
+    }
+    lines = [f"- **{label}:** {', '.join(values)}" for label, values in facts.items() if values]
+    return "\n".join(["", *lines, "", ""])
+
+
+def arguments(name: str) -> str:
+    """Return the table of arguments of a family, or of a class named as ``module:Class``.
+
+    Arguments that tell a family's ids apart, such as Jericho's ``game``, are left out.
+
+    Raises:
+        ValueError: the class's docstring does not describe one of the arguments.
+    """
+    rows = () if ":" in name else families()[name].rows
+    set_by_id = {key for row in rows for key in row.kwargs} if len(rows) > 1 else set()
+    defaults = rows[0].kwargs if len(rows) == 1 else {}
+    lines = {}
+    for entry_point in dict.fromkeys([row.entry_point for row in rows] or [name]):
+        env_class = pkgutil.resolve_name(entry_point)
+        for key, parameter in inspect.signature(env_class).parameters.items():
+            if key in (*_COMMON_ARGUMENTS, *set_by_id) or parameter.default is parameter.empty:
+                continue
+            default = repr(defaults.get(key, parameter.default)).replace("'", '"')
+            lines[key] = f"| `{key}={default}` | {_description(env_class, key)} |"
+    return "\n".join(
+        ["", "| Argument and default | Meaning |", "|---|---|", *lines.values(), "", ""]
+    )
+
+
+def _description(env_class: type, argument: str) -> str:
+    """Return the first sentence that a class's docstring has for an argument, as Markdown."""
+    section = (inspect.getdoc(env_class) or "").partition("\nArgs:\n")[2]
+    entry = re.search(rf"^    {argument}: (.*(?:\n        .*)*)", section, re.MULTILINE)
+    if entry is None:
+        raise ValueError(f"the docstring of {env_class.__name__} does not describe `{argument}`")
+    text = " ".join(entry[1].split()).replace("``", "`")
+    sentence = re.split(r"(?<!e\.g)\.(?: |$)", text)[0]
+    return sentence[0].upper() + sentence[1:]
 
 
 def transcript(words: str) -> str | None:
@@ -66,9 +116,8 @@ def transcript(words: str) -> str | None:
     kwargs = {name: json.loads(value) for name, value in options.items()}
     with closing(make_env(env_id, **kwargs)) as env:
         lines = list(_played(env, seed, turns, player))
-    given = "".join(f", {name}={value!r}" for name, value in kwargs.items())
-    made = f'gymnasium.make("{env_id}"{given})'
-    head = f"`{made}`, `reset(seed={seed})`, played by the {player} player:"
+    given = "".join(f", `{name}={json.dumps(value)}`" for name, value in kwargs.items())
+    head = f"The {player} player on `{env_id}`{given}, seed {seed}:"
     return "\n".join(["", head, "", "```text", *lines, "```", "", ""])
 
 
@@ -91,17 +140,17 @@ def _played(env: TextEnv, seed: int, turns: int, player: str) -> Iterator[str]:
             yield f"[reward {float(reward):+.3g}]"
         if terminated or truncated:
             break
-    success = "success" if info["success"] else "no success"
-    score = f"score {info['score']:g} of {info['max_score']:g}"
-    yield f"[after {info['steps']} steps: {score}, {success}]"
+    yield f"[score {info['score']:g} of {info['max_score']:g}]"
 
 
 def _shortened(text: str) -> str:
     lines = [line.rstrip() for line in text.strip("\n").splitlines()]
     text = re.sub(r"\n{2,}", "\n", "\n".join(lines)).replace("```", "'''")
-    if len(text) <= _LONG:
+    if len(text) <= _LONGEST_OBSERVATION:
         return text
-    return f"{text[: _LONG // 2].rstrip()} [...] {text[-_LONG // 2 :].lstrip()}"
+    half = _LONGEST_OBSERVATION // 2
+    start, end = text[:half].rsplit(maxsplit=1)[0], text[-half:].split(maxsplit=1)[-1]
+    return f"{start} [...] {end}"
 
 
 def main(words: list[str]) -> int:

@@ -39,6 +39,7 @@ def page_of(family: str) -> Path:
 def test_every_family_has_a_page_with_its_ids_its_definitions_and_an_episode(family: str) -> None:
     text = page_of(family).read_text("utf-8")
     assert pages.family(family) in text
+    assert pages.arguments(family) in text
     assert "<!-- transcript pz/" in text
     assert all(f"`{row.id}`" in text for row in families()[family].rows)
 
@@ -48,6 +49,23 @@ def test_a_transcript_is_what_the_environment_says_today(family: str) -> None:
     path = page_of(family)
     text = path.read_text("utf-8")
     assert pages.filled(text) == text, f"old; run: python tools/pages.py {path.relative_to(ROOT)}"
+
+
+def test_the_arguments_of_foreign_environments_are_those_of_the_code() -> None:
+    text = (DOCS / "envs" / "foreign.md").read_text("utf-8")
+    assert text.count("<!-- arguments ") == 2
+    assert pages.filled(text) == text
+
+
+def test_a_table_of_arguments_has_the_default_of_the_id_and_one_sentence() -> None:
+    assert '| `split="valid_seen"` |' in pages.arguments("alfworld")
+    assert "| `max_number=99` | Largest generated number |" in pages.arguments("countdown")
+    assert "`dataset=" not in pages.arguments("math")
+
+
+def test_an_argument_without_a_description_is_an_error() -> None:
+    with pytest.raises(ValueError, match="Fraction does not describe `numerator`"):
+        pages.arguments("fractions:Fraction")
 
 
 def test_every_page_is_in_the_navigation_once() -> None:

@@ -34,10 +34,10 @@ DOCS = [str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md")]
 PAGES = ["README.md", "README.zh.md", *DOCS]
 QUICK = {
     "README.zh.md",
-    "docs/envs/countdown.md",
-    "docs/envs/sokoban.md",
-    "docs/envs/math.md",
+    "docs/environments.md",
+    "docs/envs/play.md",
     "docs/guides/new-environment.md",
+    "docs/guides/other-trainers.md",
 }
 RUN = ("python", "bash", "console", "diff", "yaml", "toml", "json")
 SHOWN = "text"

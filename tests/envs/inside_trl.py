@@ -91,7 +91,7 @@ def test_trl_trains_on_groups_that_play_one_task(
     monkeypatch.setattr("pz_envs.bridges.chat.Game", Recorded)
     small = partial(Trainer, args=arguments, processing_class=tokenizer)
     monkeypatch.setattr(trl, "GRPOTrainer", small)
-    snippet = read_snippet("trl", "python", ENV).replace("tasks(500)", "tasks(2)")
+    snippet = read_snippet("TRL", "python", ENV).replace("tasks(500)", "tasks(2)")
     exec(snippet.replace('"Qwen/Qwen3-0.6B"', "model"), {"model": model})
     assert not torch.equal(before, model.model.embed_tokens.weight.detach())
     assert len(Recorded.rollouts) == 8

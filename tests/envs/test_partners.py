@@ -79,7 +79,7 @@ print(json.dumps(episodes))
 
 def test_openenv_clients_play_what_direct_play_plays(openenv: Path) -> None:
     with EnvServer(ENV) as server:
-        snippet = read_snippet("openenv", "python", ENV).replace(
+        snippet = read_snippet("OpenEnv", "python", ENV).replace(
             "http://127.0.0.1:8000", server.root
         )
         command = [str(openenv), "-c", snippet + _CLIENT, server.root]

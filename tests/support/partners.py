@@ -51,9 +51,10 @@ def run_tests(python: Path, file: Path, package: str) -> None:
     subprocess.run([python, "-c", script, file], env=variables, check=True)
 
 
-def read_snippet(page: str, language: str, env: str) -> str:
-    """Return the first snippet in a language of a partner's page, for another environment."""
-    text = (ROOT / "docs" / "guides" / f"{page}.md").read_text("utf-8")
+def read_snippet(heading: str, language: str, env: str) -> str:
+    """Return the first snippet under a heading of the trainers' guide, for another environment."""
+    page = (ROOT / "docs" / "guides" / "other-trainers.md").read_text("utf-8")
+    text = page.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
     return text.split(f"```{language}\n")[1].partition("\n```")[0].replace("pz/ALFWorld-v0", env)
 
 
