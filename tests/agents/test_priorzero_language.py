@@ -318,7 +318,7 @@ def test_the_clip_range_and_the_targets_temperature_are_settings(folder):
     clipped = {"rft": "clipped", "sft_weight": 0.0}
     assert figure("llm_rft_loss", clip=1e-6, **clipped) != figure("llm_rft_loss", **clipped)
     decision = replace(lessons[0], visits=np.array([1.0, 2.0, 0.0]))
-    (lesson,) = learner(fresh(folder), target_temperature=0.5)._lessons([decision])
+    (lesson,) = learner(fresh(folder), target_temperature=0.5)._examples([decision])
     assert lesson.shares == pytest.approx([0.2, 0.8, 0.0])
 
 

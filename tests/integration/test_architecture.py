@@ -45,6 +45,24 @@ def rooms_imported(path: Path) -> Iterator[str]:
             yield from (room(f"{node.module}.{alias.name}") for alias in node.names)
 
 
+def module_of(path: Path) -> str:
+    return relative(path).removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+
+
+def files_imported(source: str, modules: set[str]) -> set[str]:
+    """Return which of ``modules`` the source imports, in functions and for type checkers too."""
+    names: set[str] = set()
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            names.update(alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            assert node.level == 0, "imports are absolute"
+            for alias in node.names:
+                inner = f"{node.module}.{alias.name}"
+                names.add(inner if inner in modules else node.module)
+    return names & modules
+
+
 def relative(path: Path) -> str:
     return path.relative_to(ROOT).as_posix()
 
@@ -70,6 +88,32 @@ def test_folders_import_each_other_in_one_direction():
         imported &= rooms.keys() - {name}
     order = list(graphlib.TopologicalSorter(rooms).static_order())  # raises CycleError
     assert order.index("pz_agents.models") < order.index("pz_agents.training")
+
+
+def test_imports_in_functions_and_for_type_checkers_count():
+    source = "if TYPE_CHECKING:\n    from a import b\ndef f():\n    from a.c import name"
+    assert files_imported(source, {"a", "a.b", "a.c"}) == {"a.b", "a.c"}
+
+
+def test_the_files_of_pz_agents_import_each_other_in_no_circle():
+    paths = {module_of(path): path for path in (ROOT / "pz_agents").rglob("*.py")}
+    modules = {name for name in paths if "._legacy" not in name}
+    graph = {name: files_imported(paths[name].read_text(), modules) - {name} for name in modules}
+    order = list(graphlib.TopologicalSorter(graph).static_order())  # raises CycleError
+    assert order.index("pz_agents.learner.updater") < order.index("pz_agents.llm_rl.trainer")
+
+
+@pytest.mark.parametrize(
+    ("folder", "above"),
+    [
+        ("training", {"cluster", "learner", "llm_rl", "unizero", "priorzero"}),
+        ("unizero", {"llm_rl", "priorzero"}),
+    ],
+)
+def test_a_shared_folder_imports_no_trainer_that_builds_on_it(folder, above):
+    paths = (ROOT / "pz_agents" / folder).glob("*.py")
+    imported = {name for path in paths for name in rooms_imported(path)}
+    assert not imported & {f"pz_agents.{name}" for name in above}
 
 
 @pytest.mark.parametrize("path", SOURCES, ids=relative)
