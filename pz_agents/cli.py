@@ -703,6 +703,7 @@ def models(context: typer.Context) -> None:
 
     rows = {
         "tiny": "a model of under 1 M parameters that comes with pz-agents; for trying things",
+        "mini": "a model of 1 M parameters that comes with pz-agents; it learns by RL on a CPU",
         "smollm2": "a chat model of 135 M parameters: `pz-agents models get smollm2` fetches it",
         "FILE.gguf": "a model in one file, converted once",
         "ORG/NAME": "a model of the Hugging Face hub: `hf download ORG/NAME` fetches it",

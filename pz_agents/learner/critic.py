@@ -284,10 +284,10 @@ def classifier_folder(spec: str, setting: Literal["critic_model", "reward_model"
     from transformers import MODEL_FOR_SEQUENCE_CLASSIFICATION_MAPPING, AutoConfig
 
     takes = f"`{setting}` takes {_TAKES[setting]}, {_ALSO}"
-    if spec == "tiny" and setting == "critic_model":
+    if spec in ("tiny", "mini") and setting == "critic_model":
         return model_folder(spec)
-    if spec == "tiny":
-        raise WrongModelError(f"`tiny` is a language model and gives no score. {takes}. {_MAKE}")
+    if spec in ("tiny", "mini"):
+        raise WrongModelError(f"`{spec}` is a language model and gives no score. {takes}. {_MAKE}")
     if not is_hub_id(spec) and not (Path(spec).expanduser() / "config.json").is_file():
         made = f" {_MAKE}" if setting == "reward_model" else ""
         raise WrongModelError(f"No model `{spec}` (no {spec}/config.json). {takes}.{made}")

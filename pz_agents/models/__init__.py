@@ -1,7 +1,7 @@
 """Language models behind one protocol: from a short text to a model, and what its weights are.
 
-A spec is ``tiny``, ``smollm2``, a ``save_pretrained`` folder, a training run's folder, a ``.gguf``
-file, ``ORGANISATION/NAME`` on the Hugging Face hub, ``openai:MODEL@URL``, ``vllm:`` or
+A spec is ``tiny``, ``mini``, ``smollm2``, a ``save_pretrained`` folder, a training run's folder, a
+``.gguf`` file, ``ORGANISATION/NAME`` on the Hugging Face hub, ``openai:MODEL@URL``, ``vllm:`` or
 ``supervised:`` before one of these, or ``scripted:REPLY|REPLY``. Arguments of the chat template
 follow a question mark: ``Qwen/Qwen3-8B?enable_thinking=false``.
 Importing this package imports neither torch nor transformers; loading a model does.
@@ -120,7 +120,7 @@ def model_identity(spec: str) -> str:
     if is_hub_id(name):
         return _hash("hub", name, _revision(name))
     folder = Path(name).expanduser()
-    if is_run(folder) and not holds_model(folder / "policy"):
+    if name not in NAMED and is_run(folder) and not holds_model(folder / "policy"):
         return _folder_hash(folder)  # an agent may read more of it than a language model
     return _folder_hash(model_folder(spec))
 
