@@ -22,6 +22,12 @@ Finish = Literal["stop", "length"]
 Truncation = Literal["", "turns", "tokens", "time", "invalid", "repeats"]
 Status = Literal["ok", "failed", "rejected"]
 
+_UNSCORED = 1.0
+"""Stands for the log-prob of a token that was sampled after another prompt and not scored again.
+
+No log-prob is above 0. The learner uses its own log-prob for such a token.
+"""
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Sample:

@@ -269,12 +269,14 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
         policy = _checked_policy(source, best=spec.best)
         settings = training_settings(spec)
         torch.set_num_threads(1 if spec.model is None else settings.threads)
+        chooses = {"choose": True} if getattr(settings, "choose", False) else {}
+        kwargs = {**chooses, **spec.agent_kwargs}
         if spec.model is not None and settings.engines:
             # What sampled in training samples here: vLLM where it can.
             gpus = Resources(gpus=torch.cuda.device_count())
             engine = load_model(engine_model(settings.model_copy(update=_ALONE), str(policy), gpus))
-            return load_agent("zeroshot", model=engine, kwargs=spec.agent_kwargs), engine
-        agent = load_trainer(spec.algorithm).player(policy, **spec.agent_kwargs)
+            return load_agent("zeroshot", model=engine, kwargs=kwargs), engine
+        agent = load_trainer(spec.algorithm).player(policy, **kwargs)
         trained = getattr(agent, "model", None)
         if spec.model is not None:
             take_precision(trained, settings)

@@ -99,7 +99,12 @@ class Loss(NamedTuple):
 
 
 def token_log_probs(
-    logits: Tensor, ids: Tensor, temperature: float, *, entropy_gradient: bool = False
+    logits: Tensor,
+    ids: Tensor,
+    temperature: float,
+    *,
+    entropy_gradient: bool = False,
+    allowed: Tensor | None = None,
 ) -> tuple[Tensor, Tensor]:
     """Return log-probs [...] of ``ids`` and the entropies [...] in nats, detached by default.
 
@@ -110,7 +115,11 @@ def token_log_probs(
         ids: [...].
         temperature: of sampling, above 0.
         entropy_gradient: the entropies keep their graph.
+        allowed: [..., W] the ids that each softmax is over, padded with -1. Where there is none,
+            it is over the whole vocabulary.
     """
+    if allowed is not None:
+        logits = _restrict(logits.float(), allowed)
     log_softmax = torch.log_softmax(logits.float() / temperature, dim=-1)
     chosen = log_softmax.gather(-1, ids.long().unsqueeze(-1)).squeeze(-1)
     if entropy_gradient:
@@ -118,6 +127,14 @@ def token_log_probs(
         return chosen, -(log_softmax.exp() * log_softmax).sum(-1)
     entropy = torch.special.entr(log_softmax.detach().exp()).sum(-1)
     return chosen, entropy
+
+
+def _restrict(logits: Tensor, allowed: Tensor) -> Tensor:
+    """Return ``logits`` [..., V] with no probability left for ids outside ``allowed`` [..., W]."""
+    first = allowed[..., :1]
+    listed = torch.where(allowed < 0, first, allowed).clamp(min=0)
+    kept = (first < 0).expand(logits.shape).scatter(-1, listed, True)
+    return torch.where(kept, logits, -1e9)  # -inf would make the entropy's gradient NaN
 
 
 def keep(values: Tensor, mask: Tensor) -> Tensor:

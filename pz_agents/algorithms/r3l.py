@@ -1,5 +1,7 @@
 r"""R3L: reflect, retry, and learn from both attempts (reflect-then-retry reinforcement learning).
 
+Source: arXiv 2601.03715, and the code released with it.
+
 The program (``pz_agents.prompting.reflect_retry``) plays base attempts, reflects on each and plays
 it again from the step that the reflection blames. Base attempts and retries of a task are one
 group. With R the return and b the group's mean return, the advantage of an attempt is
@@ -10,11 +12,13 @@ and only tokens from the pivot on are trained, in a retry and in the attempt tha
 comes before is the same in both. A retry is trained without the guidance it was sampled under, so
 there is no importance ratio:
 
-    L = mean(-A log pi) / (1 + tau) + beta mean(k2) + meta_weight mean_meta(-log pi)
+    L = mean(-A log pi) / (1 + tau) + beta mean(k2)
 
 Meta rows are reflections that led to an improved, successful retry, reflections that rightly found
-nothing to improve, and those retries once more under their guidance. ``PRESETS`` holds what was
-published: the paper's settings (the default), and those of two code bases.
+nothing to improve, and those retries once more under their guidance. As in the released code they
+are rows among the others, with the advantage of a success. A number as ``meta_weight`` makes them a
+term of their own, meta_weight mean_meta(-log pi). ``PRESETS`` holds what was published: the paper's
+settings (the default; the code's where the paper gives none), and those of two code bases.
 """
 
 from __future__ import annotations
@@ -52,9 +56,13 @@ class Options(RetryOptions, opmd.MirrorOptions):
     negative_retries: bool = True
     """Train on retries with a negative advantage, though they were sampled under guidance."""
 
-    meta_weight: Literal["advantage"] | pydantic.NonNegativeFloat = 0.1
+    meta_weight: Literal["advantage"] | pydantic.NonNegativeFloat = "advantage"
     """Weight of the mean over meta rows (0: there are none), or `advantage`: they are rows among
     the others, with `success_advantage`."""
+
+    defaults: Literal["released", "legacy"] = "released"
+    """Whose defaults a run takes: those of R3L's released code, or those of earlier pz releases
+    (`guidance` system; for `r3l` also `meta_weight` 0.1 and `reflection_temperature` 0.7)."""
 
     @property
     def selects_by_reward(self) -> bool:
@@ -77,8 +85,6 @@ class Options(RetryOptions, opmd.MirrorOptions):
 _TRINITY: Mapping[str, Any] = {
     "tau": 1.0,
     "beta": 0.001,
-    "meta_weight": "advantage",
-    "reflection_temperature": 1.0,
     "reflection_tokens": 4096,
 }
 
@@ -87,8 +93,6 @@ PRESETS: Mapping[str, Mapping[str, Any]] = {
         "success_advantage": 3.0,
         "tau": 0.0,
         "aggregation": "seq_mean_token_mean",
-        "meta_weight": 0.1,
-        "reflection_temperature": 0.7,
     },
     "trinity_fork": {**_TRINITY, "success_advantage": 3.0, "fill_groups": True},
     "trinity_release": {**_TRINITY, "success_advantage": 1.0, "fill_groups": False},

@@ -27,6 +27,8 @@ class TrainRow:
     turns: index of the turn that sampled the token, -1 elsewhere, also where it is not trained.
     advantages: 0 off the mask.
     rewards: what each turn earned, on its last token; 0 elsewhere.
+    allowed: [K, 2] a position and an id that could be sampled there, sorted. A position that is
+        not listed was sampled from the whole vocabulary.
     """
 
     ids: Ids
@@ -38,6 +40,7 @@ class TrainRow:
     trajectory_id: str
     group_id: str
     rewards: NDArray[np.float32] = field(default_factory=lambda: np.empty(0, np.float32))
+    allowed: NDArray[np.int32] = field(default_factory=lambda: np.empty((0, 2), np.int32))
 
     @property
     def prompt_length(self) -> int:
@@ -155,7 +158,40 @@ def _row(
         trajectory_id=trajectory.key,
         group_id=trajectory.group_id,
         rewards=rewards,
+        allowed=_allowed_pairs([sample for _, sample in chain]),
     )
+
+
+def _allowed_pairs(samples: Sequence[Sample]) -> NDArray[np.int32]:
+    """Return ``TrainRow.allowed`` for the samples of one row."""
+    pairs = [
+        (position, token)
+        for sample in samples
+        for position, ids in enumerate(sample.allowed, start=len(sample.prompt_ids))
+        for token in ids.tolist()
+    ]
+    return np.array(pairs, np.int32).reshape(-1, 2)
+
+
+def _allowed_table(rows: Sequence[TrainRow]) -> NDArray[np.int64] | None:
+    """Return the allowed ids [N, W] of the rows' N trained tokens, in order, padded with -1.
+
+    A token that was sampled freely has -1 alone. None where all were.
+    """
+    lines, columns, tokens, count = [], [], [], 0
+    for row in rows:
+        trained = np.flatnonzero(row.mask)
+        positions, ids = row.allowed[np.isin(row.allowed[:, 0], trained)].T
+        lines.append(count + np.searchsorted(trained, positions))
+        columns.append(np.arange(len(positions)) - np.searchsorted(positions, positions))
+        tokens.append(ids)
+        count += len(trained)
+    if not any(map(len, tokens)):
+        return None
+    column = np.concatenate(columns)
+    table = np.full((count, column.max() + 1), -1, np.int64)
+    table[np.concatenate(lines), column] = np.concatenate(tokens)
+    return table
 
 
 def _rewards_by_turn(trajectory: Trajectory) -> dict[int, float]:

@@ -76,6 +76,7 @@ class Player:
         from pz_agents.sdk.loading import load_agent
 
         kwargs = {"temperature": temperature, "max_new_tokens": self.settings.max_new_tokens}
+        kwargs["choose"] = self.settings.choose
         return load_agent("zeroshot", model=self.policy, kwargs={**kwargs, "template": template})
 
     @property
@@ -119,6 +120,7 @@ class Player:
             concurrency=settings.concurrency,
             group_size=settings.group_size,
             options=self.options,
+            needs_log_probs=settings.correction != "none",
             kept=self._kept,
             together=self._together,
         )
@@ -265,7 +267,8 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
 
     ``cut_replies`` is the share of replies that ended at their greatest length, ``truncated`` that
     of episodes that a limit ended (``truncated_turns``, ``_tokens`` and ``_time`` say which), and
-    ``staleness`` how many updates the episodes' weights are behind ``version``.
+    ``staleness`` how many updates the episodes' weights are behind ``version``. Where an engine
+    reports it, ``cached_share`` is the share of prompt tokens that came from its prefix cache.
     """
     first = [item for item in trajectories if item.kind == "base"]
     versions = [step.sample.version for item in trajectories for step in item.steps if step.sample]
@@ -283,6 +286,15 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
         "failed": float(sum(item.status == "failed" for item in trajectories)),
         "staleness": version - _mean([float(number) for number in versions]) if versions else 0.0,
     }
+    reported = [
+        (step.notes["cached_tokens"], len(step.sample.prompt_ids))
+        for item in first
+        for step in item.steps
+        if step.sample and "cached_tokens" in step.notes
+    ]
+    if reported:
+        cached, read = map(sum, zip(*reported, strict=True))
+        metrics["cached_share"] = cached / read
     return drop_untold(metrics, first)
 
 

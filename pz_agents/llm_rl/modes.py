@@ -27,7 +27,7 @@ from pz_agents.training._run_files import read_json
 from pz_agents.training.metrics import (
     plot_bench,
 )
-from pz_agents.training.run import OnProgress, train, write_settings
+from pz_agents.training.run import OnProgress, _with_stored_defaults, train, write_settings
 from pz_agents.training.settings import TrainSettings, check_resumable
 from pz_envs.errors import ConfigError
 from pz_envs.files import write_atomic
@@ -119,6 +119,7 @@ def explore(
     folder = Path(folder)
     checkpoint.check_formats(folder)
     if (folder / "config.json").is_file():
+        settings = _with_stored_defaults(settings, folder, "auto")
         check_resumable(read_json(folder / "config.json"), settings, str(folder))
     else:
         write_settings(folder, settings)

@@ -74,6 +74,7 @@ class Completion:
     usage: tokens as a server counts them, thoughts that it keeps to itself included; None: the ids
         are all there is.
     thought: what a server tells of the model's thoughts beside ``text``.
+    cached_tokens: prompt tokens that an engine read from its prefix cache; None: it does not tell.
 
     A server that does not tell ids or log-probs leaves ``log_probs`` (and ``token_ids``, where it
     does not tell those) empty; such a completion can be played but not trained on.
@@ -86,6 +87,7 @@ class Completion:
     version: int
     usage: Usage | None = None
     thought: str = ""
+    cached_tokens: int | None = None
 
 
 def counted(notes: Mapping[str, Any], prompt_ids: Ids, *completions: Completion) -> dict[str, Any]:
@@ -309,16 +311,6 @@ def _check_can_choose(model: LanguageModel) -> None:
             "cannot restrict a reply to the admissible commands. Set choose=false, or use a model "
             "that transformers loads in this process, such as `mini` or a folder"
         )
-
-
-def _score_each(model: LanguageModel, pairs: Sequence[tuple[Ids, Ids]]) -> list[LogProbs]:
-    """Return the log-probs [N_k] of each pair's continuation after its own prefix.
-
-    A model with a method ``score_each`` gets all pairs in one call.
-    """
-    if pairs and (score_each := getattr(model, "score_each", None)):
-        return list(score_each(pairs))
-    return [model.score(prefix, [continuation])[0] for prefix, continuation in pairs]
 
 
 def check_candidates(model: LanguageModel, prefix_ids: Ids, candidates: Sequence[Ids]) -> None:

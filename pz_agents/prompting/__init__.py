@@ -2,7 +2,8 @@
 
 from pz_agents.prompting.agents import BestOfN, FewShot, ReAct, SelfConsistency, ZeroShot
 from pz_agents.prompting.conversation import TEMPLATES, Conversation, Template, find_template
-from pz_agents.prompting.reflection import Reflexion, Report
+from pz_agents.prompting.reflection import Report
+from pz_agents.prompting.reflexion import Reflexion
 
 __all__ = [
     "TEMPLATES",

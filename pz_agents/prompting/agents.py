@@ -23,6 +23,7 @@ from typing import Any, Literal
 import numpy as np
 
 from pz_agents.errors import AgentError
+from pz_agents.models._choices import Choices
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
@@ -32,6 +33,7 @@ from pz_agents.models.protocol import (
     counted,
     training_sample,
 )
+from pz_agents.prompting._command_choices import CommandChoices
 from pz_agents.prompting.conversation import (
     Conversation,
     Template,
@@ -88,9 +90,13 @@ class ZeroShot:
         history: most past turns in a prompt, over the template's own; -1 is all of them.
         top_p: 1 is off; anything else makes the samples unfit for training.
         top_k: 0 is off; likewise.
+        choose: every reply is one of the admissible commands, without a thought, however many
+            tokens it takes. Log-probs are those of this restricted policy. Where the environment
+            lists no commands the reply is free.
 
     Raises:
         ConfigError: an argument is out of range, or there is no such template.
+        ModelError: ``choose`` is set and the model's backend cannot do it.
     """
 
     needs_admissible_commands = True
@@ -104,6 +110,7 @@ class ZeroShot:
         history: int | None = None,
         top_p: float = 1.0,
         top_k: int = 0,
+        choose: bool = False,
     ) -> None:
         if not 0 <= temperature < math.inf:
             raise ConfigError(f"temperature={temperature}: allowed are 0 (greedy) and above")
@@ -128,14 +135,15 @@ class ZeroShot:
         self._max_new_tokens = max_new_tokens
         self._top_p = top_p
         self._top_k = top_k
+        self._commands = CommandChoices(model, template) if choose else None
         self._conversations: dict[str, Conversation] = {}
         self._warned = False
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:
         """Return one action a turn, sampled with the turn's own seed."""
-        prompts = [self._begin(turn).prompt_ids(turn) for turn in turns]
+        prompts = [self._prompt(self._begin(turn), turn) for turn in turns]
         requests = [
-            self._request(self._read_prompt(turn, prompt), turn.seed)
+            self._request(self._read_prompt(turn, prompt), turn.seed, self._choices(turn))
             for prompt, turn in zip(prompts, turns, strict=True)
         ]
         completions = self.model.generate(requests)
@@ -157,7 +165,9 @@ class ZeroShot:
         reply = close_reply(self.model, begin_reply(self.model, text))
         log_probs = np.zeros(len(reply), np.float32)
         version = self.model.version
-        return self._take(turn, prompt, Completion(reply, log_probs, text, "stop", version))
+        action = self._take(turn, prompt, Completion(reply, log_probs, text, "stop", version))
+        # What others did need not be admissible, so it is learned over the whole vocabulary.
+        return replace(action, sample=action.sample and replace(action.sample, allowed=()))
 
     def end(self, trajectory: Trajectory) -> None:
         """Forget the episode."""
@@ -176,23 +186,35 @@ class ZeroShot:
         return self.template
 
     def _guided_template(self, guidance: str) -> Template:
-        """Return the template with ``guidance`` in it, cut where it takes half of a prompt."""
-        room = self.model.max_context - self._max_new_tokens
-        return add_guidance(self.template, fit_guidance(self.model, guidance, room))
+        """Return the template with ``guidance`` in it."""
+        return add_guidance(self.template, self._fit_guidance(guidance))
+
+    def _fit_guidance(self, guidance: str) -> str:
+        """Return ``guidance``, cut where it takes half of a prompt."""
+        return fit_guidance(self.model, guidance, self.model.max_context - self._max_new_tokens)
+
+    def _choices(self, turn: Turn) -> Choices:
+        """Return the replies that may be sampled at ``turn``; empty: any."""
+        return () if self._commands is None else self._commands.at(turn)
+
+    def _prompt(self, conversation: Conversation, turn: Turn) -> Ids:
+        """Return the prompt for ``turn``, with room for the longest of its choices."""
+        return conversation.prompt_ids(turn, max(map(len, self._choices(turn)), default=0))
 
     def _read_prompt(self, turn: Turn, prompt: Ids) -> Ids:
         """Return what the model reads where ``prompt`` is recorded; others may show it more."""
         return prompt
 
-    def _request(self, prompt: Ids, seed: int) -> GenerateRequest:
+    def _request(self, prompt: Ids, seed: int, choices: Choices = ()) -> GenerateRequest:
         return GenerateRequest(
             prompt_ids=prompt,
-            max_new_tokens=self._max_new_tokens,
+            max_new_tokens=max(map(len, choices), default=self._max_new_tokens),
             seed=seed,
             temperature=self._temperature,
             top_p=self._top_p,
             top_k=self._top_k,
             goes_on=self.template.history != 0,
+            choices=choices,
         )
 
     def _take(self, turn: Turn, prompt: Ids, completion: Completion) -> Action:
@@ -200,8 +222,10 @@ class ZeroShot:
         conversation.add_reply(completion)
         commands = turn.info.get("admissible_commands")
         text = spell_command(self.template, completion.text, reply_tag(turn), commands)
-        sample = training_sample(prompt, completion, self._temperature)
+        sample = training_sample(prompt, completion, self._temperature, self._choices(turn))
         notes: dict[str, Any] = {"thought": completion.thought} if completion.thought else {}
+        if completion.cached_tokens is not None:
+            notes["cached_tokens"] = completion.cached_tokens
         if sample is None:
             notes = counted(notes, prompt, completion)
         if conversation.left_out:

@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 
 import numpy as np
 
@@ -213,6 +215,7 @@ class Conversation:
         self._model = model
         self._template = template
         self._max_new_tokens = max_new_tokens
+        self._reply_tokens = 0
         if self._room < 16:
             raise ModelError(
                 f"max_new_tokens={max_new_tokens} leaves {self._room} tokens for the prompt in "
@@ -223,21 +226,26 @@ class Conversation:
         self._past: list[tuple[str, Ids]] = []
         self._ids: Ids = np.empty(0, np.int32)
         self._user = ""
+        self._guidance = ""
+        self._before_guidance = 0  # how many of the past turns
         self.left_out = 0
 
     @property
     def _room(self) -> int:
         """Tokens for a prompt; a server may tell of a shorter context while an episode runs."""
-        return self._model.max_context - self._max_new_tokens
+        return self._model.max_context - max(self._max_new_tokens, self._reply_tokens)
 
-    def prompt_ids(self, turn: Turn) -> Ids:
-        """Return the prompt [P] for ``turn``; call ``add_reply`` before the next one."""
-        self.left_out = 0
+    def prompt_ids(self, turn: Turn, reply_tokens: int = 0) -> Ids:
+        """Return the prompt [P] for ``turn``; call ``add_reply`` before the next one.
+
+        It leaves room for ``reply_tokens`` where that is more than ``max_new_tokens``.
+        """
+        self.left_out, self._reply_tokens = 0, reply_tokens
         template = for_family(self._template, _family(turn))
         self._user = user_text(template, turn.observation, turn.info.get("admissible_commands"))
         history = template.history
         if self._past and (history is None or len(self._past) <= history):
-            grown = np.concatenate([self._ids, self._after(self._user)])
+            grown = np.concatenate([self._ids, self._after(self._user, len(self._past))])
             if len(grown) <= self._room:
                 self._ids = grown
                 return grown
@@ -255,12 +263,30 @@ class Conversation:
         self._ids = np.concatenate([self._ids, reply])
         self._past.append((self._user, reply))
 
+    def _guide(self, guidance: str) -> None:
+        """Put ``guidance`` before the next turn, as a system message of its own.
+
+        In a prompt that shows no turn before that one, it ends the first system message.
+        """
+        self._guidance, self._before_guidance = guidance, len(self._past)
+
     def _is_other_end(self, reply: Ids) -> bool:
         """Return whether the model stopped at another of its end tokens than the template's."""
         return reply[-1] != self._model.end_of_turn_id and not self._model.decode(reply[-1:])
 
-    def _after(self, user: str) -> Ids:
-        return self._model.render([{"role": "user", "content": user}], continuation=True)
+    def _after(self, user: str, past_turns: int) -> Ids:
+        """Return the ids of a message that follows ``past_turns`` turns, with its guidance."""
+        render = partial(self._model.render, continuation=True)
+        message: Message = {"role": "user", "content": user}
+        plain = render([message])
+        if not self._guidance or past_turns != self._before_guidance:
+            return plain
+        # Some chat templates refuse a system message after the first turn, or leave it out.
+        with suppress(ModelError):
+            guided = render([{"role": "system", "content": self._guidance}, message])
+            if self._model.decode(guided) != self._model.decode(plain):
+                return guided
+        return render([{"role": "user", "content": f"{self._guidance}\n\n{user}"}])
 
     def _afresh(self, turn: Turn, template: Template) -> Ids:
         instruction = str(turn.info.get("instruction", ""))
@@ -269,6 +295,7 @@ class Conversation:
         allowed = len(self._past) if history is None else min(len(self._past), history)
         count = (allowed + 1) // 2
         while True:
+            self._before_guidance -= len(self._past) - count
             self._past = self._past[len(self._past) - count :]
             ids = self._join(system, self._past, self._user)
             if len(ids) <= self._room:
@@ -279,10 +306,12 @@ class Conversation:
 
     def _join(self, system: str, past: list[tuple[str, Ids]], user: str) -> Ids:
         texts = [*(message for message, _ in past), user]
+        if self._guidance and self._before_guidance <= 0:
+            system = f"{system}\n\n{self._guidance}".strip()
         messages: list[Message] = [{"role": "system", "content": system}] if system else []
         parts = [self._model.render([*messages, {"role": "user", "content": texts[0]}])]
-        for (_, reply), text in zip(past, texts[1:], strict=True):
-            parts += [reply, self._after(text)]
+        for count, (_, reply) in enumerate(past, start=1):
+            parts += [reply, self._after(texts[count], count)]
         return np.concatenate(parts)
 
     def _cut_middle(self, system: str) -> Ids:

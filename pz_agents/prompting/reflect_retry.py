@@ -17,20 +17,23 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Literal
 from weakref import WeakSet
 
-import numpy as np
 import pydantic
 
 from pz_agents.config import Settings
-from pz_agents.models.protocol import Completion, LanguageModel, training_sample
+from pz_agents.models.protocol import GenerateRequest, training_sample
+from pz_agents.prompting._rescoring import mark_unscored, rescore
+from pz_agents.prompting._retry_agents import GuidedAgent, Moment, Plan, Recorder, replay
+from pz_agents.prompting._short_reflection import REPORT_TOKENS, parse_short_report, report_prompt
 from pz_agents.prompting.agents import ZeroShot
-from pz_agents.prompting.conversation import Conversation
+from pz_agents.prompting.conversation import Conversation, reply_tag, write_reply
 from pz_agents.prompting.reflection import Report, guidance_text, parse_report, sample_reflections
 from pz_agents.rollout.episode import EpisodeSpec, Resume
 from pz_agents.rollout.programs import RolloutContext, Task
-from pz_agents.types import Action, Ids, Sample, Step, Trajectory, Turn
+from pz_agents.types import Ids, Sample, Step, Trajectory
 from pz_envs.errors import ConfigError
 from pz_envs.replies import parse_reply
 from pz_envs.seeding import derive_seed
@@ -55,11 +58,20 @@ class RetryOptions(Settings):
     reflection_tokens: int = pydantic.Field(default=1024, ge=16)
     """Most tokens of a reflection; never more than half of the model's context."""
 
-    reflection_temperature: float = pydantic.Field(default=0.7, gt=0)
+    reflection_temperature: float = pydantic.Field(default=1.0, gt=0)
     """Temperature at which reflections are sampled."""
 
     fill_groups: bool = False
     """Play a plain attempt where no retry comes about, so that a group keeps its size."""
+
+    guidance: Literal["pivot", "system"] = "pivot"
+    """Where a retry reads the report: in a message at the pivot (at pivot 0, in the first system
+    message), or always in the first system message. Short reports do not use it."""
+
+    report: Literal["auto", "json", "short"] = "auto"
+    """The form of a report. `json` has five fields. `short` quotes the first wrong command and a
+    better one, which the retry reads after the pivot's observation. `auto` takes `short` where the
+    model's config.json has `"pz_report": "short"`, as that of `mini` has."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -105,8 +117,12 @@ def reflect_retry(
         yield base
     ended = [bases[spec.key] for spec in specs if bases[spec.key].status == "ok"]
     moments = recorder.moments
+    form = options.report
+    is_short = (getattr(agent.model, "report_form", "json") if form == "auto" else form) == "short"
     if reflector is None:
-        reflections = _reflect(agent, ended, moments, options, context.seed)
+        reflect = _reflect_briefly if is_short else _reflect
+        reflections = reflect(agent, ended, moments, options, context.seed)
+        _warn_if_unreadable(agent, reflections)
     else:
         reflections = [_ask(reflector, base, moments[base.key]) for base in ended]
     prefix = "" if reflector is None else SCRIPTED
@@ -116,8 +132,11 @@ def reflect_retry(
         _key(item.base, "retry"): Plan(
             item.base,
             moments[item.base.key],
-            _guidance_for(agent, item.report),
+            _advice_for(agent, item.report, moments[item.base.key], reflector is expert_report)
+            if is_short
+            else _guidance_for(agent, item.report),
             item.report.retry_from_step,
+            "observation" if is_short else options.guidance,
         )
         for item in again
         if item.report is not None and item.report.retry_from_step is not None
@@ -133,26 +152,27 @@ def reflect_retry(
             if _key(item.base, "retry") not in plans
         ]
     guided = GuidedAgent(agent, plans, recorder.reset_options)
-    learned: dict[str, bool] = {}
+    retried: list[Trajectory] = []
     for played in context.play(specs, guided):
-        plan = plans.get(played.key)
-        if plan is None or played.status != "ok":
+        if played.key in plans and played.status == "ok":
+            retried.append(played)
+        else:
             yield played
-            continue
-        retry = _as_without_guidance(agent, played)
-        yield retry
-        learned[plan.base.key] = is_better(plan.base, retry)
-        if learned[plan.base.key]:
+    learned = {plans[item.key].base.key: is_better(plans[item.key].base, item) for item in retried}
+    reports = [
+        _reflection_episode(item, 3 * attempts, prefix, learned.get(item.base.key))
+        for item in reflections
+    ]
+    yield from _with_own_log_probs(agent, [*retried, *reports], context.needs_log_probs)
+    for retry in retried:
+        base = plans[retry.key].base
+        if learned[base.key]:
             yield replace(
-                _with_samples(retry, guided.guided[played.key]),
-                key=_key(plan.base, "guided"),
-                attempt=plan.base.attempt + 2 * attempts,
+                _with_samples(retry, guided.guided[retry.key]),
+                key=_key(base, "guided"),
+                attempt=base.attempt + 2 * attempts,
                 kind=f"{prefix}guided",
             )
-    for item in reflections:
-        perfect = item.report is not None and item.report.trajectory_outcome == "success"
-        worth = learned.get(item.base.key, perfect and item.base.success)
-        yield _reflection_episode(agent, item, 3 * attempts, prefix, worth)
 
 
 def is_better(base: Trajectory, retry: Trajectory) -> bool:
@@ -200,10 +220,53 @@ def _reflect(
         max_new_tokens=min(options.reflection_tokens, model.max_context // 2),
         temperature=temperature,
     )
-    read = [
+    return [
         _read(base, said.text, training_sample(prompt, said, temperature))
         for base, (prompt, said) in zip(bases, reflections, strict=True)
     ]
+
+
+def _reflect_briefly(
+    agent: ZeroShot,
+    bases: Sequence[Trajectory],
+    moments: Mapping[str, Sequence[Moment]],
+    options: RetryOptions,
+    seed: int,
+) -> list[_Reflection]:
+    """Return the model's own short reports, all sampled in one call."""
+    model, temperature = agent.model, options.reflection_temperature
+    tokens = min(options.reflection_tokens, REPORT_TOKENS, model.max_context // 2)
+
+    def shorten(base: Trajectory, request: str) -> Ids:
+        met = moments[base.key]
+        conversation = Conversation(model, agent.template, agent._max_new_tokens)
+        info = {**met[-1].turn.info, "admissible_commands": None}
+        turn = replace(met[-1].turn, observation=request, info=info)
+        return replay(agent, conversation, met, base.steps).prompt_ids(turn, tokens)
+
+    requests = [
+        GenerateRequest(
+            report_prompt(model, base, model.max_context - tokens, partial(shorten, base)),
+            tokens,
+            derive_seed(seed, "reflection", base.key),
+            temperature,
+        )
+        for base in bases
+    ]
+    reflections = []
+    for base, request, said in zip(bases, requests, model.generate(requests), strict=True):
+        sample = training_sample(request.prompt_ids, said, temperature)
+        report, problem = None, f"the report is longer than {tokens} tokens"
+        if said.finish == "stop":
+            try:
+                report, problem = parse_short_report(said.text, base), ""
+            except ValueError as error:
+                problem = str(error)
+        reflections.append(_Reflection(base, said.text, report, problem, sample))
+    return reflections
+
+
+def _warn_if_unreadable(agent: ZeroShot, read: Sequence[_Reflection]) -> None:
     if read and all(item.report is None for item in read) and agent not in _warned:
         _warned.add(agent)
         _logger.warning(
@@ -211,10 +274,18 @@ def _reflect(
             "Raise `options.reflection_tokens` or take a larger model. This is said once; "
             "`reflection_failures` in metrics.jsonl counts them",
             len(read),
-            model.name,
+            agent.model.name,
             read[0].problem,
         )
-    return read
+
+
+def _advice_for(agent: ZeroShot, report: Report, moments: Sequence[Moment], expert: bool) -> str:
+    """Return the short form of guidance: the expert's command at the pivot, or the suggestion."""
+    moment = moments[report.retry_from_step or 0]
+    if not expert or moment.expert is None:
+        return report.improvement_suggestion or ""
+    commands = moment.turn.info.get("admissible_commands")
+    return write_reply(agent.template, moment.expert, reply_tag(moment.turn), commands)
 
 
 def _guidance_for(agent: ZeroShot, report: Report) -> str:
@@ -253,12 +324,31 @@ def pivot_of(trajectory: Trajectory) -> int:
     return next(marked, 0)
 
 
-def _as_without_guidance(agent: ZeroShot, retry: Trajectory) -> Trajectory:
-    """Return a retry with the log-probs that its replies have without guidance."""
-    samples = [step.sample for step in retry.steps[pivot_of(retry) :] if step.sample is not None]
-    if samples and all(sample.temperature == 1.0 for sample in samples):
-        samples = rescore(agent.model, samples)
-    return _with_samples(retry, samples)
+def _with_own_log_probs(
+    agent: ZeroShot, episodes: Sequence[Trajectory], needed: bool
+) -> list[Trajectory]:
+    """Return retries and reflections with the log-probs that the learner compares its own with.
+
+    Those of a retry were taken under guidance, and those of a reflection may be of another
+    temperature. They are scored again, all in one call, if they are ``needed`` and the agent
+    samples at temperature 1. Otherwise they are marked as unscored.
+    """
+
+    def stale_samples(item: Trajectory) -> list[Sample]:
+        samples = [step.sample for step in item.steps[pivot_of(item) :] if step.sample is not None]
+        if not item.kind.endswith("reflection"):
+            return samples
+        is_trained = item.status == "ok"
+        return [each for each in samples if is_trained and each.temperature != agent._temperature]
+
+    stale = [stale_samples(item) for item in episodes]
+    samples = [sample for part in stale for sample in part]
+    scores = needed and agent._temperature == 1.0
+    fresh = iter(rescore(agent.model, samples) if scores else map(mark_unscored, samples))
+    return [
+        _with_samples(item, [next(fresh) for _ in part]) if part else item
+        for item, part in zip(episodes, stale, strict=True)
+    ]
 
 
 def _with_samples(retry: Trajectory, samples: Sequence[Sample]) -> Trajectory:
@@ -273,12 +363,16 @@ def _with_samples(retry: Trajectory, samples: Sequence[Sample]) -> Trajectory:
 
 
 def _reflection_episode(
-    agent: ZeroShot, item: _Reflection, offset: int, prefix: str, worth: bool
+    item: _Reflection, offset: int, prefix: str, improved: bool | None
 ) -> Trajectory:
-    """Return a reflection as an episode of one step; reward 1 if it is worth imitating."""
+    """Return a reflection as an episode of one step; reward 1 if it is worth imitating.
+
+    It is if its retry ``improved`` on the attempt, or, without a retry (None), if it rightly found
+    nothing to improve.
+    """
     base, report, sample = item.base, item.report, item.sample
-    if worth and sample is not None and sample.temperature != 1.0:
-        (sample,) = rescore(agent.model, [sample])
+    perfect = report is not None and report.trajectory_outcome == "success"
+    worth = (perfect and base.success) if improved is None else improved
     notes: dict[str, Any] = {
         "retry_of": base.key,
         "outcome": None if report is None else report.trajectory_outcome,
@@ -304,177 +398,3 @@ def _reflection_episode(
         status="ok" if worth else "rejected",
         seconds=0.0,
     )
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Moment:
-    """A turn as it was met: the environment's state then, and its expert's word if asked for."""
-
-    turn: Turn
-    snapshot: bytes | None
-    expert: str | None
-
-
-class Recorder:
-    """Plays as ``agent`` does and keeps the moments of each episode, by its key.
-
-    Args:
-        agent: plays.
-        expert: ask the environment's expert at each turn.
-    """
-
-    needs_admissible_commands = True
-
-    def __init__(self, agent: ZeroShot, *, expert: bool) -> None:
-        self.moments: dict[str, list[Moment]] = {}
-        self.reset_options: Mapping[str, Any] | None = {"expert": True} if expert else None
-        self._agent = agent
-        self._expert = expert
-
-    def act(self, turns: Sequence[Turn]) -> list[Action]:
-        """Return the agent's actions."""
-        for turn in turns:
-            moments = self.moments.setdefault(turn.episode.key, [])
-            if len(moments) == turn.index:
-                moments.append(self._look(turn))
-        return self._agent.act(turns)
-
-    def end(self, trajectory: Trajectory) -> None:
-        """Tell the agent."""
-        self._agent.end(trajectory)
-
-    def _look(self, turn: Turn) -> Moment:
-        env = turn.episode.env
-        if env is None:
-            return Moment(turn, None, None)
-        snapshot = env.snapshot() if env.can_snapshot else None
-        return Moment(turn, snapshot, env.teacher_action() if self._expert else None)
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Plan:
-    """A retry: of which episode, what was met there, what is told, and from which step."""
-
-    base: Trajectory
-    moments: Sequence[Moment]
-    guidance: str
-    pivot: int
-
-    @property
-    def resume(self) -> Resume | None:
-        """Where the retry begins; None: at its start."""
-        if self.pivot == 0:
-            return None
-        moment = self.moments[self.pivot]
-        return Resume(self.base.steps[: self.pivot], moment.turn.observation, moment.snapshot)
-
-
-class GuidedAgent(ZeroShot):
-    """Plays episodes that have a plan with its guidance, and others as ``agent`` would.
-
-    ``Action.sample`` has the prompt without guidance; ``guided`` has, by episode, the samples as
-    they were drawn. The log-probs of both are those under guidance. The step at which a retry
-    begins to be played has ``retry_of`` and ``planned``, the pivot that was asked for, among its
-    notes.
-
-    Args:
-        agent: whose model, template and sampling are used.
-        plans: by the keys of the episodes.
-        reset_options: those that the first attempts were played with.
-    """
-
-    def __init__(
-        self,
-        agent: ZeroShot,
-        plans: Mapping[str, Plan],
-        reset_options: Mapping[str, Any] | None = None,
-    ) -> None:
-        super().__init__(agent.model, agent._temperature, agent._max_new_tokens, agent.template)
-        self.reset_options = reset_options
-        self.guided: dict[str, list[Sample]] = {}
-        self._plans = plans
-        self._guided: dict[str, Conversation] = {}
-        self._first: dict[str, int] = {}
-        self._prompts: dict[str, Ids] = {}
-
-    def end(self, trajectory: Trajectory) -> None:
-        """Forget the episode's conversations."""
-        super().end(trajectory)
-        self._guided.pop(trajectory.key, None)
-        self._first.pop(trajectory.key, None)
-        self._prompts.pop(trajectory.key, None)
-
-    def _begin(self, turn: Turn) -> Conversation:
-        """Return the conversation without guidance; a first turn begins both."""
-        key = turn.episode.key
-        plan = self._plans.get(key)
-        if plan is None:
-            return super()._begin(turn)
-        if self._first.setdefault(key, turn.index) == turn.index:
-            for conversations, template in (
-                (self._conversations, self.template),
-                (self._guided, self._guided_template(plan.guidance)),
-            ):
-                conversation = Conversation(self.model, template, self._max_new_tokens)
-                for moment, step in zip(
-                    plan.moments[: turn.index], plan.base.steps[: turn.index], strict=True
-                ):
-                    conversation.prompt_ids(moment.turn)
-                    conversation.add_reply(_reply_of(step))
-                conversations[key] = conversation
-            self.guided[key] = []
-        return self._conversations[key]
-
-    def _read_prompt(self, turn: Turn, prompt: Ids) -> Ids:
-        key = turn.episode.key
-        if key not in self._plans:
-            return prompt
-        self._prompts[key] = self._guided[key].prompt_ids(turn)
-        return self._prompts[key]
-
-    def _take(self, turn: Turn, prompt: Ids, completion: Completion) -> Action:
-        key = turn.episode.key
-        action = super()._take(turn, prompt, completion)
-        plan = self._plans.get(key)
-        if plan is None:
-            return action
-        self._guided[key].add_reply(completion)
-        if action.sample is not None:
-            self.guided[key].append(replace(action.sample, prompt_ids=self._prompts[key]))
-        if turn.index > self._first[key]:
-            return action
-        marked = {"retry_of": plan.base.key, "planned": plan.pivot}
-        return replace(action, notes={**action.notes, **marked})
-
-
-def rescore(model: LanguageModel, samples: Sequence[Sample]) -> list[Sample]:
-    """Return ``samples`` with the log-probs that ``model`` gives them after their own prompts.
-
-    They are those of temperature 1. Samples of which each prompt continues the last prompt and
-    reply are read in one pass.
-    """
-    done: list[Sample] = []
-    while len(done) < len(samples):
-        chain = [samples[len(done)]]
-        ids = np.concatenate([chain[0].prompt_ids, chain[0].token_ids])
-        for sample in samples[len(done) + 1 :]:
-            if not np.array_equal(sample.prompt_ids[: len(ids)], ids):
-                break
-            chain.append(sample)
-            ids = np.concatenate([sample.prompt_ids, sample.token_ids])
-        first = len(chain[0].prompt_ids)
-        (scores,) = model.score(ids[:first], [ids[first:]])
-        for sample in chain:
-            start = len(sample.prompt_ids) - first
-            log_probs = np.asarray(scores[start : start + len(sample.token_ids)], np.float32)
-            done.append(replace(sample, log_probs=log_probs.copy(), temperature=1.0))
-    return done
-
-
-def _reply_of(step: Step) -> Completion:
-    """Return the reply of a recorded step."""
-    sample = step.sample
-    if sample is None:
-        none = np.empty(0, np.int32)
-        return Completion(none, np.empty(0, np.float32), step.action, "stop", 0)
-    return Completion(sample.token_ids, sample.log_probs, "", sample.finish, sample.version)

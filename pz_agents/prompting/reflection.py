@@ -1,4 +1,4 @@
-"""Reflections on an episode: the request, the report that comes back, and the agent Reflexion.
+"""Reflections on an episode: the request, and the report that comes back.
 
 A report has five fields: what happened, why, whether it was good enough, what to do otherwise and
 from which step (after R3L's reflector). Small models write bad JSON, so ``parse_report`` reads what
@@ -9,11 +9,10 @@ guessed.
 
 from __future__ import annotations
 
-import itertools
 import json
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
 from typing import Any, Literal, get_args
 
 from pz_agents.errors import ModelError
@@ -22,17 +21,11 @@ from pz_agents.models.protocol import (
     GenerateRequest,
     LanguageModel,
     Message,
-    counted,
 )
 from pz_agents.prompting._report_fields import read_fields
-from pz_agents.prompting.agents import ZeroShot
-from pz_agents.prompting.conversation import Template, clip
-from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
-from pz_agents.rollout.loop import run_episodes
-from pz_agents.types import Action, Ids, Step, Trajectory, Turn
+from pz_agents.prompting.conversation import clip
+from pz_agents.types import Ids, Trajectory
 from pz_envs._thoughts import drop_thoughts
-from pz_envs.errors import ConfigError
-from pz_envs.seeding import derive_seed
 
 Verdict = Literal["success", "success_but_inefficient", "failure"]
 
@@ -277,196 +270,3 @@ def _number(value: Any) -> int | None:
         return None
     match = re.search(r"-?\d+", str(value))
     return int(match.group()) if match else None
-
-
-_RETRY_SYSTEM = """\
-You are given the log of an attempt at a task that did not reach its goal. Do not retell it. Find \
-the decision that lost it, name what should have been done there, and end with a short plan for \
-the next attempt at this same task, in concrete actions."""
-_SHORT_RETRY_SYSTEM = "The attempt below failed. Say what to do otherwise next time."
-_RETRY_ASK = "\n\nNew plan:"
-
-_MEMORY = """\
-# What your earlier attempts taught
-You have tried this task before and did not succeed. You wrote then:
-
-{lessons}
-
-Use it in this attempt."""
-
-
-class Reflexion:
-    """Tries an instance several times and reflects in words in between.
-
-    An episode of this agent is up to ``attempts`` attempts at one instance, each from its
-    beginning. All that they cost is counted: the episode's steps are those of all attempts, its
-    tokens those of all replies and reflections. Its score and success are the last attempt's. The
-    first attempt is, token for token, the episode that ``zeroshot`` would play under the same seed,
-    so that the two rows of a table are the score before and after reflection. The notes of each
-    attempt's first step have its number, its score and success, and the reflection that it was
-    played with. Whether to go on is decided by the environment's own ``success``: other agents do
-    not learn that.
-
-    ``play_episodes`` is how it is played; ``act`` alone is one attempt.
-
-    Source: Shinn et al., "Reflexion: Language Agents with Verbal Reinforcement Learning",
-    arXiv 2303.11366: at most three reflections stay in view.
-
-    Args:
-        model: plays and reflects.
-        attempts: most attempts at an instance; 1 is ``zeroshot``.
-        memory: most reflections in view, the newest.
-        reflection_tokens: most tokens of one; never more than a quarter of the context.
-
-    The others are those of ``ZeroShot``.
-
-    Raises:
-        ConfigError: an argument is out of range.
-    """
-
-    needs_admissible_commands = True
-
-    def __init__(
-        self,
-        model: LanguageModel,
-        attempts: int = 3,
-        memory: int = 3,
-        reflection_tokens: int = 256,
-        temperature: float = 1.0,
-        max_new_tokens: int | None = None,
-        template: str | Template | None = None,
-        history: int | None = None,
-        top_p: float = 1.0,
-        top_k: int = 0,
-    ) -> None:
-        numbers = {"attempts": attempts, "memory": memory, "reflection_tokens": reflection_tokens}
-        for name, value in numbers.items():
-            if value < 1:
-                raise ConfigError(f"{name}={value}: allowed are 1 and above")
-        self._player = _Retrier(model, temperature, max_new_tokens, template, history, top_p, top_k)
-        self._attempts = attempts
-        self._memory = memory
-        self._reflection_tokens = min(reflection_tokens, model.max_context // 4)
-        self._temperature = temperature
-
-    def act(self, turns: Sequence[Turn]) -> list[Action]:
-        """Return the actions of a first attempt."""
-        return self._player.act(turns)
-
-    def end(self, trajectory: Trajectory) -> None:
-        """Forget the episode."""
-        self._player.end(trajectory)
-        self._player.rules.pop(trajectory.key, None)
-
-    def play_episodes(
-        self,
-        specs: Iterable[EpisodeSpec],
-        *,
-        make_env: MakeEnv,
-        limits: Limits,
-        seed: int,
-        concurrency: int,
-        **options: Any,
-    ) -> Iterator[Trajectory]:
-        """Yield one trajectory a spec, of all its attempts; see ``run_episodes``.
-
-        Its ``limits`` hold for each attempt. ``concurrency`` episodes are played at a time, each
-        round of attempts to its end.
-        """
-        waiting = iter(specs)
-        while batch := list(itertools.islice(waiting, concurrency)):
-            tried: dict[str, list[Trajectory]] = {spec.key: [] for spec in batch}
-            lessons: dict[str, list[_Lesson]] = {spec.key: [] for spec in batch}
-            left = {spec.key: spec for spec in batch}
-            for attempt in range(self._attempts):
-                names = {f"{key}/attempt-{attempt}" if attempt else key: key for key in left}
-                self._player.memories = {
-                    name: self._memory_text(lessons[key]) for name, key in names.items() if attempt
-                }
-                played = run_episodes(
-                    self._player,
-                    [
-                        replace(left[key], key=name, attempt=left[key].attempt + attempt)
-                        for name, key in names.items()
-                    ],
-                    make_env=make_env,
-                    limits=limits,
-                    seed=seed,
-                    concurrency=concurrency,
-                    **options,
-                )
-                for trajectory in played:
-                    key = names[trajectory.key]
-                    tried[key].append(trajectory)
-                    over = trajectory.success or trajectory.status == "failed"
-                    if over or attempt == self._attempts - 1:
-                        yield _join_attempts(left.pop(key), tried[key], lessons[key])
-                if not left:
-                    break
-                reflections = self._reflect([tried[key][-1] for key in left], seed)
-                for key, lesson in zip(left, reflections, strict=True):
-                    lessons[key].append(lesson)
-            self._player.rules.clear()
-
-    def _reflect(self, failed: Sequence[Trajectory], seed: int) -> list[_Lesson]:
-        """Return a lesson from each attempt, all sampled in one call."""
-        return sample_reflections(
-            self._player.model,
-            [(item, self._player.rules.get(item.key, "")) for item in failed],
-            [derive_seed(seed, "reflexion", item.key) for item in failed],
-            max_new_tokens=self._reflection_tokens,
-            temperature=self._temperature,
-            requests=(_RETRY_SYSTEM, _SHORT_RETRY_SYSTEM, ""),
-            ask=_RETRY_ASK,
-        )
-
-    def _memory_text(self, lessons: Sequence[_Lesson]) -> str:
-        newest = lessons[-self._memory :]
-        texts = (drop_thoughts(reply.text).text.strip() for _, reply in newest)
-        return _MEMORY.format(lessons="\n\n".join(texts))
-
-
-_Lesson = tuple[Ids, Completion]
-"""The prompt that asked for a reflection, and the reflection."""
-
-
-class _Retrier(ZeroShot):
-    """Plays with what earlier attempts taught, by the episode's key; keeps each one's rules."""
-
-    def __init__(self, model: LanguageModel, *settings: Any) -> None:
-        super().__init__(model, *settings)
-        self.memories: Mapping[str, str] = {}
-        self.rules: dict[str, str] = {}
-
-    def _template_for(self, turn: Turn) -> Template:
-        key = turn.episode.key
-        self.rules[key] = str(turn.info.get("instruction", ""))
-        return self._guided_template(self.memories[key]) if key in self.memories else self.template
-
-
-def _join_attempts(
-    spec: EpisodeSpec, tried: Sequence[Trajectory], lessons: Sequence[_Lesson]
-) -> Trajectory:
-    """Return all attempts as one episode that ended as the last of them did."""
-    steps: list[Step] = []
-    for number, attempt in enumerate(tried):
-        for step in attempt.steps[:1]:
-            notes = {
-                **step.notes,
-                "attempt": number,
-                "attempt_score": attempt.score_norm,
-                "attempt_success": attempt.success,
-            }
-            if number:
-                prompt, reply = lessons[number - 1]
-                notes = counted({**notes, "reflection": reply.text.strip()}, prompt, reply)
-            steps.append(replace(step, notes=notes))
-        steps += attempt.steps[1:]
-    return replace(
-        tried[-1],
-        key=spec.key,
-        attempt=spec.attempt,
-        steps=tuple(steps),
-        reward=float(sum(step.reward for step in steps)),
-        seconds=sum(attempt.seconds for attempt in tried),
-    )

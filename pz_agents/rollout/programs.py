@@ -36,7 +36,8 @@ class RolloutContext:
     """What every program needs; the fields mean what they mean in ``run_episodes``.
 
     ``group_size`` is the number of rollouts a task. ``options`` are the algorithm's own, for
-    programs that have any.
+    programs that have any. Without ``needs_log_probs`` a program may leave samples unscored whose
+    prompts it has changed.
     """
 
     agent: Agent
@@ -48,6 +49,7 @@ class RolloutContext:
     options: Settings | None = None
     kept: KeptSlots | None = None
     together: bool = False
+    needs_log_probs: bool = True
 
     def play(
         self, specs: Iterable[EpisodeSpec], agent: Agent | None = None

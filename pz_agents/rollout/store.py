@@ -540,7 +540,8 @@ def decode(blob: bytes) -> Trajectory:
     steps = []
     for plain in document.pop("steps"):
         if plain["sample"] is not None:
-            plain["sample"] = Sample(*next(arrays), **plain["sample"])
+            allowed = tuple(np.array(each, np.int32) for each in plain["sample"].pop("allowed", ()))
+            plain["sample"] = Sample(*next(arrays), **plain["sample"], allowed=allowed)
         steps.append(Step(**plain))
     return Trajectory(**document, steps=tuple(steps))
 
@@ -551,6 +552,8 @@ def _plain_step(key: str, step: Step) -> dict[str, Any]:
     plain["sample"] = (
         None if sample is None else {name: getattr(sample, name) for name in _SAMPLE_SCALARS}
     )
+    if sample is not None and sample.allowed:
+        plain["sample"]["allowed"] = [ids.tolist() for ids in sample.allowed]
     try:
         plain["notes"] = json.loads(json.dumps(dict(step.notes))) if step.notes else {}
     except (TypeError, ValueError) as error:

@@ -38,7 +38,7 @@ BUILT_IN: Mapping[str, str] = {
     "explore": "pz_agents.explore:ExploreAgent",
     "few-shot": "pz_agents.prompting.agents:FewShot",
     "react": "pz_agents.prompting.agents:ReAct",
-    "reflexion": "pz_agents.prompting.reflection:Reflexion",
+    "reflexion": "pz_agents.prompting.reflexion:Reflexion",
     "self-consistency": "pz_agents.prompting.agents:SelfConsistency",
     "unizero": "pz_agents.unizero.agent:UniZeroAgent",
     "priorzero": "pz_agents.priorzero.agent:PriorZeroAgent",

@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents._legacy.checkpoints import settings_path
+from pz_agents._legacy.r3l_defaults import keep_stored_defaults
 from pz_agents.algorithms import load_trainer
 from pz_agents.errors import ModelError, PassTooLargeError, is_out_of_memory
 from pz_agents.interrupt import Interrupt
@@ -89,6 +90,7 @@ def train(
     folder = Path(folder)
     trainer = load_trainer(settings.algorithm)
     checkpoint.check_formats(folder)
+    settings = _with_stored_defaults(settings, folder, resume)
     trainer.check_folder(settings, folder, resume, **parts)
     _check_resume(settings, folder, resume)
     with _alone_in(folder), _explain_memory(trainer, settings):
@@ -105,6 +107,22 @@ def train(
                 _logger.warning("%s; going on from the last checkpoint (step %d)", error, step)
             resume = "auto"
             gc.collect()  # the model, before it is loaded again
+
+
+def _with_stored_defaults(settings: Any, folder: Path, resume: str) -> Any:
+    """Return ``settings`` with the algorithm's defaults that the run to resume began with."""
+    if resume == "never" or not hasattr(settings, "options"):
+        return settings
+    stored = [*map(settings_path, checkpoint.candidates(folder, resume)), folder / "config.json"]
+    for path in filter(Path.is_file, stored):
+        with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
+            saved = read_json(path)
+            if saved.get("algorithm") != settings.algorithm:
+                break
+            options = keep_stored_defaults(saved, settings.options)
+            is_same = options == settings.options
+            return settings if is_same else settings.model_copy(update={"options": options})
+    return settings
 
 
 def _check_resume(settings: Any, folder: Path, resume: str) -> None:

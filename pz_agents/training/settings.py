@@ -12,6 +12,11 @@ from typing import Annotated, Any, ClassVar, Literal
 
 import pydantic
 
+from pz_agents._legacy.r3l_defaults import (
+    fill_legacy_defaults,
+    keep_stored_defaults,
+    options_for_id,
+)
 from pz_agents._legacy.run_settings import (
     MERGED_SETTINGS,
     merge_schedule_settings,
@@ -292,6 +297,11 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """Temperature at which replies are sampled; the loss uses the same. There is no top-p or top-k:
     both bias the ratio."""
 
+    choose: bool = False
+    """Every reply is one of the environment's admissible commands, in training and in evaluation,
+    and the loss is that of this restricted policy. Where none are listed the reply is free.
+    Imitation still learns over the whole vocabulary. vLLM engines cannot do it."""
+
     concurrency: int = pydantic.Field(default=256, ge=1)
     """Episodes alive at once."""
 
@@ -364,6 +374,7 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
         values = super().identity() | {"kl_target": target, "kl_horizon": horizon}
         values["datasets"] = [{"type": None, **source} for source in values["datasets"]]
         values["plateau_patience"] = 20
+        values["options"] = options_for_id(self.algorithm, values["options"], self.max_turns)
         if isinstance(self.schedule, int):
             values |= {"schedule": "plateau", "plateau_patience": self.schedule}
         return values
@@ -455,7 +466,7 @@ def algorithm_options(settings: TrainSettings) -> Settings:
     algorithm = load_algorithm(settings.algorithm)
     defaults = algorithm.defaults
     given = spell_options_as_stored(accept_names("options", settings.options))
-    values = {**defaults.model_dump(), **given}
+    values = {**defaults.model_dump(), **fill_legacy_defaults(settings.algorithm, given)}
     if "max_rounds" in values and (settings.reward_function or settings.reward_model):
         # Dynamic sampling happens during play, where only the environment's reward is known.
         values |= {"max_rounds": 1, "when_short": "train"}
@@ -535,6 +546,8 @@ def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str
         kind = type(settings)
         known = {*kind.model_fields, *accepted_names(kind.own_algorithm), *MERGED_SETTINGS}
         values = {key: value for key, value in saved.items() if key in known}
+        if "options" in values:
+            values["options"] = keep_stored_defaults(saved, values["options"])
         then = parse_settings(kind, {**values, "preset": ""}, folder).resolved()
     free = set(settings.free)
     if now.get("schedule") not in ("linear", "cosine") and settings.steps >= then.get("steps", 0):

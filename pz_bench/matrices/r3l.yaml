@@ -74,5 +74,6 @@ adjust:
     train: {steps: 10, groups_per_step: 6, group_size: 6, learning_rate: 5.0e-5, schedule: linear,
             warmup_updates: 2, max_new_tokens: 16, max_tokens_per_microbatch: 2048}
   # These write no readable report: the expert says where to retry, which the metrics tell apart.
-  - {model: tiny, algorithm: r3l, train: &advised {options: {reflector: expert}}}
+  # `defaults: legacy` are the values that the published table was measured with.
+  - {model: tiny, algorithm: r3l, train: &advised {options: {reflector: expert, defaults: legacy}}}
   - {model: smollm2, algorithm: r3l, train: *advised}

@@ -172,10 +172,27 @@ def _variants(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]
         ),
     )
     return [
-        variant
+        (label + _choose_mark(row), row)
         for name, group in names.items()
-        for variant in _by_settings(scores.portable(f"{name} · {model}" if model else name), group)
+        for label, row in _by_settings(
+            scores.portable(f"{name} · {model}" if model else name), group
+        )
     ]
+
+
+def _choose_mark(row: Sequence[CellResult]) -> str:
+    """Return the end of a label that says where the model chose among the admissible commands."""
+    choosing = [cell for cell in row if _chooses(cell)]
+    if len(choosing) in (0, len(row)):
+        return " [choose]" if choosing else ""
+    names = sorted({short_name(cell, only_one=True) for cell in choosing})
+    return scores.portable(f" [choose: {', '.join(names)}]")
+
+
+def _chooses(cell: CellResult) -> bool:
+    """Return whether ``choose`` was on in the cell's training or in its evaluation."""
+    resolved = cell.identity.get("spec", {}).get("train", {})  # with presets applied
+    return any(each.get("choose") for each in (cell.spec.agent_kwargs, cell.spec.train, resolved))
 
 
 def _expert_reflects(cell: CellResult) -> bool:

@@ -22,7 +22,7 @@ from pz_agents.prompting.agents import (
     expert_examples,
     tag_reply,
 )
-from pz_agents.prompting.reflection import Reflexion
+from pz_agents.prompting.reflexion import Reflexion
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk import Agent, Episode, Trajectory, Turn, check_agent, load_agent
 from pz_envs import make_env

@@ -333,7 +333,10 @@ def test_the_meta_term_is_a_mean_of_its_own_times_its_weight(aggregation, tau):
 def test_meta_rows_alone_and_none_at_all_are_no_trouble():
     base = episode("g/0", 0.0)
     rows = r3l.credit([base, meta_of(base, "reflection")], TOKEN_MEAN).rows
-    assert loss_of(rows, TOKEN_MEAN) == pytest.approx(0.1)
+    assert loss_of(rows, TOKEN_MEAN) == pytest.approx(3.0)
+    own_term = options_of(aggregation="token_mean", meta_weight=0.1)
+    rows = r3l.credit([base, meta_of(base, "reflection")], own_term).rows
+    assert loss_of(rows, own_term) == pytest.approx(0.1)
     off = options_of(meta_weight=0.0)
     assert r3l.credit([base, meta_of(base, "reflection")], off).rows == []
     assert r3l.credit([], options_of()).rows == []

@@ -103,6 +103,16 @@ def test_r3l_says_in_its_name_when_the_expert_reflects(make_cell):
     assert labels == {"r3l (expert reflector) · tiny", "r3l · tiny"}
 
 
+def test_a_label_says_where_the_model_chose_among_the_commands(make_cell):
+    made = [
+        make_cell("grpo", LINE, [1, 0], model="mini", train={"choose": True}),
+        make_cell("grpo", ZORK, [1, 0], model="mini"),
+        make_cell("zeroshot", LINE, [1, 0], model="mini", agent_kwargs={"choose": True}),
+    ]
+    labels = {row.label for row in report.build(made, "s").rows}
+    assert labels == {"grpo · mini [choose: NumberLine]", "zeroshot · mini [choose]"}
+
+
 def test_a_score_on_training_data_is_marked_in_every_form(make_cell):
     board = report.build([replace(make_cell("grpo", LINE, [1, 0]), on_training_data=True)], "s")
     for text in (terminal(board), report.to_markdown(board), report.to_html(board)):

@@ -17,7 +17,11 @@ SAMPLES = [json.loads(line) for line in LINES]
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=lambda sample: CellSpec(**sample["spec"]).title)
 def test_a_cell_keeps_its_id(sample):
-    parts = identity(CellSpec(**sample["spec"]))
+    spec = sample["spec"]
+    if spec["algorithm"].startswith("r3l"):  # its defaults have changed, and with them its results
+        options = {**spec["train"].get("options", {}), "defaults": "legacy"}
+        spec = {**spec, "train": {**spec["train"], "options": options}}
+    parts = identity(CellSpec(**spec))
     others = {name: v for name, v in sample["versions"].items() if not name.startswith("pz-")}
     assert parts["versions"].keys() == sample["versions"].keys()
     parts["versions"] |= others  # another torch rightly makes another cell

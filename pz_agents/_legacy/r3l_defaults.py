@@ -1,0 +1,55 @@
+"""R3L's defaults in releases 85e0d64 and bd5dc47, which `options.defaults=legacy` names.
+
+Those releases put guidance into the first system message. `r3l` also took the weight of meta rows
+and the temperature of reflections from a draft of the paper. Their runs resume with these values,
+and their benchmark cells keep their ids under them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+_GUIDANCE = {"guidance": "system"}
+
+_LEGACY: Mapping[str, Mapping[str, Any]] = {
+    "r3l": {**_GUIDANCE, "meta_weight": 0.1, "reflection_temperature": 0.7},
+    "r3l-trinity-fork": _GUIDANCE,
+    "r3l-trinity-release": _GUIDANCE,
+}
+"""By algorithm, the earlier defaults of the options whose defaults have changed."""
+
+
+def fill_legacy_defaults(algorithm: str, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options that a user gave, over the earlier defaults if they name those."""
+    is_named = options.get("defaults") == "legacy"
+    return {**(_LEGACY.get(algorithm, {}) if is_named else {}), **options}
+
+
+def keep_stored_defaults(saved: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return ``options`` with the defaults that a run began with; ``saved`` is its config.json."""
+    stored = saved.get("options") or {}
+    is_legacy = saved.get("algorithm") in _LEGACY and stored.get("defaults", "legacy") == "legacy"
+    return {"defaults": "legacy", **options} if is_legacy else dict(options)
+
+
+def options_for_id(algorithm: str, options: Mapping[str, Any], max_turns: int) -> dict[str, Any]:
+    """Return a user's options as a cell's id has them: as changes to the earlier defaults."""
+    if algorithm not in _LEGACY:
+        return dict(options)
+    values = dict(options)
+    if values.pop("defaults", None) != "legacy":
+        from pz_agents.algorithms import load_algorithm
+
+        changed = set(_LEGACY[algorithm])
+        if values.get("reflector") == "expert":
+            changed.discard("reflection_temperature")
+        if "meta" in values:  # it decides the weight where none is given
+            changed.discard("meta_weight")
+        values = load_algorithm(algorithm).defaults.model_dump(include=changed) | values
+    # In an episode of one turn every pivot is 0.
+    if values.get("guidance") == "system" or max_turns == 1:
+        values.pop("guidance", None)
+    if values.get("report") == "auto":
+        del values["report"]
+    return values

@@ -1,0 +1,81 @@
+"""Log-probs of replies after other prompts than those they were sampled after."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from pz_agents.models._scoring import ScoreRequest, score_batch
+from pz_agents.models.protocol import LanguageModel
+from pz_agents.types import _UNSCORED, Ids, LogProbs, Sample
+
+
+def rescore(model: LanguageModel, samples: Sequence[Sample]) -> list[Sample]:
+    """Return ``samples`` with the log-probs that ``model`` gives them after their own prompts.
+
+    The log-probs are those of temperature 1, and all come from one call. Free replies of which each
+    prompt continues the last prompt and reply are one request.
+    """
+    chains = list(_split_chains(samples))
+    answers = score_batch(model, [_request(chain) for chain in chains])
+    return [
+        replace(sample, log_probs=np.array(log_probs, np.float32), temperature=1.0)
+        for chain, scores in zip(chains, answers, strict=True)
+        for sample, log_probs in zip(chain, _read_scores(chain, scores), strict=True)
+    ]
+
+
+def mark_unscored(sample: Sample) -> Sample:
+    """Return ``sample`` without its log-probs, which are not those after its prompt."""
+    return replace(sample, log_probs=np.full(len(sample.token_ids), _UNSCORED, np.float32))
+
+
+def _whole(sample: Sample) -> Ids:
+    return np.concatenate([sample.prompt_ids, sample.token_ids])
+
+
+def _split_chains(samples: Sequence[Sample]) -> Iterator[list[Sample]]:
+    """Yield the samples that one request scores; a chosen reply is alone in its request."""
+    chain: list[Sample] = []
+    for sample in samples:
+        if chain:
+            before = _whole(chain[-1])
+            continues = np.array_equal(sample.prompt_ids[: len(before)], before)
+            if not continues or sample.allowed or chain[-1].allowed:
+                yield chain
+                chain = []
+        chain.append(sample)
+    if chain:
+        yield chain
+
+
+def _request(chain: Sequence[Sample]) -> ScoreRequest:
+    """Return the request for a chain: its rest, or a chosen reply's allowed tokens one by one."""
+    first = chain[0]
+    if not first.allowed:
+        return first.prompt_ids, [_whole(chain[-1])[len(first.prompt_ids) :]]
+    return first.prompt_ids, [
+        np.append(first.token_ids[:position], token)
+        for position, ids in enumerate(first.allowed)
+        for token in ids
+    ]
+
+
+def _read_scores(chain: Sequence[Sample], scores: Sequence[LogProbs]) -> list[LogProbs]:
+    """Return the log-probs of each sample of a chain from the answer to its request."""
+    first = chain[0]
+    if not first.allowed:
+        starts = [len(sample.prompt_ids) - len(first.prompt_ids) for sample in chain]
+        return [
+            scores[0][start : start + len(sample.token_ids)]
+            for start, sample in zip(starts, chain, strict=True)
+        ]
+    last = np.array([values[-1] for values in scores], np.float32)
+    parts = np.split(last, np.cumsum([len(ids) for ids in first.allowed])[:-1])
+    restricted = [
+        values[np.searchsorted(ids, token)] - np.logaddexp.reduce(values)
+        for values, ids, token in zip(parts, first.allowed, first.token_ids, strict=True)
+    ]
+    return [np.array(restricted, np.float32)]

@@ -1,0 +1,68 @@
+"""Asks a model for the short report on an episode, and reads it; see ``_short_report``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+import numpy as np
+
+from pz_agents.models.protocol import LanguageModel, past_reply
+from pz_agents.prompting import _short_report
+from pz_agents.prompting.reflection import Report, Verdict
+from pz_agents.types import Ids, Trajectory
+from pz_envs.replies import parse_reply
+
+REPORT_TOKENS = 64
+"""Most tokens of a short report: two commands and two labels."""
+
+_REPORT = re.compile(_short_report.write_report("(.+?)", "(.+)"), re.DOTALL)
+
+
+def report_prompt(
+    model: LanguageModel, episode: Trajectory, room: int, shorten: Callable[[str], Ids]
+) -> Ids:
+    """Return the episode's last prompt and reply, followed by the request for a report.
+
+    Args:
+        model: that played.
+        episode: a finished episode.
+        room: most tokens of the prompt.
+        shorten: gives a prompt that ends with a message and fits, where this one would not.
+    """
+    request = _short_report.request_report(episode.final_observation)
+    last = episode.steps[-1].sample if episode.steps else None
+    if last is not None:
+        asked = model.render([{"role": "user", "content": request}], continuation=True)
+        ids = np.concatenate([last.prompt_ids, past_reply(model, last.token_ids), asked])
+        if len(ids) <= room:
+            return ids
+    return shorten(request)
+
+
+def parse_short_report(text: str, episode: Trajectory) -> Report:
+    """Return the report that ``text`` holds; its suggestion is the better command.
+
+    The pivot is the first step that played the wrong command.
+
+    Raises:
+        ValueError: the text is no such report, or quotes a command that was not played.
+    """
+    text = text.strip()
+    if text == _short_report.NOTHING_WRONG:
+        return Report(text, None, "success")
+    found = _REPORT.fullmatch(text)
+    if found is None:
+        raise ValueError("the report does not name a wrong command and a better one")
+    wrong, better = (part.strip() for part in found.groups())
+    played = [_command(step.action) for step in episode.steps]
+    if _command(wrong) not in played:
+        raise ValueError(f"the report quotes {wrong!r}, which was not played")
+    outcome: Verdict = "success_but_inefficient" if episode.success else "failure"
+    return Report(text, wrong, outcome, better, played.index(_command(wrong)))
+
+
+def _command(reply: str) -> str:
+    """Return what two replies with the same command share."""
+    command = parse_reply(reply, "answer" if "<answer>" in reply else "action", "auto").command
+    return " ".join((command or reply).lower().split())
