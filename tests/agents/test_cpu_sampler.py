@@ -217,6 +217,39 @@ def test_the_sampler_follows_changed_weights(model, change):
     assert_same(after, reference_of(model).generate(requests), 1e-4)
 
 
+def pay(completions, **_):
+    return [float(sum(map(ord, str(completion))) % 7) for completion in completions]
+
+
+def test_a_run_uses_the_sampler_and_resumes_to_the_same_bytes(tiny, tmp_path, monkeypatch):
+    from pz_agents.models._cpu.sampler import Sampler
+    from pz_agents.training.run import train
+    from pz_agents.training.settings import TrainSettings
+
+    make_network().save_pretrained(tmp_path / "model")
+    tiny.chat.tokenizer.save_pretrained(tmp_path / "model")
+    settings = TrainSettings(
+        env="pz/Sokoban-v0",
+        model=str(tmp_path / "model"),
+        reward_function=f"{__file__}:pay",
+        learning_rate=1e-2,
+        **{"steps": 3, "groups_per_step": 2, "group_size": 3, "max_turns": 2, "max_new_tokens": 3},
+    )
+    samplers, gaps, generate = set(), [], Sampler.generate
+    monkeypatch.setattr(
+        Sampler, "generate", lambda self, *others: samplers.add(self) or generate(self, *others)
+    )
+    whole = train(
+        settings, tmp_path / "whole", on_progress=lambda *news: gaps.append(news[2]["engine_gap"])
+    )
+    assert len(samplers) == len(gaps) == 3
+    assert max(gaps) < 1e-4
+    train(settings.model_copy(update={"steps": 1}), tmp_path / "resumed")
+    resumed = train(settings, tmp_path / "resumed")
+    weights = [(folder / "model.safetensors").read_bytes() for folder in (whole, resumed)]
+    assert weights[0] == weights[1] != (tmp_path / "model" / "model.safetensors").read_bytes()
+
+
 def test_weights_that_are_not_finite_give_log_probs_that_are_not(model):
     model.network.model.layers[0].mlp.up_proj.weight.data.fill_(torch.nan)
     for reply in model.generate([*make_requests([9]), *make_requests([9], top_k=3, top_p=0.5)]):

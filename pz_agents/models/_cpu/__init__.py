@@ -117,9 +117,12 @@ def _warn_of_bfloat16() -> None:
 def _is_hooked(module: torch.nn.Module) -> bool:
     """Return whether foreign code runs in the module's forward pass.
 
-    The hooks with which transformers records hidden states do not count: they change nothing.
+    Two kinds change nothing in a plain call and do not count: the hooks with which transformers
+    records hidden states, and the method that TRL's trainers put around a network's ``forward``.
     """
+    if "forward" in vars(module):
+        source = getattr(module.forward, "__globals__", {}).get("__name__", "")
+        if not source.startswith("trl."):
+            return True
     hooks = (*module._forward_hooks.values(), *module._forward_pre_hooks.values())
-    return "forward" in vars(module) or any(
-        not getattr(hook, "__module__", "").startswith("transformers.") for hook in hooks
-    )
+    return any(not getattr(hook, "__module__", "").startswith("transformers.") for hook in hooks)

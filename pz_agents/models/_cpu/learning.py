@@ -7,6 +7,9 @@ Attention runs in float32, on one thread; the linear layers are torch's and foll
 
 from __future__ import annotations
 
+import ctypes
+import platform
+from functools import cache
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -16,6 +19,14 @@ from torch import Tensor
 from pz_agents.models._cpu import kernels
 from pz_agents.models._cpu.kernels import Integers
 from pz_agents.models._cpu.network import make_rotations
+
+_KEPT_BYTES = 2**29
+"""Freed memory that the process keeps for its next tensors."""
+
+_HEAP_BYTES = 2**25
+"""Tensors up to this size come from that memory; glibc allows no more."""
+
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # of glibc's malloc.h
 
 
 class Packing(NamedTuple):
@@ -42,6 +53,7 @@ def compute_states(network: Any, ids: Tensor, packing: Packing, wanted: Tensor) 
         packing: of the sequence.
         wanted: indices of the sequence, in any order and with repeats.
     """
+    _keep_freed_memory()
     body, key_heads = network.model, network.config.num_key_value_heads
     rotations = make_rotations(body.rotary_emb.inv_freq, int(packing.positions.max()) + 1)
     distinct, order = np.unique(wanted.numpy(), return_inverse=True)
@@ -62,6 +74,15 @@ def compute_states(network: Any, ids: Tensor, packing: Packing, wanted: Tensor) 
         hidden = hidden + layer.mlp(layer.post_attention_layernorm(hidden))
     result: Tensor = body.norm(hidden).index_select(0, torch.from_numpy(order))
     return result
+
+
+@cache
+def _keep_freed_memory() -> None:
+    """Ask glibc to keep freed memory: fresh memory costs a page fault every 4 kB."""
+    if platform.libc_ver()[0] == "glibc":
+        library = ctypes.CDLL(None)
+        library.mallopt(_M_MMAP_THRESHOLD, _HEAP_BYTES)
+        library.mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
 
 
 class _Attention(torch.autograd.Function):
