@@ -71,6 +71,9 @@ def test_the_laptop_matrix_is_the_cells_of_its_published_table():
         published = [
             CellSpec(**cell["spec"]) for cell in json.load(archive.extractfile(member))["cells"]
         ]
+    for cell in published:
+        if cell.algorithm == "r3l":  # measured with the defaults that now go by this name
+            cell.train["options"]["defaults"] = "legacy"
     cells = expand(load_matrix("laptop"))
     assert len(cells) == 54
     assert {canonical(c.model_dump()) for c in cells} == {
