@@ -396,7 +396,7 @@ def test_two_thousand_episodes_leave_no_memory_files_or_threads_behind(tmp_path)
 DRIVER = """
 import sys, time
 from pathlib import Path
-from pz_agents.training.run import train_both
+from pz_agents.llm_rl.modes import train_both
 from pz_agents.training.settings import TrainSettings
 settings = TrainSettings.model_validate_json(sys.argv[1])
 folder = Path(sys.argv[2])

@@ -285,7 +285,7 @@ spec = importlib.util.spec_from_file_location("tests.agents.test_modes", source)
 toy = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
 spec.loader.exec_module(toy)
 import pz_agents.llm_rl.episode_trainer
-from pz_agents.training.run import train_only
+from pz_agents.llm_rl.modes import train_only
 chosen = toy.settings(model)
 
 # Nothing outlives a test that hangs.
