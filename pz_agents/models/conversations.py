@@ -9,7 +9,7 @@ to the rounding of matrix products of another size.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -79,6 +79,7 @@ class Conversations(Generic[_Prefix]):
         self._size = 0
         self._version = -1
         self._prefixes: OrderedDict[bytes, _Prefix] = OrderedDict()
+        self._lengths: Counter[int] = Counter()
 
     def find(self, ids: Ids, version: int) -> _Prefix | None:
         """Return the longest prefix of ``ids`` that leaves a token to read; None: there is none.
@@ -89,8 +90,9 @@ class Conversations(Generic[_Prefix]):
         """
         if version != self._version:
             self._prefixes.clear()
+            self._lengths.clear()
             self._size, self._version = 0, version
-        for length in sorted({len(prefix.ids) for prefix in self._prefixes.values()}, reverse=True):
+        for length in sorted(self._lengths, reverse=True):
             if length < len(ids) and (prefix := self._prefixes.get(ids[:length].tobytes())):
                 return prefix
         return None
@@ -108,13 +110,17 @@ class Conversations(Generic[_Prefix]):
         self.forget(prefix)
         self._prefixes[prefix.ids.tobytes()] = prefix
         self._size += prefix.size
+        self._lengths[len(prefix.ids)] += 1
         while self._size > self._most:
             self.forget(next(iter(self._prefixes.values())))
 
     def forget(self, prefix: _Prefix) -> None:
         """Forget a conversation that has gone on."""
-        known = self._prefixes.pop(prefix.ids.tobytes(), None)
-        self._size -= known.size if known else 0
+        if known := self._prefixes.pop(prefix.ids.tobytes(), None):
+            self._size -= known.size
+            self._lengths[len(known.ids)] -= 1
+            if not self._lengths[len(known.ids)]:
+                del self._lengths[len(known.ids)]
 
 
 @dataclass(frozen=True, slots=True, eq=False)

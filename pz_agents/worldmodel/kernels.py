@@ -1,20 +1,12 @@
 """The world model's compiled code for CPUs: products in 16-bit integers, GELU and attention.
 
-Such products read half the memory of float32, and one instruction multiplies twice as many numbers.
-Every vector of both factors is scaled to the length 32,767 and rounded. So no entry overflows 16
-bits, and by the Cauchy-Schwarz inequality no sum overflows 32. At width 512 the error is 0.03 % of
-a typical result, far below bfloat16's. Sums of integers are exact and every row has its own
-scale: the result of a row does not depend on the other rows, bit for bit. A row that is not finite
-gives a result that is not finite. Everything runs on one thread.
-
-Two neighbouring entries of a vector are kept in one int32, a pair. The right factor is kept in
-panels of 16 vectors, [panels, pairs, 16], which is the order in which the inner loop reads it.
+The products themselves are in ``pz_agents/_integer_products.py``. Everything runs on one thread.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any
 
 import numpy as np
 import torch
@@ -22,53 +14,10 @@ from numpy.typing import NDArray
 from torch.nn import functional
 from torch.overrides import TorchFunctionMode
 
-from pz_envs.errors import require
+from pz_agents._integer_products import IntegerLinear as IntegerLinear
+from pz_agents._integer_products import LinearWithGradient, Singles, compile_kernel, to_array
 
-numba = require("numba", "pz-agents[search]")
-ir = require("llvmlite.ir", "pz-agents[search]")
-
-Singles = NDArray[np.float32]
-Pairs = NDArray[np.int32]
-Rounded = tuple[Pairs, Singles]
-"""The pairs of some vectors, and what the integer 1 stands for in each vector."""
-
-_LENGTH = 32_767
-_SHORTEST = 1e-15  # the squares of shorter vectors underflow
-_PANEL = 16
-_TILE = 4  # rows whose sums with a panel fit into the registers
-_BLOCK = 64  # rows that stay in the cache while all panels pass
-_AHEAD = 512  # pairs that are fetched before they are needed
 _NARROWEST = 256  # in narrower layers, rounding at every call costs more than it saves
-
-_Function = TypeVar("_Function", bound=Callable[..., object])
-
-
-class IntegerLinear:
-    """A linear layer without gradients, of ``weight`` [O, I] and ``bias`` [O], rounded once."""
-
-    def __init__(self, weight: torch.Tensor, bias: torch.Tensor | None = None) -> None:
-        pairs, scales = _round_rows(_to_array(weight), _PANEL)
-        self._panels = _transpose(pairs.reshape(-1, _PANEL, pairs.shape[1])), scales
-        self._outputs, self._inputs = weight.shape
-        self.panel_count = len(scales) // _PANEL
-        self._bias = np.zeros_like(scales)
-        if bias is not None:
-            self._bias[: len(bias)] = _to_array(bias)
-
-    def __call__(self, rows: torch.Tensor) -> torch.Tensor:
-        """Return [M, O] of float32 rows [M, I]."""
-        if rows.shape[1] != self._inputs:  # compiled code checks no bounds
-            raise ValueError(f"rows of {rows.shape[1]} numbers; the layer takes {self._inputs}")
-        return _multiply(_round_rows(_to_array(rows), 1), self._panels, self._outputs, self._bias)
-
-    def multiply_panels(self, rows: Singles, part: slice) -> Singles:
-        """Return the outputs of some panels for contiguous rows [M, I]."""
-        if rows.shape[1] != self._inputs:
-            raise ValueError(f"rows of {rows.shape[1]} numbers; the layer takes {self._inputs}")
-        (panels, scales), outputs = self._panels, slice(part.start * _PANEL, part.stop * _PANEL)
-        return _multiply_tiles(
-            *_round_rows(rows, 1), panels[part], scales[outputs], self._bias[outputs]
-        )
 
 
 class IntegerProducts(TorchFunctionMode):
@@ -83,33 +32,12 @@ class IntegerProducts(TorchFunctionMode):
         """Return the result of a call of torch."""
         if func is functional.linear and len(args) == 3 and min(args[1].shape) >= _NARROWEST:
             rows, weight, bias = args
-            out = _Linear.apply(rows.flatten(0, -2), weight, bias)  # type: ignore[no-untyped-call]
+            out = LinearWithGradient.apply(rows.flatten(0, -2), weight, bias)  # type: ignore[no-untyped-call]
             return out.unflatten(0, rows.shape[:-1])
         if func is functional.gelu and kwargs == {"approximate": "tanh"}:
             out = _Gelu.apply(args[0].flatten(0, -2))  # type: ignore[no-untyped-call]
             return out.view_as(args[0])
         return func(*args, **kwargs or {})
-
-
-class _Linear(torch.autograd.Function):
-    @staticmethod
-    def forward(
-        context: Any, rows: torch.Tensor, weight: torch.Tensor, bias: torch.Tensor | None
-    ) -> torch.Tensor:
-        context.save_for_backward(rows, weight)
-        return IntegerLinear(weight, bias)(rows)
-
-    @staticmethod
-    def backward(context: Any, gradient: torch.Tensor) -> tuple[torch.Tensor | None, ...]:
-        rows, weight, errors = map(_to_array, (*context.saved_tensors, gradient))
-        outputs, inputs = weight.shape
-        panels, scales = _round_columns(errors)
-        columns = _transpose(panels).reshape(len(scales), -1)[:outputs], scales
-        return (
-            _multiply(_round_rows(errors, 1), _round_columns(weight), inputs),
-            _multiply(columns, _round_columns(rows), inputs),
-            gradient.sum(0) if context.needs_input_grad[2] else None,
-        )
 
 
 class _Gelu(torch.autograd.Function):
@@ -120,12 +48,12 @@ class _Gelu(torch.autograd.Function):
 
     @staticmethod
     def backward(context: Any, gradient: torch.Tensor) -> torch.Tensor:
-        return torch.from_numpy(_gelu(_to_array(*context.saved_tensors), _to_array(gradient)))
+        return torch.from_numpy(_gelu(to_array(*context.saved_tensors), to_array(gradient)))
 
 
 def gelu(rows: torch.Tensor) -> torch.Tensor:
     """Return torch's GELU with tanh of float32 rows [M, N], without gradients."""
-    return torch.from_numpy(_gelu(_to_array(rows), None))
+    return torch.from_numpy(_gelu(to_array(rows), None))
 
 
 def attend(
@@ -139,17 +67,12 @@ def attend(
         windows: [M, window] rows of the cache, the token's own last; -1 is nothing.
         bias: [heads, window] added to the scores.
     """
-    parts = _to_array(states).reshape(len(windows), 3, *cache.shape[2:])
+    parts = to_array(states).reshape(len(windows), 3, *cache.shape[2:])
     mixed = _attend(parts, cache.numpy(), windows.copy(), bias.numpy())
     return torch.from_numpy(mixed.reshape(len(windows), -1))
 
 
-def _compile(*fastmath: str) -> Callable[[_Function], _Function]:
-    decorator = numba.njit(cache=True, nogil=True, error_model="numpy", fastmath=set(fastmath))
-    return cast(Callable[[_Function], _Function], decorator)
-
-
-@_compile()
+@compile_kernel()
 def _gelu(rows: Singles, gradient: Singles | None) -> Singles:
     """Return x (1 + tanh 2u) / 2, or with ``gradient`` its derivative times that.
 
@@ -176,7 +99,7 @@ def _gelu(rows: Singles, gradient: Singles | None) -> Singles:
     return out
 
 
-@_compile("reassoc")
+@compile_kernel("reassoc")
 def _attend(states: Singles, cache: Singles, windows: NDArray[np.int64], bias: Singles) -> Singles:
     count, _, heads, width = states.shape
     window = windows.shape[1]
@@ -205,160 +128,3 @@ def _attend(states: Singles, cache: Singles, windows: NDArray[np.int64], bias: S
                 for lane in range(width):
                     mixed[token, head, lane] += share * cache[row, 1, head, lane]
     return mixed
-
-
-def _to_array(tensor: torch.Tensor) -> Singles:
-    return np.ascontiguousarray(tensor.numpy())
-
-
-def _multiply(
-    rows: Rounded, panels: Rounded, count: int, bias: Singles | None = None
-) -> torch.Tensor:
-    """Return the products of the rows with the first ``count`` vectors of the panels."""
-    bias = np.zeros_like(panels[1]) if bias is None else bias
-    return torch.from_numpy(_multiply_tiles(*rows, *panels, bias)[:, :count])
-
-
-@_compile()
-def _transpose(panels: Pairs) -> Pairs:
-    """Return [N, B, A] of [N, A, B]; unlike NumPy's arrays, it is aligned for vector loads."""
-    count, height, width = panels.shape
-    out = np.empty((count, width, height), np.int32)
-    for panel in range(count):
-        for row in range(height):
-            for column in range(width):
-                out[panel, column, row] = panels[panel, row, column]
-    return out
-
-
-@_compile("reassoc")
-def _round_rows(matrix: Singles, multiple: int) -> Rounded:
-    """Return the rows as [rows, pairs], with rows of zeros up to a multiple of ``multiple``."""
-    count, width = matrix.shape
-    entries = np.zeros((count + -count % multiple, width + width % 2), np.int16)
-    scales = np.zeros(len(entries), np.float32)
-    for row in range(count):
-        squares = np.float32(0)
-        for column in range(width):
-            squares += matrix[row, column] * matrix[row, column]
-        scales[row] = (np.sqrt(squares) + _SHORTEST) / _LENGTH
-        factor = np.float32(1) / scales[row]
-        for column in range(width):
-            entries[row, column] = np.int32(np.rint(matrix[row, column] * factor))
-    return entries.view(np.int32), scales
-
-
-@_compile()
-def _round_columns(matrix: Singles) -> Rounded:
-    """Return the columns as panels."""
-    height, count = matrix.shape
-    padded = count + -count % _PANEL
-    scales, factors = np.zeros(padded, np.float32), np.zeros(padded, np.float32)
-    for row in range(height):
-        for column in range(count):
-            scales[column] += matrix[row, column] * matrix[row, column]
-    for column in range(count):
-        scales[column] = (np.sqrt(scales[column]) + _SHORTEST) / _LENGTH
-        factors[column] = 1 / scales[column]
-    panels = np.empty((padded // _PANEL, (height + 1) // 2, _PANEL), np.int32)
-    pairs, zeros = np.zeros(padded, np.int32), np.zeros(count, np.float32)
-    for row in range(0, height, 2):
-        first, second = matrix[row], matrix[row + 1] if row + 1 < height else zeros
-        for column in range(count):
-            low = np.int32(np.rint(first[column] * factors[column]))
-            high = np.int32(np.rint(second[column] * factors[column]))
-            pairs[column] = low & 0xFFFF | high << 16
-        for panel in range(len(panels)):
-            for lane in range(_PANEL):
-                panels[panel, row // 2, lane] = pairs[panel * _PANEL + lane]
-    return panels, scales
-
-
-@_compile()
-def _multiply_tiles(
-    rows: Pairs, row_scales: Singles, panels: Pairs, scales: Singles, bias: Singles
-) -> Singles:
-    out = np.empty((len(rows), len(scales)), np.float32)
-    arrays = rows, row_scales, panels, scales, bias, out
-    for block in range(0, len(rows), _BLOCK):
-        end = min(block + _BLOCK, len(rows))
-        rest = end - end % _TILE
-        for panel in range(len(panels)):
-            for row in range(block, rest, _TILE):
-                _fill_tile(arrays, row, panel, _TILE)
-            for row in range(rest, end):
-                _fill_tile(arrays, row, panel, 1)
-    return out
-
-
-@numba.extending.intrinsic(prefer_literal=True)  # type: ignore[untyped-decorator]
-def _fill_tile(_: Any, arrays: Any, row: Any, panel: Any, height: Any) -> Any:
-    """Write the results of ``height`` rows, from ``row`` on, with one panel.
-
-    Numba does not keep such a tile in registers, so the loop is written in LLVM's vectors. They
-    compile for any CPU; on x86, multiplying pairs and adding them is one instruction, ``pmaddwd``.
-    """
-
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        tools, int32, int64 = numba.core.cgutils, ir.IntType(32), ir.IntType(64)
-        half = _PANEL // 2
-        integers, floats = ir.VectorType(int32, half), ir.VectorType(ir.FloatType(), half)
-        left, row_scales, right, scales, bias, out = (
-            context.make_array(kind)(context, builder, value)
-            for kind, value in zip(arrays, tools.unpack_tuple(builder, arguments[0]), strict=True)
-        )
-        rows = [builder.add(arguments[1], int64(number)) for number in range(height.literal_value)]
-        column, length = (
-            builder.mul(arguments[2], int64(_PANEL)),
-            builder.extract_value(left.shape, 1),
-        )
-
-        def address(array: Any, offset: Any, lane: int) -> Any:
-            entry = builder.gep(array.data, [builder.add(offset, int64(lane))])
-            return builder.bitcast(entry, (integers if array is right else floats).as_pointer())
-
-        def load(array: Any, offset: Any, lane: int) -> Any:
-            return builder.load(address(array, offset, lane), align=4)
-
-        def pick(values: Any, lanes: Sequence[int]) -> Any:
-            return builder.shuffle_vector(values, values, integers(list(lanes)))
-
-        def repeat(array: Any, offset: Any) -> Any:
-            entry = builder.load(builder.gep(array.data, [offset]))
-            return pick(builder.bitcast(entry, ir.VectorType(entry.type, 1)), [0] * half)
-
-        def widen(pairs: Any) -> Any:
-            entries = builder.bitcast(pairs, ir.VectorType(ir.IntType(16), _PANEL))
-            return builder.sext(entries, ir.VectorType(int32, _PANEL))
-
-        def fetch(array: Any, offset: Any, lane: int) -> None:
-            kind = ir.FunctionType(ir.VoidType(), [tools.voidptr_t, int32, int32, int32])
-            prefetch = tools.get_or_insert_function(builder.module, kind, "llvm.prefetch.p0")
-            line = builder.bitcast(address(array, offset, lane), tools.voidptr_t)
-            builder.call(prefetch, [line, int32(0), int32(3), int32(1)])
-
-        tile = [
-            (number, lane, tools.alloca_once_value(builder, integers(None)))
-            for number in rows
-            for lane in (0, half)
-        ]
-        for number in rows:  # the results go to lines that lie far apart
-            fetch(out, builder.add(builder.mul(number, scales.nitems), column), half)
-        with tools.for_range(builder, length) as loop:
-            start = builder.add(builder.mul(column, length), builder.mul(loop.index, int64(_PANEL)))
-            fetch(right, start, _AHEAD)
-            for number, lane, total in tile:
-                pairs = repeat(left, builder.add(builder.mul(number, length), loop.index))
-                products = builder.mul(widen(pairs), widen(load(right, start, lane)))
-                even, odd = (pick(products, range(first, _PANEL, 2)) for first in (0, 1))
-                builder.store(builder.add(builder.load(total), builder.add(even, odd)), total)
-        for number, lane, total in tile:
-            result = builder.sitofp(builder.load(total), floats)
-            result = builder.fmul(result, repeat(row_scales, number))
-            result = builder.fmul(result, load(scales, column, lane))
-            result = builder.fadd(result, load(bias, column, lane))
-            start = builder.add(builder.mul(number, scales.nitems), column)
-            builder.store(result, address(out, start, lane), align=4)
-        return context.get_dummy_value()
-
-    return numba.void(arrays, row, panel, height), generate

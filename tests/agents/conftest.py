@@ -52,3 +52,9 @@ def runtime_name(request):
 def runtime(runtime_name):
     with contextlib.closing(open_runtime(runtime_name)) as opened:
         yield opened
+
+
+@pytest.fixture(autouse=True)
+def _allow_bfloat16(monkeypatch):
+    """Tests of bfloat16 compute in it on every CPU, also where that is slow."""
+    monkeypatch.setattr("pz_agents.models._cpu._has_bfloat16", lambda: True)

@@ -68,8 +68,9 @@ def test_bfloat16_only_rounds_the_gradients(architecture, block, most_keys, monk
     monkeypatch.setenv("PZ_SAMPLER", "transformers")
     monkeypatch.setattr(packed, "_BLOCK", block)
     monkeypatch.setattr(packed, "_MOST_KEYS", most_keys)
-    _, exact = gradients_of(updater_of(architecture))
-    _, rounded = gradients_of(updater_of(architecture, precision="bfloat16"))
+    same_loss = {"correction": "token_truncate"}  # both then recompute the old log-probs
+    _, exact = gradients_of(updater_of(architecture, **same_loss))
+    _, rounded = gradients_of(updater_of(architecture, precision="bfloat16", **same_loss))
     for found, expected in zip(rounded, exact, strict=True):
         assert 0 < (found - expected).norm() < 0.05 * expected.norm()
 

@@ -15,6 +15,7 @@ from typing import Any, TypeVar, cast
 import numpy as np
 from numpy.typing import NDArray
 
+from pz_agents._integer_products import compile_kernel
 from pz_agents.models._cpu import vectors as v
 from pz_agents.models._cpu.vectors import LANES, numba
 
@@ -26,17 +27,6 @@ _QUERIES = 32  # that attend together in the learner's pass
 _GOLDEN = np.uint64(0x9E3779B97F4A7C15)
 
 _Function = TypeVar("_Function", bound=Callable[..., object])
-
-
-def _compile(**options: Any) -> Callable[[_Function], _Function]:
-    def decorate(function: _Function) -> _Function:
-        settings = {"nogil": True, "error_model": "numpy", **options}
-        try:
-            return cast(_Function, numba.njit(cache=True, **settings)(function))
-        except RuntimeError:  # no folder for the cache can be written
-            return cast(_Function, numba.njit(**settings)(function))
-
-    return decorate
 
 
 _inline = cast(
@@ -78,7 +68,7 @@ def _address(array: Any, offset: int) -> int:
     return np.int64(array.ctypes.data) + 4 * offset  # type: ignore[return-value]
 
 
-@_compile()
+@compile_kernel()
 def multiply_panels(rows: Singles, panels: Singles, bias: Singles) -> Singles:
     """Return [M, P * LANES] for rows [M, I], weights [P, I, LANES] and a bias [P * LANES]."""
     count, inputs = rows.shape
@@ -102,7 +92,7 @@ def multiply_panels(rows: Singles, panels: Singles, bias: Singles) -> Singles:
     return out
 
 
-@_compile(fastmath={"reassoc"})
+@compile_kernel("reassoc")
 def normalize(rows: Singles, weight: Singles, epsilon: float) -> Singles:
     """Return the RMS norm of rows [M, N]."""
     count, width = rows.shape
@@ -117,7 +107,7 @@ def normalize(rows: Singles, weight: Singles, epsilon: float) -> Singles:
     return out
 
 
-@_compile()
+@compile_kernel()
 def gate(rows: Singles) -> Singles:
     """Return silu(a) * b [M, N] for rows [M, 2 N] of a and b; N is a multiple of ``LANES``."""
     count, width = len(rows), rows.shape[1] // 2
@@ -131,7 +121,7 @@ def gate(rows: Singles) -> Singles:
     return out
 
 
-@_compile()
+@compile_kernel()
 def rotate(
     states: Singles, key_heads: int, rotations: Singles, positions: Integers, direction: float
 ) -> None:
@@ -156,7 +146,7 @@ def rotate(
                 highs[lane] = high * cosines[lane] + low * sine
 
 
-@_compile()
+@compile_kernel()
 def store_keys(
     states: Singles,
     key_heads: int,
@@ -205,7 +195,7 @@ def _exponentiate(scores: int, count: int, scale: float, out: int) -> tuple[floa
     return largest, v.sum_lanes(total)
 
 
-@_compile()
+@compile_kernel()
 def attend(
     states: Singles,
     key_heads: int,
@@ -290,7 +280,7 @@ def attend(
     return out
 
 
-@_compile()
+@compile_kernel()
 def _zeros(height: int, width: int) -> Singles:
     """Return a matrix of zeros that begins at a cache line."""
     room = np.zeros(height * width + LANES, np.float32)
@@ -298,7 +288,7 @@ def _zeros(height: int, width: int) -> Singles:
     return room[start : start + height * width].reshape(height, width)
 
 
-@_compile()
+@compile_kernel()
 def _multiply(
     left: Singles, right: Singles, out: Singles, height: int, count: int, width: int, adds: bool
 ) -> None:
@@ -353,7 +343,7 @@ def _softmax_gradient(
         v.store(errors, column, v.multiply(v.add(v.load(errors, column), mean), factor))
 
 
-@_compile()
+@compile_kernel()
 def attend_packed(
     states: Singles,
     key_heads: int,
@@ -437,7 +427,7 @@ def attend_packed(
     return out
 
 
-@_compile()
+@compile_kernel()
 def log_softmax(logits: Singles, temperature: float) -> Singles:
     """Return the log-probs of logits [V] at a temperature; V is a multiple of ``LANES``."""
     out, scale = np.empty(len(logits), np.float32), 1 / temperature
@@ -462,7 +452,7 @@ def _draw_uniform(stream: np.uint64, token: int) -> float:
     return (np.int64(bits >> np.uint64(12)) + 0.5) * 2.0**-52  # type: ignore[return-value]
 
 
-@_compile()
+@compile_kernel()
 def draw_token(log_probs: Singles, likeliest: int, seed: int, position: int) -> int:
     """Return argmax(log_probs + noise), with the noise of ``_sampling.gumbel_noise``.
 

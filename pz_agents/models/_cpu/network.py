@@ -19,6 +19,7 @@ import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
+from pz_agents._integer_products import IntegerLinear
 from pz_agents.models._cpu import INTEGER_WIDTH, kernels
 from pz_agents.models._cpu.kernels import Integers, Singles
 from pz_agents.models._cpu.vectors import LANES
@@ -201,10 +202,8 @@ class _Linear:
 
     def __init__(self, weight: Tensor, bias: Tensor, integers: bool) -> None:
         self._outputs, self._size = len(weight), weight.numel()
-        self._integers: Any = None
+        self._integers: IntegerLinear | None = None
         if integers:
-            from pz_agents.worldmodel.kernels import IntegerLinear
-
             self._integers = IntegerLinear(weight, bias)
             self._count = self._integers.panel_count
         else:
@@ -216,7 +215,7 @@ class _Linear:
     def __call__(self, rows: Singles) -> Singles:
         """Return [M, O] of rows [M, I]."""
 
-        def multiply_part(part: slice) -> Any:
+        def multiply_part(part: slice) -> Singles:
             if self._integers is not None:
                 return self._integers.multiply_panels(rows, part)
             bias = self._bias[part.start * LANES : part.stop * LANES]

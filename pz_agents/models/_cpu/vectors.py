@@ -15,10 +15,10 @@ from typing import Any
 
 from pz_envs.errors import require
 
-numba = require("numba", "pz-agents[train]")
-ir = require("llvmlite.ir", "pz-agents[train]")
-_registry = require("numba.core.registry", "pz-agents[train]")
-_extending = require("numba.extending", "pz-agents[train]")
+numba = require("numba", "pz-agents[search]")
+ir = require("llvmlite.ir", "pz-agents[search]")
+_registry = require("numba.core.registry", "pz-agents[search]")
+_extending = require("numba.extending", "pz-agents[search]")
 
 # These features are part of the key of numba's cache, so cached code always has the same width.
 _FEATURES = _registry.cpu_target.target_context.codegen().magic_tuple()[2]
