@@ -172,7 +172,7 @@ def test_the_resolved_configuration_is_printed_and_set_goes_deep(run):
         (["--env", "pz/Countdwn-v0", "--steps", "1", "--out", "{out}", "--model", "{micro}"], 2,
          "Did you mean `pz/Countdown-v0`"),
         (["--env", "pz/Countdown-v0", "--steps", "1", "--out", "{out}", "--model", "/none"], 2,
-         "No model `/none`. Allowed: `tiny`, `smollm2`, a folder"),
+         "No model `/none`. Allowed: `tiny`, `mini`, `smollm2`, a folder"),
         (["nope.yaml"], 2, "write --config nope.yaml"),
     ],
 )  # fmt: skip
@@ -237,7 +237,7 @@ def test_a_bar_is_taken_away_before_an_error_that_came_before_the_first_step(
         (["--agent", "zeroshoot"], "Did you mean `zeroshot`? Known: random"),
         (["--agent", "nope.py:Agent"], "No file"),
         (["--agent", "random", "--set", "noise=1"], "takes no `noise`"),
-        (["--model", "tny"], "Did you mean `tiny`? Allowed: `tiny`, `smollm2`, a folder"),
+        (["--model", "tny"], "Did you mean `tiny`? Allowed: `tiny`, `mini`, `smollm2`, a folder"),
     ],
 )
 def test_wrong_names_of_agents_and_models_are_wrong_usage(run, arguments, words):
