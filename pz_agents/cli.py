@@ -191,6 +191,7 @@ def train(
     """
     from pz_agents._command_settings import choose_settings, explain_unknown_word
     from pz_agents.algorithms import load_trainer
+    from pz_agents.cluster.default_engine import add_default_engine
     from pz_agents.training.metrics import last_evaluation
     from pz_envs.errors import ConfigError
 
@@ -198,6 +199,8 @@ def train(
         options = [option for parameter in context.command.params for option in parameter.opts]
         raise ConfigError(explain_unknown_word(context.args[0], algorithm, options))
     chosen, folder = choose_settings(context.params, out, from_run)
+    if mode is Mode.both:
+        chosen = add_default_engine(chosen)
     trainer = load_trainer(chosen.algorithm)
     if print_config:
         typer.echo(json.dumps(chosen.resolved(), indent=1))
@@ -372,6 +375,7 @@ def plan(
     Settings are given as to `train`. Exit status 2: the run does not fit.
     """
     from pz_agents._command_settings import choose_settings
+    from pz_agents.cluster.default_engine import add_default_engine
     from pz_agents.learner import memory
     from pz_agents.training.settings import TrainSettings
     from pz_envs.errors import ConfigError
@@ -383,7 +387,7 @@ def plan(
             f"{chosen.algorithm} has no memory plan; plans are for algorithms that train a "
             "language model alone, e.g. --algorithm ppo"
         )
-    planned = memory.plan_memory(chosen, machine)
+    planned = memory.plan_memory(add_default_engine(chosen, machine), machine)
     print(memory.plan_text(planned))
     if machine.gpus:
         print(f"Presets that fit: {', '.join(memory.fitting_presets(chosen, machine)) or 'none'}")

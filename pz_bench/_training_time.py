@@ -11,7 +11,7 @@ import math
 from typing import NamedTuple
 
 from pz_agents.algorithms import imitates, load_algorithm
-from pz_agents.training.settings import TrainSettings, algorithm_options
+from pz_agents.training.settings import TrainSettings, adapter_rank, algorithm_options
 from pz_bench.node import Need
 
 PREFILL_FLOPS = 2e14
@@ -26,11 +26,17 @@ LEARN_FLOPS = 1.7e14
 MEMORY_BYTES_PER_SECOND = 1.5e12
 """How fast a GPU reads its weights, which it does once for each token of a turn's longest reply."""
 
-TRANSFER_BYTES_PER_SECOND = 1.4e8
-"""How fast weights and checkpoints pass from learner ranks to engines or to the disk."""
+NCCL_BYTES_PER_SECOND = 1.5e9
+"""How fast weights go by NCCL into an engine's host buffer, and from there into its model."""
+
+GLOO_BYTES_PER_SECOND = 5e8
+"""The same by gloo, for an engine on a learner's GPU. It includes the engine's sleep and waking."""
+
+FILE_BYTES_PER_SECOND = 1.4e8
+"""How fast an adapter, or weights with `weights=files`, go through the run's process."""
 
 DISK_BYTES_PER_SECOND = 1e9
-"""How fast a learner in the run's own process writes a checkpoint."""
+"""How fast a checkpoint is written and hashed. Ranks write side by side, to one disk."""
 
 LONGEST_REPLY = 0.6
 """The longest reply of a turn, as a share of ``max_new_tokens``."""
@@ -38,6 +44,7 @@ LONGEST_REPLY = 0.6
 _WEIGHT_BYTES = 2
 _CHECKPOINT_BYTES = 12  # float32 weights and both moments of AdamW
 _WIDTH_PER_LAYER = 128
+_ADAPTER_WIDTHS = 25  # inputs and outputs of a layer's seven matrices, in widths
 
 
 class TrainingTime(NamedTuple):
@@ -79,20 +86,33 @@ def estimate_training(
     if imitates(settings.algorithm) and not hasattr(algorithm_options(settings), "own_share"):
         sampling = 0.0  # only the expert plays
     learning = forward * _count_passes(settings) * (reads + writes) / LEARN_FLOPS / ranks
-    moving = settings.steps * weights / TRANSFER_BYTES_PER_SECOND if need.engines else 0.0
+    adapter = _adapter_parameters(parameters, adapter_rank(settings.lora_rank))
+    if adapter or settings.weights == "files":
+        one_move = (4 * adapter or weights) / FILE_BYTES_PER_SECOND
+    else:
+        one_move = weights / (GLOO_BYTES_PER_SECOND if need.shared else NCCL_BYTES_PER_SECOND)
+    moving = settings.steps * one_move if need.engines else 0.0
     networks = 1 + bool(load_algorithm(settings.algorithm).critic)
-    checkpoint = weights if settings.lora_rank else networks * _CHECKPOINT_BYTES * parameters
-    speed = TRANSFER_BYTES_PER_SECOND if settings.sharded else DISK_BYTES_PER_SECOND
-    saving = math.ceil(settings.steps / settings.save_every) * checkpoint / speed
+    checkpoint = networks * _CHECKPOINT_BYTES * (adapter or parameters)
+    checkpoint += (4 * adapter or weights) + (networks - 1) * weights  # the models' folders
+    saving = math.ceil(settings.steps / settings.save_every) * checkpoint / DISK_BYTES_PER_SECOND
     overlaps = bool(settings.batches_ahead and need.engines and not need.shared)
     return TrainingTime(sampling, learning, moving, saving, overlaps)
 
 
-def _forward_flops(parameters: float, episode_tokens: float) -> float:
-    """Return the mean FLOPs of one token's forward pass, for a transformer of usual proportions."""
+def _layers_and_width(parameters: float) -> tuple[float, float]:
+    """Return the sizes of a transformer of usual proportions."""
     layers = math.cbrt(parameters / (12 * _WIDTH_PER_LAYER**2))  # 12 x width^2 weights a layer
-    width = _WIDTH_PER_LAYER * layers
-    return 2 * parameters + 2 * layers * width * episode_tokens
+    return layers, _WIDTH_PER_LAYER * layers
+
+
+def _forward_flops(parameters: float, episode_tokens: float) -> float:
+    """Return the mean FLOPs of one token's forward pass."""
+    return 2 * parameters + 2 * math.prod(_layers_and_width(parameters)) * episode_tokens
+
+
+def _adapter_parameters(parameters: float, rank: int) -> float:
+    return _ADAPTER_WIDTHS * rank * math.prod(_layers_and_width(parameters))
 
 
 def _count_passes(settings: TrainSettings) -> float:
@@ -101,4 +121,9 @@ def _count_passes(settings: TrainSettings) -> float:
     update = 1 + (1 if settings.lora_rank else 2) + recomputes
     has_critic = bool(load_algorithm(settings.algorithm).critic)
     has_reference = bool(getattr(algorithm_options(settings), "beta", 0.0) or settings.kl_reward)
-    return settings.iterations * update * (1 + has_critic) + has_critic + has_reference
+    # With one mini-batch, the old log-probs come from the first update's own pass.
+    uses_own_old = settings.correction != "none" or not (
+        settings.max_staleness or imitates(settings.algorithm)
+    )
+    old_pass = uses_own_old and settings.policy_update_steps > 1
+    return settings.iterations * update * (1 + has_critic) + has_critic + has_reference + old_pass

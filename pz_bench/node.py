@@ -67,7 +67,7 @@ def need_of(spec: CellSpec, gpus: int = USUAL.gpus) -> Need:
         return Need(players=int(_needs_gpu(spec.model)))
     settings = training_settings(spec)
     models = (model_of(spec, settings), getattr(settings, "reward_model", None))
-    asks = is_spread(settings) or getattr(settings, "device", "cpu") != "cpu"
+    asks = is_spread(settings) or getattr(settings, "device", "cpu") not in ("auto", "cpu")
     if not asks and not any(map(_needs_gpu, models)):
         return Need()
     if not spec.trains:

@@ -13,13 +13,14 @@ which reads other prompts, is in ``trials.py``.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import logging
 import math
 import re
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal, TypeVar
 
@@ -31,6 +32,7 @@ from pz_agents._legacy.priorzero import use_old_judge
 from pz_agents._legacy.run_settings import merge_reasoning_into_kind
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError
+from pz_agents.models._scoring import score_batch
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
@@ -42,7 +44,7 @@ from pz_agents.models.protocol import (
 )
 from pz_agents.search.planner import entropy, softmax
 from pz_agents.search.tree import Floats
-from pz_agents.types import Ids
+from pz_agents.types import Ids, LogProbs
 from pz_agents.unizero.root_prior import ActionScores, PriorInput
 from pz_envs.catalog import load_object
 from pz_envs.seeding import derive_seed
@@ -87,6 +89,9 @@ _RANK = (
 
 
 _Result = TypeVar("_Result")
+
+_Root = tuple[Ids, tuple[str, ...], Completion | None]
+"""A root's prompt, its commands, and what the model wrote, if it writes."""
 
 
 _logger = logging.getLogger(__name__)
@@ -240,12 +245,31 @@ class LanguagePrior:
                 for number, ids in prompts.items()
             ]
             replies = self._catch(self.model.generate, requests) or replies
+        roots = {
+            number: (ids, moments[number].commands, reply)
+            for (number, ids), reply in zip(prompts.items(), replies, strict=True)
+            if reply is not None or not self._writes
+        }
+        if hasattr(self.model, "score_batch"):
+            # After a failure each root is scored alone, so that it costs the others nothing.
+            with contextlib.suppress(ModelError):
+                self._score_together(roots.values())
         opinions = [ActionScores()] * len(moments)
-        for (number, ids), reply in zip(prompts.items(), replies, strict=True):
-            if reply is not None or not self._writes:
-                commands = moments[number].commands
-                opinions[number] = self._catch(self._read, ids, commands, reply) or ActionScores()
+        for number, root in roots.items():
+            opinions[number] = self._catch(self._read, *root) or ActionScores()
         return opinions
+
+    def _score_together(self, roots: Iterable[_Root]) -> None:
+        """Score all roots that are not remembered in one call of the model, and remember them."""
+        self._forget_old_scores()
+        missing = {}
+        for prompt, commands, reply in roots:
+            prefix = self._scored_prefix(prompt, reply)
+            if (key := (prefix.tobytes(), commands)) not in self._remembered:
+                missing[key] = (prefix, self.candidates(commands))
+        answers = score_batch(self.model, list(missing.values()))
+        for key, log_probs in zip(missing, answers, strict=True):
+            self._remember(key, log_probs)
 
     def _catch(self, call: Callable[..., _Result], *arguments: Any) -> _Result | None:
         """Return what ``call`` returns, None where the model fails; the first failure is logged."""
@@ -274,11 +298,17 @@ class LanguagePrior:
         """Return the scores behind ``prefix`` and, where the model wrote, behind its thoughts."""
         if reply is None:
             return ActionScores(self._score(prefix, commands), prefix)
-        ids = reply.token_ids[:-1] if reply.finish == "stop" else reply.token_ids
-        prefix = np.concatenate([prefix, self._thoughts(ids), self._closing])
+        prefix = self._scored_prefix(prefix, reply)
         whole = any(stop in reply.text for stop in _THOUGHT_ENDS)
         cut = reply.finish == "length" and not whole
         return ActionScores(self._score(prefix, commands), prefix, {"cut": float(cut)})
+
+    def _scored_prefix(self, prompt: Ids, reply: Completion | None) -> Ids:
+        """Return what commands are scored behind: the prompt, and the thoughts in ``reply``."""
+        if reply is None:
+            return prompt
+        ids = reply.token_ids[:-1] if reply.finish == "stop" else reply.token_ids
+        return np.concatenate([prompt, self._thoughts(ids), self._closing])
 
     def _thoughts(self, ids: Ids) -> Ids:
         """Return the sampled ids before the first blank line or answer; no text is encoded anew."""
@@ -293,18 +323,23 @@ class LanguagePrior:
         return ids[: max(count - 1, 0)]
 
     def _score(self, prefix: Ids, commands: tuple[str, ...]) -> Floats | None:
+        key = (prefix.tobytes(), commands)
+        if key not in self._remembered or self._version != self.model.version:
+            self._forget_old_scores()
+            self._remember(key, self.model.score(prefix, self.candidates(commands)))
+        return self._remembered[key].copy() if key in self._remembered else None
+
+    def _remember(self, key: tuple[bytes, tuple[str, ...]], log_probs: list[LogProbs]) -> None:
+        """Keep the scores of a root's commands, unless one is not finite."""
+        reduce = np.mean if self.settings.reduction == "mean" else np.sum
+        scores = np.array([float(reduce(tokens)) for tokens in log_probs], np.float64)
+        if np.isfinite(scores).all():
+            self._remembered[key] = scores
+
+    def _forget_old_scores(self) -> None:
         if self._version != self.model.version or len(self._remembered) >= _MOST_REMEMBERED:
             self._remembered.clear()
             self._version = self.model.version
-        key = (prefix.tobytes(), commands)
-        if key not in self._remembered:
-            log_probs = self.model.score(prefix, self.candidates(commands))
-            reduce = np.mean if self.settings.reduction == "mean" else np.sum
-            scores = np.array([float(reduce(tokens)) for tokens in log_probs], np.float64)
-            if not np.isfinite(scores).all():
-                return None
-            self._remembered[key] = scores
-        return self._remembered[key].copy()
 
     def _prompt(self, moment: PriorInput, room: int, top: int = 0) -> Ids:
         first = max(len(moment.history) - self.settings.history, 0)
@@ -347,6 +382,9 @@ class RankingPrior(LanguagePrior):
             advantage=advantage,
             ranking=close_reply(self.model, self.model.encode(lines)) if best else None,
         )
+
+    def _score_together(self, roots: Iterable[_Root]) -> None:
+        """Score nothing: the list that the model wrote is read instead."""
 
     def _read(
         self, prefix: Ids, commands: tuple[str, ...], reply: Completion | None

@@ -55,14 +55,30 @@ def preset_names(text: str, algorithm: str = "") -> list[str]:
     return [taken[layer] for layer in layers(algorithm) if layer in taken]
 
 
-def merge_presets(names: Collection[str], algorithm: str = "") -> dict[str, Any]:
-    """Return the settings of several presets, later layers over earlier ones."""
+def merge_presets(
+    names: Collection[str], algorithm: str = "", given: Mapping[str, Any] = {}
+) -> dict[str, Any]:
+    """Return the settings of several presets, later layers over earlier ones.
+
+    ``given`` are the user's own settings, to which some presets adapt. They are not merged in.
+    """
     values: dict[str, Any] = dict(_group(algorithm).get("foundation", {}))
     for presets in layers(algorithm).values():
         for name in presets.keys() & set(names):
-            preset = {key: value for key, value in presets[name].items() if key != "match"}
-            values = merge_settings(values, preset)
+            values = merge_settings(values, _adapt_preset(presets[name], given))
     return values
+
+
+def _adapt_preset(preset: Mapping[str, Any], given: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the settings of a preset that suit the ``given`` ones."""
+    places_gpus = "learner_ranks" in given or "engines" in given
+    wants_split = places_gpus or given.get("max_staleness") or not given.get("colocate_all", True)
+    if "split" in preset and wants_split:
+        return dict(preset["split"])
+    left_out = {"match", "split"}
+    if preset.get("lora_rank") and given.get("lora_rank") == 0:
+        left_out.add("learning_rate")  # an adapter's rate is too high for all weights
+    return {key: value for key, value in preset.items() if key not in left_out}
 
 
 def fill_from_presets(
@@ -80,7 +96,7 @@ def fill_from_presets(
     if text is None and os.environ.get("DEBUG_MODE", "").lower() in ("1", "true"):
         text = "debug" if "debug" in layers(algorithm).get("size", {}) else ""
         values = {**values, "preset": text}
-    preset = merge_presets(preset_names(str(text or ""), algorithm), algorithm)
+    preset = merge_presets(preset_names(str(text or ""), algorithm), algorithm, values)
     inner = {key: value for key, value in values.items() if key in sections}
     whole = {key: value for key, value in values.items() if key not in sections}
     return {**merge_settings(preset, inner), **whole}
@@ -114,7 +130,7 @@ def resolve(*given: Mapping[str, Any]) -> dict[str, Any]:
         order = list(layers())
         names.sort(key=lambda name: order.index(_layer_of(name)))
     values["preset"] = ",".join(names)
-    preset = merge_presets(names)
+    preset = merge_presets(names, given=values)
     if values.get("epochs") is not None:
         preset.pop("steps", None)
     return merge_settings(preset, values)

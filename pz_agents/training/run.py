@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents._legacy.checkpoints import settings_path
+from pz_agents._legacy.preset_rates import keep_stored_rate
 from pz_agents._legacy.r3l_defaults import keep_stored_defaults
 from pz_agents.algorithms import load_trainer
 from pz_agents.errors import ModelError, PassTooLargeError, is_out_of_memory
@@ -87,13 +88,33 @@ def train(
         ModelError: the model cannot be trained, memory ran out, or its loss is no longer finite.
         LostError: a learner rank died, again and again; the same call resumes the run.
     """
-    folder = Path(folder)
+    return train_with(settings, Path(folder), resume, on_progress, parts)
+
+
+def train_with(
+    settings: Any,
+    folder: Path,
+    resume: str,
+    on_progress: OnProgress | None,
+    parts: Mapping[str, Any],
+    start: Callable[[Any, contextlib.ExitStack], Mapping[str, Any]] | None = None,
+) -> Path:
+    """Do what ``train`` does, with more parts that are started once the folder is this run's.
+
+    ``start`` gets the settings and a stack that ends with the run, and returns those parts. They
+    may write into the folder, as the processes of a fleet do with their logs.
+    """
     trainer = load_trainer(settings.algorithm)
     checkpoint.check_formats(folder)
     settings = _with_stored_defaults(settings, folder, resume)
     trainer.check_folder(settings, folder, resume, **parts)
     _check_resume(settings, folder, resume)
-    with _alone_in(folder), _explain_memory(trainer, settings):
+    with _alone_in(folder), _explain_memory(trainer, settings), contextlib.ExitStack() as stack:
+        if start is not None:
+            if resume == "never":  # set the old run aside before the new logs are there
+                checkpoint.choose(folder, resume)
+                resume = "auto"
+            parts = {**parts, **start(settings, stack)}
         losses: Counter[int] = Counter()
         while True:
             try:
@@ -119,6 +140,7 @@ def _with_stored_defaults(settings: Any, folder: Path, resume: str) -> Any:
             saved = read_json(path)
             if saved.get("algorithm") != settings.algorithm:
                 break
+            settings = keep_stored_rate(saved, settings)
             options = keep_stored_defaults(saved, settings.options)
             is_same = options == settings.options
             return settings if is_same else settings.model_copy(update={"options": options})

@@ -50,7 +50,7 @@ class TrainedAgent(ActorAgent):
             values = settings.model_dump()
             values["search"]["simulations"] = simulations
             settings = parse_settings(type(settings), {**values, "preset": ""}, "simulations")
-        if settings.device not in device_names():
+        if settings.device not in ("auto", *device_names()):
             settings = settings.model_copy(update={"device": "cpu"})
         self._model, texts = make_world_model(settings)
         load_weights(self._model, policy)

@@ -19,6 +19,13 @@ from pz_envs._formats import NewerFormatError
 from pz_envs.errors import ConfigError, DataError
 
 
+def choose_device(setting: str) -> str:
+    """Return the device that the setting ``device`` stands for on this machine."""
+    if setting != "auto":
+        return setting
+    return "cuda" if torch.cuda.is_available() else "cpu"
+
+
 def make_world_model(settings: UniZeroSettings) -> tuple[WorldModel, Texts]:
     """Return a fresh world model and what numbers the texts that it reads."""
     spec = settings.text_encoder
@@ -27,10 +34,11 @@ def make_world_model(settings: UniZeroSettings) -> tuple[WorldModel, Texts]:
             f"`network.text_width` is {settings.network.text_width}, and there is no "
             "`text_encoder` that gives such vectors. Name one, or leave the width out"
         )
-    encoder = FrozenEncoder(spec, settings.device) if spec else None
+    device = choose_device(settings.device)
+    encoder = FrozenEncoder(spec, device) if spec else None
     width = encoder.width if encoder else 0
     # The first weights are drawn on the CPU, so that they are the same on every device.
-    model = WorldModel(settings.network, width).to(settings.device)
+    model = WorldModel(settings.network, width).to(device)
     return model, Texts(settings.network.buckets, encoder)
 
 

@@ -57,8 +57,9 @@ class UniZeroSettings(RunSettings):
     """A frozen encoder of the Hugging Face kind that reads the states, by folder or hub id; empty:
     hashed n-grams, learned."""
 
-    device: str = "cpu"
-    """Where the world model learns and is searched: `cpu`, `cuda`, or one GPU such as `cuda:1`."""
+    device: str = "auto"
+    """Where the world model learns and is searched: `cpu`, `cuda`, or one GPU such as `cuda:1`.
+    `auto` is `cuda` where there is a GPU, else `cpu`."""
 
     network: NetworkSettings = NetworkSettings()
     """The world model's sizes."""

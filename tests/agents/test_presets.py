@@ -57,7 +57,7 @@ def test_what_is_given_in_code_wins_whole():
 
 def test_a_models_preset_names_what_the_hub_calls_it():
     for name, preset in layers()["model"].items():
-        assert name == "tiny" or is_hub_id(preset["model"])
+        assert name in ("tiny", "mini") or is_hub_id(preset["model"])
 
 
 def test_given_mappings_are_merged_key_by_key():

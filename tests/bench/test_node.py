@@ -53,8 +53,7 @@ def test_all_fifty_cells_fit_eight_gpus_and_none_is_asked_for_twice(plan):
     cells = {cell["id"]: cell for cell in planned["cells"] if not cell["source"]}
     assert len(cells) == 50
     for cell in cells.values():
-        split = {SMALL: ("01", "234567"), LARGE: ("0123", "4567")}[cell["model"]]
-        assert ("".join(cell["ranks"]), "".join(cell["engines"])) == split
+        assert "".join(cell["ranks"]) == "".join(cell["engines"]) == "01234567"
         assert 0 < sum(cell["learner_bytes"].values()) <= USUAL.usable
         assert [len(booking["devices"]) for booking in cell["bookings"]] == [8, 1]
     further = [cell for cell in planned["cells"] if cell["source"]]

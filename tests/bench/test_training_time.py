@@ -28,8 +28,8 @@ def test_a_7b_step_counts_attention_recomputation_the_reference_weights_and_savi
     # 32.9 layers of width 4,211: 14 GFLOP of weights and 2 of attention in each of five passes.
     assert time.learning / STEPS == pytest.approx(EPISODES * TOKENS * 80e9 / (4 * 170e12), rel=0.01)
     assert time.sampling / STEPS == pytest.approx(55 + 184 + 72, rel=0.01)
-    assert (time.moving + time.saving) / STEPS == pytest.approx(100 + 30)
-    assert time.seconds == pytest.approx(time.sampling + time.learning + 130 * STEPS)
+    assert (time.moving + time.saving) / STEPS == pytest.approx(14 / 1.5 + 98 / 20)
+    assert time.seconds == pytest.approx(time.sampling + time.learning + time.moving + time.saving)
 
 
 def test_learning_grows_with_each_pass_over_the_tokens():
@@ -37,6 +37,14 @@ def test_learning_grows_with_each_pass_over_the_tokens():
     assert time_of(gradient_checkpointing=False).learning == pytest.approx(3 * one_pass)
     assert time_of(kl_reward=0.1).learning == pytest.approx(5 * one_pass)
     assert time_of(iterations=2).learning == pytest.approx(8 * one_pass)
+    assert time_of(policy_update_steps=2).learning == pytest.approx(5 * one_pass)
+
+
+def test_moving_weights_costs_what_its_way_takes():
+    assert time_of(replace(NODE, shared=True)).moving / STEPS == pytest.approx(14 / 0.5)
+    assert time_of(weights="files").moving / STEPS == pytest.approx(100)
+    # 111 M parameters in float32, as files.
+    assert time_of(lora_rank=32).moving / STEPS == pytest.approx(0.443 / 0.14, rel=0.01)
 
 
 def test_sampling_is_hidden_only_where_it_overlaps_on_other_gpus():

@@ -1,0 +1,285 @@
+"""What a run does differently on GPUs, tested with faked device counts and a faked vLLM."""
+
+from __future__ import annotations
+
+import importlib.util
+from dataclasses import replace
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+import torch
+
+pytest.importorskip("trl", reason="needs pz-agents[train]")
+
+from transformers import Qwen2Config
+
+from pz_agents.cluster.default_engine import add_default_engine
+from pz_agents.cluster.engine import Engine, engine_model
+from pz_agents.errors import ModelError
+from pz_agents.learner.memory import Machine, plan_memory
+from pz_agents.learner.policy import PolicyUpdater
+from pz_agents.llm_rl.publishing import Publisher, load_published
+from pz_agents.llm_rl.trainer import update_policy
+from pz_agents.models import load_model, parse_name
+from pz_agents.models.adapters import add_adapter, has_adapter, merged_state
+from pz_agents.models.remote import pack_files
+from pz_agents.models.transformers import HOST
+from pz_agents.models.vllm import EngineSettings
+from pz_agents.priorzero.ppo_engines import start_engines
+from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
+from pz_agents.runtime import Resources
+from pz_agents.training import checkpoint
+from pz_agents.training.loading import settings_of
+from pz_agents.training.presets import resolve
+from pz_agents.training.run import _with_stored_defaults, write_settings
+from pz_agents.unizero.policy_files import choose_device
+from pz_agents.unizero.root_prior import PriorInput
+from tests.support.learner_cases import random_rows
+
+ONE_CARD = Machine.parse("1x24")
+
+
+def settings(**given):
+    return settings_of(resolve({"env": "pz/Countdown-v0", **given}), "test")
+
+
+# The old log-probs.
+
+
+def gspo_step(micro, noise, **changes):
+    """Take a step on rows whose log-probs are the learner's plus ``noise``; count its passes."""
+    chosen = settings(algorithm="gspo", model=str(micro), max_tokens_per_microbatch=0, **changes)
+    updater = PolicyUpdater(load_model(str(micro)).network, chosen)
+    rows = random_rows((9, 12, 7, 8))
+    updater.reference = None
+    updater.measure = lambda batch: updater._log_probs(batch)[0]
+    rows = [
+        replace(row, log_probs=(own + noise * row.mask).astype(np.float32))
+        for row, own in zip(rows, updater.per_token(rows), strict=True)
+    ]
+    passes, run = [], updater.run
+    updater.run = lambda *arguments: passes.append(1) or run(*arguments)
+    metrics = update_policy(updater, 1, rows)
+    return metrics["clip_low"] + metrics["clip_high"], metrics, len(passes)
+
+
+@pytest.mark.parametrize("sampler", ["engines", "bfloat16", "integers"])
+def test_gspo_does_not_clip_the_rounding_of_an_inexact_sampler(micro, sampler, monkeypatch):
+    monkeypatch.setattr("pz_agents.learner.devices.bfloat16_is_quick", lambda: True)
+    if sampler == "integers":
+        monkeypatch.setattr("pz_agents.learner.policy.rounding_gap", lambda network: 0.25)
+    changes = {"engines": {"engines": 1}, "bfloat16": {"precision": "bfloat16"}}.get(sampler, {})
+    clipped, metrics, passes = gspo_step(micro, 0.01, **changes)
+    assert (clipped, passes) == (0, 1)
+    assert metrics["engine_gap"] == pytest.approx(0.01, abs=2e-3)
+    assert "correction" not in metrics
+
+
+def test_later_minibatches_get_old_log_probs_from_before_the_first_update(micro):
+    changes = {"engines": 1, "policy_update_steps": 2, "learning_rate": 1e-12}
+    clipped, _, passes = gspo_step(micro, 0.01, **changes)
+    assert (clipped, passes) == (0, 4)
+
+
+@pytest.mark.parametrize("changes", [{}, {"engines": 1, "max_staleness": 1}])
+def test_the_ratio_is_to_a_sampler_that_is_exact_or_has_older_weights(micro, changes):
+    assert gspo_step(micro, 0.01, **changes)[0] > 0
+
+
+# Adapters.
+
+
+@pytest.fixture
+def slightly_trained(micro, monkeypatch):
+    """A network in bfloat16 whose adapter has moved by less than bfloat16 can add."""
+    monkeypatch.setattr(
+        "pz_agents.models.transformers.default_device", lambda: torch.device("cuda")
+    )  # it decides the type alone
+    network = load_model(str(micro), device=HOST).network
+    add_adapter(network, 2, seed=1)
+    with torch.no_grad():
+        for name, weight in network.named_parameters():
+            if "lora_B" in name:
+                weight += 1e-6
+    return network
+
+
+def assert_has_the_adapter(model, network):
+    adapters = [
+        {n: w for n, w in each.named_parameters() if "lora_" in n}
+        for each in (model.network, network)
+    ]
+    torch.testing.assert_close(*adapters, atol=0, rtol=2**-8)
+
+
+def test_an_engine_in_bfloat16_keeps_an_adapter_apart(micro, slightly_trained):
+    start = load_model(str(micro), device=HOST).network.state_dict()
+    merged = merged_state(slightly_trained)
+    unmoved = [float((merged[name] == start[name]).float().mean()) for name in start]
+    assert min(unmoved) > 0.9
+    engine = Engine(str(micro), device=HOST, lora_rank=2)
+    engine.load(pack_files(slightly_trained.save_pretrained), 1)
+    assert_has_the_adapter(engine.model, slightly_trained)
+
+
+def test_an_explorer_in_bfloat16_keeps_an_adapter_apart(micro, slightly_trained, tmp_path):
+    learner = SimpleNamespace(module=slightly_trained, trains_adapter=True, updates=3)
+    Publisher(learner, None, None, tmp_path).publish(1)
+    model = load_model(str(micro), device=HOST)
+    assert load_published(model, 2, checkpoint.newest_weights(tmp_path))
+    assert model.version == 3
+    assert_has_the_adapter(model, slightly_trained)
+
+
+def test_an_engine_in_float32_merges_adapters(micro):
+    assert not has_adapter(Engine(str(micro), lora_rank=2).model.network)
+
+
+@pytest.fixture
+def with_vllm(monkeypatch):
+    find = importlib.util.find_spec
+    monkeypatch.setattr("importlib.util.find_spec", lambda n, *a: n == "vllm" or find(n, *a))
+    monkeypatch.setattr("pz_agents.models.vllm.runs_on_cpu", lambda: False)
+
+
+@pytest.mark.parametrize("source", ["tiny", "tiny?enable_thinking=false"])
+@pytest.mark.parametrize("lora_rank", [24, {"r": 24}])
+def test_vllm_is_started_with_room_for_the_adapter(with_vllm, source, lora_rank):
+    spec = engine_model(settings(engines=1, lora_rank=lora_rank), source, Resources(gpus=1))
+    assert parse_name(spec, EngineSettings) == (source, EngineSettings(required=True, lora_rank=24))
+
+
+@pytest.mark.parametrize("preset", ["gpu-lora", "gpu-8gb", "gpu-16gb"])
+def test_adapter_presets_have_an_adapters_rate_and_old_runs_keep_theirs(preset, tmp_path):
+    chosen = settings(preset=f"qwen2.5-1.5b,{preset}")
+    assert chosen.learning_rate == 1e-4
+    assert settings(preset=f"qwen2.5-1.5b,{preset}", lora_rank=0).learning_rate == 1e-6
+    for began, goes_on in ((1e-6, 1e-6), (1e-4, 1e-4), (3e-5, 1e-4)):
+        write_settings(tmp_path, chosen.model_copy(update={"learning_rate": began}))
+        assert _with_stored_defaults(chosen, tmp_path, "auto").learning_rate == goes_on
+
+
+# Nodes of 8 GPUs.
+
+
+@pytest.mark.parametrize("algorithm", ["grpo-paper", "r3l", "ppo"])
+@pytest.mark.parametrize("size", ["1.5b", "7b"])
+@pytest.mark.parametrize("gigabytes", [40, 80])
+def test_every_gpu_of_a_node_samples_and_learns(gigabytes, size, algorithm):
+    preset = f"study,{algorithm},qwen2.5-{size},8x{gigabytes}gb-{size}"
+    shared, machine = settings(preset=preset, env="pz/ALFWorld-v0"), Machine.parse(f"8x{gigabytes}")
+    plan = plan_memory(shared, machine)
+    assert (plan.gpus, plan.ranks, shared.engines, plan.problems) == (8, 8, 8, ())
+    assert plan.fits_every_row
+    split = settings(preset=preset, env="pz/ALFWorld-v0", colocate_all=False)
+    assert split.identity() == shared.identity()
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [({"max_staleness": 1}, (4, 4)), ({"engines": 2}, (4, 2)), ({"learner_ranks": 2}, (2, 4))],
+)
+def test_a_node_is_split_for_overlap_or_where_numbers_are_given(given, expected):
+    for chosen in (
+        settings(preset="8x80gb-7b", **given),
+        settings_of({"env": "pz/Countdown-v0", "steps": 1, "preset": "8x80gb-7b", **given}, "test"),
+    ):
+        assert (chosen.learner_ranks, chosen.engines) == expected
+        assert (chosen.colocate_all, chosen.engine_share) == (False, 0.85)
+
+
+def test_the_plan_counts_the_attention_matrix_of_float32():
+    def activations(tokens, precision):
+        given = {"precision": precision, "max_turns": 1, "max_tokens_per_microbatch": tokens}
+        chosen = settings(preset="qwen2.5-1.5b", **given)
+        return plan_memory(chosen, Machine.parse("1x800")).learner["activations"]
+
+    matrices = 3 * 12 * 16384**2 * 4
+    assert matrices < activations(16384, "float32") < 1.5 * matrices
+    assert activations(16384, "bfloat16") < matrices / 4
+
+
+# One card.
+
+
+@pytest.fixture
+def half_a_billion(tmp_path):
+    sizes = {"hidden_size": 896, "intermediate_size": 4864, "num_hidden_layers": 24}
+    heads = {"num_attention_heads": 14, "num_key_value_heads": 2}
+    Qwen2Config(**sizes, **heads, tie_word_embeddings=True).save_pretrained(tmp_path)
+    return str(tmp_path)
+
+
+def test_one_card_gets_a_vllm_engine_beside_its_learner(with_vllm, half_a_billion):
+    chosen = settings(model=half_a_billion)
+    placed = add_default_engine(chosen, ONE_CARD)
+    assert (placed.engines, placed.colocate_all) == (1, True)
+    assert placed.identity() == chosen.identity()
+    guided = settings(algorithm="priorzero-ppo", steps=1, language={"model": half_a_billion})
+    assert add_default_engine(guided, Machine.parse("1x80")).engines == 1
+
+
+@pytest.mark.parametrize(
+    "given",
+    [{"engines": 0}, {"workers": 2}, {"learner_ranks": 2}, {"choose": True}, {"algorithm": "sft"}],
+)
+def test_settings_that_vllm_does_not_suit_get_no_engine(with_vllm, half_a_billion, given):
+    assert add_default_engine(settings(model=half_a_billion, **given), ONE_CARD).engines == 0
+
+
+def test_there_is_no_engine_without_a_gpu_room_or_a_model_worth_it(
+    with_vllm, half_a_billion, micro
+):
+    for machine in (Machine(), Machine.parse("1x4")):
+        assert add_default_engine(settings(model=half_a_billion), machine).engines == 0
+    assert add_default_engine(settings(model=str(micro)), ONE_CARD).engines == 0
+
+
+def test_there_is_no_engine_without_vllm_for_gpus(with_vllm, half_a_billion, monkeypatch):
+    monkeypatch.setattr("pz_agents.models.vllm.runs_on_cpu", lambda: True)
+    assert add_default_engine(settings(model=half_a_billion), ONE_CARD).engines == 0
+
+
+def test_the_world_model_takes_a_gpu_where_there_is_one(monkeypatch):
+    device = settings(algorithm="unizero", steps=1).device
+    for has_gpu, expected in ((False, "cpu"), (True, "cuda")):
+        monkeypatch.setattr("torch.cuda.is_available", lambda has_gpu=has_gpu: has_gpu)
+        assert (choose_device(device), choose_device("cpu")) == (expected, "cpu")
+
+
+@pytest.mark.parametrize("shares", [False, True])
+def test_priorzero_ppo_waits_for_an_engine_that_shares_its_gpu(shares):
+    awaited = []
+    runtime = SimpleNamespace(
+        spawn=lambda factory, count, *_, **__: ["engine"] * count,
+        busy=lambda handle, seconds: SimpleNamespace(result=lambda: awaited.append(handle)),
+    )
+    chosen = settings(algorithm="priorzero-ppo", preset="debug", engines=1, colocate_all=shares)
+    start_engines(chosen, "tiny", runtime, Resources())
+    assert awaited == ["engine"] * shares
+
+
+@pytest.mark.parametrize("kind", ["score", "reason"])
+@pytest.mark.parametrize("fails", [False, True])
+def test_roots_are_scored_in_one_batch_where_the_model_can(micro, kind, fails):
+    model, batches, singles = load_model(str(micro)), [], []
+    options = LanguageSettings(kind=kind, max_new_tokens=4)
+    roots = [
+        PriorInput(text, "Play.", ("go", "wait")) for text in ("A hall.", "A cave.", "A hall.")
+    ]
+    expected = LanguagePrior(model, options).score_actions(roots)
+    score = model.score
+
+    def score_batch(requests):
+        batches.append(len(requests))
+        if fails:
+            raise ModelError("one prefix is too long")
+        return [score(*request) for request in requests]
+
+    model.score_batch = score_batch
+    model.score = lambda *request: singles.append(1) or score(*request)
+    scored = LanguagePrior(model, options).score_actions(roots)
+    assert (batches, len(singles)) == ([2], 2 * fails)
+    for one, other in zip(scored, expected, strict=True):
+        assert one.scores.tolist() == other.scores.tolist()
