@@ -8,13 +8,16 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any
 
+from pz_agents.cluster.weights import Layout, layout_of
 from pz_agents.errors import EngineMissing
 from pz_agents.models.remote import ModelHost
 from pz_agents.runtime import Resources
-from pz_agents.training.settings import FleetSettings
+from pz_agents.training.settings import FleetSettings, adapter_rank
 from pz_envs.errors import InfraError
 
 if TYPE_CHECKING:
+    from torch import Tensor
+
     from pz_agents.cluster.process_group import Group
 
 
@@ -39,7 +42,10 @@ def engine_model(settings: FleetSettings, source: str, resources: Resources) -> 
     else:
         where = f"{settings.engine_share:g} of a GPU's memory each" if has_gpu else "on the CPU"
         _logger.warning("engines (%d) sample with vLLM, %s", settings.engines, where)
-        return f"vllm:{source}?required=true&memory={settings.engine_share}"
+        separator = "&" if "?" in source else "?"  # arguments of the chat template come first
+        spec = f"vllm:{source}{separator}required=true&memory={settings.engine_share}"
+        rank = adapter_rank(getattr(settings, "lora_rank", 0))
+        return f"{spec}&lora_rank={rank}" if rank else spec
     if settings.vllm_required:
         raise EngineMissing(f"`vllm_required` is set, but {reason}")
     _logger.warning("engines (%d) sample with transformers: %s", settings.engines, reason)
@@ -55,9 +61,18 @@ def own_device() -> str:
 
 
 class Engine(ModelHost):
-    """What runs in an engine: a ``ModelHost`` that can also get weights through a group."""
+    """What runs in an engine: a ``ModelHost`` that can also get weights through a group.
 
-    _group: Group | None = None
+    ``lora_rank`` is the run's setting; the other arguments are those of ``ModelHost``.
+    """
+
+    def __init__(self, *arguments: Any, lora_rank: Any = 0, **options: Any) -> None:
+        from pz_agents.models.adapters import keep_adapter_apart
+
+        super().__init__(*arguments, **options)
+        keep_adapter_apart(self.model, lora_rank)
+        self._group: Group | None = None
+        self._received: dict[str, Tensor] = {}
 
     def device(self) -> str:
         """Return which device the model is on."""
@@ -67,12 +82,11 @@ class Engine(ModelHost):
         """Join a ``Group`` in which rank 0 sends weights."""
         from pz_agents.cluster.process_group import Group
 
+        self._leave_group()
         self._group = Group(*arguments)
 
-    def receive(self, kinds: list[tuple[str, str, list[int]]], version: int) -> int:
+    def receive(self, layout: Layout, version: int) -> int:
         """Take up the weights that rank 0 sends, all at once when they are here.
-
-        ``kinds`` are each tensor's name, type and shape.
 
         Raises:
             InfraError: they did not arrive whole; the engine has what it had.
@@ -81,16 +95,22 @@ class Engine(ModelHost):
 
         if self._group is None:
             raise InfraError("this engine has joined no group to get weights through")
-        empty = [
-            torch.empty(shape, dtype=getattr(torch, dtype), device="meta")
-            for _, dtype, shape in kinds
-        ]
         try:
-            tensors = self._group.receive(empty)
+            # The buffers are kept: touching new memory takes longer than the copy.
+            if layout_of(self._received) != [tuple(entry) for entry in layout]:
+                self._received = {
+                    name: torch.empty(shape, dtype=getattr(torch, dtype))
+                    for name, dtype, shape in layout
+                }
+            self._group.receive_into(self._received.values())
         except RuntimeError as error:
-            self._group = None
+            self._leave_group()
             raise InfraError(f"weights {version} did not arrive whole: {error}") from error
-        state = {name: tensor for (name, *_), tensor in zip(kinds, tensors, strict=True)}
         with self.new_weights(version):
-            self.model.load_state(state)
+            self.model.load_state(self._received)
         return version
+
+    def _leave_group(self) -> None:
+        if self._group is not None:
+            self._group.close(abort=True)
+            self._group = None

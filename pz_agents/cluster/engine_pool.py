@@ -1,8 +1,8 @@
 """Starts a run's engines, sends them weights, and replaces those that die or hang.
 
-Weights go as files, or through a process group whose rank 0 is the run's process. A group that
-broke or lost an engine is aborted, and the next weights open a new one. An engine that shares its
-GPU with a learner sleeps from the end of a batch until its next weights.
+Weights go as files, or by broadcast from a ``Sender``. A process group that broke or lost an engine
+is aborted, and the next weights open a new one. An engine that shares its GPU with a learner sleeps
+from the end of a batch until its next weights.
 """
 
 from __future__ import annotations
@@ -10,24 +10,19 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from pz_agents.cluster.engine import engine_model, own_device
+from pz_agents.cluster.engine import engine_model
 from pz_agents.cluster.placement import resources_of
-from pz_agents.cluster.weights import Weights
+from pz_agents.cluster.weights import Sender, Weights
 from pz_agents.models import starting_model
+from pz_agents.models.remote import MAX_CALLS
 from pz_agents.runtime import Call, Handle, LostError, Runtime
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import InfraError, PzError
-
-if TYPE_CHECKING:
-    from torch import Tensor
-
-    from pz_agents.cluster.process_group import Group
-
 
 ENGINE = "pz_agents.cluster.engine:Engine"
 
@@ -70,8 +65,8 @@ class Engines:
 
     def __init__(self, settings: TrainSettings, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._uses_group = settings.weights == "group" and settings.engines > 0
-        self._group: Group | None = None
+        self.take_broadcasts = settings.weights == "group" and settings.engines > 0
+        self._sender: Sender | None = None  # the one whose groups the engines are in
         self._weights: Weights | None = None
         self.replaced = 0
         self.take_turns = settings.colocate_all and not settings.batches_ahead
@@ -82,9 +77,14 @@ class Engines:
             ENGINE,
             settings.engines,
             resources,
-            {"model": model, "threads": settings.threads, "sleeps": self.take_turns},
-            # Every worker, new weights, and some that did not arrive.
-            concurrency=max(settings.workers, 1) + 2,
+            {
+                "model": model,
+                "threads": settings.threads,
+                "sleeps": self.take_turns,
+                "lora_rank": settings.model_dump(mode="json")["lora_rank"],
+            },
+            # The turns of all workers, new weights, and some that did not arrive.
+            concurrency=MAX_CALLS + max(settings.workers, 1) + 2,
         )
         self._members = [_Member(handle) for handle in spawned]
 
@@ -93,14 +93,14 @@ class Engines:
         """Return the engines' handles; a replacement keeps its predecessor's."""
         return [member.handle for member in self._members]
 
-    def publish(self, weights: Weights, state: Callable[[], Mapping[str, Tensor]] | None) -> None:
+    def publish(self, weights: Weights, sender: Sender | None) -> None:
         """Begin to bring new weights to all engines; see ``Fleet.publish``."""
         if self.take_turns:
             import torch
 
             torch.cuda.empty_cache()  # an engine wakes into what the learner no longer uses
-        if self._uses_group and state is not None:
-            self._send(weights, state())
+        if self.take_broadcasts and sender is not None:
+            self._send(weights, sender)
         else:
             weights.pack(self._runtime)
         self._weights = weights
@@ -134,9 +134,9 @@ class Engines:
 
     def leave_group(self) -> None:
         """Abort the process group after a member died."""
-        if self._group is not None:
-            self._group.close(abort=True)
-            self._group = None
+        if self._sender is not None:
+            self._sender.leave()
+            self._sender = None
 
     def _check(self, member: _Member, call: Call) -> None:
         """Hear how a call went, and replace an engine that is lost or hung."""
@@ -176,18 +176,14 @@ class Engines:
             self.poll()
             time.sleep(POLL_SECONDS)
 
-    def _send(self, weights: Weights, state: Mapping[str, Tensor]) -> None:
-        """Send weights to all engines through the group; if that fails, they get files later."""
+    def _send(self, weights: Weights, sender: Sender) -> None:
+        """Broadcast weights to all engines; if that fails, they get files later."""
         self._settle()
-        kinds = [
-            [name, str(tensor.dtype).removeprefix("torch."), list(tensor.shape)]
-            for name, tensor in state.items()
-        ]
         try:
-            if self._group is None:
-                self._group = self._join()
-            self._call_all("receive", [[kinds, weights.version]] * len(self._members))
-            self._group.send(list(state.values()))
+            if self._sender is not sender:
+                self._join(sender)
+            self._call_all("receive", [[sender.layout(), weights.version]] * len(self._members))
+            sender.send(self._watch)
             for member in self._members:
                 member.sent, member.by_group = weights, True
             return
@@ -202,17 +198,16 @@ class Engines:
             "the engines did not get weights through a group: %s; they get files", reason
         )
 
-    def _join(self) -> Group:
-        """Make a group with all engines; this process sends by its GPU, wherever weights lie."""
-        from pz_agents.cluster.process_group import open_group
-
+    def _join(self, sender: Sender) -> None:
+        """Put all engines into the process groups of ``sender``."""
+        self.leave_group()
         self._call_all("device", [[]] * len(self._members))
-        devices = [own_device(), *map(self._answer, self._members)]
+        devices = [self._answer(member) for member in self._members]
+        self._sender = sender
         invite = partial(self._call_all, "join")
-        group = open_group(devices, self._runtime.host(), _CALL_SECONDS, invite, self._watch)
+        sender.join(devices, self._runtime.host(), _CALL_SECONDS, invite, self._watch)
         for member in self._members:
             self._answer(member)
-        return group
 
     def _call(self, member: _Member, method: str, *arguments: Any) -> Call:
         return self._runtime.call(member.handle, method, *arguments, timeout=_CALL_SECONDS)

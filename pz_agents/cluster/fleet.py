@@ -8,28 +8,25 @@ matrix products. The fleet has no thread of its own: it is polled while the call
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pz_agents.cluster.engine_pool import CHECK_SECONDS, POLL_SECONDS, Engines
 from pz_agents.cluster.placement import reserve_resources, resources_of, worker_count
-from pz_agents.cluster.weights import Weights
+from pz_agents.cluster.weights import Sender, Weights
 from pz_agents.cluster.worker import WorkerKind
 from pz_agents.rollout.store import decode
 from pz_agents.runtime import Call, Handle, LostError, Runtime
 from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Trajectory
 from pz_envs.errors import InfraError
-
-if TYPE_CHECKING:
-    from torch import Tensor
-
 
 WORKER = "pz_agents.llm_rl.worker:RolloutWorker"
 
@@ -120,6 +117,11 @@ class Fleet:
         return self._restarts + self._engines.replaced
 
     @property
+    def takes_broadcasts(self) -> bool:
+        """Return whether there are engines that get their weights by broadcast."""
+        return self._engines.take_broadcasts
+
+    @property
     def running(self) -> int:
         """Return how many groups were asked for and not handed back yet."""
         under_way = [worker.share for worker in self._workers if worker.share]
@@ -130,7 +132,7 @@ class Fleet:
         save: Callable[[Path], None],
         version: int,
         step: int,
-        state: Callable[[], Mapping[str, Tensor]] | None = None,
+        sender: Sender | None = None,
     ) -> None:
         """Let what is begun from now on be played with new weights.
 
@@ -142,14 +144,14 @@ class Fleet:
             save: see ``Weights``, as for ``version`` and ``step``.
             version: of the weights.
             step: steps done by them.
-            state: returns their ``state_dict``, any adapter added; to go through a group.
+            sender: broadcasts them to the engines; None: they get files.
         """
         weights = Weights(save, version, step)
         if self._weights is not None and self._weights.version == version:
             weights.files = self._weights.files
         self._failure = None
         try:
-            self._engines.publish(weights, state)
+            self._engines.publish(weights, sender)
             self._weights = weights
         except InfraError as error:
             self._failure = error
@@ -195,6 +197,13 @@ class Fleet:
         """
         done, self._played = self._played, []
         return done or self._wait(seconds)
+
+    def wait_for_workers(self) -> None:
+        """Wait until every worker has started, or has died; ``finished`` replaces the dead."""
+        seconds = self._settings.worker_seconds
+        for call in [self.runtime.busy(worker.handle, seconds) for worker in self._workers]:
+            with contextlib.suppress(LostError):
+                call.result()
 
     def make_room(self) -> None:
         """Let engines that take turns with the learner sleep until the next ``publish``."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 
 from torch import Tensor
 
@@ -10,7 +10,7 @@ PACKET = 1 << 26
 """Most bytes of tensors that travel together, unless one tensor has more."""
 
 
-def packets(tensors: Sequence[Tensor]) -> Iterator[list[Tensor]]:
+def packets(tensors: Iterable[Tensor]) -> Iterator[list[Tensor]]:
     """Yield the tensors in order, as many at once as travel together."""
     packet: list[Tensor] = []
     for tensor in tensors:

@@ -6,11 +6,15 @@ for processes that share a GPU, and NCCL when each process has a GPU of its own.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
+import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future, wait
 from datetime import timedelta
+from functools import partial
 from typing import Any, Literal
 
 import torch
@@ -33,6 +37,9 @@ _WORK_SECONDS = 0.0003
 
 _WATCH_SECONDS = 0.05
 
+_CANCELLED = "cancelled"
+"""The key in a group's store that tells its members to stop waiting."""
+
 
 class Group:
     """A rank's side of the group.
@@ -40,8 +47,8 @@ class Group:
     Args:
         rank: of this process, from 0.
         size: how many there are.
-        host: where rank 0 is reached.
-        meeting: the port that rank 0 listens on; rank 0 itself gives the socket.
+        host: where the group's store is reached.
+        meeting: the store's port; the process that hosts the store gives a listening socket.
         backend: what carries the tensors.
         seconds: after which an operation that has not ended has failed.
         watch: called now and then while this rank waits, with None, and with the error when an
@@ -61,24 +68,27 @@ class Group:
         seconds: float,
         watch: Callable[[RuntimeError | None], None] = lambda _: None,
     ) -> None:
-        self._watch, self._backend = watch, backend
-        self._device = torch.device("cuda" if backend == "nccl" else "cpu")
+        self._watch, self._backend, self._seconds = watch, backend, seconds
+        self._device = torch.device("cpu")
+        if backend == "nccl":
+            self._device = torch.device("cuda", torch.cuda.current_device())
         self._store = open_store(host, meeting)
         port = self._store.port
-        try:
-            self._group: Any = _process_group(self._store, rank, size, host, port, backend, seconds)
-        except RuntimeError as error:
-            watch(error)
-            raise
+        # A connection of its own: the first is busy while the group connects.
+        self._signals = open_store(host, port)
+        self._is_connected = False
+        self._group: Any = self._call_watched(
+            partial(_process_group, self._store, rank, size, host, port, backend, seconds)
+        )
 
     @torch.no_grad()
-    def send(self, tensors: Sequence[Tensor]) -> None:
+    def send(self, tensors: Iterable[Tensor]) -> None:
         """Send rank 0's tensors, to the bit, to the others, who call ``receive`` meanwhile.
 
-        They may lie in the host's memory: one packet at a time is on the group's device.
+        They are taken one by one, and may lie in the host's memory: only one packet at a time is on
+        the group's device.
         """
-        flat = [tensor.detach().contiguous().view(-1).view(torch.uint8) for tensor in tensors]
-        for part in packets([piece for data in flat for piece in torch.split(data, PACKET)]):
+        for part in packets(_pieces(tensor.detach().contiguous() for tensor in tensors)):
             self._send(torch.cat([piece.to(self._device) for piece in part]))
 
     def receive(self, kinds: Sequence[Tensor]) -> list[Tensor]:
@@ -88,14 +98,17 @@ class Group:
             kinds: tensors of the same types and shapes, which may hold nothing (``meta``).
         """
         tensors = [torch.empty(kind.shape, dtype=kind.dtype, device="cpu") for kind in kinds]
-        flat = [tensor.view(-1).view(torch.uint8) for tensor in tensors]
-        for part in packets([piece for data in flat for piece in torch.split(data, PACKET)]):
+        self.receive_into(tensors)
+        return tensors
+
+    def receive_into(self, tensors: Iterable[Tensor]) -> None:
+        """Overwrite contiguous ``tensors`` with what rank 0 sends."""
+        for part in packets(_pieces(tensors)):
             sizes = [len(piece) for piece in part]
             packet = torch.empty(sum(sizes), dtype=torch.uint8, device=self._device)
             self._send(packet)
             for piece, arrived in zip(part, torch.split(packet, sizes), strict=True):
                 piece.copy_(arrived)
-        return tensors
 
     def close(self, *, abort: bool = False) -> None:
         """Close the process group.
@@ -105,27 +118,70 @@ class Group:
         """
         if abort and self._backend == "nccl":
             self._group.abort()
-        self._group = self._store = None
+        self._group = self._store = self._signals = None
 
-    def _send(self, tensor: Tensor) -> None:
-        """Put rank 0's values into ``tensor``."""
-        whole = tensor.contiguous()
-        self._wait(self._group.broadcast([whole], dist.BroadcastOptions()))
-        if whole is not tensor:
-            tensor.copy_(whole)
-
-    def _wait(self, work: Any) -> None:
+    def _send(self, packet: Tensor) -> None:
+        """Put rank 0's values into ``packet``."""
+        if self._is_connected:
+            work = self._group.broadcast([packet], dist.BroadcastOptions())
+        else:  # NCCL connects in its first operation, and blocks until all members have come
+            work = self._call_watched(
+                lambda: self._group.broadcast([packet], dist.BroadcastOptions())
+            )
+            self._is_connected = True
         looked = time.monotonic()
         while not work.is_completed():
             time.sleep(_WORK_SECONDS)
             if time.monotonic() - looked > _WATCH_SECONDS:
-                self._watch(None)
+                self._check_members()
                 looked = time.monotonic()
         try:
             work.wait()
         except RuntimeError as error:
             self._watch(error)
             raise
+
+    def _call_watched(self, blocking: Callable[[], Any]) -> Any:
+        """Return ``blocking()``. It runs in a thread, so that a member's death ends the wait."""
+        future: Future[Any] = Future()
+
+        def call() -> None:
+            try:
+                future.set_result(blocking())
+            except Exception as error:  # the waiting thread raises it
+                future.set_exception(error)
+
+        threading.Thread(target=call, name="pz-group", daemon=True).start()
+        deadline = time.monotonic() + self._seconds
+        while not wait([future], _WATCH_SECONDS).done:
+            self._check_members()
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"the group did not connect within {self._seconds:g} s")
+        try:
+            return future.result()
+        except RuntimeError as error:
+            self._watch(error)
+            raise
+
+    def _check_members(self) -> None:
+        """Raise if another member is known to have failed."""
+        self._watch(None)
+        is_cancelled = False
+        with contextlib.suppress(RuntimeError):  # a sender that has finished may close the store
+            is_cancelled = self._signals.check([_CANCELLED])
+        if is_cancelled:
+            raise RuntimeError("the group was cancelled, because one of its members failed")
+
+
+def cancel_group(store: Any) -> None:
+    """Make the members of the group that met at ``store`` stop waiting, and fail."""
+    store.set(_CANCELLED, "")
+
+
+def _pieces(tensors: Iterable[Tensor]) -> Iterator[Tensor]:
+    """Yield the bytes of contiguous tensors, in views that are no larger than a packet."""
+    for tensor in tensors:
+        yield from torch.split(tensor.view(-1).view(torch.uint8), PACKET)
 
 
 def open_group(

@@ -1,14 +1,55 @@
-"""One version of the weights, on its way to workers and engines."""
+"""One version of the weights on its way to workers and engines, and what broadcasts it."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pz_agents.models.remote import pack_files
 from pz_agents.runtime import Runtime
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+Layout = Sequence[tuple[str, str, list[int]]]
+"""The name, type and shape of each tensor of a ``state_dict``, in order."""
+
+Invite = Callable[[list[list[Any]]], None]
+"""Tells the engines to join a group; it is given the arguments of each one's ``Group``."""
+
+Watch = Callable[[RuntimeError | None], None]
+"""Raises the error of an engine that has failed; see ``Group``."""
+
+
+class Sender(Protocol):
+    """Broadcasts a network's weights to the engines, from this process or from learner ranks.
+
+    ``join`` and ``send`` raise ``RuntimeError`` or a ``PzError`` when the group has failed.
+    """
+
+    def layout(self) -> Layout:
+        """Return what ``send`` will send."""
+
+    def join(
+        self, devices: Sequence[str], host: str, seconds: float, invite: Invite, watch: Watch
+    ) -> None:
+        """Make the process groups with engines on ``devices``; they meet at ``host``."""
+
+    def send(self, watch: Watch) -> None:
+        """Broadcast the current weights; the engines are in ``receive`` meanwhile."""
+
+    def leave(self) -> None:
+        """Abort the process groups."""
+
+
+def layout_of(state: Mapping[str, Tensor]) -> Layout:
+    """Return the name, type and shape of each tensor."""
+    return [
+        (name, str(tensor.dtype).removeprefix("torch."), list(tensor.shape))
+        for name, tensor in state.items()
+    ]
 
 
 @dataclass(slots=True, eq=False)

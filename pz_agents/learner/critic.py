@@ -103,9 +103,9 @@ class Critic(RowUpdater):
         module = value_network(policy.network, options.critic_model)
         if not settings.sharded:
             module.to(policy.network.device)
-        self._origin = policy.origin
+        self.origin = policy.origin
         if options.critic_model:
-            self._origin = Origin(classifier_folder(options.critic_model, "critic_model"))
+            self.origin = Origin(classifier_folder(options.critic_model, "critic_model"))
         super().__init__(module, settings.model_copy(update=changes), shards)
 
     def judge(
@@ -169,7 +169,10 @@ class Critic(RowUpdater):
 
     def save(self, folder: Path) -> None:
         """Write ``critic/``, whole weights that transformers loads, and its optimizer's state."""
-        self.fetch_weights()
+        self.save_model(folder / "critic", self._save_network)
+        write_tensors(folder / "optimizer" / "critic.pt", self.checkpoint(folder))
+
+    def _save_network(self, folder: Path) -> None:
         weights = dict(self.module.state_dict())
         if self.settings.lora_rank:
             body = merged_state(self.module.base_model)
@@ -177,8 +180,7 @@ class Critic(RowUpdater):
             weights = {f"{prefix}.{name}": tensor for name, tensor in body.items()}
             weights["score.weight"] = self.module.score.weight
         with without_progress_bars():
-            self._origin.save(self.module, folder / "critic", weights)
-        write_tensors(folder / "optimizer" / "critic.pt", self.checkpoint(folder))
+            self.origin.save(self.module, folder, weights)
 
     def load(self, folder: Path, state: Mapping[str, Any]) -> None:
         """Go on from what ``save`` wrote into ``folder`` and from ``state()``."""

@@ -24,8 +24,9 @@ from typing import Any
 from pz_agents.algorithms import load_algorithm
 from pz_agents.errors import WrongModelError
 from pz_agents.models import model_folder
+from pz_agents.runtime._gpus import gpu_memory
 from pz_agents.training.presets import layers, merge_presets
-from pz_agents.training.settings import TrainSettings, algorithm_options, count_ranks
+from pz_agents.training.settings import TrainSettings, adapter_rank, algorithm_options, count_ranks
 from pz_envs.errors import ConfigError
 
 USABLE = 0.9
@@ -66,6 +67,7 @@ class Shape:
     width: of the hidden states. inner: of the feed-forward layers. queries, keys: the widths of all
     query heads and of all key heads. context: most tokens of a row. tied: the head's weights are
     the embeddings. counted: the parameters in its files; 0: they follow from the sizes.
+    heads: the number of query heads; 0: not known.
     """
 
     layers: int
@@ -77,6 +79,7 @@ class Shape:
     context: int
     tied: bool
     counted: int = 0
+    heads: int = 0
 
     @property
     def embedding(self) -> int:
@@ -108,10 +111,10 @@ class Shape:
 
 
 SHAPES: Mapping[str, Shape] = {
-    "qwen2.5-0.5b": Shape(24, 896, 4864, 896, 128, 151_936, 32_768, tied=True),
-    "qwen2.5-1.5b": Shape(28, 1536, 8960, 1536, 256, 151_936, 32_768, tied=True),
-    "qwen2.5-3b": Shape(36, 2048, 11_008, 2048, 256, 151_936, 32_768, tied=True),
-    "qwen2.5-7b": Shape(28, 3584, 18_944, 3584, 512, 152_064, 32_768, tied=False),
+    "qwen2.5-0.5b": Shape(24, 896, 4864, 896, 128, 151_936, 32_768, tied=True, heads=14),
+    "qwen2.5-1.5b": Shape(28, 1536, 8960, 1536, 256, 151_936, 32_768, tied=True, heads=12),
+    "qwen2.5-3b": Shape(36, 2048, 11_008, 2048, 256, 151_936, 32_768, tied=True, heads=16),
+    "qwen2.5-7b": Shape(28, 3584, 18_944, 3584, 512, 152_064, 32_768, tied=False, heads=28),
 }
 """Models that can be planned before they are downloaded, by how their names begin."""
 
@@ -166,6 +169,7 @@ def _read_shape(folder: Path) -> Shape:
         context=int(config.get("max_position_embeddings") or _MOST_TOKENS),
         tied=bool(config.get("tie_word_embeddings", True)),
         counted=counted,
+        heads=heads,
     )
 
 
@@ -180,12 +184,9 @@ class Machine:
     @classmethod
     def here(cls) -> Machine:
         """Return this machine, with the GPUs that this process sees; the smallest one counts."""
-        import torch
-
-        count = torch.cuda.device_count() if torch.cuda.is_available() else 0
-        sizes = [torch.cuda.get_device_properties(gpu).total_memory for gpu in range(count)]
+        sizes = gpu_memory()
         host = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-        return cls(count, min(sizes, default=0), host)
+        return cls(len(sizes), min(sizes, default=0), host)
 
     @classmethod
     def parse(cls, text: str) -> Machine:
@@ -229,8 +230,7 @@ class _Run:
         # Bytes of a number in a model as it is loaded, and in a matrix product.
         self.loaded = 2 if gpu else 4
         self.product = {"auto": self.loaded, "bfloat16": 2, "float32": 4}[settings.precision]
-        rank = settings.lora_rank
-        self.lora = rank if isinstance(rank, int) else int(rank.get("r", 8))
+        self.lora = adapter_rank(settings.lora_rank)
         self.networks = [shape]
         if load_algorithm(settings.algorithm).critic:
             body = shape_of(getattr(options, "critic_model", "") or settings.model)
@@ -284,10 +284,13 @@ class _Run:
             * (26 if casts else 8 + 4 * size if full else 12 if sharded else 20)
         )
         layer = norms + 4 * inner + 2 * size * tokens * (shape.queries + shape.keys)
+        scores = self._attention_scores(tokens)
+        layer += scores
         kept = shape.layers * (state if self.recomputes else layer)
         in_head = kept + 4 * state
         logits = 14 * min(tokens * shape.vocabulary, LOGITS)
         in_layer = kept + layer * self.recomputes + (2 if full or sharded else 4) * inner + state
+        in_layer += 2 * scores  # their gradient, before and after the softmax
         head = size * shape.embedding * full
         if not sharded:
             copies = 2 * casts * (shape.embedding + shape.layers * shape.layer)
@@ -308,6 +311,15 @@ class _Run:
             (2 * size * shape.root, kept),
             (reduced * shape.root * full, 0),
         ]
+
+    def _attention_scores(self, tokens: int) -> int:
+        """Return the bytes of one layer's attention matrix, where a kernel writes it out.
+
+        On a GPU only torch's plain kernel takes grouped queries in float32.
+        """
+        shape = self.shape
+        is_plain = self.machine.gpus > 0 and self.product == 4 and shape.keys < shape.queries
+        return is_plain * 4 * shape.heads * tokens * min(tokens, shape.context)
 
     def sampler(self, cached: int, read: int) -> dict[str, int]:
         """Return what a model holds that keeps ``cached`` tokens and reads ``read`` in one pass."""
@@ -340,13 +352,15 @@ class _Run:
         """Return the bytes of all processes' tensors in the host's memory."""
         settings, model = self.settings, self.loaded * self.shape.parameters
         critic = self.loaded * self.parameters - model
-        # The run's own copy, and the weights on their way into each engine.
-        copies = (model + critic) * settings.sharded + model * settings.engines
+        # The run's own copy, each engine's buffer for new weights, and its weights while it sleeps.
+        sleeps = settings.colocate_all and not settings.batches_ahead and self.machine.gpus > 0
+        copies = (model + critic) * settings.sharded + model * settings.engines * (1 + sleeps)
         if not self.machine.gpus:
             return copies + self.ranks * sum(self.rank(tokens).values())
         # Every rank makes a whole reference and a whole critic before it keeps its shards.
         loading = self.ranks * (model * self.reference + critic) * settings.sharded
-        return copies + max(loading, sum(self.state().values()) * self.offload)
+        saving = model * (settings.sharded and not self.lora)  # the first rank gathers the policy
+        return copies + max(loading, sum(self.state().values()) * self.offload + saving)
 
     def problems(self) -> Iterator[str]:
         """Yield why the run cannot start."""
@@ -551,7 +565,9 @@ def _placements(settings: TrainSettings, machine: Machine) -> list[dict[str, Any
         engines = ranks if settings.colocate_all else min(settings.engines, machine.gpus - ranks)
         wanted = {"learner_ranks": ranks, "engines": engines}
         changes.append({key: value for key, value in wanted.items() if value != now[key]})
-    return [change for change in changes if change]
+    # Named again, because a preset for 8 GPUs stops sharing them once it is given numbers.
+    shared = {**now, "colocate_all": True} if settings.colocate_all else {}
+    return [shared | change for change in changes if change]
 
 
 def _savings(settings: TrainSettings, machine: Machine) -> list[dict[str, Any]]:

@@ -77,7 +77,7 @@ class StepRows(Step):
 
     groups: the number of each row's group.
     targets: [N, L] what a critic learns, by name.
-    old: [N, L] the learner's log-probs before its first update, where a correction needs them.
+    old: [N, L] the learner's log-probs before its first update; None: the sampler's are used.
     reference: [N, L] the reference's, where there is one.
     """
 
@@ -213,7 +213,8 @@ def log_probs_of(
             read = packed_states if packed else states_at
             states = read(module, batch.predicting, input_ids=batch.ids)
             again = partial(checkpoint, of_chunk, use_reentrant=False)
-            parts = [each.split(size) for each in (states, ids, batch.allowed) if each is not None]
+            whole = (states, ids, batch.allowed)
+            parts = [torch.split(each, size) for each in whole if each is not None]
             chunks = [*map(again if len(ids) > size else of_chunk, *parts)]
         chosen, entropy = map(torch.cat, zip(*chunks, strict=True))
     return at_mask(chosen, batch.mask), entropy
@@ -423,22 +424,31 @@ class PolicyUpdater(RowUpdater):
         reference: torch.nn.Module | None = None,
         shards: Shards | None = None,
     ) -> None:
-        self._entropy_gradient = self._warned_of_gap = False
+        self._entropy_gradient = self._warned_of_gap = is_imitation = False
         if loss is None:
             options = algorithm_options(settings)
             loss = partial(load_algorithm(settings.algorithm).loss, options=options)
             self._entropy_gradient = bool(getattr(options, "entropy_coef", 0.0))
-            self._warned_of_gap = imitates(settings.algorithm)  # nobody sampled: any gap is right
+            is_imitation = imitates(settings.algorithm)
+            self._warned_of_gap = is_imitation  # nobody sampled: any gap is right
             if getattr(options, "beta", 0.0) or settings.kl_reward:
                 reference = reference_of(module, bool(settings.lora_rank), settings, shards)
         # Whatever is random in training mode would part the learner from what sampled.
         # TRL's `disable_dropout` is not enough: it misses the attention dropout of Llama and Qwen.
         module.eval()
+        rounds_to_integers = rounding_gap(module) > 0  # asked before adapters and shards hide it
         plain = shards is None and not settings.sharded and not settings.gradient_checkpointing
         self._packs = plain and packs(module) and (reference is None or packs(reference))
         # Beside so few tokens, AdamW tensor by tensor would be a good part of the update.
         super().__init__(module, settings, shards, fused=self._packs or None)
         self.place_reference(reference)
+        is_exact = self.device.type == "cpu" and not (
+            self.autocast or settings.engines or rounds_to_integers
+        )
+        # A ratio to an inexact sampler would clip rounding. A ratio to older weights is real.
+        self._recomputes_old = settings.correction != "none" or not (
+            is_exact or is_imitation or settings.max_staleness
+        )
         self.loss = loss
         self.reference: Any = reference
         self.kl_weight = settings.kl_reward
@@ -457,7 +467,7 @@ class PolicyUpdater(RowUpdater):
     def prepare(self, step: StepRows) -> StepRows:
         """Return ``step`` with room for what is worked out in the first pass."""
         shape = (len(step.rows), max((len(row.ids) for row in step.rows), default=0))
-        if self.settings.correction != "none":
+        if self._recomputes_old:
             step.old = torch.zeros(shape, device=self.device)
         if self.reference is not None and not self.settings.kl_reward:
             step.reference = torch.zeros(shape, device=self.device)
@@ -493,6 +503,7 @@ class PolicyUpdater(RowUpdater):
         old, advantages = batch.log_probs, batch.advantages
         if step.old is not None:
             old = step.old[batch.indices, : mask.shape[1]]
+        if self.settings.correction != "none":
             weights = rollout_weights(old, batch.log_probs, mask, self.settings.correction)
             # No weight is negative, and for one sign of the advantage every loss is linear in it.
             advantages = advantages * weights

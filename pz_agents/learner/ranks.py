@@ -1,17 +1,20 @@
 """Learner ranks: processes that each hold a shard of the networks and learn from a share of rows.
 
 The ranks (``Rank``) are objects of a runtime and all run the same program (``sharding.py``). The
-process of the run is none of them. It sends them a step's rows, asks for each update, and fetches
-the new weights into its own whole copy of the policy, which plays and is saved (``Team``). So
-nothing in it (TRL, accelerate) takes itself to be distributed, ranks write no file, and when one
-is lost all can be ended and the run goes on from a checkpoint with new ones.
+process of the run is none of them, so nothing in it (TRL, accelerate) takes itself to be
+distributed. It sends them a step's rows and asks for each update (``Team``). The ranks broadcast
+their weights to the engines (``weight_sender.py``) and write their own checkpoint files
+(``shard_files.py``). The run's process fetches weights only where it needs them itself. When a
+rank is lost, all are ended, and the run goes on from a checkpoint with new ones.
 """
 
 from __future__ import annotations
 
+import functools
 import os
 import signal
 import socket
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -32,21 +35,31 @@ from pz_agents.algorithms.rows import TrainRow
 from pz_agents.cluster.placement import rank_count, resources_of
 from pz_agents.cluster.process_group import (
     Backend,
+    Group,
     backend_for,
     device_name,
     dist,
     open_store,
     own_address,
 )
+from pz_agents.cluster.weights import Layout, layout_of
 from pz_agents.errors import is_out_of_memory
 from pz_agents.learner.batching import Step
 from pz_agents.learner.policy import pack_rows, unpack_rows
+from pz_agents.learner.shard_files import (
+    KINDS,
+    rank_folder,
+    read_packets,
+    shard_rows,
+    write_packet,
+)
 from pz_agents.learner.updater import Updater
 from pz_agents.models import load_model
 from pz_agents.models.remote import limit_threads
 from pz_agents.models.transformers import HOST, default_device
 from pz_agents.runtime import Call, Runtime
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training.checkpoint import explain_full_disk, record_digests
 from pz_agents.training.settings import RunSettings, TrainSettings
 from pz_envs.errors import InfraError, PzError
 
@@ -73,6 +86,7 @@ class Rank:
         self._number = number
         self._updaters: dict[str, Any] = {}
         self._step: Step
+        self._engines: Group | None = None
         # Schedulers signal every process of a job, and the run then wants to save these shards.
         if threading.current_thread() is threading.main_thread():
             signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -108,7 +122,9 @@ class Rank:
         limit_threads(settings.threads)
         self._threads = settings.threads
         shards = Shards(default_device(), offload=settings.offload)
-        updaters = resolve_name(factory)(settings, load_model(model, device=HOST), shards=shards)
+        loaded: Any = load_model(model, device=HOST)
+        self._origin = loaded.origin
+        updaters = resolve_name(factory)(settings, loaded, shards=shards)
         self._updaters = {updater.name: updater for updater in updaters if updater is not None}
 
     def update(
@@ -141,9 +157,79 @@ class Rank:
         """Take up this rank's shards of some tensors; see ``Updater.write_tensors``."""
         self._updaters[name].write_tensors(kind, safetensors.torch.load(data))
 
-    def _updater(self, name: str, counters: Mapping[str, Any]) -> Any:
+    def join_engines(self, arguments: list[Any]) -> str:
+        """Make a ``Group`` with this rank's engines, if it has any; return why not, or ``""``."""
+        self._leave_engines()
+        try:
+            self._engines = Group(*arguments) if arguments else None
+        except RuntimeError as error:
+            return f"rank {self._number} could not join its engines: {error}"
+        return ""
+
+    def send_weights(self, name: str, layout: Layout) -> str:
+        """Broadcast whole weights to this rank's engines; return why that failed, or ``""``."""
+        updater, failure = self._updater(name), ""
+        tensors = updater.shards.gather_state(updater.module, layout)
+        try:
+            if self._engines is not None:
+                self._engines.send(tensors)
+        except RuntimeError as error:
+            failure = f"rank {self._number} could not send to its engines: {error}"
+        if failure:
+            self._leave_engines()
+        for _ in tensors:  # the other ranks need this one in every all-gather
+            pass
+        torch.cuda.empty_cache()  # an engine on this GPU wakes next
+        return failure
+
+    def sees(self, path: str) -> bool:
+        """Return whether this rank's machine has the file ``path`` and may write beside it."""
+        return os.path.exists(path) and os.access(os.path.dirname(path), os.W_OK)
+
+    def write_shards(self, name: str, folder: str, packets: list[list[str]]) -> None:
+        """Write this rank's shards of the weights and of AdamW's moments, a file a packet."""
+        updater, target = self._updater(name), rank_folder(Path(folder), self._number)
+        with explain_full_disk(Path(folder)):
+            for number, names in enumerate(packets):
+                for kind in KINDS:
+                    write_packet(target, kind, number, updater.read_tensors(kind, names))
+            record_digests(target)
+
+    def read_shards(self, name: str, folder: str) -> None:
+        """Read this rank's shards of what any number of ranks wrote."""
+        updater = self._updater(name)
+        for kind, tensors in read_packets(Path(folder), self._number, updater.shards.size):
+            updater.write_tensors(kind, tensors)
+
+    def write_model(self, name: str, folder: str, layout: Layout) -> None:
+        """Gather the whole network; the first rank writes it as a model's folder."""
+        updater = self._updater(name)
+        tensors = updater.shards.gather_state(updater.module, layout)
+        if self._number:
+            for _ in tensors:
+                pass
+            return
+        # Tied weights must be one tensor again, or they would be written twice.
+        parameters = updater.module.state_dict(keep_vars=True)
+        on_host: dict[int, Tensor] = {}
+        state = {
+            key: on_host.setdefault(id(parameters[key]), tensor.cpu())
+            for (key, *_), tensor in zip(layout, tensors, strict=True)
+        }
+        origin = getattr(updater, "origin", self._origin)  # a critic may have its own
+        with explain_full_disk(Path(folder)):
+            origin.save(updater.module, Path(folder), state)
+            record_digests(Path(folder))
+
+    def _leave_engines(self) -> None:
+        if self._engines is not None:
+            self._engines.close(abort=True)
+            self._engines = None
+
+    def _updater(self, name: str, counters: Mapping[str, Any] | None = None) -> Any:
         torch.set_num_threads(self._threads)  # of the thread that serves this call
-        self._updaters[name].load_counters(counters)
+        if counters is not None:
+            self._updaters[name].load_counters(counters)
         return self._updaters[name]
 
 
@@ -165,12 +251,14 @@ class Team:
         self._seconds = settings.worker_seconds
         self.size = rank_count(settings, runtime)
         self.handles = runtime.spawn(FACTORY, self.size, resources_of(settings, "rank", runtime))
+        self._folder = folder.absolute()
         self._limits = folder / LIMITS
         self._layout = (
             f"learner_ranks={self.size} offload={settings.offload} "
             f"gradient_checkpointing={settings.gradient_checkpointing}"
         )
         self._calls: dict[int, Call] = {}
+        self._failure: PzError | None = None
         self._store: Any = None
         self._sent: Step | None = None
 
@@ -178,6 +266,13 @@ class Team:
     def broken(self) -> bool:
         """Whether a call has failed; the ranks' shards cannot be had any more."""
         return bool(self._calls)
+
+    @functools.cached_property
+    def shares_files(self) -> bool:
+        """Whether every rank can read and write the run's folder; on a cluster some may not."""
+        self._folder.mkdir(parents=True, exist_ok=True)
+        with tempfile.NamedTemporaryFile(prefix=".probe-", dir=self._folder) as probe:
+            return all(self.ask("sees", probe.name))
 
     def build(
         self,
@@ -236,14 +331,28 @@ class Team:
         def shard_of(tensor: Tensor, rank: int) -> Tensor:
             if not tensor.ndim:
                 return tensor
-            rows = -(-len(tensor) // self.size)  # as FSDP2 splits: the last ranks may get none
-            return tensor[rank * rows : (rank + 1) * rows].clone()
+            return tensor[shard_rows(len(tensor), rank, self.size)].clone()
 
         shards = [
             safetensors.torch.save({name: shard_of(whole, rank) for name, whole in tensors.items()})
             for rank in range(self.size)
         ]
-        self._ask_each("write", [[updater.name, kind, data] for data in shards])
+        self.ask_each("write", [[updater.name, kind, data] for data in shards])
+
+    def write_shards(
+        self, updater: Updater, folder: Path, packets: Sequence[Sequence[str]]
+    ) -> None:
+        """Let every rank write its shards of the weights and moments with these names."""
+        self.ask("write_shards", updater.name, str(folder.absolute()), packets)
+
+    def read_shards(self, updater: Updater, folder: Path) -> None:
+        """Let every rank read its shards of what any number of ranks wrote."""
+        self.ask("read_shards", updater.name, str(folder.absolute()))
+
+    def write_model(self, updater: Updater, folder: Path) -> None:
+        """Let the first rank write the whole model, as ``save_pretrained`` does."""
+        layout = layout_of(updater.module.state_dict())
+        self.ask("write_model", updater.name, str(folder.absolute()), layout)
 
     def remember_limits(self, updater: Updater) -> None:
         """Write down how much ``updater`` takes at once, for the ranks that replace these."""
@@ -258,7 +367,7 @@ class Team:
 
     def ask(self, method: str, *arguments: Any) -> list[Any]:
         """Call a method of every rank and return the answers; one that fails ends the wait."""
-        return self._ask_each(method, [arguments] * self.size)
+        return self.ask_each(method, [arguments] * self.size)
 
     def close(self) -> None:
         """End the ranks."""
@@ -269,13 +378,22 @@ class Team:
     def _read_limits(self) -> dict[str, dict[str, int]]:
         return dict(read_json(self._limits)) if self._limits.is_file() else {}
 
-    def _ask_each(self, method: str, arguments: Sequence[Sequence[Any]]) -> list[Any]:
+    def ask_each(
+        self,
+        method: str,
+        arguments: Sequence[Sequence[Any]],
+        poll: Callable[[], None] = lambda: None,
+    ) -> list[Any]:
+        """Do what ``ask`` does with each rank's own arguments; ``poll`` is called while waiting."""
+        if self._failure is not None:  # the other ranks may still wait for the one that failed
+            raise self._failure
         torch.cuda.empty_cache()  # this process may have sampled on the first rank's GPU
         self._calls = {
             rank: self._runtime.call(self.handles[rank], method, *values, timeout=self._seconds)
             for rank, values in enumerate(arguments)
         }
         while not self._done() and not self._failed():
+            poll()
             time.sleep(_CALL_SECONDS)
         if self._failed():
             self._raise_cause()
@@ -299,7 +417,8 @@ class Team:
             ]
             if causes or over:
                 rank = min(causes or failed)
-                raise type(failed[rank])(f"learner rank {rank}: {failed[rank]}") from failed[rank]
+                self._failure = type(failed[rank])(f"learner rank {rank}: {failed[rank]}")
+                raise self._failure from failed[rank]
             time.sleep(_CALL_SECONDS)
 
     def _failed(self) -> dict[int, PzError]:

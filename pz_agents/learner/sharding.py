@@ -9,7 +9,7 @@ averaged: losses are divided by what the whole update holds.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -23,7 +23,9 @@ from torch.distributed.fsdp import (
     fully_shard,
 )
 
+from pz_agents.cluster.weights import Layout
 from pz_agents.models.architecture import decoder_layers, head_is_plain
+from pz_envs.errors import InfraError
 
 
 class Shards:
@@ -79,6 +81,23 @@ class Shards:
     def run(self, network: torch.nn.Module, compute: Callable[[], Any]) -> Any:
         """Return the tensors of ``compute()``, which makes one pass through ``network``."""
         return self._roots[network](compute)
+
+    def gather_state(self, network: torch.nn.Module, layout: Layout) -> Iterator[Tensor]:
+        """Yield the whole tensors that ``layout`` names, in its types, on this rank's device.
+
+        Each is an all-gather, so every rank must go through all of them.
+
+        Raises:
+            InfraError: an all-gather failed.
+        """
+        state = network.state_dict()
+        for name, dtype, _ in layout:
+            try:
+                tensor = state[name].to(self.device, getattr(torch, dtype))
+                whole = tensor.full_tensor() if hasattr(tensor, "full_tensor") else tensor
+            except RuntimeError as error:
+                raise InfraError(f"the ranks could not gather `{name}`: {error}") from error
+            yield whole
 
     def add_up(self, value: Tensor | float) -> float:
         """Return the sum of a number over all ranks."""

@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import torch
-from safetensors.torch import load_file, save_file
 from torch import Tensor
 
 from pz_agents.cluster.packets import packets
+from pz_agents.learner.shard_files import KINDS, read_packets, write_packet
 from pz_agents.learner.team import RankTeam
 from pz_agents.training.schedules import Schedule
 
 _COUNTERS = ("updates", "skipped", "skips_in_a_row", "out_of_memory", "budget")
-
-
-_MOMENTS = ("step", "exp_avg", "exp_avg_sq")
-"""What AdamW keeps for each weight."""
 
 
 class UpdaterState:
@@ -28,7 +24,11 @@ class UpdaterState:
     name = "network"
     """What messages and checkpoints call the network that is trained."""
 
+    plays = True
+    """Whether the run's process needs the weights that learner ranks train after every step."""
+
     module: Any
+    trains_adapter: bool
     optimizer: torch.optim.AdamW
     schedule: Schedule
     team: RankTeam | None
@@ -57,28 +57,41 @@ class UpdaterState:
         """Return what ``resume`` needs, for ``torch.save``.
 
         Weights are those that are trained: a saved model may have them rounded or merged. A team's
-        weights and moments go to ``folder/shards`` instead, a few tensors a file, so that no
-        process holds them all and any number of ranks can read them.
+        weights and moments go to ``folder/shards`` instead; see ``shard_files``. Ranks write them
+        themselves, unless they are on machines that do not have the folder.
         """
         saved = {"optimizer": self.optimizer.state_dict(), "state": self.state()}
         if self.team is None:
             return {"trained": trained_weights(self.module), **saved}
         files = self._shard_folder(folder)
-        files.mkdir(parents=True)
-        for number, names in enumerate(self._packet_names()):
-            for kind in ("weights", *_MOMENTS):
-                tensors = self.team.gather(self, kind, names)
-                save_file(tensors, files / f"{kind}-{number:05d}.safetensors")
+        if self.team.shares_files:
+            self.team.write_shards(self, files, self._packet_names())
+        else:
+            for number, names in enumerate(self._packet_names()):
+                for kind in KINDS:
+                    write_packet(files, kind, number, self.team.gather(self, kind, names))
         return {"trained": {}, **saved}
+
+    def save_model(self, folder: Path, save: Callable[[Path], None]) -> None:
+        """Write the model's folder: by the first learner rank, or here by ``save(folder)``."""
+        if self.team is not None and self.team.shares_files and not self.trains_adapter:
+            self.team.write_model(self, folder)
+        else:
+            self.fetch_weights()
+            save(folder)
 
     def resume(self, saved: Mapping[str, Any], folder: Path) -> None:
         """Go on from ``checkpoint(folder)``, bit for bit, however many ranks wrote it."""
         self.load_state(saved["state"], {**saved["optimizer"], "state": {}})
-        write = partial(self.team.scatter, self) if self.team else self.write_tensors
-        for kind, tensors in self._saved_tensors(saved, folder):
-            write(kind, tensors)
+        if self.team is not None and self.team.shares_files and not saved["trained"]:
+            self.team.read_shards(self, self._shard_folder(folder))
+        else:
+            write = partial(self.team.scatter, self) if self.team else self.write_tensors
+            for kind, tensors in self._saved_tensors(saved, folder):
+                write(kind, tensors)
         if self.team is not None:
             self.team.recall_limits(self)
+        if self.plays:
             self.fetch_weights()
 
     def fetch_weights(self) -> None:
@@ -115,15 +128,13 @@ class UpdaterState:
     ) -> Iterator[tuple[str, dict[str, Tensor]]]:
         """Yield a checkpoint's tensors, a few of one kind at a time."""
         if not saved["trained"]:
-            for kind in ("weights", *_MOMENTS):
-                for file in sorted(self._shard_folder(folder).glob(f"{kind}-*")):
-                    yield kind, load_file(file)
+            yield from read_packets(self._shard_folder(folder))
             return
         order = list(trained_weights(self.module))
         moments = {order[number]: state for number, state in saved["optimizer"]["state"].items()}
         for names in self._packet_names():
             yield "weights", {name: saved["trained"][name] for name in names}
-            for kind in _MOMENTS:
+            for kind in KINDS[1:]:
                 yield kind, {name: moments[name][kind] for name in names if name in moments}
 
     def _packet_names(self) -> list[list[str]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any, Protocol
 
 import numpy as np
@@ -15,6 +16,19 @@ class RankTeam(Protocol):
     """The learner ranks as an updater in the run's process uses them; see ``ranks.Team``."""
 
     size: int
+
+    @property
+    def shares_files(self) -> bool:
+        """Whether every rank can read and write the run's folder."""
+
+    def write_shards(self, updater: Any, folder: Path, packets: Sequence[Sequence[str]]) -> None:
+        """Let every rank write its shards of the weights and moments with these names."""
+
+    def read_shards(self, updater: Any, folder: Path) -> None:
+        """Let every rank read its shards of what any number of ranks wrote."""
+
+    def write_model(self, updater: Any, folder: Path) -> None:
+        """Let the first rank write the whole model, as ``save_pretrained`` does."""
 
     def update(self, updater: Any, step: Any) -> dict[str, float]:
         """Take the next optimizer step of ``step`` on all ranks and return its metrics."""

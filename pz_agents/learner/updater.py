@@ -82,9 +82,6 @@ class Updater(Batcher, UpdaterState):
     rate_setting = "learning_rate"
     """The setting that is the network's learning rate."""
 
-    plays = True
-    """Whether the weights are needed outside the learner after every step."""
-
     def __init__(
         self,
         module: Any,
@@ -106,6 +103,7 @@ class Updater(Batcher, UpdaterState):
         self.device = learning_device(module, ranks)
         self.autocast = autocast
         self.shards = shards
+        self.trains_adapter = bool(lora_rank)
         self.delegates = ranks is not None and ranks.sharded and shards is None
         recomputes = ranks.gradient_checkpointing if ranks else False
         self._recomputes = self.device.type == "cuda" if recomputes is None else recomputes

@@ -13,12 +13,12 @@ import io
 import logging
 import time
 from collections.abc import Callable, Mapping
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from pz_agents.cluster.fleet import Fleet
 from pz_agents.llm_rl.collector import Player
+from pz_agents.llm_rl.publishing import load_published
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.runtime import open_runtime
@@ -27,7 +27,13 @@ from pz_agents.training._run_files import read_json
 from pz_agents.training.metrics import (
     plot_bench,
 )
-from pz_agents.training.run import OnProgress, _with_stored_defaults, train, write_settings
+from pz_agents.training.run import (
+    OnProgress,
+    _with_stored_defaults,
+    train,
+    train_with,
+    write_settings,
+)
 from pz_agents.training.settings import TrainSettings, check_resumable
 from pz_envs.errors import ConfigError
 from pz_envs.files import write_atomic
@@ -63,15 +69,19 @@ def train_both(
         ConfigError: Ray is asked for and does not start.
         InfraError: a worker died three times over the same tasks.
     """
-    run = partial(train, settings, folder, resume=resume, on_progress=on_progress, **parts)
     in_fleet = isinstance(settings, TrainSettings) and (
         settings.has_fleet or settings.batches_ahead
     )
     ended = resume == "auto" and checkpoint.last_step(Path(folder)) >= settings.steps
     if not in_fleet or ended:
-        return run()
-    with contextlib.closing(open_runtime(settings.runtime)) as runtime:
-        return run(fleet=Fleet(settings, runtime))
+        return train(settings, folder, resume=resume, on_progress=on_progress, **parts)
+
+    def start_fleet(settings: TrainSettings, stack: contextlib.ExitStack) -> dict[str, Fleet]:
+        runtime = open_runtime(settings.runtime, logs=Path(folder) / "logs")
+        stack.callback(runtime.close)
+        return {"fleet": Fleet(settings, runtime)}
+
+    return train_with(settings, Path(folder), resume, on_progress, parts, start_fleet)
 
 
 def train_only(
@@ -143,7 +153,7 @@ def explore(
                 time.sleep(_POLL_SECONDS)
                 continue
             if latest is not None and latest.number != number:
-                if not _load(player, latest):
+                if not load_published(player.policy, settings.lora_rank, latest):
                     continue
                 number, step = latest.number, latest.step
             batch += 1
@@ -197,18 +207,3 @@ def bench(
     write_atomic(table, text.getvalue())
     plot_bench(rows, folder / "bench")
     return table
-
-
-def _load(player: Player, latest: checkpoint.Published) -> bool:
-    """Take up published weights; False when they were replaced or are damaged."""
-    import torch
-
-    if checkpoint.problems(latest.folder):
-        return False
-    try:
-        state: Any = torch.load(latest.folder / "weights.pt", weights_only=True, map_location="cpu")
-    except FileNotFoundError:
-        return False
-    player.policy.load_state(state)
-    player.policy.version = latest.version
-    return True

@@ -13,16 +13,17 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents._legacy.checkpoints import upgrade_updater_state
+from pz_agents.algorithms import imitates
 from pz_agents.cluster.fleet import Fleet, capacity
 from pz_agents.cluster.placement import reserve_resources
 from pz_agents.learner.memory import advice
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.collector import episode_metrics
+from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.models import load_model, starting_model
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.loop import FailureBudget
@@ -101,6 +102,10 @@ class LanguageModelTrainer(Trainer):
             if self.team is not None:
                 source = starting_model(settings.model)
                 self.team.build(policy_and_critic, settings, source, self.updaters)
+            explorer_folder = None if wait is None else folder / "weights"
+            self.publisher = Publisher(self.learner, self.team, fleet, explorer_folder)
+            # Whoever gave the loop may look at its model at any time.
+            self.learner.plays = self.publisher.needs_copy or loop is not None
             if resumed:
                 self._load(resumed)
             # Without a checkpoint nothing that is stored belongs to this run's history, but for
@@ -205,7 +210,7 @@ class LanguageModelTrainer(Trainer):
         self.policy.version = self.learner.updates
         for updater in self.updaters:
             updater.schedule.observe(metrics["reward"])
-        self._publish(step)
+        self.publisher.publish(step)
         self.store.ack(lease, step, settings.max_uses)
         self.done = step
         self.whole = [updater.state() for updater in self.updaters]
@@ -226,12 +231,14 @@ class LanguageModelTrainer(Trainer):
 
     def take_steps(self, first: int, last: int, collect: Collect, after_step: AfterStep) -> None:
         """Let TRL's loop call ``collect`` and ``learn`` for steps ``first`` to ``last``."""
-        self._publish(self.done)
+        self.publisher.publish(self.done)
         self.loop.take_steps(first, last, collect, self.learn, after_step)
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Return what held-out episodes measure, and what the environment's tables show of it."""
         play = self.fleet.play_held_out if self.fleet and self.settings.engines else None
+        if imitates(self.settings.algorithm) and not self.learner.plays:
+            self.learner.fetch_weights()  # the held-out loss is measured in this process
         metrics = self.collector.evaluate(self.settings.eval_episodes, play)
         named = {f"eval_{name}": value for name, value in metrics.items()}
         return named, self.collector.score(metrics)
@@ -280,7 +287,7 @@ class LanguageModelTrainer(Trainer):
 
     def save(self, folder: Path) -> None:
         """Write the policy, the optimizer, the counters, and the episodes that are left to use."""
-        self.policy.save(folder / "policy")
+        self.learner.save_model(folder / "policy", self.policy.save)
         (folder / "optimizer").mkdir()
         saved = self.learner.checkpoint(folder)
         write_tensors(folder / "optimizer" / "state.pt", saved["optimizer"])
@@ -300,26 +307,6 @@ class LanguageModelTrainer(Trainer):
         if self.critic is not None:
             self.critic.load(resumed, state["critic"])
         _logger.info("resumed from step %d", self.done)
-
-    def _publish(self, step: int) -> None:
-        """Publish the weights for processes that play, where there are any."""
-        from pz_agents.models.adapters import merged_state
-
-        network = self.policy.network
-        if self.fleet is not None:
-            state_of = partial(merged_state, network)
-            self.fleet.publish(network.save_pretrained, self.learner.updates, step, state_of)
-        if self.wait is None:
-            return
-        import torch
-
-        state = merged_state(network)
-        checkpoint.publish(
-            self.folder / "weights",
-            lambda folder: torch.save(state, folder / "weights.pt"),
-            step,
-            self.learner.updates,
-        )
 
 
 def update_policy(updater: PolicyUpdater, step: int, rows: Sequence[TrainRow]) -> dict[str, float]:
@@ -346,7 +333,8 @@ def _team(settings: TrainSettings, fleet: Fleet | None, folder: Path) -> Iterato
 
     with contextlib.ExitStack() as stack:
         if fleet is None:
-            runtime = stack.enter_context(contextlib.closing(open_runtime(settings.runtime)))
+            runtime = open_runtime(settings.runtime, logs=folder / "logs")
+            stack.callback(runtime.close)
             reserve_resources(settings, runtime)
         else:
             runtime = fleet.runtime

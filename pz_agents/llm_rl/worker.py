@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from pz_agents.cluster.fleet import HELD_OUT
+from pz_agents.cluster.placement import worker_count
 from pz_agents.cluster.worker import Worker
 from pz_agents.llm_rl.collector import Player
 from pz_agents.training.settings import TrainSettings
@@ -17,7 +18,13 @@ class RolloutWorker(Worker):
 
     def __init__(self, settings: dict[str, Any], engines: list[str], number: int) -> None:
         chosen = TrainSettings(**settings)
-        super().__init__(chosen.model, chosen.threads, engines, number)
+        super().__init__(
+            chosen.model, chosen.threads, engines, number, workers=worker_count(chosen)
+        )
+        if chosen.lora_rank and not engines:
+            from pz_agents.models.adapters import keep_adapter_apart
+
+            keep_adapter_apart(self.model, chosen.lora_rank)
         self._player = Player(chosen, self.model)
 
     def play_tasks(self, batch: int, tasks: list[int]) -> Sequence[Trajectory]:

@@ -57,6 +57,17 @@ def add_adapter(network: Any, rank: int | Mapping[str, Any], seed: int) -> None:
             parameter.data = parameter.data.float()
 
 
+def keep_adapter_apart(model: Any, rank: int | Mapping[str, Any]) -> None:
+    """Prepare a model that samples, so that ``load_weights`` does not merge adapters of ``rank``.
+
+    Adding an adapter to weights in bfloat16 rounds its small updates away. Weights in float32 go on
+    merging, which samples faster. Nothing happens with rank 0, or to a model without a ``network``.
+    """
+    network = getattr(model, "network", None)
+    if rank and network is not None and network.dtype != torch.float32 and not has_adapter(network):
+        add_adapter(network, rank, seed=0)
+
+
 def linear_layers(network: Any) -> list[str]:
     """Return the names of all linear layers but the head that an adapter can be merged into.
 

@@ -9,6 +9,7 @@ from pz_agents.cluster.engine import engine_model
 from pz_agents.cluster.fleet import Fleet
 from pz_agents.cluster.placement import check_gpus, local_devices, reserve_resources, resources_of
 from pz_agents.cluster.worker import Worker, WorkerKind
+from pz_agents.models.adapters import keep_adapter_apart
 from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.priorzero.trials import State, Trials
 from pz_agents.runtime import Resources, Runtime
@@ -32,6 +33,7 @@ class Engine(Worker):
     def __init__(self, settings: Mapping[str, Any], model: str, number: int) -> None:
         chosen = PpoSettings.model_validate({**settings, "preset": ""})
         super().__init__(model, chosen.threads, number=number, sleeps=chosen.colocate_all)
+        keep_adapter_apart(self.model, chosen.lora_rank)
         self._trials = Trials(chosen, self.model)
 
     def play_tasks(self, batch: int, tasks: list[dict[str, Any]]) -> Sequence[Trajectory]:
@@ -48,9 +50,17 @@ def start_engines(
     """
     model = engine_model(settings, source, resources)
     kwargs = {"settings": settings.model_dump(mode="json"), "model": model}
-    changes = {"workers": settings.engines, "worker_seconds": settings.worker_seconds}
+    changes = {"workers": settings.engines, "engines": 0, "worker_seconds": settings.worker_seconds}
     workers = settings.training().model_copy(update=changes)
-    return Fleet(workers, runtime, WorkerKind(ENGINE, kwargs, resources))
+    fleet = Fleet(workers, runtime, WorkerKind(ENGINE, kwargs, resources))
+    if settings.colocate_all:
+        # vLLM measures the free memory as it starts, so nothing else may allocate meanwhile.
+        try:
+            fleet.wait_for_workers()
+        except BaseException:
+            fleet.close()
+            raise
+    return fleet
 
 
 def reserve_devices(settings: PpoSettings, runtime: Runtime) -> Resources:

@@ -75,7 +75,7 @@ class PpoSettings(FleetSettings, CriticSettings, PolicySettings, GuidedSettings)
         }
         known = type(load_algorithm(self.rl_algorithm).defaults).model_fields
         options = {**{name: usual[name] for name in usual if name in known}, **self.options}
-        names = (*PolicySettings.model_fields, *RankSettings.model_fields)
+        names = (*PolicySettings.model_fields, *RankSettings.model_fields, "engines")
         learning = {name: getattr(self, name) for name in names}
         return TrainSettings(
             algorithm=self.rl_algorithm,

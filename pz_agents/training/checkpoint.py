@@ -38,6 +38,7 @@ FINISH = "finish"
 _NAME = re.compile(r"step_(\d{6,})")
 _VERSIONS_OF = ("torch", "transformers", "trl")
 _KEEP_PUBLISHED = 2
+_DIGESTS = ".digests.json"
 _RUN_FILES = (
     *("checkpoints", "logs", "policy", "weights", "tensorboard", "wandb", "trackio"),
     *("config.json", "experience.db*", "*.jsonl", "bench.*", "training_metrics*", "ppo_metrics*"),
@@ -86,13 +87,15 @@ def write_folder(
     write(temporary)
     for copied in temporary.rglob(MANIFEST):
         copied.unlink()  # of the folder that something in here came from
+    recorded: dict[Path, dict[str, Any]] = {}
+    for record in [*temporary.rglob(_DIGESTS)]:
+        entries = json.loads(record.read_text("utf-8"))
+        recorded |= {record.parent / name: entry for name, entry in entries.items()}
+        record.unlink()
     files = sorted(path for path in temporary.rglob("*") if path.is_file())
     manifest = {
         "files": {
-            path.relative_to(temporary).as_posix(): {
-                "bytes": path.stat().st_size,
-                "sha256": sha256_file(path),
-            }
+            path.relative_to(temporary).as_posix(): recorded.get(path) or _digest(path)
             for path in files
         },
         "score": score,
@@ -109,6 +112,22 @@ def write_folder(
     temporary.rename(target)
     fsync_folder(target.parent)
     shutil.rmtree(target.parent / f".{target.name}.old", ignore_errors=True)
+
+
+def record_digests(folder: Path) -> None:
+    """Hash a finished subfolder of a checkpoint that is being written, and make it durable.
+
+    A learner rank calls this for its own files. ``write_folder`` then does not read them.
+    """
+    files = sorted(path for path in folder.rglob("*") if path.is_file())
+    for path in files:
+        _fsync_file(path)
+    entries = {path.relative_to(folder).as_posix(): _digest(path) for path in files}
+    (folder / _DIGESTS).write_text(json.dumps(entries), "utf-8")
+
+
+def _digest(path: Path) -> dict[str, Any]:
+    return {"bytes": path.stat().st_size, "sha256": sha256_file(path)}
 
 
 def problems(folder: Path) -> list[str]:

@@ -210,6 +210,13 @@ def count_ranks(settings: Any, free_gpus: float) -> int:
     return int(getattr(settings, "learner_ranks", 1) or usual)
 
 
+def adapter_rank(lora_rank: int | Mapping[str, Any]) -> int:
+    """Return the rank that the setting ``lora_rank`` stands for; 0 without an adapter."""
+    if isinstance(lora_rank, int):
+        return lora_rank
+    return int(lora_rank.get("r", 8)) if lora_rank else 0  # 8 is peft's default
+
+
 def _check_runtime(name: str) -> str:
     kind, colon, address = name.partition(":")
     if name != "local" and (kind != "ray" or bool(colon) != bool(address)):
@@ -226,7 +233,8 @@ class FleetSettings(Settings):
 
     engines: int = pydantic.Field(default=0, ge=0)
     """Processes with a language model that sample, by vLLM where it is installed and can run, else
-    by transformers; 0: whoever plays has its own model, in transformers."""
+    by transformers; 0: whoever plays has its own model, in transformers. Where it is not given,
+    `pz-agents train` puts one vLLM engine beside a single learner on its GPU, if both fit."""
 
     vllm_required: bool = False
     """Stop (exit code 3) where engines cannot sample with vLLM."""
@@ -273,8 +281,9 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     correction: Literal[
         "none", "token_truncate", "token_mask", "seq_truncate", "seq_mask", "geo"
     ] = "none"
-    """What to do where the sampler's log-probs are not the learner's: a rule of
-    `pz_agents.algorithms.losses`, for samplers on other engines or with older weights."""
+    """How tokens are weighted where the sampler's log-probs are not the learner's: a rule of
+    `pz_agents.algorithms.losses`, for samplers on other engines or with older weights. With none
+    and `max_staleness`, the policy ratio is to the older weights that sampled."""
 
     kl_reward: float = pydantic.Field(default=0.0, ge=0)
     """Weight of a rollout's KL to the starting weights, taken off its reward; an algorithm's own
@@ -325,8 +334,9 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     plays, or on Ray one actor."""
 
     weights: Literal["files", "group"] = "group"
-    """How engines get new weights: through a process group with the learner, by NCCL where each has
-    a GPU of its own, else by gloo; or as files, as workers without engines always do."""
+    """How engines get new weights: by broadcast from the learner or its ranks (NCCL where each has
+    a GPU of its own, else gloo), or as files. Workers without engines always get files, and an
+    adapter always goes as files."""
 
     resources: Mapping[Literal["worker", "engine", "rank"], Mapping[str, float]] = {}
     """What each worker, engine and learner rank is given on a cluster: `cpus` (1), `gpus` (0; a

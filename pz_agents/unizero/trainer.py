@@ -105,7 +105,9 @@ class UniZeroTrainer(Trainer):
             load_function(settings.eval_metrics)
         for env in settings.games:
             find(env)
-        if settings.device not in ("auto", "cpu") and settings.device not in device_names():
+        # `device_names` starts CUDA, which must wait until a run on Ray knows its own GPU.
+        known = ("auto", "cpu", "cuda") if torch.cuda.device_count() else ("auto", "cpu")
+        if settings.device not in known and settings.device not in device_names():
             raise ConfigError(
                 f"`device` is {settings.device}, and this machine has {', '.join(device_names())}. "
                 "Set one of these; `pz-agents doctor gpu` says why a GPU is not seen"

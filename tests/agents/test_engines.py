@@ -12,7 +12,6 @@ import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,11 +25,12 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 from pz_agents.cluster.engine import engine_model
 from pz_agents.cluster.fleet import Fleet
 from pz_agents.cluster.process_group import Group
+from pz_agents.cluster.state_sender import StateSender
 from pz_agents.errors import EngineMissing
 from pz_agents.llm_rl import modes
 from pz_agents.llm_rl.trainer import LanguageModelTrainer
 from pz_agents.models import load_model, parse_name
-from pz_agents.models.adapters import add_adapter, merged_state
+from pz_agents.models.adapters import add_adapter
 from pz_agents.models.protocol import GenerateRequest
 from pz_agents.models.remote import Batcher, Gate, ModelHost, SharedModel, load_files, pack_files
 from pz_agents.models.transformers import TransformersModel
@@ -310,7 +310,7 @@ def test_a_run_that_plays_ahead_goes_back_to_its_checkpoint_by_itself(micro, tmp
 @pytest.mark.parametrize(
     ("build", "resources", "changes", "expected"),
     [
-        ("", Resources(gpus=1), {}, "pip install 'vllm"),
+        ("", Resources(gpus=1), {}, "vLLM is not installed. Install it: .*pip install"),
         ("gpu", Resources(), {}, "needs a GPU"),
         ("gpu", Resources(gpus=1), {}, 0.85),
         ("gpu", Resources(devices=("3",)), {"colocate_all": True}, 0.425),
@@ -366,6 +366,43 @@ def test_a_tensor_larger_than_a_packet_travels_in_parts(monkeypatch):
     assert max(sizes) == 50
 
 
+def test_a_member_that_fails_ends_the_wait_in_a_first_broadcast_that_blocks(monkeypatch):
+    entered, over = threading.Event(), threading.Event()
+
+    class Connecting:
+        """Blocks in its first operation, as NCCL does until all members have come."""
+
+        def broadcast(self, *arguments):
+            entered.set()
+            over.wait(120)
+
+    def watch(error):
+        if entered.is_set():
+            raise LostError("engine-0 died")
+
+    monkeypatch.setattr("pz_agents.cluster.process_group._process_group", lambda *_: Connecting())
+    group = Group(0, 2, "127.0.0.1", socket.create_server(("127.0.0.1", 0)), "gloo", 60.0, watch)
+    with pytest.raises(LostError, match="engine-0 died"):
+        group.send([torch.ones(2)])
+    over.set()
+
+
+@pytest.mark.slow
+def test_ranks_and_an_engine_go_on_from_a_checkpoint_and_move_no_weights_through_the_run(
+    micro, in_turn, tmp_path, monkeypatch, caplog
+):
+    for method in ("gather", "scatter"):
+        monkeypatch.delattr(f"pz_agents.learner.ranks.Team.{method}")
+    chosen = settings(micro, engines=1, learner_ranks=2, save_every=1)
+    with contextlib.closing(open_runtime("local")) as runtime:
+        fleet = Fleet(chosen, runtime)
+        for steps in (1, 2):
+            run.train(chosen.model_copy(update={"steps": steps}), tmp_path, fleet=fleet)
+    assert "files" not in caplog.text
+    assert played(tmp_path) == played(in_turn)
+    assert fleet_toy.weights_apart(tmp_path, in_turn) < 1e-5
+
+
 @pytest.mark.slow
 def test_every_bit_arrives_through_a_group_whatever_happens_to_its_engines(
     runtime, runtime_name, micro, weights, monkeypatch, caplog
@@ -385,9 +422,12 @@ def test_every_bit_arrives_through_a_group_whatever_happens_to_its_engines(
     digests = [fleet_toy.checksum(model.network) for model in (*weights, from_files)]
     assert len(set(digests)) == 3
 
+    sender = StateSender(None)
+
     def publish(model: Any, version: int) -> None:
-        state = partial(merged_state, model.network)
-        fleet.publish(model.network.save_pretrained, version, version, state)
+        sender.network = model.network
+        broadcasts = None if model is adapted else sender  # an adapter goes as files
+        fleet.publish(model.network.save_pretrained, version, version, broadcasts)
 
     def told(version: int) -> list[list[Any]]:
         give_up = time.monotonic() + 120
@@ -403,13 +443,13 @@ def test_every_bit_arrives_through_a_group_whatever_happens_to_its_engines(
     publish(weights[0], 1)
     assert told(1) == [[1, digests[0], 1, 0]] * 2
     publish(adapted, 2)
-    assert told(2) == [[2, digests[2], 2, 0]] * 2
+    assert told(2) == [[2, digests[2], 1, 1]] * 2
     os.kill(runtime.pid(engines[0]), signal.SIGKILL)
     while not fleet.replaced:
         fleet.finished(0.0)
-    assert told(2) == [[2, digests[2], 0, 1], [2, digests[2], 2, 0]]
+    assert told(2) == [[2, digests[2], 0, 1], [2, digests[2], 1, 1]]
     publish(weights[1], 3)
-    assert told(3) == [[3, digests[1], 1, 1], [3, digests[1], 3, 0]]
+    assert told(3) == [[3, digests[1], 1, 1], [3, digests[1], 2, 1]]
     assert "files" not in caplog.text
     publish(weights[0], 4)
     assert [each[:2] for each in told(4)] == [[4, digests[0]]] * 2

@@ -7,6 +7,7 @@ import itertools
 import os
 import shutil
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -25,6 +26,7 @@ import rank_toy
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
+from pz_agents.cluster.engine import Engine
 from pz_agents.cluster.placement import rank_count, reserve_resources, resources_of
 from pz_agents.cluster.process_group import backend_for
 from pz_agents.errors import PassTooLargeError
@@ -33,6 +35,7 @@ from pz_agents.learner.batching import balance_rows
 from pz_agents.learner.critic import policy_and_critic
 from pz_agents.learner.ranks import Team
 from pz_agents.learner.state import trained_weights
+from pz_agents.learner.weight_sender import RankSender
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import load_model
 from pz_agents.priorzero.prior import Decision
@@ -43,7 +46,8 @@ from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import MOST_RESTARTS, train
 from pz_agents.training.settings import TrainSettings, algorithm_options
-from pz_envs.errors import ConfigError
+from pz_envs.errors import ConfigError, InfraError
+from pz_envs.files import sha256_file
 from tests.support.learner_cases import random_rows
 
 pytestmark = pytest.mark.timeout(600)
@@ -276,13 +280,106 @@ def test_ranks_teach_priorzeros_language_model_as_one_process_does(team, model, 
     assert_same_state(joined, alone)
 
 
-def test_a_checkpoint_goes_from_one_process_to_ranks_and_back(team, model, toy, tmp_path):
+def broadcast(sender, engines, version, skipped=None):
+    """Send weights to engines that are threads here; the one that is ``skipped`` fails instead."""
+    calls = []
+
+    def invite(arguments):
+        pairs = zip(engines, arguments, strict=True)
+        calls.extend(pool.submit(engine.join, *values) for engine, values in pairs)
+
+    def receive(engine):
+        if engine is skipped:
+            engine._leave_group()
+        return engine.receive(sender.layout(), version)
+
+    def watch(error):
+        for call in calls:
+            if call.done():
+                call.result()
+
+    with ThreadPoolExecutor(len(engines)) as pool:
+        sender.join(["cpu"] * len(engines), "127.0.0.1", 120.0, invite, watch)
+        assert [call.result() for call in calls] == [None] * len(engines)
+        calls[:] = [pool.submit(receive, engine) for engine in engines]
+        sender.send(watch)
+        return [call.result() for call in calls]
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_weights_reach_engines_and_the_disk_without_passing_through_the_run(
+    team, model, toy, tmp_path, monkeypatch, count
+):
+    from safetensors.torch import load_file
+
+    (joined, _), (critic, _) = pairs(team, model, settings_of(model, toy))
+    joined.plays = False
+    joined.take(joined.step_rows(random_rows(MANY)))
+    engines = [Engine(str(model)) for _ in range(count)]
+    messages, hashed, ask_each = [], [], team.ask_each
+
+    def record(method, arguments, *rest):
+        answers = ask_each(method, arguments, *rest)
+        messages.extend([*arguments, *answers])
+        return answers
+
+    def save(folder):
+        (folder / "optimizer").mkdir()
+        joined.save_model(folder / "policy", save=None)
+        joined.checkpoint(folder)
+        critic.save(folder)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(team, "ask_each", record)
+        patch.setattr(checkpoint, "sha256_file", lambda p: hashed.append(p.name) or sha256_file(p))
+        assert broadcast(RankSender(team, joined), engines, 7) == [7] * count
+        checkpoint.write_folder(tmp_path / "saved", save)
+    matrices = [weight for weight in joined.module.parameters() if weight.ndim == 2]
+    assert max(len(repr(message)) for message in messages) < min(w.nbytes for w in matrices)
+    assert hashed == ["critic.pt"]
+    assert checkpoint.problems(tmp_path / "saved") == []
+
+    start = load_model(str(model))
+    joined.fetch_weights()
+    trained = joined.module.state_dict()
+    assert fleet_toy.checksum(joined.module) != fleet_toy.checksum(start.network)
+    for engine in engines:
+        torch.testing.assert_close(engine.model.network.state_dict(), trained, atol=0, rtol=0)
+    start.load_state(trained)
+    start.save(tmp_path / "here")
+    for path in (tmp_path / "here").iterdir():
+        assert (tmp_path / "saved" / "policy" / path.name).read_bytes() == path.read_bytes()
+    critic.fetch_weights()
+    written = load_file(tmp_path / "saved" / "critic" / "model.safetensors")
+    torch.testing.assert_close(written, critic.module.state_dict(), atol=0, rtol=0)
+
+
+def test_ranks_stay_usable_when_an_engine_fails_during_a_broadcast(team, model, toy):
+    (joined, _), _ = pairs(team, model, settings_of(model, toy))
+    engines, sender = [Engine(str(model)) for _ in range(3)], RankSender(team, joined)
+    with pytest.raises((RuntimeError, InfraError), match=r"group|send"):
+        broadcast(sender, engines, 1, skipped=engines[0])
+    assert not team.broken
+    assert broadcast(sender, engines, 2) == [2, 2, 2]
+
+
+@pytest.mark.parametrize("shares_files", [True, False])
+def test_a_checkpoint_goes_from_one_process_to_ranks_and_back(
+    team, model, toy, tmp_path, monkeypatch, shares_files
+):
+    assert team.shares_files
+    monkeypatch.setattr(team, "shares_files", shares_files)
     chosen, rows = settings_of(model, toy), random_rows(MANY)
     (joined, alone), _ = pairs(team, model, chosen)
     alone.take(alone.step_rows(rows))
     joined.resume(alone.checkpoint(tmp_path), tmp_path)
     again, _ = policy_and_critic(chosen, load_model(str(model)))
-    again.resume(joined.checkpoint(tmp_path), tmp_path)
+    saved = joined.checkpoint(tmp_path)
+    again.resume(saved, tmp_path)
+    # New ranks read the files, also those with whole tensors that release bd5dc47 wrote.
+    (joined, _), _ = pairs(team, model, chosen)
+    monkeypatch.setattr(team, "shares_files", True)
+    joined.resume(saved, tmp_path)
     first, second = (updater.checkpoint(tmp_path) for updater in (alone, again))
     torch.testing.assert_close(first["trained"], second["trained"], atol=0, rtol=0)
     moments = [saved["optimizer"]["state"] for saved in (first, second)]

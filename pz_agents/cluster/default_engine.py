@@ -1,0 +1,79 @@
+"""Gives a run on one GPU a vLLM engine on that GPU, unless its settings place the sampler.
+
+Only the commands do this. A program's own environments may not exist in another process.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+from typing import Any
+
+from pz_agents.algorithms import imitates
+from pz_agents.errors import WrongModelError
+from pz_agents.learner.memory import Machine, plan_memory
+from pz_agents.models import model_folder
+from pz_agents.training.settings import FleetSettings, TrainSettings
+
+LEAST_PARAMETERS = 5e7
+"""A smaller model has sampled its episodes before vLLM has started."""
+
+_MODEL_TYPES = ("llama", "mistral", "qwen2", "qwen3")
+"""Architectures whose weights have the same names in transformers and in vLLM's loader."""
+
+_PLACEMENT = frozenset({"engines", "workers", "runtime", "colocate_all"})
+
+_SHARES = (None, 0.6, 0.25)
+"""The values of ``engine_memory`` that are tried, in order."""
+
+
+def add_default_engine(settings: Any, machine: Machine | None = None) -> Any:
+    """Return ``settings`` with one engine that shares the learner's GPU, where that can work.
+
+    vLLM's build for GPUs must be installed, and engine and learner must fit the memory plan of
+    ``machine`` (None: this one). Otherwise, and with ``engines=0`` given, nothing changes.
+    """
+    if not isinstance(settings, FleetSettings) or settings.model_fields_set & _PLACEMENT:
+        return settings
+    training = _language_training(settings)
+    if training is None or not _suits_vllm(training):
+        return settings
+    machine = machine or Machine.here()
+    if not machine.gpus:
+        return settings
+    for share in (settings.engine_memory,) if settings.engine_memory else _SHARES:
+        change = {"engines": 1, "colocate_all": True, "engine_memory": share}
+        try:
+            plan = plan_memory(training.model_copy(update=change), machine)
+        except WrongModelError:
+            break
+        if plan.fits and plan.shape.parameters >= LEAST_PARAMETERS:
+            return settings.model_copy(update=change)
+    return settings
+
+
+def _language_training(settings: Any) -> TrainSettings | None:
+    """Return the settings by which the run trains a language model; None if it trains none."""
+    if isinstance(settings, TrainSettings):
+        return settings
+    training: TrainSettings = settings.training()  # priorzero-ppo
+    return training if settings.trains_language else None
+
+
+def _suits_vllm(settings: TrainSettings) -> bool:
+    if settings.learner_ranks != 1 or settings.choose or settings.precision == "float32":
+        return False
+    if imitates(settings.algorithm):
+        return False
+    if importlib.util.find_spec("vllm") is None:  # asked first: pz's module imports torch
+        return False
+    from pz_agents.models import vllm
+
+    if vllm.runs_on_cpu():
+        return False
+    try:
+        folder = model_folder(settings.model, weights=False)
+        config = json.loads((folder / "config.json").read_text("utf-8"))
+    except (WrongModelError, OSError, ValueError):
+        return False
+    return config.get("model_type") in _MODEL_TYPES and "quantization_config" not in config
