@@ -28,6 +28,7 @@ from typing import Any, Literal
 import numpy as np
 import pydantic
 
+from pz_agents._interleave import let_others_run
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError, NoAccessError
 from pz_agents.models._openai_refusals import (
@@ -151,6 +152,8 @@ class OpenAIModel(ChatModel):
         left_out = (name.strip() for name in settings.leave_out.split(","))
         self._habits = Habits(left_out=frozenset(left_out))
         self._lock = threading.Lock()
+        self.concurrent_requests = settings.concurrency
+        self._free_requests = threading.Semaphore(settings.concurrency)  # for all callers together
         self._context = settings.context
         self._density = 1.0  # the server's tokens for each id, at the longest prompt so far
         self._longest = 0
@@ -181,8 +184,14 @@ class OpenAIModel(ChatModel):
         # vLLM and its kin tell `max_model_len`, and fill absent fields with the model's defaults.
         neutral = NO_FILTERS if "max_model_len" in self._card else {}
         complete = functools.partial(self._complete, neutral)
-        with ThreadPoolExecutor(min(self._settings.concurrency, len(requests))) as pool:
-            return list(pool.map(complete, requests))
+
+        def complete_in_turn(request: GenerateRequest) -> Completion:
+            with self._free_requests:
+                return complete(request)
+
+        threads = min(self.concurrent_requests, len(requests))
+        with let_others_run(), ThreadPoolExecutor(threads) as pool:
+            return list(pool.map(complete_in_turn, requests))
 
     def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
         """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``.

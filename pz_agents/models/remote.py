@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import io
 import logging
+import math
 import queue
 import tempfile
 import threading
@@ -28,7 +29,9 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
+from pz_agents._interleave import let_others_run
 from pz_agents.errors import ModelError
+from pz_agents.models._scoring import ScoreRequest, score_batch
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
@@ -46,14 +49,18 @@ if TYPE_CHECKING:
 
 HOST = "pz_agents.models.remote:ModelHost"
 
+_CAPACITIES = ("concurrent_requests", "cache_tokens")
 _BATCH = 256
+_SCORED_PREFIXES = 128
+"""The most prefixes in one call to a host, so that the call ends within its time limit."""
 _LINGER_SECONDS = 0.002
 _CALL_SECONDS = 600.0
 _AWAY_SECONDS = 600.0
 _LONGEST_SHARED_PAUSE = 2.0
 _LONGEST_SUPERVISED_PAUSE = 30.0
-_CALLERS = 64
-"""Most calls that a supervised process serves side by side; further ones wait."""
+
+MAX_CALLS = 256
+"""The most calls of ``generate`` that the callers of one host keep under way together."""
 
 _logger = logging.getLogger(__name__)
 
@@ -109,8 +116,12 @@ class Batcher:
 
     def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
         """Return the log-probs of ``candidates`` after ``prefix_ids``, in no batch of others."""
+        return self.score_batch([(prefix_ids, candidates)])[0]
+
+    def score_batch(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
+        """Return ``score`` of each prefix and its candidates."""
         with contextlib.nullcontext() if self._shares else self._turn(lambda: False):
-            return self._model.score(prefix_ids, candidates)
+            return score_batch(self._model, requests)
 
     def close(self) -> None:
         """Answer nothing after the present batch."""
@@ -240,6 +251,9 @@ class ModelHost:
         names = ("name", "max_context", "end_of_turn_id", "closing_ids", "template")
         about = {name: getattr(self.model, name) for name in names}
         about["keeps_end"] = getattr(self.model, "keeps_end", True)
+        about["can_choose"] = getattr(self.model, "can_choose", False)
+        about["report_form"] = getattr(self.model, "report_form", "json")
+        about |= {name: getattr(self.model, name, 0) for name in _CAPACITIES}
         return {**about, "vocabulary": getattr(self.model, "vocabulary", 2**31)}
 
     def begin_reply(self, text: str) -> bytes:
@@ -269,16 +283,17 @@ class ModelHost:
             self.require(wanted)
             return [_write_completion(done) for done in self._batcher.generate(asked)]
 
-    def score(self, prefix: bytes, candidates: list[bytes], wanted: int) -> list[bytes]:
-        """Return the log-probs of the candidates' tokens; see ``LanguageModel``.
+    def score(self, requests: list[tuple[bytes, list[bytes]]], wanted: int) -> list[list[bytes]]:
+        """Return the log-probs of the candidates' tokens, for each prefix and its candidates.
 
         Raises:
             LostError: as in ``generate``.
         """
+        asked = [(_to_ids(prefix), [_to_ids(ids) for ids in rest]) for prefix, rest in requests]
         with self._gate.using():
             self.require(wanted)
-            scored = self._batcher.score(_to_ids(prefix), [_to_ids(ids) for ids in candidates])
-        return [np.asarray(log_probs, np.float32).tobytes() for log_probs in scored]
+            scored = self._batcher.score_batch(asked)
+        return [[np.asarray(row, np.float32).tobytes() for row in rows] for rows in scored]
 
     def load(self, files: bytes, version: int) -> int:
         """Load what ``pack_files`` returned, and serve it as ``version``.
@@ -340,15 +355,19 @@ class RemoteModel:
 
     Args:
         chat: turns text into tokens in this process; None: the host does.
+        callers: how many processes share the host. Each gets an equal part of its capacity.
 
     Attributes:
         wanted: the oldest version of the weights that may answer; -1: any.
+        concurrent_requests: how many calls of ``generate`` this process may have under way; 0 if
+            the host's model samples whole batches.
+        cache_tokens: this process's part of the host's prefix cache; 0 if there is none.
     """
 
     shares_batches: ClassVar[bool] = True
     """Threads may ask side by side; the host joins their requests."""
 
-    def __init__(self, chat: ChatTokenizer | None = None) -> None:
+    def __init__(self, chat: ChatTokenizer | None = None, callers: int = 1) -> None:
         self._chat = chat
         about = self._ask("describe")
         self.name = str(about["name"])
@@ -358,6 +377,11 @@ class RemoteModel:
         self.template = str(about["template"])
         self.vocabulary = int(about["vocabulary"])
         self.keeps_end = bool(about.get("keeps_end", True))
+        self.can_choose = bool(about.get("can_choose", False))
+        self.report_form = str(about.get("report_form", "json"))
+        concurrent = min(int(about.get("concurrent_requests", 0)), MAX_CALLS)
+        self.concurrent_requests = math.ceil(concurrent / callers)
+        self.cache_tokens = int(about.get("cache_tokens", 0)) // callers
         self.version = 0
         self.wanted = -1
 
@@ -388,15 +412,24 @@ class RemoteModel:
     def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
         """Sample one completion a request, in order; see ``LanguageModel``."""
         asked = [_write_request(request) for request in requests]
-        done = [_read_completion(fields) for fields in self._ask("generate", asked, self.wanted)]
+        with let_others_run():
+            answers = self._ask("generate", asked, self.wanted)
+        done = [_read_completion(fields) for fields in answers]
         self.version = max([self.version, *(completion.version for completion in done)])
         return done
 
     def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
         """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``, computed once."""
-        packed = [_to_bytes(ids) for ids in candidates]
-        scored = self._ask("score", _to_bytes(prefix_ids), packed, self.wanted)
-        return [np.frombuffer(log_probs, np.float32) for log_probs in scored]
+        return self.score_batch([(prefix_ids, candidates)])[0]
+
+    def score_batch(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
+        """Return ``score`` of each prefix and its candidates, with few calls to the host."""
+        packed = [[_to_bytes(ids), [_to_bytes(each) for each in rest]] for ids, rest in requests]
+        scored = []
+        with let_others_run():
+            for start in range(0, len(packed), _SCORED_PREFIXES):
+                scored += self._ask("score", packed[start : start + _SCORED_PREFIXES], self.wanted)
+        return [[np.frombuffer(row, np.float32) for row in rows] for rows in scored]
 
     def _ask(self, method: str, *arguments: Any) -> Any:
         """Call a method of the host and wait for its answer, whatever happens to its process."""
@@ -411,11 +444,12 @@ class SharedModel(RemoteModel):
     Args:
         remote: the ``ModelHost``; see ``pz_agents.runtime.connect``.
         chat: turns text into tokens in this process; None: the host does.
+        callers: how many processes share the host.
     """
 
-    def __init__(self, remote: Remote, chat: ChatTokenizer | None = None) -> None:
+    def __init__(self, remote: Remote, chat: ChatTokenizer | None = None, callers: int = 1) -> None:
         self._remote = remote
-        super().__init__(chat)
+        super().__init__(chat, callers)
 
     def load_weights(self, source: Path) -> int:
         """Refuse: the weights are not this caller's to change."""
@@ -476,7 +510,7 @@ class SupervisedModel(RemoteModel):
         self.restarts = 0
         self._runtime = open_runtime("local")
         given = {"model": spec, "device": device, "factory": factory}
-        (self._handle,) = self._runtime.spawn(HOST, 1, None, given, concurrency=_CALLERS)
+        (self._handle,) = self._runtime.spawn(HOST, 1, None, given, concurrency=MAX_CALLS)
         try:
             self._call("describe", timeout=start_timeout_s)
             super().__init__()
@@ -605,26 +639,28 @@ def _write_request(request: GenerateRequest) -> list[Any]:
     stop_ids = [int(token) for token in request.stop_ids]
     prompt = _to_bytes(request.prompt_ids)
     ends = [stop_ids, list(request.stops), request.goes_on]
-    return [prompt, request.max_new_tokens, *sampling, *ends]
+    return [prompt, request.max_new_tokens, *sampling, *ends, request.choices]
 
 
 def _read_request(fields: list[Any]) -> GenerateRequest:
-    prompt, new, seed, temperature, top_p, top_k, stop_ids, stops, goes_on = fields
+    prompt, new, seed, temperature, top_p, top_k, stop_ids, stops, goes_on, choices = fields
     sampling = (new, seed, temperature, top_p, top_k)
-    return GenerateRequest(_to_ids(prompt), *sampling, tuple(stop_ids), tuple(stops), goes_on)
+    ends = (tuple(stop_ids), tuple(stops), goes_on)
+    return GenerateRequest(_to_ids(prompt), *sampling, *ends, tuple(map(tuple, choices)))
 
 
 def _write_completion(done: Completion) -> list[Any]:
     log_probs = np.asarray(done.log_probs, np.float32).tobytes()
     usage = done.usage and list(done.usage)
     ids = _to_bytes(done.token_ids)
-    return [ids, log_probs, done.text, done.finish, done.version, usage, done.thought]
+    rest = [done.thought, done.cached_tokens]
+    return [ids, log_probs, done.text, done.finish, done.version, usage, *rest]
 
 
 def _read_completion(fields: list[Any]) -> Completion:
-    ids, log_probs, text, finish, version, usage, thought = fields
+    ids, log_probs, text, finish, version, usage, *rest = fields
     found = np.frombuffer(log_probs, np.float32)
-    return Completion(_to_ids(ids), found, text, finish, version, usage and Usage(*usage), thought)
+    return Completion(_to_ids(ids), found, text, finish, version, usage and Usage(*usage), *rest)
 
 
 def _to_bytes(ids: Ids) -> bytes:

@@ -45,3 +45,20 @@ class Echo(TextEnv):
             terminated=over,
             success=self._right == 3,
         )
+
+
+class Long(TextEnv):
+    """Never ends by itself. Each observation has the episode's seed behind ``#``, and filler."""
+
+    family = "toy"
+
+    def reset(self, *, seed=None, options=None):
+        self._text = f"#{seed} " + "filler " * 10
+        return super().reset(seed=seed, options=options)
+
+    def _start(self, seed, options):
+        self._task_id, self._max_score = "long", 1.0
+        return Outcome(self._text, 0.0)
+
+    def _advance(self, command):
+        return Outcome(self._text, 0.0)
