@@ -22,6 +22,7 @@ class Worker:
         engines: addresses of engines that serve the model; none: it is loaded here.
         number: of the worker; decides which engine it asks.
         sleeps: see ``ModelHost``.
+        workers: how many workers share the engines.
 
     Attributes:
         model: what plays.
@@ -34,12 +35,15 @@ class Worker:
         engines: Sequence[str] = (),
         number: int = 0,
         sleeps: bool = False,
+        workers: int = 1,
     ) -> None:
         self._host: ModelHost | None = None
         if engines:
             limit_threads(threads)
             chat = load_tokenizer(model).chat
-            self.model: Any = SharedModel(connect(engines[number % len(engines)]), chat)
+            engine = number % len(engines)
+            callers = max(len(range(engine, workers, len(engines))), 1)
+            self.model: Any = SharedModel(connect(engines[engine]), chat, callers)
         else:
             self._host = ModelHost(model, number, threads, sleeps=sleeps)
             self.model = self._host.model

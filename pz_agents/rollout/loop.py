@@ -7,6 +7,10 @@ answers at once gains nothing from batches and is asked without waiting. Where t
 so many environments, fewer are played at once. An episode that breaks is yielded as ``failed`` and
 counted; it never stops the others, until failures are so many that the run itself is broken. An
 environment that hangs is given up.
+
+An engine or a server joins requests into batches itself. With such a model pz's own agents are
+asked about each turn alone, so that no episode waits for another's reply (``_interleave``), and
+the live episodes are kept within the engine's prefix cache (``_cache_budget``).
 """
 
 from __future__ import annotations
@@ -16,14 +20,17 @@ import logging
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
-from queue import Empty
-from typing import TypeVar
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any, TypeVar
 
+from pz_agents._interleave import Interleaver
 from pz_agents._user_code import describe_error
 from pz_agents.errors import AgentError, FailureBudgetError
 from pz_agents.protocols import Agent, EndsEpisodes, PlaysEpisodes, StartsEpisodes
+from pz_agents.rollout._cache_budget import CacheBudget
 from pz_agents.rollout.episode import (
     EnvSlot,
     EpisodeSpec,
@@ -34,7 +41,7 @@ from pz_agents.rollout.episode import (
     MakeEnv,
     close_slots,
 )
-from pz_agents.types import Action, Episode, Trajectory, Truncation
+from pz_agents.types import Action, Episode, Trajectory, Truncation, Turn
 from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
 from pz_envs.foreign import FullError
 
@@ -89,7 +96,7 @@ def run_episodes(
             admissible commands if ``agent.needs_admissible_commands``.
         limits: when an episode is cut short.
         seed: of the run; only the agent's randomness depends on it.
-        concurrency: most episodes alive at once.
+        concurrency: most episodes alive at once; fewer where an engine's cache holds fewer.
         kept: environments of earlier calls with the same ``make_env``; they stay open for the next.
         together: ask the agent only when every live episode waits for it; then batches do not
             depend on the clock.
@@ -132,6 +139,29 @@ class _Pace:
         return self.slow * 20 <= self.steps + 40
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class _Answered:
+    """The agent's answer to a turn that it was asked alone; a ``fatal`` error ends the rollout."""
+
+    slot: EnvSlot
+    answer: object = None
+    fatal: BaseException | None = None
+
+
+def _find_model(agent: Any) -> tuple[Any, bool]:
+    """Return the agent's language model or None, and whether its turns may be interleaved.
+
+    Only pz's prompted agents and their recorders are known to keep each episode's state apart.
+    """
+    interleaves = True
+    while True:
+        module = type(agent).__module__
+        interleaves &= module.startswith(("pz_agents.prompting.", "pz_agents.algorithms."))
+        if hasattr(agent, "model") or not (interleaves and hasattr(agent, "_agent")):
+            return getattr(agent, "model", None), interleaves
+        agent = agent._agent
+
+
 @dataclass(eq=False)
 class _Rollout:
     """The state of one ``run_episodes``, whose arguments it has."""
@@ -150,7 +180,14 @@ class _Rollout:
         # Asked once: checking a protocol takes longer than many an environment's step.
         self._tell_end = self.agent.end if isinstance(self.agent, EndsEpisodes) else None
         slots = self.kept or KeptSlots()
-        self._outbox, self._idle = slots.outbox, slots.idle
+        self._outbox: SimpleQueue[Any] = slots.outbox  # of Finished and _Answered
+        self._idle = slots.idle
+        model, interleaves = _find_model(self.agent)
+        self._cache = CacheBudget(None if self.together else model)
+        self._most_asked = getattr(model, "concurrent_requests", 0)
+        interleaves = interleaves and self._most_asked > 0 and not self.together
+        self._threads = Interleaver() if interleaves else None
+        self._asked: set[LiveEpisode] = set()  # whose turns are in those threads
         self._live: dict[EnvSlot, LiveEpisode] = {}
         self._keys: set[str] = set()
         self._order = itertools.count()
@@ -164,13 +201,18 @@ class _Rollout:
     def run(self) -> Iterator[Trajectory]:
         while self._fill():
             for finished in self._collect():
-                yield from self._hand_over(self._receive(finished))
+                if isinstance(finished, _Answered):
+                    yield from self._hand_over(self._receive_answer(finished))
+                else:
+                    yield from self._hand_over(self._receive(finished))
             yield from self._hand_over(self._abandon_overdue())
             self._fill()  # an episode that takes a free place belongs in the coming batch
             if self._ready() and self._wait_until() <= self._now():
                 yield from self._hand_over(self._ask())
 
     def close(self) -> None:
+        if self._threads is not None:
+            self._threads.close()
         for live in self._live.values():
             if live.told and self._tell_end:
                 with suppress(Exception):  # the caller has left; nobody is there to be told
@@ -198,7 +240,8 @@ class _Rollout:
 
     def _fill(self) -> bool:
         """Start episodes while there is room; returns whether any is alive."""
-        while len(self._live) < self.concurrency:
+        self._cache.update(self._live.values(), self._now())
+        while len(self._live) < self.concurrency and self._cache.has_room(self._live.values()):
             spec = next(self.specs, None)
             if spec is None:
                 break
@@ -225,6 +268,7 @@ class _Rollout:
     def _postpone(self, live: LiveEpisode) -> None:
         """Play an episode later, and from now on no more at once than there is room for."""
         del self._live[live.slot]
+        self._cache.record_end(live)
         live.slot.retire()
         self.concurrency = max(len(self._live), 1)
         self._keys.discard(live.spec.key)
@@ -234,7 +278,12 @@ class _Rollout:
     # Waiting for environments.
 
     def _ready(self) -> list[LiveEpisode]:
-        return [live for live in self._live.values() if live.turn is not None]
+        """Return the episodes that the agent may be asked about now, oldest first."""
+        waiting = [live for live in self._live.values() if live.turn is not None]
+        ready = [
+            live for live in waiting if not (live in self._asked or live in self._cache.paused)
+        ]
+        return ready if self._threads is None else ready[: self._most_asked - len(self._asked)]
 
     def _overdue_at(self, live: LiveEpisode) -> float:
         seconds = self.limits.seconds
@@ -245,21 +294,22 @@ class _Rollout:
     def _wait_until(self) -> float:
         """Return the moment until which it is right to wait for environments at work."""
         busy = [live for live in self._live.values() if live.turn is None]
-        if not busy:
+        ready = self._ready()
+        if ready and (not busy or self._threads is not None):
             return self._now()
-        if self.together or len(busy) == len(self._live):
-            return min(self._overdue_at(live) for live in busy)
+        if self.together or not ready:
+            return min(map(self._overdue_at, busy), default=self._now() + _HUNG_SECONDS)
         if self._agent_seconds is not None and self._agent_seconds < _AT_ONCE_SECONDS:
             return self._first_ready
         linger = self._first_ready + min((self._agent_seconds or 0.0) / 4, _LONGEST_LINGER)
         steady = [live for live in busy if self._paces[live.spec.env_id].steady]
         return max([linger, *(live.asked + _PATIENCE_SECONDS for live in steady)])
 
-    def _collect(self) -> list[Finished]:
+    def _collect(self) -> list[Finished | _Answered]:
         """Return what has finished, in the order of the specs, after at most one wait."""
-        finished: list[Finished] = []
+        finished: list[Finished | _Answered] = []
         wait = max(self._wait_until() - self._now(), 0.0)
-        with suppress(Empty):
+        with suppress(Empty), self._threads.owner_waits() if self._threads else nullcontext():
             finished.append(self._outbox.get(timeout=wait) if wait else self._outbox.get_nowait())
             while True:
                 finished.append(self._outbox.get_nowait())
@@ -319,17 +369,42 @@ class _Rollout:
         began = time.monotonic()
         ended = self._tell_starts([live for live in ready if not live.told])
         ready = [live for live in ready if live.slot in self._live]
-        answers = _batched(self.agent.act, [live.turn for live in ready if live.turn is not None])
+        turns = [live.turn for live in ready if live.turn is not None]
+        if self._threads is not None:
+            self._asked.update(ready)
+            for live, turn in zip(ready, turns, strict=True):
+                self._threads.start(partial(self._ask_alone, live.slot, turn))
+            return ended
+        answers = _batched(self.agent.act, turns)
         self._agent_seconds = time.monotonic() - began
         for live, answer in zip(ready, answers, strict=True):
-            action = _as_action(answer)
-            if isinstance(action, Exception):
-                ended.append(self._end(live, error=self._blame_missing_commands(live, action)))
-                continue
-            live.turn, live.action = None, action
-            live.asked = self._now()
-            live.slot.step(action.text)
+            ended += self._play(live, answer)
         return ended
+
+    def _ask_alone(self, slot: EnvSlot, turn: Turn) -> None:
+        """Ask the agent about one turn, in a thread of the interleaver."""
+        try:
+            answered = _Answered(slot, *_batched(self.agent.act, [turn]))
+        except (Exception, SystemExit, KeyboardInterrupt) as error:  # the loop's thread raises it
+            answered = _Answered(slot, fatal=error)
+        self._outbox.put(answered)
+
+    def _receive_answer(self, answered: _Answered) -> list[Trajectory]:
+        live = self._live[answered.slot]
+        self._asked.remove(live)
+        if answered.fatal is not None:
+            raise answered.fatal
+        return self._play(live, answered.answer)
+
+    def _play(self, live: LiveEpisode, answer: object) -> list[Trajectory]:
+        """Send the agent's answer to the environment; returns the episode if that fails it."""
+        action = _as_action(answer)
+        if isinstance(action, Exception):
+            return [self._end(live, error=self._blame_missing_commands(live, action))]
+        live.turn, live.action = None, action
+        live.asked = self._now()
+        live.slot.step(action.text)
+        return []
 
     def _blame_missing_commands(self, live: LiveEpisode, error: Exception) -> Exception:
         """Return the agent's error, with its likely cause if that is a missing list of commands."""
@@ -372,6 +447,7 @@ class _Rollout:
     ) -> Trajectory:
         """End an episode; its slot is free for another one unless it was retired."""
         del self._live[live.slot]
+        self._cache.record_end(live)
         if not retired:
             self._idle.append(live.slot)
         text = None
