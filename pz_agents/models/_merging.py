@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import tempfile
 from pathlib import Path
+from typing import Any
 
 import torch
 
@@ -39,6 +40,26 @@ def write_merged(adapter: Path, target: Path) -> None:
         ModelError: the adapter cannot be loaded, or its base has no place for a part of it.
     """
     dtype = torch.bfloat16 if torch.cuda.is_available() else torch.float32
+    network = _merge(adapter, dtype)
+    if network is None and dtype != torch.float32:  # the difference may be rounding
+        network = _merge(adapter, torch.float32)
+    base = base_folder(adapter)
+    if network is None:
+        raise ModelError(
+            f"The adapter in {adapter} answers differently once it is merged into {base}, so a "
+            "run cannot begin with it. It can still be evaluated and served"
+        )
+    origin = Origin(base)
+    origin.take_chat_files(adapter)
+    target.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=target.parent) as scratch, without_progress_bars():
+        origin.save(network, Path(scratch, "model"))
+        if not target.is_dir():  # else another process was quicker
+            Path(scratch, "model").rename(target)
+
+
+def _merge(adapter: Path, dtype: torch.dtype) -> Any:
+    """Return the base network with the adapter merged in; None if it then answers differently."""
     adapted = read_network(adapter, dtype)
     ids = some_ids(adapted, 8)[None]
     expected, state = adapted(ids, use_cache=False).logits, merged_state(adapted)
@@ -57,18 +78,8 @@ def write_merged(adapter: Path, target: Path) -> None:
         ) from error
     untie_differing(network, state)
     network.load_state_dict(state)
-    if not agree(network(ids, use_cache=False).logits, expected, dtype, WRONG):
-        raise ModelError(
-            f"The adapter in {adapter} answers differently once it is merged into {base}, so a "
-            "run cannot begin with it. It can still be evaluated and served"
-        )
-    origin = Origin(base)
-    origin.take_chat_files(adapter)
-    target.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=target.parent) as scratch, without_progress_bars():
-        origin.save(network, Path(scratch, "model"))
-        if not target.is_dir():  # else another process was quicker
-            Path(scratch, "model").rename(target)
+    same = agree(network(ids, use_cache=False).logits, expected, dtype, WRONG)
+    return network if same else None
 
 
 def _content(path: Path) -> bytes | None:

@@ -2,7 +2,8 @@
 
 Architectures differ in what padding, masks and shared caches do to an answer, and their settings do
 not tell it. The fast way is taken where it gives what plain passes over whole texts give, up to
-rounding. Each trial is made once for a network, when its answer is first needed.
+rounding. Each trial is made once for a network, when its answer is first needed. Architectures in
+``KNOWN_TYPES`` need no trial. A trial that fails in bfloat16 is repeated in float32, which decides.
 
 ``score_candidates`` gives the log-probs of candidates behind a prefix, for playing.
 ``candidate_log_probs`` gives the same numbers with gradient, for learning: of several prefixes at
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 import copy
 import inspect
+import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import wraps
@@ -26,6 +28,7 @@ from torch import Tensor
 from transformers import GenerationMixin
 from transformers.cache_utils import DynamicCache
 
+from pz_agents.models._float32 import Float32Mode
 from pz_agents.types import Ids, LogProbs
 
 _LENGTHS = (
@@ -66,6 +69,20 @@ FAILURES = (
     AssertionError,
 )
 """What architectures raise where they cannot do what is tried."""
+
+_WITHOUT_WINDOW = frozenset({"llama", "gemma", "granite", "olmo2"})
+"""Their attention ignores a ``sliding_window`` in the configuration, but their cache obeys it."""
+
+KNOWN_TYPES = _WITHOUT_WINDOW | {
+    *("mistral", "mixtral", "qwen2", "qwen2_moe", "qwen3", "qwen3_moe"),
+    *("gemma2", "gemma3_text", "phi3", "smollm3"),
+}
+"""The values of ``model_type`` whose networks in transformers pass every trial."""
+
+_Trial = Callable[[Any, torch.dtype], bool]
+"""Takes a network and the type that it computes in, and returns whether the network passed."""
+
+_logger = logging.getLogger(__name__)
 
 
 def once(trial: Callable[[Any], bool]) -> Callable[[Any], bool]:
@@ -145,25 +162,76 @@ def agree(found: Tensor, expected: Tensor, dtype: torch.dtype, most: float = ROU
     return gap <= (most if dtype == torch.float32 else _COARSE) * spread
 
 
+def _passes(trial: _Trial, network: Any, *, required: bool = False) -> bool:
+    """Return whether a network passes a trial, whatever its weights' type does to the rounding.
+
+    Where a failure cannot be checked in float32, it counts unless the trial is ``required``:
+    a model is never refused for what may be rounding.
+    """
+    if _is_known(network):
+        return True
+    try:
+        if trial(network, network.dtype):
+            return True
+    except FAILURES:
+        return False
+    if network.dtype == torch.float32:
+        return False
+    try:
+        with Float32Mode():
+            return trial(network, torch.float32)
+    except FAILURES as error:
+        _logger.warning(
+            "%s fails the check `%s` in %s, which may be rounding, and does not run in float32 "
+            "(%s). %s",
+            type(network).__name__,
+            trial.__name__.strip("_"),
+            network.dtype,
+            error,
+            "It is used all the same" if required else "It is sampled and scored in a slower way",
+        )
+        return required
+
+
+def _is_known(network: Any) -> bool:
+    """Return whether the network is transformers' own causal model of one of ``KNOWN_TYPES``."""
+    config = network.config
+    return (
+        config.model_type in KNOWN_TYPES
+        and type(network).__module__.startswith("transformers.models.")
+        and getattr(config, "is_causal", True) is not False
+        and not getattr(config, "use_bidirectional_attention", False)
+        and not (config.model_type in _WITHOUT_WINDOW and getattr(config, "sliding_window", None))
+    )
+
+
 @once
 def continues_right(network: Any) -> bool:
     """Return whether tokens written one after another have the logits of one pass over them all."""
+    return _passes(_cache_agrees, network, required=True)
+
+
+def _cache_agrees(network: Any, dtype: torch.dtype) -> bool:
     ids = some_ids(network, 24)[None]
-    try:
-        found, tokens = _first_logits(network, ids, torch.ones_like(ids))
-    except FAILURES:
-        return False
+    found, tokens = _first_logits(network, ids, torch.ones_like(ids))
     whole = network(torch.cat([ids, tokens], dim=1), use_cache=False).logits
-    return agree(found, whole[:, 23:26], network.dtype, WRONG)
+    return agree(found, whole[:, 23:26], dtype, WRONG)
 
 
 @once
 def reads_ahead(network: Any) -> bool:
     """Return whether what follows a token changes its logits."""
+    return not _passes(_is_causal, network, required=True)
+
+
+def _is_causal(network: Any, dtype: torch.dtype) -> bool:
     ids = some_ids(network, 9)
     rows = torch.stack([ids[:8], torch.cat([ids[:7], ids[8:]])])
-    first, second = network(rows, use_cache=False).logits[:, :7]
-    return not agree(first, second, network.dtype, WRONG)
+    try:
+        first, second = network(rows, use_cache=False).logits[:, :7]
+    except FAILURES:
+        return True  # ``continues_right`` refuses a network that does not answer
+    return agree(first, second, dtype, WRONG)
 
 
 @once
@@ -172,13 +240,14 @@ def takes_batches(network: Any) -> bool:
 
     RWKV in transformers mixes up the states of a batch's rows.
     """
+    return _passes(_batch_agrees, network)
+
+
+def _batch_agrees(network: Any, dtype: torch.dtype) -> bool:
     rows = some_ids(network, 8).view(2, 4)
-    try:
-        found, tokens = _first_logits(network, rows, torch.ones_like(rows))
-    except FAILURES:
-        return False
+    found, tokens = _first_logits(network, rows, torch.ones_like(rows))
     whole = network(torch.cat([rows, tokens], dim=1), use_cache=False).logits
-    return agree(found, whole[:, 3:6], network.dtype, WRONG)
+    return agree(found, whole[:, 3:6], dtype, WRONG)
 
 
 @once
@@ -187,17 +256,18 @@ def takes_padding(network: Any) -> bool:
 
     Recurrent and convolutional layers, and positions counted from a row's beginning, may not.
     """
+    return _passes(_padding_agrees, network)
+
+
+def _padding_agrees(network: Any, dtype: torch.dtype) -> bool:
     ids = some_ids(network, 24)
     rows = torch.stack([ids, torch.cat([ids.new_full((20,), int(ids[0])), ids[:4]])])
     mask = torch.ones_like(rows)
     mask[1, :20] = 0
-    try:
-        behind, tokens = _first_logits(network, rows, mask)
-        alone, other = _first_logits(network, rows[1:, 20:], mask[1:, 20:])
-    except FAILURES:
-        return False
+    behind, tokens = _first_logits(network, rows, mask)
+    alone, other = _first_logits(network, rows[1:, 20:], mask[1:, 20:])
     same = torch.equal(tokens[1:, :1], other[:, :1])
-    return same and agree(behind[1:], alone, network.dtype)
+    return same and agree(behind[1:], alone, dtype)
 
 
 def _first_logits(network: Any, ids: Tensor, mask: Tensor) -> tuple[Tensor, Tensor]:
@@ -316,10 +386,21 @@ def score_candidates(network: Any, prefix: Ids, candidates: Sequence[Ids]) -> li
     switch = position_switch(network)
     if switch is not None and len(prefix) <= switch < len(prefix) + max(map(len, candidates)) - 1:
         return [score_whole(network, prefix, [candidate])[0] for candidate in candidates]
+    if len(candidates) == 1 and _prefers_no_mask(network):
+        return score_whole(network, prefix, candidates)
     if takes_tree_mask(network):
         return score_tree(network, prefix, candidates)
     score = score_expanded if shares_prefix(network) else score_whole
     return score(network, prefix, candidates)
+
+
+def _prefers_no_mask(network: Any) -> bool:
+    """Return whether a single candidate is read as a plain text, without a mask of ours.
+
+    On a GPU a mask must be built on the host, and it rules out flash attention. A CPU keeps the
+    mask, because another kernel would change the last bits of its results.
+    """
+    return bool(network.device.type != "cpu")
 
 
 @once
@@ -333,7 +414,7 @@ def takes_tree_mask(network: Any) -> bool:
         return False
     # By name: the transformers that vLLM allows has no DummyLayer.
     kinds = {type(layer).__name__ for layer in cache.layers}
-    return kinds <= {"DynamicLayer", "DummyLayer"} and _is_right(score_tree, network)
+    return kinds <= {"DynamicLayer", "DummyLayer"} and _passes(_tree_agrees, network)
 
 
 @once
@@ -345,21 +426,26 @@ def keeps_conversations(network: Any) -> bool:
 @once
 def shares_prefix(network: Any) -> bool:
     """Return whether copies of a cached prefix can be gone on from, several tokens at once."""
-    return _is_right(score_expanded, network)
+    return _passes(_shared_prefix_agrees, network)
 
 
-def _is_right(score: Scorer, network: Any) -> bool:
+def _tree_agrees(network: Any, dtype: torch.dtype) -> bool:
+    return _scores_agree(score_tree, network, dtype)
+
+
+def _shared_prefix_agrees(network: Any, dtype: torch.dtype) -> bool:
+    return _scores_agree(score_expanded, network, dtype)
+
+
+def _scores_agree(score: Scorer, network: Any, dtype: torch.dtype) -> bool:
     """Return whether ``score`` gives what whole texts give, on a few tokens."""
     prefix = some_ids(network, 24).cpu().numpy()
     a, b, c, d = prefix[:4]
     candidates = [np.array(each) for each in ([a, b, c, d], [a, c, b], [b, a, d])]
     expected = score_whole(network, prefix, candidates)
-    try:
-        found = score(network, prefix, candidates)
-    except FAILURES:
-        return False
+    found = score(network, prefix, candidates)
     left, right = (torch.from_numpy(np.concatenate(each)) for each in (found, expected))
-    return agree(left, right, network.dtype)
+    return agree(left, right, dtype)
 
 
 @torch.no_grad()
@@ -539,7 +625,8 @@ def lay_out(network: Any, prefixes: Sequence[Ids], candidates: Sequence[Sequence
         candidates: those of each prefix; numbered through in this order, none of them empty.
     """
     flat = [np.asarray(each, np.int64) for group in candidates for each in group]
-    lay = _trees if takes_tree_mask(network) else _expanded
+    plain = all(len(group) == 1 for group in candidates) and _prefers_no_mask(network)
+    lay = _trees if not plain and takes_tree_mask(network) else _expanded
     inputs, rows, columns = lay(prefixes, candidates, network.dtype)
     width = inputs["input_ids"].shape[1]
     needed, sources = np.unique(rows * width + columns, return_inverse=True)
