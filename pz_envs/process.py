@@ -51,6 +51,7 @@ class Process:
         environment: variables beside those of this process.
         log: a file that takes what the program writes. Without it, what it writes to standard error
             is passed on.
+        echo: pass standard error on although there is a log.
         **options: of ``subprocess.Popen``. By default there is nothing on standard input, and
             without a log standard output is dropped.
 
@@ -64,6 +65,7 @@ class Process:
         *,
         environment: Mapping[str, str] | None = None,
         log: Path | None = None,
+        echo: bool = False,
         **options: Any,
     ) -> None:
         self._log = log
@@ -73,7 +75,7 @@ class Process:
             options = {
                 "stdin": subprocess.DEVNULL,
                 "stdout": output,
-                "stderr": output if log else subprocess.PIPE,
+                "stderr": output if log and not echo else subprocess.PIPE,
                 "env": {**os.environ, **(environment or {})},
                 "start_new_session": True,
                 **options,
@@ -86,7 +88,7 @@ class Process:
         self.pid = self._popen.pid
         self.stdin, self.stdout = self._popen.stdin, self._popen.stdout
         if self._popen.stderr is not None:
-            arguments = (self._popen.stderr, self._lines)
+            arguments = (self._popen.stderr, self._lines, log)
             self._reader = threading.Thread(target=_pass_on, args=arguments, daemon=True)
             self._reader.start()
         self._end = weakref.finalize(self, _end, self.owner, self._popen)
@@ -129,7 +131,7 @@ class Process:
         if self._reader is not None:
             self._reader.join(1.0)
         written = b"".join(self._lines)
-        if self._log is not None:
+        if self._log is not None and self._reader is None:
             with contextlib.suppress(OSError):
                 written = self._log.read_bytes()
         lines = written.decode("utf-8", "replace").strip().splitlines()[-_LINES:]
@@ -395,13 +397,16 @@ def result_of(outcome: Any, failure: str, otherwise: type[PzError] = InfraError)
     raise otherwise(f"{failure}: {message}")
 
 
-def _pass_on(stream: IO[bytes], lines: collections.deque[bytes]) -> None:
-    """Write to standard error what a process writes there, and keep its last lines."""
+def _pass_on(stream: IO[bytes], lines: collections.deque[bytes], log: Path | None) -> None:
+    """Copy a process's standard error to this one's and to the log, and keep its last lines."""
     with stream:
         for line in stream:
             lines.append(line)
             with contextlib.suppress(OSError):
                 os.write(2, line)
+            if log is not None:
+                with contextlib.suppress(OSError), open(log, "ab") as file:
+                    file.write(line)
 
 
 def _end(owner: int, process: subprocess.Popen[bytes]) -> None:

@@ -98,12 +98,14 @@ def _read(connection: socket.socket, size: int, until: float | None) -> bytes:
 def describe_error(error: BaseException) -> list[Any]:
     """Return what ``process.result_of`` makes an error of again.
 
-    That is the names of its classes, if it is one of pz's own (else none), and its message.
+    That is the names of its classes, if it is one of pz's own (else none), and its message,
+    followed by its notes.
     """
     names = [kind.__name__ for kind in type(error).__mro__]
+    message = "\n".join([str(error), *map(str, getattr(error, "__notes__", ()))])
     if "PzError" in names:
-        return [names, str(error)]
-    return [[], f"{type(error).__name__}: {error}"]
+        return [names, message]
+    return [[], f"{type(error).__name__}: {message}"]
 
 
 def outcome(function: Callable[..., Any], *arguments: Any) -> list[Any]:

@@ -42,7 +42,7 @@ class PpoTrainer(PriorZeroTrainer):
         with contextlib.ExitStack() as stack:
             if settings.engines:
                 if runtime is None:
-                    runtime = open_runtime(settings.runtime)
+                    runtime = open_runtime(settings.runtime, logs=folder / "logs")
                     stack.callback(runtime.close)
                 # Before anything else: what this process uses of a GPU it uses of its own.
                 resources = reserve_devices(settings, runtime)

@@ -112,5 +112,6 @@ class PriorZeroTrainer(UniZeroTrainer):
         """Return the language model's learner ranks, which end with ``stack``."""
         ranks = settings.model_dump(include=set(RankSettings.model_fields))
         placed = TrainSettings(env=settings.env, steps=settings.steps, **ranks)
-        runtime = stack.enter_context(contextlib.closing(open_runtime("local")))
+        runtime = open_runtime("local", logs=self.folder / "logs")
+        stack.callback(runtime.close)
         return Team(placed, runtime, self.folder)

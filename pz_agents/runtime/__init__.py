@@ -10,6 +10,8 @@ unpickled here. A process that dies or answers too late costs the calls it had, 
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from pz_agents.runtime._interface import CALL_SECONDS as CALL_SECONDS
 from pz_agents.runtime._interface import Call, Event, Handle, Resources, Runtime
 from pz_agents.runtime._interface import Remote as Remote
@@ -29,13 +31,15 @@ __all__ = [
 ]
 
 
-def open_runtime(name: str, *, cpus: int | None = None) -> Runtime:
+def open_runtime(name: str, *, cpus: int | None = None, logs: Path | None = None) -> Runtime:
     """Return a runtime by its name.
 
     Args:
         name: ``local``; ``ray`` for a Ray of this process's own on this machine; ``ray:ADDRESS``
             for a cluster that is there (``ray:auto`` finds the one on this machine).
         cpus: how many this machine is to offer; None: as many as it has.
+        logs: a folder in which each process gets ``NAME.log``, with its output and tracebacks.
+            Errors name that file.
 
     Raises:
         ConfigError: there is no such runtime, or ray is not installed or does not start.
@@ -44,11 +48,11 @@ def open_runtime(name: str, *, cpus: int | None = None) -> Runtime:
     if name == "local":
         from pz_agents.runtime.local import LocalRuntime
 
-        return LocalRuntime(cpus=cpus)
+        return LocalRuntime(cpus=cpus, logs=logs)
     if kind == "ray" and (address or name == "ray"):
         from pz_agents.runtime.ray import RayRuntime
 
-        return RayRuntime(address or "local", cpus=cpus)
+        return RayRuntime(address or "local", cpus=cpus, logs=logs)
     raise ConfigError(f"no runtime `{name}`; there are local, ray and ray:ADDRESS (ray:auto)")
 
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pkgutil import resolve_name
 from typing import Any, Protocol
 
+from pz_agents.runtime._logs import begin_log, record_error
 from pz_envs.imports import pause_gc
 
 CALL_SECONDS = 600.0
@@ -173,9 +174,15 @@ class Remote(Protocol):
 
 
 class Served:
-    """The object of a process, or why there is none, and since when it serves each of its calls."""
+    """The object of a process, or why there is none, and since when it serves each of its calls.
 
-    def __init__(self, factory: str, kwargs: Mapping[str, Any]) -> None:
+    ``log`` is the file that this process's standard output goes to; empty if there is none.
+    """
+
+    def __init__(self, factory: str, kwargs: Mapping[str, Any], log: str = "") -> None:
+        if log:
+            begin_log(factory)
+        self._log = log
         self._target: Any = None
         self._failure: Exception | None = None
         self._begun: dict[object, float] = {}
@@ -184,6 +191,7 @@ class Served:
             try:
                 self._target = resolve_name(factory)(**kwargs)
             except Exception as error:  # the process boundary: whoever calls is told
+                record_error(error, "the start", log)
                 self._failure = error
             gc.freeze()
 
@@ -195,6 +203,9 @@ class Served:
         self._begun[this] = time.monotonic()
         try:
             return getattr(self._target, method)(*args)
+        except Exception as error:
+            record_error(error, f"`{method}`", self._log)
+            raise
         finally:
             del self._begun[this]
 

@@ -26,12 +26,14 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.runtime._interface import CALL_SECONDS, Event, Handle, Resources, Runtime, Served
+from pz_agents.runtime._logs import STACKS_SIGNAL, log_path, name_log
 from pz_envs.errors import InfraError, LostError
 from pz_envs.process import Child, result_of
 from pz_envs.process_child import answer, encode, receive
 
 _MEMORY = "/dev/shm"
 _WAITING = 1024
+_STACKS_SECONDS = 0.2
 _BUSY = "$busy"
 """The method that asks for ``Served.busy``."""
 
@@ -63,9 +65,11 @@ class LocalRuntime(Runtime):
 
     Args:
         cpus: how many to offer; None: those that this process may use.
+        logs: the folder of the children's logs; None: their standard output is dropped.
     """
 
-    def __init__(self, cpus: int | None = None) -> None:
+    def __init__(self, cpus: int | None = None, logs: Path | None = None) -> None:
+        self._logs = logs and logs.absolute()
         self._cpus = cpus or len(os.sched_getaffinity(0))
         # In memory where that is possible, for sockets and shared bytes. A unix socket's path holds
         # about a hundred characters, so not below a test's own folder.
@@ -79,7 +83,11 @@ class LocalRuntime(Runtime):
         self, name: str, served: dict[str, Any], resources: Resources, concurrency: int
     ) -> Handle:
         handle = Handle(name, f"local:{self._folder / name.rpartition('-')[2]}")
-        arguments = {**served, "concurrency": concurrency}
+        arguments = {
+            **served,
+            "concurrency": concurrency,
+            "log": str(log_path(self._logs, name) or ""),
+        }
         number = served["kwargs"]["number"]
         device = resources.devices[number] if resources.devices else ""
         # Threads begin with the first call that needs them.
@@ -103,17 +111,24 @@ class LocalRuntime(Runtime):
         self, lane: ThreadPoolExecutor, handle: Handle, method: str, args: Any, timeout: float
     ) -> Future[Any]:
         child, until = self._processes[handle].child, time.monotonic() + timeout
+        log = self._processes[handle].arguments["log"]
 
         def make() -> Any:
             try:
                 return _exchange(handle, method, args, until)
             except TimeoutError:
+                if log and child.poll() is None:
+                    with contextlib.suppress(ProcessLookupError):
+                        os.kill(child.pid, STACKS_SIGNAL)  # the log shows where it hangs
+                    child.wait(_STACKS_SECONDS)
                 child.kill()
                 raise LostError(
                     f"{handle.name} did not answer `{method}` within {timeout:g} s and was killed"
+                    + name_log(log)
                 ) from None
             except OSError:
-                raise LostError(f"{handle.name} {child.ending(f'`{method}`')}") from None
+                ending = child.ending(f"`{method}`")
+                raise LostError(f"{handle.name} {ending}{name_log(log)}") from None
 
         return lane.submit(make)
 
@@ -161,7 +176,8 @@ class LocalRuntime(Runtime):
         for process in self._processes.values():
             if process.wanted and not process.reported and process.child.poll() is not None:
                 process.reported = True
-                events.append(Event(process.handle, process.child.ending()))
+                reason = process.child.ending() + name_log(process.arguments["log"])
+                events.append(Event(process.handle, reason))
         return events
 
     def pid(self, handle: Handle) -> int:
@@ -231,6 +247,8 @@ def _start(handle: Handle, arguments: Mapping[str, Any], device: str) -> Child:
             pass_fds=[listener.fileno()],
             scratch=os.path.dirname(path),
             environment={"CUDA_VISIBLE_DEVICES": device} if device else None,
+            log=Path(arguments["log"]) if arguments["log"] else None,
+            echo=True,
         )
 
 
@@ -254,6 +272,7 @@ def serve_object(
     factory: str,
     kwargs: Mapping[str, Any],
     concurrency: int,
+    log: str = "",
 ) -> None:
     """Build an object in a child and serve it to whoever connects, each in a thread of its own.
 
@@ -263,7 +282,7 @@ def serve_object(
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(levelname)s %(message)s")
     listener = socket.socket(fileno=listening)
     listener.set_inheritable(False)  # or a child of this process would seem to be listening
-    target, turns = Served(factory, kwargs), threading.Semaphore(concurrency)
+    target, turns = Served(factory, kwargs, log), threading.Semaphore(concurrency)
     while True:
         caller, _ = listener.accept()
         threading.Thread(target=_answer, args=(caller, target, turns), daemon=True).start()

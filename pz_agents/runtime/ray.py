@@ -35,6 +35,7 @@ from types import FrameType
 from typing import Any
 
 from pz_agents.interrupt import Terminated
+from pz_agents.runtime._gpus import restrict_gpus
 from pz_agents.runtime._interface import (
     CALL_SECONDS,
     Event,
@@ -43,6 +44,7 @@ from pz_agents.runtime._interface import (
     Runtime,
     Served,
 )
+from pz_agents.runtime._logs import log_path, name_log, redirect_output
 from pz_envs.errors import ConfigError, InfraError, LostError, require
 from pz_envs.process import module_path, result_of
 from pz_envs.process_child import outcome
@@ -82,14 +84,25 @@ class Actor:
     """What runs in an actor's process: the object, or why there is none.
 
     The driver's ``path`` of modules is added behind this process's own, and its working ``folder``
-    is this process's too, where there is such a folder.
+    is this process's too, where there is such a folder. Its output goes to the file ``log``, if one
+    is named. Unless it ``has_gpus``, it sees none.
     """
 
-    def __init__(self, factory: str, kwargs: dict[str, Any], path: list[str], folder: str) -> None:
+    def __init__(
+        self,
+        factory: str,
+        kwargs: dict[str, Any],
+        path: list[str],
+        folder: str,
+        log: str = "",
+        has_gpus: bool = True,
+    ) -> None:
+        if not has_gpus:
+            os.environ[_CUDA] = ""  # newer versions of Ray leave all GPUs visible
         find_modules(path)
         with contextlib.suppress(OSError):
             os.chdir(folder)
-        self._served = Served(factory, kwargs)
+        self._served = Served(factory, kwargs, log if log and redirect_output(log) else "")
 
     def call(self, method: str, *args: Any) -> list[Any]:
         """Serve one call; the object store has put bytes where references were."""
@@ -154,14 +167,14 @@ class RayCall:
             self.runtime.wait(self.ref, self.until)
             left = max(self.until - time.monotonic(), 0.0)
             reply = _get(self.runtime.ray, self.ref, left, call)
-        except LostError:
+        except LostError as error:
             self.runtime.check_head(now=True)
-            raise
+            raise LostError(f"{error}{self.runtime.name_log(self.handle)}") from None
         except TimeoutError:
             self.runtime.end(self.handle)
             raise LostError(
                 f"{self.handle.name} did not answer `{self.method}` within {self.timeout:g} s "
-                "and was killed"
+                f"and was killed{self.runtime.name_log(self.handle)}"
             ) from None
         return result_of(reply, f"{call} failed")
 
@@ -173,6 +186,7 @@ class RayRuntime(Runtime):
         address: ``local`` starts a Ray of this process's own, unless it is connected to one; else
             that of a cluster, as ``ray.init`` takes it.
         cpus: of a Ray that is started here.
+        logs: the folder of the actors' logs, on each actor's machine; None: Ray keeps their output.
 
     Raises:
         ConfigError: ray is not installed, or the cluster does not answer.
@@ -181,7 +195,10 @@ class RayRuntime(Runtime):
     been silent for a while; ``close`` is safe even then.
     """
 
-    def __init__(self, address: str = "local", *, cpus: int | None = None) -> None:
+    def __init__(
+        self, address: str = "local", *, cpus: int | None = None, logs: Path | None = None
+    ) -> None:
+        self._logs = logs and logs.absolute()
         os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
         if address == "local":
             # Ray's own way to listen on 127.0.0.1 alone; it reads this when it is imported.
@@ -223,12 +240,19 @@ class RayRuntime(Runtime):
             max_concurrency=concurrency,
             scheduling_strategy=strategy,
         )
-        path, folder = module_path(), os.getcwd()
+        setting = {
+            "path": module_path(),
+            "folder": os.getcwd(),
+            "log": str(log_path(self._logs, name) or ""),
+            "has_gpus": resources.gpus > 0,
+        }
         handle = Handle(name, f"ray:{self._space}/{name}")
-        self._actors[handle] = _LiveActor(
-            lambda: options.remote(**served, path=path, folder=folder)
-        )
+        self._actors[handle] = _LiveActor(lambda: options.remote(**served, **setting))
         return handle
+
+    def name_log(self, handle: Handle) -> str:
+        """Return the line that names an actor's log in a message; empty without logs."""
+        return name_log(log_path(self._logs, handle.name))
 
     def call(
         self, handle: Handle, method: str, *args: Any, timeout: float = CALL_SECONDS
@@ -283,7 +307,7 @@ class RayRuntime(Runtime):
         for handle, actor in self._actors.items():
             if actor.wanted and self.ray.wait([actor.life], timeout=0)[0]:
                 actor.wanted = False
-                events.append(Event(handle, "died"))
+                events.append(Event(handle, f"died{self.name_log(handle)}"))
         return events
 
     def check_head(self, *, now: bool = False) -> None:
@@ -321,7 +345,7 @@ class RayRuntime(Runtime):
             asked = Resources(cpus=0.0, gpus=own_gpus, place=0)
             (seat,) = self.spawn("pz_agents.runtime.ray:Seat", 1, asked)
             self._cuda_before = [os.environ.get(_CUDA)]
-            os.environ[_CUDA] = self.call(seat, "devices").result()
+            restrict_gpus(self.call(seat, "devices").result())
 
     def free_gpus(self, wanted: float) -> float:
         """Return how many GPUs no actor and no placement group holds."""

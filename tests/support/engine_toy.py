@@ -1,6 +1,7 @@
 """What tests of shared engines put into other processes."""
 
 import os
+import sys
 import threading
 import time
 
@@ -64,3 +65,44 @@ class Member:
         group = Group(1, 2, host, port, backend, 120.0)
         found = group.receive([torch.empty(size, device="meta") for size in sizes])
         return [float(each.sum()) for each in found]
+
+
+class Noisy:
+    """Writes to both streams, and fails in several ways."""
+
+    def __init__(self, number, broken=False):
+        """Fail at once if ``broken``."""
+        sys.stdout.write("to stdout\n")
+        os.write(2, b"to stderr\n")
+        assert not broken
+
+    def fail(self):
+        """Raise an error that is not pz's."""
+        raise AssertionError("no luck")
+
+    def refuse(self):
+        """Raise an error about a setting."""
+        from pz_envs.errors import ConfigError
+
+        raise ConfigError("a wrong setting")
+
+    def ask(self, address, method):
+        """Call another process."""
+        from pz_agents.runtime import connect
+
+        return connect(address).call(method)
+
+    def visible_gpus(self):
+        """Return which GPUs this process sees."""
+        return os.environ.get("CUDA_VISIBLE_DEVICES")
+
+    def hang(self):
+        """Never answer."""
+        threading.Event().wait()
+
+    def crash(self):
+        """End by a signal, as native code does."""
+        import resource
+
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        os.abort()
