@@ -30,6 +30,7 @@ from pz_agents.models import _cpu
 from pz_agents.models._folders import ADAPTER_CONFIG, folder_label
 from pz_agents.models._loading import read_tokenizer
 from pz_agents.models._origin import Origin as Origin
+from pz_agents.models._rounds import sample_in_rounds
 from pz_agents.models._sampling import STOP_MARGIN, SeededChoice, StopRule
 from pz_agents.models._sampling import gumbel_noise as gumbel_noise
 from pz_agents.models._sampling import mask_top_k as mask_top_k
@@ -146,6 +147,11 @@ class TransformersModel(ChatModel):
         if sampler := self._cpu_sampler():
             replies = sampler.generate(requests, self._has_ended, self._batch_tokens)
             return [self._complete_reply(reply) for reply in replies]
+        if self._device.type != "cpu":  # on a CPU other batches would change the last bits
+            return sample_in_rounds(self._generate_batches, requests, self._batch_tokens)
+        return self._generate_batches(requests)
+
+    def _generate_batches(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
         order = sorted(
             range(len(requests)),
             key=lambda i: (-len(requests[i].prompt_ids), -requests[i].max_new_tokens),
