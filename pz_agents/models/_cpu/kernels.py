@@ -449,7 +449,7 @@ def _mix(bits: np.uint64) -> np.uint64:
 @_inline
 def _draw_uniform(stream: np.uint64, token: int) -> float:
     bits = _mix(stream + np.uint64(token + 1) * _GOLDEN)
-    return (np.int64(bits >> np.uint64(12)) + 0.5) * 2.0**-52  # type: ignore[return-value]
+    return (np.int64(bits >> np.uint64(12)) + 0.5) * 2.0**-52
 
 
 @compile_kernel()

@@ -83,7 +83,7 @@ class Network:
         self._norm = _to_array(body.norm.weight)
         weight, bias = _join([network.lm_head])
         self.vocabulary, extra = len(bias), -len(bias) % LANES
-        self._head = _Linear(
+        self._head = Linear(
             pad(weight, (0, 0, 0, extra)), pad(bias, (0, extra), value=-torch.inf), integers
         )
         head_size = (2 * self._width + -self._width % LANES) * LANES
@@ -183,11 +183,11 @@ class _Layer:
         self.first_norm = _to_array(layer.input_layernorm.weight)
         self.second_norm = _to_array(layer.post_attention_layernorm.weight)
         projections = [attention.q_proj, attention.k_proj, attention.v_proj]
-        self.project = _Linear(*_join(projections), integers)
-        self.output = _Linear(*_join([attention.o_proj]), integers)
-        self.up = _Linear(*_join([mlp.gate_proj, mlp.up_proj], LANES), integers)
+        self.project = Linear(*_join(projections), integers)
+        self.output = Linear(*_join([attention.o_proj]), integers)
+        self.up = Linear(*_join([mlp.gate_proj, mlp.up_proj], LANES), integers)
         weight, bias = _join([mlp.down_proj])
-        self.down = _Linear(pad(weight, (0, -weight.shape[1] % LANES)), bias, integers)
+        self.down = Linear(pad(weight, (0, -weight.shape[1] % LANES)), bias, integers)
         self.head_norms: list[tuple[slice, Singles]] = []
         if hasattr(attention, "q_norm"):
             queries, keys, _ = (len(part.weight) // attention.head_dim for part in projections)
@@ -197,7 +197,7 @@ class _Layer:
             ]
 
 
-class _Linear:
+class Linear:
     """A linear layer of ``weight`` [O, I] and ``bias`` [O], in panels of neighbouring outputs."""
 
     def __init__(self, weight: Tensor, bias: Tensor, integers: bool) -> None:
