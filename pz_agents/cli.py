@@ -191,7 +191,7 @@ def train(
     """
     from pz_agents._command_settings import choose_settings, explain_unknown_word
     from pz_agents.algorithms import load_trainer
-    from pz_agents.cluster.default_engine import add_default_engine
+    from pz_agents.llm_rl.default_engine import add_default_engine
     from pz_agents.training.metrics import last_evaluation
     from pz_envs.errors import ConfigError
 
@@ -375,8 +375,8 @@ def plan(
     Settings are given as to `train`. Exit status 2: the run does not fit.
     """
     from pz_agents._command_settings import choose_settings
-    from pz_agents.cluster.default_engine import add_default_engine
     from pz_agents.learner import memory
+    from pz_agents.llm_rl.default_engine import add_default_engine
     from pz_agents.training.settings import TrainSettings
     from pz_envs.errors import ConfigError
 

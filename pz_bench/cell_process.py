@@ -181,6 +181,7 @@ def _check_unchanged(cell: store.CellResult) -> None:
 def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     """Train, and put the policy of the best checkpoint beside that of the last."""
     from pz_agents.algorithms import load_trainer
+    from pz_agents.llm_rl.default_engine import add_default_engine
     from pz_agents.llm_rl.modes import train_both
 
     def on_step(step: int, steps: int, metrics: Mapping[str, float]) -> None:
@@ -190,7 +191,7 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     if spec.sft:
         policy = _checked_policy(store.cell_folder(folder.parent, spec.start.id))
         settings = settings.model_copy(update={"model": str(merge_adapter(policy.resolve()))})
-    train_both(settings, run, on_progress=on_step)
+    train_both(add_default_engine(settings), run, on_progress=on_step)
     last = checkpoint.steps_in(run / "checkpoints")[0]
     best = checkpoint.best(run / "checkpoints") or last
     if best != last and (faults := checkpoint.problems(best)):

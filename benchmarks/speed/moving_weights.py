@@ -28,7 +28,11 @@ PARTS = {
     "moving": ("learner.updater:Updater.fetch_weights", "cluster.fleet:Fleet.publish"),
     "saving": ("training.checkpoint:save",),
 }
-EARLIER_MODULES = {"learner.updater": "training.update", "cluster.fleet": "training.fleet"}
+EARLIER_MODULES = {
+    "learner.updater": "training.update",
+    "cluster.fleet": "training.fleet",
+    "llm_rl.modes": "training.run",
+}
 """Where release bd5dc47 has these modules."""
 
 
@@ -53,13 +57,18 @@ def build_model(folder: Path) -> int:
     return int(network.num_parameters())
 
 
+def find(module: str, name: str) -> Any:
+    """Return an object of ``pz_agents``, wherever the imported checkout has it."""
+    if not (Path(importlib.import_module("pz_agents").__path__[0]) / "learner").is_dir():
+        module = EARLIER_MODULES.get(module, module)
+    return resolve_name(f"pz_agents.{module}:{name}")
+
+
 def count_cpu_time(name: str, part: str, seconds: Counter[str]) -> None:
     """Add the CPU time of every call of the function ``name`` to ``seconds[part]``."""
     module, _, path = name.partition(":")
     owner_name, _, attribute = path.rpartition(".")
-    if not (Path(importlib.import_module("pz_agents").__path__[0]) / "learner").is_dir():
-        module = EARLIER_MODULES.get(module, module)
-    owner = resolve_name(f"pz_agents.{module}:{owner_name}")
+    owner = find(module, owner_name)
     function = getattr(owner, attribute)
 
     def timed(*arguments: Any, **options: Any) -> Any:
@@ -74,7 +83,6 @@ def count_cpu_time(name: str, part: str, seconds: Counter[str]) -> None:
 
 def measure(model: str, steps: int) -> dict[str, float]:
     """Train with the pz that this process imports; return CPU seconds a step, by part."""
-    from pz_agents.training import run
     from pz_agents.training.settings import TrainSettings
 
     seconds: Counter[str] = Counter()
@@ -100,7 +108,8 @@ def measure(model: str, steps: int) -> dict[str, float]:
         reward_function=f"{Path(__file__).resolve()}:reward",
     )
     with tempfile.TemporaryDirectory() as folder:
-        run.train_both(settings, Path(folder), on_progress=leave_out_first_step)
+        train_both = find("llm_rl.modes", "train_both")
+        train_both(settings, Path(folder), on_progress=leave_out_first_step)
     return {part: seconds[part] / steps for part in PARTS}
 
 

@@ -237,8 +237,9 @@ class LanguageModelTrainer(Trainer):
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Return what held-out episodes measure, and what the environment's tables show of it."""
         play = self.fleet.play_held_out if self.fleet and self.settings.engines else None
-        if imitates(self.settings.algorithm) and not self.learner.plays:
-            self.learner.fetch_weights()  # the held-out loss is measured in this process
+        measures_loss = self.settings.datasets and imitates(self.settings.algorithm)
+        if measures_loss and not self.learner.plays:
+            self.learner.fetch_weights()  # this process computes the held-out loss
         metrics = self.collector.evaluate(self.settings.eval_episodes, play)
         named = {f"eval_{name}": value for name, value in metrics.items()}
         return named, self.collector.score(metrics)

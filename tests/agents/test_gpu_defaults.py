@@ -14,11 +14,11 @@ pytest.importorskip("trl", reason="needs pz-agents[train]")
 
 from transformers import Qwen2Config
 
-from pz_agents.cluster.default_engine import add_default_engine
 from pz_agents.cluster.engine import Engine, engine_model
 from pz_agents.errors import ModelError
 from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.learner.policy import PolicyUpdater
+from pz_agents.llm_rl.default_engine import add_default_engine
 from pz_agents.llm_rl.publishing import Publisher, load_published
 from pz_agents.llm_rl.trainer import update_policy
 from pz_agents.models import load_model, parse_name

@@ -388,6 +388,23 @@ def test_a_checkpoint_goes_from_one_process_to_ranks_and_back(
     assert_same_state(joined, alone)
 
 
+def test_ranks_that_resume_end_with_the_same_bytes(team, model, toy, tmp_path):
+    def step_and_save(updater, folder):
+        torch.manual_seed(5)
+        updater.take(updater.step_rows(random_rows(MANY)))
+        updater.save_model(folder / "policy", save=None)
+        saved = updater.checkpoint(folder)
+        paths = folder.rglob("*.safetensors")
+        return saved, {path.relative_to(folder): sha256_file(path) for path in paths}
+
+    (joined, _), _ = pairs(team, model, settings_of(model, toy))
+    saved, before = step_and_save(joined, tmp_path / "first")
+    _, uninterrupted = step_and_save(joined, tmp_path / "second")
+    (joined, _), _ = pairs(team, model, settings_of(model, toy))
+    joined.resume(saved, tmp_path / "first")
+    assert step_and_save(joined, tmp_path / "resumed")[1] == uninterrupted != before
+
+
 def test_a_rank_holds_its_part_and_no_more(team, model, toy):
     both, rows = pairs(team, model, settings_of(model, toy)), random_rows(FEW)
     targets = dict.fromkeys(("values", "returns"), tuple(row.advantages for row in rows))
