@@ -1,7 +1,8 @@
 """Whether a GPU, vLLM, Ray and wandb are there and work; ``doctor`` prints it.
 
 Each is tried in a process of its own with a time limit, because a broken driver or library may
-crash or hang. Nothing is downloaded and nothing is sent.
+crash or hang. The logs of a trial that fails are kept, and its message names them. Nothing is
+downloaded and nothing is sent.
 """
 
 from __future__ import annotations
@@ -12,12 +13,13 @@ import os
 import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Literal, NamedTuple
 
 from pz_agents.runtime import open_runtime
 from pz_envs.errors import ConfigError, InfraError, PzError, install_command
 
-SECONDS = {"gpu": 120.0, "vllm": 600.0, "ray": 120.0, "wandb": 120.0}
+SECONDS = {"gpu": 600.0, "vllm": 600.0, "ray": 120.0, "wandb": 120.0}
 """What can be tried, and how long each may take. All but ``gpu`` are extras of pz-agents."""
 
 
@@ -44,14 +46,21 @@ def examine(names: Sequence[str] = ()) -> Iterator[Finding]:
             command = install_command("torch" if name == "gpu" else f"pz-agents[{name}]")
             yield Finding(name, "absent", f"not installed: {command}")
             continue
+        logs = Path(tempfile.mkdtemp(prefix=f"pz-doctor-{name}-"))
         try:
-            with contextlib.closing(open_runtime("local")) as runtime:
+            with contextlib.closing(open_runtime("local", logs=logs)) as runtime:
                 [trials] = runtime.spawn(f"{__name__}:Trials")
                 detail = runtime.call(trials, name, timeout=SECONDS[name]).result()
+                state: Literal["ok", "absent"] = "ok" if detail else "absent"
+                detail = detail or "sees none"
+                if name == "gpu" and _version("transformers"):
+                    call = runtime.call(trials, "ranks", str(logs), timeout=SECONDS[name])
+                    detail += f"; {call.result()}"
         except PzError as error:
             yield Finding(name, "broken", f"{version}: {error}")
         else:
-            yield Finding(name, "ok" if detail else "absent", f"{version} {detail or 'sees none'}")
+            shutil.rmtree(logs, ignore_errors=True)
+            yield Finding(name, state, f"{version} {detail}")
 
 
 def _version(package: str) -> str:
@@ -88,6 +97,12 @@ class Trials:
         nccl = "with" if torch.distributed.is_nccl_available() else "without"
         return f"{nccl} NCCL multiplied matrices on {', '.join(cards)}"
 
+    def ranks(self, logs: str) -> str:
+        """Join two ranks, broadcast weights, and reload them in an engine."""
+        from pz_agents.cluster._rehearsal import rehearse
+
+        return rehearse(Path(logs))
+
     def vllm(self) -> str:
         """Sample from the model ``tiny``."""
         from pz_agents.models import GenerateRequest, tiny_folder
@@ -108,6 +123,7 @@ class Trials:
 
     def wandb(self) -> str:
         """Log a number to an offline run."""
+        os.environ.setdefault("WANDB_ERROR_REPORTING", "false")  # wandb sends errors even offline
         wandb = importlib.import_module("wandb")
         with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
             run = wandb.init(dir=folder, mode="offline", settings={"silent": True})

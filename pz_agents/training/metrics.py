@@ -149,6 +149,7 @@ def _open_monitor(
 
         return _Monitor(log, writer.close)
     os.environ.setdefault("TRACKIO_DIR", str(folder.resolve() / "trackio"))
+    os.environ.setdefault("WANDB_ERROR_REPORTING", "false")  # wandb sends errors even offline
     options: dict[str, dict[str, Any]] = {
         "wandb": {"dir": str(folder), "mode": os.environ.get("WANDB_MODE", "offline")},
         "trackio": {"resume": "allow"},
@@ -156,11 +157,17 @@ def _open_monitor(
     module = require(name, name)
     module.init(
         project=os.environ.get(f"{name.upper()}_PROJECT", "pz"),
-        name=folder.resolve().name,
+        name=_run_name(folder),
         config=dict(config),
         **options[name],
     )
     return _Monitor(lambda metrics, step: module.log(dict(metrics), step=step), module.finish)
+
+
+def _run_name(folder: Path) -> str:
+    """Return a run's name in a monitor. Every cell of pz-bench trains in a folder ``train``."""
+    folder = folder.resolve()
+    return f"{folder.parent.name}/train" if folder.name == "train" else folder.name
 
 
 def read_metrics(path: Path) -> list[dict[str, Any]]:
