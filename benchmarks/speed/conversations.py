@@ -44,7 +44,9 @@ def play(model: TransformersModel, options: argparse.Namespace) -> tuple[float, 
     began = time.process_time()
     agent = ZeroShot(model, temperature=0.0, max_new_tokens=16)
     limits = Limits(turns=options.turns, invalid_streak=options.turns, repeats=options.turns)
-    played = list(play_held_out(agent, options.env, options.episodes, limits=limits, concurrency=8))
+    played = list(
+        play_held_out(agent, options.env, options.episodes, seed=0, limits=limits, concurrency=8)
+    )
     seconds = time.process_time() - began
     hook.remove()
     played.sort(key=lambda item: int(item.key))
