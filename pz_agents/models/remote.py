@@ -114,12 +114,8 @@ class Batcher:
                 if mine:
                     self._answer(self._batch(0.0 if alone else _LINGER_SECONDS))
 
-    def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
-        """Return the log-probs of ``candidates`` after ``prefix_ids``, in no batch of others."""
-        return self.score_batch([(prefix_ids, candidates)])[0]
-
     def score_batch(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
-        """Return ``score`` of each prefix and its candidates."""
+        """Return ``score`` of each prefix and its candidates, in no batch of other threads."""
         with contextlib.nullcontext() if self._shares else self._turn(lambda: False):
             return score_batch(self._model, requests)
 

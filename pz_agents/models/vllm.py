@@ -84,7 +84,7 @@ class EngineSettings(Settings):
     dtype: Literal["auto", "bfloat16", "float16", "float32"] = "auto"
     """Type of the weights. `auto` is float32 on a CPU. On a GPU it is bfloat16, or float16 where
     the card has no bfloat16 (T4, V100)."""
-    lora_rank: int = pydantic.Field(0, ge=0)
+    lora_rank: int = pydantic.Field(default=0, ge=0)
     """Highest rank of the adapters that `load_weights` serves as adapters. Others are merged."""
 
 
@@ -302,7 +302,7 @@ class VllmModel(ChatModel):
             raise ModelError(
                 f"vLLM cannot serve {base}: {error}. On a CPU the head size must be 32 or 64 or "
                 "larger; on a GPU change `memory` (in training: `engine_memory`). To do without "
-                "vLLM, leave out `vllm:` (in training: `engines`)"
+                "vLLM, leave out `vllm:` (in training: set `engines=0`)"
             ) from error
         finally:
             if library is not None:

@@ -384,7 +384,7 @@ class _Rollout:
     def _ask_alone(self, slot: EnvSlot, turn: Turn) -> None:
         """Ask the agent about one turn, in a thread of the interleaver."""
         try:
-            answered = _Answered(slot, *_batched(self.agent.act, [turn]))
+            answered = _Answered(slot, _batched(self.agent.act, [turn])[0])
         except (Exception, SystemExit, KeyboardInterrupt) as error:  # the loop's thread raises it
             answered = _Answered(slot, fatal=error)
         self._outbox.put(answered)

@@ -231,7 +231,8 @@ class ModelServer:
 
     def _score_prompts(self, asked: api.Asked) -> list[LogProbs]:
         prompts = [request.prompt_ids for request in asked.requests]
-        return [self._batcher.score(ids[:1], [ids[1:]])[0] for ids in prompts]
+        scored = self._batcher.score_batch([(ids[:1], [ids[1:]]) for ids in prompts])
+        return [log_probs for (log_probs,) in scored]
 
     def _session(self, key: str) -> Session:
         """Return the session that has ``key``.

@@ -340,6 +340,7 @@ def test_both_plays_ahead_in_another_process_that_ends_with_the_run(micro, tmp_p
     assert [line["step"] for line in lines] == [1, 2, 3]
     assert all(line["staleness"] <= 2 for line in lines)
     assert all(len(steps) == 1 for steps in uses_of(tmp_path).values())
+    assert "RolloutWorker starts" in (tmp_path / "logs" / "rolloutworker-0.log").read_text()
     # Nobody holds the store any more.
     ExperienceStore(tmp_path / "experience.db").close()
 

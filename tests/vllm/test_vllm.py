@@ -127,7 +127,7 @@ def test_weights_that_cannot_be_taken_leave_the_old_ones_whole(
     own.save(tmp_path)
     weights = tmp_path / "model.safetensors"
     weights.write_bytes(weights.read_bytes()[:2000])
-    with pytest.raises(ModelError, match="can be read"):
+    with pytest.raises(ModelError, match="can be loaded"):
         model.load_weights(tmp_path)
     assert model.version == version
     assert largest_difference(scores(model), before) == 0

@@ -17,6 +17,7 @@ import pytest
 from pz_agents.cluster.fleet import Fleet
 from pz_agents.errors import ModelError
 from pz_agents.llm_rl.collector import Player
+from pz_agents.llm_rl.modes import train_both
 from pz_agents.models.remote import SharedModel
 from pz_agents.runtime import connect, open_runtime
 from pz_agents.training import run
@@ -67,6 +68,17 @@ def test_an_engine_beside_the_learner_sleeps_while_an_adapter_is_trained(tmp_pat
     assert caplog.text.count("engines (1) sample with vLLM") == 1
     assert "files" not in caplog.text
     assert_on_policy(chosen, tmp_path)
+
+
+def test_a_run_logs_its_children_and_the_share_of_cached_tokens(tmp_path):
+    chosen = settings(env="toy_envs:Long", workers=2, steps=1, eval_episodes=0, vllm_required=True)
+    train_both(chosen, tmp_path, resume="never")
+    (line,) = read_metrics(tmp_path / "metrics.jsonl")
+    assert line["failed"] == 0
+    assert 0 < line["cached_share"] < 1
+    logs = {path.name for path in (tmp_path / "logs").iterdir()}
+    assert {"engine-0.log", "rolloutworker-1.log", "rolloutworker-2.log"} <= logs
+    assert not list(tmp_path.glob("before-*"))
 
 
 def test_an_engine_on_ray_that_is_killed_comes_back_with_the_newest_weights(tmp_path):
