@@ -567,10 +567,7 @@ def _placements(settings: TrainSettings, machine: Machine) -> list[dict[str, Any
         changes.append({key: value for key, value in wanted.items() if value != now[key]})
     # Named again, because a preset for 8 GPUs stops sharing them once it is given numbers.
     shared = {**now, "colocate_all": True} if settings.colocate_all else {}
-    placements = [shared | change for change in changes if change]
-    if settings.colocate_all and (half := machine.gpus // 2):
-        placements.insert(0, {"colocate_all": False, "learner_ranks": half, "engines": half})
-    return placements
+    return [shared | change for change in changes if change]
 
 
 def _savings(settings: TrainSettings, machine: Machine) -> list[dict[str, Any]]:

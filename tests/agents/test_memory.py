@@ -72,8 +72,10 @@ def test_shapes_have_the_parameters_of_their_models():
 @pytest.mark.parametrize(("size", "ranks"), [("1.5b", 2), ("7b", 4)])
 def test_presets_fit_their_nodes_and_change_no_id(card, size, ranks):
     settings = study(f"qwen2.5-{size},8x{card}gb-{size}")
-    plan = plan_memory(settings, Machine.parse(f"8x{card}"))
-    assert (plan.ranks, plan.gpus, plan.fits_every_row) == (ranks, 8, True)
+    split = study(f"qwen2.5-{size},8x{card}gb-{size}", colocate_all=False)
+    for chosen, count in ((settings, 8), (split, ranks)):
+        plan = plan_memory(chosen, Machine.parse(f"8x{card}"))
+        assert (plan.ranks, plan.gpus, plan.fits_every_row) == (count, 8, True)
     assert settings.identity() == study(f"qwen2.5-{size}").identity()
 
 

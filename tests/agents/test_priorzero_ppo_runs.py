@@ -326,7 +326,7 @@ def test_ranks_learn_what_the_learner_would_have_learned(tmp_path, formed):
     here, there = tmp_path / "here", tmp_path / "there"
     train(settings(formed, **given), here)
     train(settings(formed, **given, steps=1, learner_ranks=2), there)
-    assert list(there.glob("checkpoints/*/language/shards/critic/exp_avg-*"))
+    assert list(there.glob("checkpoints/*/language/shards/critic/rank-00001/exp_avg-*"))
     train(settings(formed, **given), there)
     assert close_to(halves(here), halves(there))
 

@@ -254,7 +254,8 @@ def test_offload_and_checkpointing_give_the_same_weights(team, model, toy, lora_
 
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_in_bfloat16_the_master_weights_keep_small_updates(team, model, toy, lora_rank):
-    chosen = settings_of(model, toy, lora_rank=lora_rank, learning_rate=1e-6)
+    # With an engine the old log-probs are the learner's in float32 too, as they are in bfloat16.
+    chosen = settings_of(model, toy, lora_rank=lora_rank, learning_rate=1e-6, engines=1)
     (joined, alone), _ = pairs(team, model, chosen, precision="bfloat16")
     before = torch.cat([weight.flatten() for weight in trained_weights(alone.module).values()])
     moves = []
