@@ -26,6 +26,7 @@ from pz_agents.pretraining.cli import pretrain
 
 app = typer.Typer(
     help="Language-model agents for text environments.",
+    epilog="\b\nExample:\n  pz-agents train --preset tiny-countdown --out runs/countdown",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -39,8 +40,8 @@ Assignments = Annotated[
     ),
 ]
 _MODEL_HELP = (
-    "E.g. tiny, a run's folder, or 'Qwen/Qwen3-8B?enable_thinking=false' with arguments for its "
-    "chat template; see `pz-agents models`."
+    "The model, e.g. tiny, a run's folder, or 'Qwen/Qwen3-8B?enable_thinking=false' with arguments "
+    "for its chat template; see `pz-agents models`."
 )
 _DATA_HELP = (
     "Chats or questions: JSON Lines, JSON, CSV, TSV, xlsx, Parquet, a folder of shards or a hub id."
@@ -128,23 +129,21 @@ def train(
     context: typer.Context,
     out: Annotated[
         Path | None,
-        typer.Option(help="Folder of the run; one that is there goes on. [default: runs/NAME]"),
+        typer.Option(help="Folder of the run; an existing one is resumed. [default: runs/NAME]"),
     ] = None,
     algorithm: Annotated[
-        str | None, typer.Option(help="E.g. grpo; see `pz-agents agents`.")
+        str | None, typer.Option(help="The algorithm, e.g. grpo; see `pz-agents agents`.")
     ] = None,
     env: Annotated[
         str | None,
-        typer.Option(help="E.g. pz/Countdown-v0 or ./my_env.py:Mine; see `pz-envs list`."),
+        typer.Option(help="An id from `pz-envs list`, or your own: ./my_env.py:Mine."),
     ] = None,
     model: Annotated[str | None, typer.Option(help=_MODEL_HELP)] = None,
     from_run: Annotated[
         Path | None,
         typer.Option("--from", metavar="RUN", help="Begin with what a finished run has learned."),
     ] = None,
-    steps: Annotated[
-        int | None, typer.Option(help="How often to play and then learn.", min=1)
-    ] = None,
+    steps: Annotated[int | None, typer.Option(help="Number of training steps.", min=1)] = None,
     epochs: Annotated[
         float | None, typer.Option(help="Passes over the data, in place of steps.")
     ] = None,
@@ -176,7 +175,8 @@ def train(
         int | None, typer.Option(min=0, help="Processes that play; 0: this one does.")
     ] = None,
     resume: Annotated[
-        str, typer.Option(metavar="auto|never|must|PATH", help="Where to go on from.")
+        str,
+        typer.Option(metavar="auto|never|must|PATH", help="Resume: auto, never, must, or a path."),
     ] = "auto",
     print_config: Annotated[
         bool, typer.Option("--print-config", help="Print all settings and stop.")
@@ -359,12 +359,13 @@ def _begins_anew(out: Path, steps: int) -> bool:
 def plan(
     context: typer.Context,
     gpus: Annotated[
-        str | None, typer.Option(metavar="COUNTxGB", help="E.g. 8x80. [default: this machine's]")
+        str | None,
+        typer.Option(metavar="COUNTxGB", help="GPUs, e.g. 8x80. [default: this machine's]"),
     ] = None,
-    preset: Annotated[str | None, typer.Option(help="E.g. study,qwen2.5-7b,8x80gb-7b.")] = None,
-    algorithm: Annotated[str | None, typer.Option(help="E.g. grpo.")] = None,
-    env: Annotated[str | None, typer.Option(help="E.g. pz/ALFWorld-v0.")] = None,
-    model: Annotated[str | None, typer.Option(help="E.g. Qwen/Qwen2.5-7B-Instruct.")] = None,
+    preset: Annotated[str | None, typer.Option(help="Presets, e.g. study,qwen2.5-7b.")] = None,
+    algorithm: Annotated[str | None, typer.Option(help="The algorithm, e.g. grpo.")] = None,
+    env: Annotated[str | None, typer.Option(help="The environment, e.g. pz/ALFWorld-v0.")] = None,
+    model: Annotated[str | None, typer.Option(help="A model's folder or hub id.")] = None,
     workers: Annotated[int | None, typer.Option(min=0, help="Processes that play.")] = None,
     data: Annotated[list[str], typer.Option(metavar="FILE", help="A file to train on.")] = [],  # noqa: B006
     config: Annotated[Path | None, typer.Option(help="A file of settings.")] = None,
@@ -410,7 +411,7 @@ def tune(
             "lograndint, choice, grid.",
         ),
     ],
-    out: Annotated[Path, typer.Option(help="Folder of the search; one that is there goes on.")],
+    out: Annotated[Path, typer.Option(help="Folder of the search; an existing one is resumed.")],
     trials: Annotated[int, typer.Option(help="Trials, for each point of a grid.", min=1)] = 8,
     metric: Annotated[
         str, typer.Option(help="A name in metrics.jsonl, e.g. eval_success.")
@@ -420,7 +421,7 @@ def tune(
         str, typer.Option(metavar="local|auto|ADDRESS", help="Start a Ray here, or join a cluster.")
     ] = "local",
     concurrent: Annotated[int, typer.Option(help="Trials at once; 0: no limit.", min=0)] = 0,
-    seed: Annotated[int, typer.Option(help="Decides what is drawn.", min=0)] = 0,
+    seed: Annotated[int, typer.Option(help="Seed of the search.", min=0)] = 0,
     config: Annotated[
         Path | None, typer.Option(help="A .toml, .yaml or .json file of settings.")
     ] = None,
@@ -468,18 +469,18 @@ def tune(
 )
 def evaluate(
     env: Annotated[
-        str | None, typer.Option(help="E.g. pz/Countdown-v0 or ./my_env.py:Mine.")
+        str | None, typer.Option(help="An id from `pz-envs list`, or your own: ./my_env.py:Mine.")
     ] = None,
     data: Annotated[
         str | None,
         typer.Option(
             metavar="FILE",
-            help=f"In place of --env. {_DATA_HELP} Its held-out tenth is scored: questions by "
+            help=f"{_DATA_HELP} It replaces --env. Its held-out tenth is scored: questions by "
             "their answers, chats by the loss. --env-set takes split, input, output and skip.",
         ),
     ] = None,
     agent: Annotated[str, typer.Option(help="Who plays; see `pz-agents agents`.")] = "zeroshot",
-    model: Annotated[str, typer.Option(help=f"For agents that need one. {_MODEL_HELP}")] = "tiny",
+    model: Annotated[str, typer.Option(help=f"{_MODEL_HELP} For agents that need one.")] = "tiny",
     episodes: Annotated[
         str | None,
         typer.Option(
@@ -491,11 +492,13 @@ def evaluate(
     concurrency: Annotated[int, typer.Option(help="Episodes alive at once.", min=1)] = 16,
     settings: Annotated[
         list[str],
-        typer.Option("--set", metavar="KEY=VALUE", help="The agent's, e.g. temperature=0.7."),
+        typer.Option("--set", metavar="KEY=VALUE", help="An agent option, e.g. temperature=0.7."),
     ] = [],  # noqa: B006
     env_settings: Annotated[
         list[str],
-        typer.Option("--env-set", metavar="KEY=VALUE", help="The environment's, e.g. level=3."),
+        typer.Option(
+            "--env-set", metavar="KEY=VALUE", help="An environment argument, e.g. level=3."
+        ),
     ] = [],  # noqa: B006
     as_json: JsonOption = False,
 ) -> None:
@@ -562,7 +565,12 @@ def _print_figures(figures: Mapping[str, float], as_json: bool) -> None:
     print(json.dumps(figures) if as_json else text)
 
 
-app.command(short_help="Make a small model from random weights.")(pretrain)
+app.command(
+    **_help(
+        "Make a small model from random weights.",
+        "pretrain --env pz/NumberLine-v0 --set epochs=1 --out models/line",
+    )
+)(pretrain)
 
 data_app = typer.Typer(no_args_is_help=True)
 app.add_typer(
@@ -647,7 +655,9 @@ def serve(
     ] = "127.0.0.1",
     key: Annotated[
         str | None,
-        typer.Option("--token", "--key", envvar="PZ_API_KEY", help="The API key that is demanded."),
+        typer.Option(
+            "--token", "--key", envvar="PZ_API_KEY", help="The API key that clients must send."
+        ),
     ] = None,
 ) -> None:
     """Serve a model over the OpenAI API.

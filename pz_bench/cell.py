@@ -90,8 +90,7 @@ class CellSettings(Settings):
     """Training settings (`pz_agents.training.settings.TrainSettings`) of a trained algorithm."""
 
     sft: Mapping[str, Any] | None = None
-    """Training settings of a cell of `sft`, with whose weights the training of a language model
-    begins; None: it begins with the model itself."""
+    """Settings of an imitation run before the training; None: start from the model itself."""
 
     @pydantic.model_validator(mode="before")
     @classmethod

@@ -448,7 +448,7 @@ def view(
 
 @app.command(epilog=examples("panel sokoban > sokoban.json"))
 def panel(
-    name: Annotated[str | None, typer.Argument(help="Without it, all are listed.")] = None,
+    name: Annotated[str | None, typer.Argument(help="The panel; default: list all.")] = None,
 ) -> None:
     """List the panels, or print one as JSON.
 

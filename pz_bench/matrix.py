@@ -66,13 +66,13 @@ class SeededSettings(CellSettings):
     """Settings for some of a matrix's cells."""
 
     seeds: tuple[int, ...] | None = None
-    """Instead of the seeds of the matrix, or of the row that is adjusted."""
+    """Seeds that replace those of the matrix or row."""
 
     tests: tuple[FurtherTests, ...] = ()
-    """What a trained cell is evaluated on beside its own environment; each is a column."""
+    """Further test sets of a trained cell; each is a column."""
 
     best: bool = False
-    """Evaluate a trained cell's best checkpoint too; it is a row beside that of the last."""
+    """Also evaluate the best checkpoint, as a row of its own."""
 
 
 class Row(SeededSettings):
@@ -116,7 +116,7 @@ class Matrix(Settings):
     """The suite's name: its leaderboard is written under it."""
 
     title: str = ""
-    """A heading for people."""
+    """The leaderboard's heading."""
 
     seeds: tuple[int, ...] = pydantic.Field(default=(0,), min_length=1)
     """The seeds every cell is measured with."""
@@ -128,7 +128,7 @@ class Matrix(Settings):
     """Products of algorithms, environments and models; each combination is a cell."""
 
     adjust: tuple[Adjust, ...] = ()
-    """What some models, algorithms or environments change, in order; later ones win."""
+    """Overrides for matching models, algorithms or environments; later ones win."""
 
     exclude: tuple[Exclude, ...] = ()
     """Cells to leave out."""

@@ -218,8 +218,10 @@ def _serve_shop(env_id: str, seed: int, port: int) -> None:
 )
 def serve(
     env: Annotated[str, typer.Argument(help="E.g. pz/ALFWorld-v0 or ./my_env.py:Mine.")],
-    purpose: Annotated[str, typer.Option(metavar="train|eval", help="Which tasks.")] = "train",
-    port: Annotated[int, typer.Option(help="0 takes a free one.", min=0, max=65535)] = 8000,
+    purpose: Annotated[
+        str, typer.Option(metavar="train|eval", help="Serve train or eval tasks.")
+    ] = "train",
+    port: Annotated[int, typer.Option(help="The port; 0: any free one.", min=0, max=65535)] = 8000,
     host: Annotated[
         str, typer.Option(help="Where to listen; without a token, anyone there can play.")
     ] = "127.0.0.1",

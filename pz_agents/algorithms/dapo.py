@@ -42,21 +42,20 @@ class Options(grpo.Options):
     """What can be changed about DAPO, beside GRPO's options."""
 
     max_rounds: int = pydantic.Field(default=10, ge=1)
-    """Most rounds of one step, the first included; 1 turns dynamic sampling off. It is always 1
-    with a `reward_function` or `reward_model`, which pay after the rounds are played."""
+    """Sampling rounds per step, at most; 1 turns dynamic sampling off. It is always 1 with a
+    `reward_function` or `reward_model`, which pay after the rounds are played."""
 
     when_short: Literal["train", "stop"] = "train"
     """After the last round, train on the groups there are, or end the run."""
 
     overlong_limit: int = pydantic.Field(default=20480, ge=1)
-    """Sampled tokens of a rollout from which on 1 is taken off its reward; higher than any rollout
-    is long: nothing is punished."""
+    """Rollout length, in sampled tokens, at which the length penalty reaches 1."""
 
     overlong_cache: int = pydantic.Field(default=4096, ge=1)
-    """The punishment begins this many tokens before the limit."""
+    """The length penalty begins this many tokens before the limit."""
 
     overlong_factor: float = pydantic.Field(default=1.0, ge=0)
-    """Factor on the punishment of long rollouts; 0 turns it off."""
+    """Factor on the length penalty; 0 turns it off."""
 
     filter_overlong: bool = False
     """Leave rollouts cut by a limit on turns, tokens or time, or in mid-reply, out of the loss;

@@ -42,22 +42,21 @@ class Options(grpo.ClipOptions):
     """What can be changed about GiGPO, beside the policy loss."""
 
     gamma: float = pydantic.Field(default=0.95, ge=0, le=1)
-    """Discount a turn, of the returns that turns are compared by."""
+    """Discount per turn."""
 
     omega: float = pydantic.Field(default=1.0, ge=0)
     """Weight of the turns' advantages beside the rollout's; 0 is GRPO."""
 
     scale: Literal["group", "none"] = "group"
-    """Divide both advantages by the deviation of what is compared, or by none."""
+    """Divide both advantages by their group's standard deviation, or not."""
 
     invalid_penalty: float = pydantic.Field(default=0.0, ge=0)
-    """Taken off the return R_t of a turn whose action was refused or unreadable, and off no other
-    turn's; so there is something to learn from a task that no rollout solves."""
+    """Penalty on the return R_t of a turn with an invalid action. Other turns keep their returns.
+    It gives a learning signal on tasks that no rollout solves."""
 
     revisit_penalty: float = pydantic.Field(default=0.0, ge=0)
-    """Taken off in the same way where a turn leads to a state that its rollout has been in, as a
-    refused one does: under `invalid_penalty` alone, walking in circles is safe. Not in the paper;
-    it is the episodic discovery bonus of Yuan et al. (arXiv 1806.11525) as a cost."""
+    """Penalty on the return of a turn that leads to a state visited before. A refused action is
+    such a turn. With `invalid_penalty` alone, the model learns to walk in circles."""
 
 
 class StateRecorder:

@@ -75,18 +75,17 @@ class ClipOptions(LossOptions):
     """The ratio is clipped above 1 + clip_high."""
 
     dual_clip: float | None = pydantic.Field(default=None, gt=1)
-    """A token with a negative advantage costs at most this times it (3 is usual); None: no cap."""
+    """Cap on the ratio of tokens with a negative advantage (3 is usual); None: no cap."""
 
     importance: Literal["token", "sequence"] = "token"
     """Take the ratio of each token, or of a row's likelihood per token (GSPO)."""
 
     surrogate: Literal["clip", "cispo", "reinforce"] = "clip"
-    """Clip the objective; or only the ratio's weight, so that no token loses its gradient; or have
-    no ratio at all."""
+    """`clip`: PPO's objective; `cispo`: clip only the importance weight; `reinforce`: no ratio."""
 
     off_policy_delta: float | None = pydantic.Field(default=None, gt=0)
-    """Leave out rows with a negative advantage that the policy has moved this far from, in nats
-    a token since they were sampled; None: keep all."""
+    """Drop rows with a negative advantage whose log-probs have moved this many nats per token;
+    None: keep all."""
 
     entropy_coef: float = pydantic.Field(default=0.0, ge=0)
     """Weight of the entropy bonus."""
@@ -105,8 +104,8 @@ class Options(ClipOptions):
     """What can be changed about GRPO."""
 
     scale: Scale = "group"
-    """Divide advantages by the deviation of the group, of the batch, or by none (Dr. GRPO);
-    `leave_one_out` compares a reward with the mean of the others (RLOO)."""
+    """Divide advantages by the standard deviation of the `group`, of the `batch`, or by `none`;
+    `leave_one_out` compares a reward with the mean of the others (RLOO). Dr. GRPO uses `none`."""
 
 
 def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:

@@ -41,7 +41,7 @@ class LossOptions(Settings):
     """Options of every loss over sampled tokens."""
 
     aggregation: Aggregation = "token_mean"
-    """How token losses become one number."""
+    """How token losses are averaged."""
 
     beta: float = pydantic.Field(default=0.0, ge=0)
     """Weight of the KL to the starting weights in the loss (GRPO's paper used 0.04); see also the

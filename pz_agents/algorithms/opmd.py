@@ -46,11 +46,11 @@ class MirrorOptions(LossOptions):
     """Options that R3L has too."""
 
     tau: float = pydantic.Field(default=1.0, ge=0)
-    """How strongly the policy is held where it is: the loss on attempts is divided by 1 + tau.
-    `log_mean_exp` needs it above 0."""
+    """Regularization strength: the loss on attempts is divided by 1 + tau. `log_mean_exp` needs it
+    above 0."""
 
     success_advantage: float | None = None
-    """What every success earns; None: advantages are not reweighted."""
+    """The advantage of every success; None: no reweighting."""
 
     alpha: float = pydantic.Field(default=3.0, ge=0)
     """Factor on positive advantages below success, when they are reweighted."""

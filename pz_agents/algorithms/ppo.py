@@ -51,24 +51,24 @@ class Options(ClipOptions, CriticSettings):
     """What can be changed about PPO."""
 
     gamma: float = pydantic.Field(default=1.0, gt=0, le=1)
-    """Discount a token (a turn where `level` is `turn`)."""
+    """Discount per token, or per turn with `level=turn`."""
 
     lam: float = pydantic.Field(default=0.95, ge=0, le=1)
     """GAE's lambda; 1 takes the whole return, 0 the next value."""
 
     level: Literal["token", "turn"] = "token"
-    """What an entry of GAE is: a token, or a turn, whose tokens then share one advantage."""
+    """Compute GAE per token or per turn; a turn's tokens then share one advantage."""
 
     bootstrap: bool = True
-    """An episode that a limit cut short goes on with the critic's value; False: it is over."""
+    """Bootstrap truncated episodes with the critic's value."""
 
     whiten: Literal["advantages", "rewards", "both", "none"] = "advantages"
-    """What gets variance 1 over the batch: advantages, whose mean is then 0, or the rewards of
-    tokens, which keep their mean."""
+    """What is normalized over the batch. Advantages get mean 0 and variance 1; rewards get variance
+    1 and keep their mean."""
 
     value_clip: float | None = pydantic.Field(default=0.2, gt=0)
-    """A value may move this far from the old one before the loss stops paying; in units of the
-    return, so raise it where rewards are large. None: no clip."""
+    """Clip range of the value loss, in units of the return; raise it for large rewards. None: no
+    clip."""
 
     critic_model: str = ""
     """What the critic starts from, `tiny` or a folder; empty: the policy's own starting weights."""

@@ -38,8 +38,8 @@ class Options(ClipOptions):
     """What can be changed about RAFT."""
 
     accept: float | str = 1.0
-    """Which rollouts are accepted: the least reward; or `best`, the best of each group; or a share
-    of a step's, such as `25%`, at least one."""
+    """Which rollouts to train on: a minimum reward, `best` of each group, or a step's top share
+    such as `25%` (at least one)."""
 
     @pydantic.field_validator("accept")
     @classmethod

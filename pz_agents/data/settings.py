@@ -26,15 +26,16 @@ class DataSource(Settings):
     `problem`, `question`, `query`, `instruction`, `input`, and chats in `messages`."""
 
     output: str | None = None
-    """The column with the answer that pays 1, or with the reply that `sft` learns. None tries the
-    usual names: `answer`, `solution`, `completion`, `output` and others."""
+    """The column with the gold answer, or with the reply that `sft` learns. None tries the usual
+    names: `answer`, `solution`, `completion`, `output` and others."""
 
     weight: float = pydantic.Field(default=1.0, gt=0)
-    """The file's share of the draws, against the weights of the other files."""
+    """The file's relative weight in the mixture."""
 
     split: Literal["train", "eval", "both"] = "train"
-    """`train`: all rows are trained on. `eval`: all rows are held out for `eval_episodes`. `both`:
-    a tenth is held out and the rest is trained on; `--data` sets this."""
+    """Use the rows for `train`, for `eval`, or for `both` (a tenth is held out). `train`: all rows
+    are trained on. `eval`: all rows are held out for `eval_episodes`. `both`: a tenth is held out
+    and the rest is trained on; `--data` sets this."""
 
     skip: int = pydantic.Field(default=0, ge=0)
     """How many rows that cannot be read are skipped. One more is an error."""

@@ -43,7 +43,7 @@ class Recipe(Settings):
     advice: float = pydantic.Field(default=0.04, ge=0, le=1)
     """Chance that a turn comes with advice, so that the model learns to follow R3L's guidance."""
     vocabulary: int = pydantic.Field(default=1024, ge=300)
-    """Most tokens of the tokenizer, phrases apart."""
+    """Vocabulary size, not counting phrases."""
     phrases: int = pydantic.Field(default=200, ge=0)
     """Most fixed phrases, such as "You arrive at", that get a token of their own."""
     layers: int = pydantic.Field(default=5, ge=1)
@@ -61,7 +61,7 @@ class Recipe(Settings):
     observation_weight: float = pydantic.Field(default=0.1, ge=0)
     """Weight in the loss of an observation's token; a reply's token has 1."""
     precision: Literal["auto", "float32", "bfloat16"] = "auto"
-    """Of matrix products. `auto` takes bfloat16 where the CPU has instructions for it."""
+    """Type of matrix products. `auto` takes bfloat16 where the CPU has instructions for it."""
 
     def with_sources(self, env_ids: Sequence[str], files: Sequence[str]) -> Self:
         """Return the recipe with further environments and files to learn from."""

@@ -31,8 +31,6 @@ def pretrain(
     """Make a small model from random weights.
 
     It trains a tokenizer and a Llama of about a million weights on demonstrations, on the CPU.
-
-    Example: pz-agents pretrain --env pz/NumberLine-v0 --set epochs=1 --out models/line
     """
     from pz_agents._command_settings import parse_assignments
     from pz_agents._settings_file import read_settings_file

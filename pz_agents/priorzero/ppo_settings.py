@@ -34,8 +34,8 @@ class PpoSettings(FleetSettings, CriticSettings, PolicySettings, GuidedSettings)
     own_algorithm: ClassVar[str] = "priorzero-ppo"
 
     rl_algorithm: str = "ppo"
-    """How the language model learns: by PPO, whose critic learns first, by GRPO, which has none, or
-    by any other name in `pz_agents.algorithms.ALGORITHMS` that plays no attempts of its own."""
+    """The language model's algorithm: `ppo`, `grpo`, or any other that plays no attempts of its
+    own."""
 
     prompt_max_len: int = pydantic.Field(default=2048, ge=16)
     """Most tokens of a prompt; what does not fit loses its oldest turns first."""
@@ -47,7 +47,7 @@ class PpoSettings(FleetSettings, CriticSettings, PolicySettings, GuidedSettings)
     """A jinja file that makes the prompt of a state; empty: ORZ's form (`prompt.jinja`)."""
 
     rewards: RewardSettings = RewardSettings()
-    """What a reply is paid, term by term."""
+    """The terms of a reply's reward."""
 
     @property
     def updates_per_rollout(self) -> int:

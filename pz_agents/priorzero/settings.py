@@ -26,20 +26,20 @@ class GuidedSettings(RankSettings, UniZeroSettings):
     """The language model, and how it is asked; `none`: pure UniZero."""
 
     phase: Literal["parallel", "sequential", "alternating"] = "alternating"
-    """``parallel``: both learn in a step, from what they were at its beginning; ``sequential``: the
-    world model first, and the language model by what that has become; ``alternating``: the language
-    model stays frozen for ``phase_updates`` updates of the world model, and then has a step to
-    itself, in which nothing is collected."""
+    """The order in which the two models learn. ``parallel``: both learn in a step, from what they
+    were at its beginning; ``sequential``: the world model first, and the language model by what
+    that has become; ``alternating``: the language model stays frozen for ``phase_updates`` updates
+    of the world model, and then has a step to itself, in which nothing is collected."""
 
     phase_updates: int = pydantic.Field(default=2000, ge=1)
-    """The world model's updates in a stretch of ``alternating``; whole steps."""
+    """World-model updates per phase of `alternating`, in whole steps."""
 
     wm_llm_ratio: float = pydantic.Field(default=0.5, gt=0, le=1)
     """The world model's share of all updates."""
 
     llm_every: int = pydantic.Field(default=1, ge=1)
-    """The language model learns every so many steps, and then takes the updates of all of them.
-    Not in phase ``alternating``."""
+    """The language model learns every N steps, with the updates of all N. Not in phase
+    ``alternating``."""
 
     @pydantic.model_validator(mode="after")
     def _check_llm_every(self) -> Self:
@@ -93,8 +93,9 @@ class LanguageLearnerSettings(WeightSettings):
     target_temperature: float = pydantic.Field(default=1.0, gt=0)
     """The cross-entropy's target is visits^(1 / target_temperature), normalised."""
     critic: Literal["reward", "world_model"] = "reward"
-    """What a decision's advantage is: the turn's reward, turns without one left out (v1); or
-    the world model's n-step target less its value, normalised over all decisions of a call (v2)."""
+    """Where advantages come from. `reward`: the turn's reward; turns without one are left out (v1).
+    `world_model`: its n-step target minus its value, normalised over all decisions of a call
+    (v2)."""
     kl: float = pydantic.Field(default=0.01, ge=0)
     """Weight of the k3 estimate of the KL to the model as it was at the start."""
     weight_decay: float = pydantic.Field(default=0.0, ge=0)

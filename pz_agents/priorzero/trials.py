@@ -197,16 +197,16 @@ class RewardSettings(Settings):
     """What a sampled reply is paid; 0 switches a term off."""
 
     score_gain: float = 1.0
-    """Paid where the command raised the game's score."""
+    """Reward for a command that raises the score."""
 
     valid: float = 0.1
-    """Paid where the command is one of the state's admissible ones."""
+    """Reward for an admissible command."""
 
     invalid: float = -0.5
-    """Paid where the reply has no command, or one that is not admissible."""
+    """Reward for a missing or inadmissible command."""
 
     format: float = 0.1
-    """Paid where the reply ends its thought and then gives one answer, and nothing else."""
+    """Reward for a closed thought followed by exactly one answer."""
 
 
 def is_valid(command: str | None, commands: Sequence[str]) -> bool:

@@ -62,7 +62,7 @@ class RetryOptions(Settings):
     """Temperature at which reflections are sampled."""
 
     fill_groups: bool = False
-    """Play a plain attempt where no retry comes about, so that a group keeps its size."""
+    """Play a plain attempt when there is no retry, so that a group keeps its size."""
 
     guidance: Literal["pivot", "system"] = "pivot"
     """Where a retry reads the report: in a message at the pivot (at pivot 0, in the first system

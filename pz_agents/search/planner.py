@@ -36,14 +36,15 @@ class SearchSettings(Settings):
     """How a search descends and how long."""
 
     simulations: int = Field(default=25, ge=1, le=100_000)
-    """Descents a root; each ends at one new leaf, or at a node without actions."""
+    """Simulations per root; each ends at one new leaf, or at a node without actions."""
     rule: Literal["puct", "lightzero", "gumbel"] = "puct"
-    """``puct``: q' + (c_init + log((N + c_base + 1) / c_base)) sqrt(N + 1) p / (1 + n), where N
-    counts the visits of a node's actions and n those of one; q' is q scaled to 0..1 by the tree's
-    lowest and highest value, an unvisited action's q the mean of its node's value and its visited
-    siblings' q; ties go to the first. ``lightzero``: sqrt(N) instead and random ties, by which the
-    first visit of every node ignores the prior. ``gumbel``: sequential halving at the root and the
-    improved policy inside (Danihelka et al., 2022, as in mctx's ``gumbel_muzero_policy``)."""
+    """How the search selects actions. ``puct``: q' + (c_init + log((N + c_base + 1) / c_base))
+    sqrt(N + 1) p / (1 + n), where N counts the visits of a node's actions and n those of one; q' is
+    q scaled to 0..1 by the tree's lowest and highest value, an unvisited action's q the mean of its
+    node's value and its visited siblings' q; ties go to the first. ``lightzero``: sqrt(N) instead
+    and random ties, by which the first visit of every node ignores the prior. ``gumbel``:
+    sequential halving at the root and the improved policy inside (Danihelka et al., 2022, as in
+    mctx's ``gumbel_muzero_policy``)."""
     c_init: float = Field(default=1.25, ge=0.0)
     """Weight of the prior."""
     value_floor: float = Field(default=0.01, gt=0.0)
@@ -369,10 +370,11 @@ class PriorSettings(Settings):
     """How a language model's prior enters at the root."""
 
     mode: Literal["mix", "adaptive", "replace", "off"] = "mix"
-    """``mix``: (1 - w) world model + w language model with w = ``llm_prior_weight``; ``adaptive``:
-    w = adaptive_base + adaptive_gain (1 - H / log n), at most 1, H the entropy of the world model's
-    policy over n actions, so that the surer the world model, the larger w (PriorZero, 2026);
-    ``replace``: w = 1; ``off``: w = 0."""
+    """How the language model's prior is mixed with the world model's policy. ``mix``: (1 - w) world
+    model + w language model with w = ``llm_prior_weight``; ``adaptive``: w = adaptive_base +
+    adaptive_gain (1 - H / log n), at most 1, H the entropy of the world model's policy over n
+    actions, so that the surer the world model, the larger w (PriorZero, 2026); ``replace``: w = 1;
+    ``off``: w = 0."""
     llm_prior_weight: float = Field(default=0.5, ge=0.0, le=1.0)
     """The language model's share in mode ``mix``."""
     temperature: float = Field(default=1.0, gt=0.0)

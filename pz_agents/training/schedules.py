@@ -109,16 +109,16 @@ class EarlyStopping(Settings):
     """When to stop before the last step."""
 
     metric: str = "reward"
-    """A name in `metrics.jsonl`; one that begins with `eval_` is looked at where it was taken."""
+    """A name in `metrics.jsonl`; `eval_*` metrics are checked after each evaluation."""
 
     mode: Literal["max", "min"] = "max"
     """Whether a higher or a lower value is better."""
 
     patience: int = pydantic.Field(default=20, ge=1)
-    """So many values in a row that are not better end the run."""
+    """Values in a row without improvement that end the run."""
 
     min_delta: float = pydantic.Field(default=MIN_RISE, ge=0)
-    """A value is better when it is better by more than this."""
+    """A change must be larger than this to count as an improvement."""
 
 
 def check_metric(

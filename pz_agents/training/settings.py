@@ -62,25 +62,26 @@ class RunSettings(Settings):
     """Settings that a resumed run may change, because no weight depends on them."""
 
     preset: str = ""
-    """Names in `presets.toml`, with commas between, that supply the settings not given here."""
+    """Comma-separated presets, which supply the settings that are not given."""
 
     algorithm: str = "grpo"
-    """What is trained and how; `pz-agents agents` lists the names."""
+    """The training algorithm; `pz-agents agents` lists them."""
 
     env: str
-    """A Gymnasium id of pz_envs; training plays its training split. Left out with `datasets`."""
+    """The environment, e.g. `pz/Countdown-v0`; training uses its training split. Left out with
+    `datasets`."""
 
     env_kwargs: Mapping[str, Any] = {}
     """Keyword arguments of the environment."""
 
     seed: int = pydantic.Field(default=0, ge=0)
-    """Decides the tasks, what is sampled and the order in which it is learned from."""
+    """Seed of tasks, sampling and shuffling."""
 
     steps: int = pydantic.Field(ge=1)
-    """Steps of the run; in each, episodes are played and then learned from."""
+    """Training steps; each collects episodes and learns from them."""
 
     max_turns: int = pydantic.Field(default=10, ge=1)
-    """Most turns of an episode."""
+    """Turn limit of an episode."""
 
     save_every: int = pydantic.Field(default=20, ge=1)
     """Steps between checkpoints; the last step is always saved."""
@@ -89,22 +90,22 @@ class RunSettings(Settings):
     """Newest checkpoints to keep; the best is kept beside them."""
 
     eval_episodes: EpisodeCount = 0
-    """Held-out episodes of an evaluation, played without exploring, or `all`; the best checkpoint
-    is then the one with the best result, else (0) the one with the highest mean reward since the
-    last."""
+    """Held-out episodes per evaluation, or `all`; 0: no evaluation. They are played without
+    exploration and pick the best checkpoint. With 0, the best is the one with the highest mean
+    reward since the checkpoint before it."""
 
     eval_every: int | None = pydantic.Field(default=None, ge=1)
     """Steps between evaluations, and after the last; None: at each checkpoint."""
 
     eval_metrics: str = ""
-    """A function that measures the evaluation too, `package.module:name` or `path/file.py:name`:
-    it is given the trajectories and returns a mapping of names to numbers."""
+    """A function, `module:name` or `file.py:name`, that maps the evaluation's trajectories to a
+    dict of extra metrics."""
 
     monitor: MonitorName = "none"
-    """Where figures go beside `metrics.jsonl`."""
+    """Where metrics are logged besides `metrics.jsonl`."""
 
     threads: int = pydantic.Field(default=1, ge=1)
-    """Torch's CPU threads; more than one pays only for models above some 10 M parameters."""
+    """Torch's CPU threads; several help only above about 10 M parameters."""
 
     @pydantic.model_validator(mode="before")
     @classmethod
@@ -134,14 +135,14 @@ class WeightSettings(Settings):
     """Which weights of a language model are trained, and how fast."""
 
     learning_rate: float = pydantic.Field(default=1e-6, gt=0, allow_inf_nan=False)
-    """Highest learning rate of AdamW; 1e-4 is usual with an adapter."""
+    """Peak learning rate of AdamW; 1e-4 is usual with LoRA."""
 
     max_grad_norm: float = pydantic.Field(default=1.0, gt=0)
     """Gradients are scaled down to this norm."""
 
     lora_rank: pydantic.NonNegativeInt | Mapping[str, Any] = 0
-    """Rank of the adapter to train in place of the weights; 0 trains the weights. Or arguments of
-    peft's `LoraConfig`, e.g. `{"r": 16, "lora_alpha": 16, "target_modules": ["q_proj"]}`."""
+    """LoRA rank; 0 trains all weights. Or arguments of peft's `LoraConfig`, e.g. `{"r": 16,
+    "lora_alpha": 16, "target_modules": ["q_proj"]}`."""
 
     precision: Literal["auto", "float32", "bfloat16"] = "auto"
     """Type of matrix products; auto takes bfloat16 where CUDA has it. What is trained stays
@@ -152,47 +153,45 @@ class PolicySettings(WeightSettings):
     """How a language model learns from replies that it sampled itself."""
 
     options: Mapping[str, Any] = {}
-    """The algorithm's own options, e.g. `{"beta": 0.04}` (documented in its file)."""
+    """The algorithm's own options, e.g. `options.beta=0.04`."""
 
     groups_per_step: int = pydantic.Field(default=8, ge=1)
-    """Tasks, or states to reply to, that are learned from together."""
+    """Tasks (or states) per step."""
 
     group_size: int = pydantic.Field(default=8, ge=1)
-    """Attempts at each; 1 only for algorithms with a critic, which compare none."""
+    """Rollouts per task; RL without a critic usually needs 2 or more."""
 
     warmup_updates: int = pydantic.Field(default=0, ge=0)
     """Updates over which the learning rate rises."""
 
     policy_update_steps: int = pydantic.Field(default=1, ge=1)
-    """Mini-batches that the rows are shuffled into, one update each; with 1 and one pass the
+    """Mini-batches per pass over a step's rows, with one update each. With 1 and one pass, the
     policy ratio is 1 and clipping never acts."""
 
     max_tokens_per_microbatch: int = pydantic.Field(default=8192, ge=0)
-    """Most tokens that go through the network together, padding included (0: all rows at once);
-    halved when memory runs out. The loss does not depend on it."""
+    """Token limit of a micro-batch, padding included (0: none); halved when memory runs out. The
+    loss does not depend on it."""
 
     max_new_tokens: int = pydantic.Field(default=256, ge=1)
-    """Most tokens of one reply."""
+    """Token limit of a reply."""
 
     reward_function: str = ""
-    """A function that pays episodes, `package.module:name` or `path/file.py:name`; it is given
-    `prompts`, `completions`, `trajectories` and the data set's columns, as lists, by keyword."""
+    """A reward function, `module:name` or `file.py:name`. It gets `prompts`, `completions`,
+    `trajectories` and the data set's columns, as lists, by keyword."""
 
 
 class RankSettings(Settings):
     """Where the weights, gradients and optimizer of a language model are kept while it learns."""
 
     learner_ranks: int = pydantic.Field(default=1, ge=0)
-    """Processes that learn together, each with its shard of the networks (FSDP2) and its share of
-    the rows; 0: one for each GPU that workers and engines leave."""
+    """Learner processes, sharded with FSDP2; 0: one per GPU that workers and engines leave free."""
 
     offload: bool = False
     """Keep weights, gradients, optimizer and reference in the host's memory, and bring one layer
     at a time to the GPU."""
 
     gradient_checkpointing: bool | None = None
-    """Keep only what goes into each layer and compute the rest again for the gradients, which takes
-    a third more time; None: on GPUs."""
+    """Recompute activations to save memory, for a third more time; None: on GPUs only."""
 
     @property
     def sharded(self) -> bool:
@@ -228,13 +227,13 @@ class FleetSettings(Settings):
     """Where the processes live that play for the learner."""
 
     runtime: Annotated[str, pydantic.AfterValidator(_check_runtime)] = "local"
-    """Where workers and engines live: `local`, `ray` (of this run's own), or `ray:ADDRESS` of a
-    cluster (`ray:auto` finds the one on this machine)."""
+    """Where workers and engines run: `local`, `ray` (a private cluster), `ray:ADDRESS` or
+    `ray:auto`."""
 
     engines: int = pydantic.Field(default=0, ge=0)
-    """Processes with a language model that sample, by vLLM where it is installed and can run, else
-    by transformers; 0: whoever plays has its own model, in transformers. Where it is not given,
-    `pz-agents train` puts one vLLM engine beside a single learner on its GPU, if both fit."""
+    """Sampling processes, with vLLM if it can run, else transformers; 0: each player samples
+    itself. Where it is not given, `pz-agents train` puts one vLLM engine beside a single learner on
+    its GPU, if both fit."""
 
     vllm_required: bool = False
     """Stop (exit code 3) where engines cannot sample with vLLM."""
@@ -244,12 +243,10 @@ class FleetSettings(Settings):
     `colocate_all` half of that."""
 
     colocate_all: bool = False
-    """Each engine shares its GPU (without GPUs its CPUs) with the learner, of which there are then
-    as many ranks as engines."""
+    """Put one engine and one learner rank on each GPU (without GPUs, on the same CPUs)."""
 
     worker_seconds: float = pydantic.Field(default=3600.0, gt=0)
-    """How long a worker or an engine may take over its share of a batch before it is replaced, and
-    a learner rank over a step."""
+    """Time limit of a worker or engine for a batch, and of a learner rank for a step."""
 
     @property
     def engine_share(self) -> float:
@@ -264,16 +261,16 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """What may be given in place of a setting, and turns into it."""
 
     datasets: tuple[DataSource, ...] = ()
-    """Files of questions or chats to train on in place of an environment, mixed by weight:
-    `{path, input, output, weight, split, skip}` (`pz_agents.data.settings`). `epochs`, how
-    often to go through them, may be given in place of `steps`, which it turns into."""
+    """Files of questions or chats to train on in place of an environment, mixed by weight.
+    `epochs`, how often to go through them, may be given in place of `steps`, which it turns
+    into."""
 
     model: str = "tiny"
     """What to start from, e.g. `tiny` or a folder; `pz-agents models` lists what can be named."""
 
     schedule: Literal["constant", "linear", "cosine"] | pydantic.PositiveInt = "constant"
-    """How the learning rate goes on after warm-up: linear and cosine end at 0; a number halves it
-    whenever the reward has not risen for so many steps (`plateau` is 20)."""
+    """Learning rate after warm-up: `constant`, `linear`, `cosine`, or a number N, which halves it
+    after N steps without a higher reward. Linear and cosine end at 0; `plateau` means 20."""
 
     iterations: int = pydantic.Field(default=1, ge=1)
     """Passes over the rows of one step."""
@@ -281,19 +278,18 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     correction: Literal[
         "none", "token_truncate", "token_mask", "seq_truncate", "seq_mask", "geo"
     ] = "none"
-    """How tokens are weighted where the sampler's log-probs are not the learner's: a rule of
-    `pz_agents.algorithms.losses`, for samplers on other engines or with older weights. With none
-    and `max_staleness`, the policy ratio is to the older weights that sampled."""
+    """Importance weights for the gap between the sampler's and the learner's log-probs. The rules
+    are in `pz_agents.algorithms.losses`. With none and `max_staleness`, the policy ratio is to the
+    older weights that sampled."""
 
     kl_reward: float = pydantic.Field(default=0.0, ge=0)
-    """Weight of a rollout's KL to the starting weights, taken off its reward; an algorithm's own
-    `beta` is the weight of that KL in the loss, and only one of them may be set. With a critic
-    it comes off token by token."""
+    """Weight of a KL penalty in the reward; cannot be combined with `options.beta`, which is in the
+    loss. The KL is to the starting weights. With a critic it comes off token by token."""
 
     kl_target: tuple[pydantic.PositiveFloat, pydantic.PositiveInt] | None = None
-    """Steer the weight `kl_reward` so that the KL a token stays near this number; None: it is
-    fixed. With two, e.g. `[0.01, 2000]`, the second is the rollouts over which a KL that is far off
-    changes the weight by a fifth (10000)."""
+    """Adapt `kl_reward` to keep the KL per token near this value; None: fixed. With two, e.g.
+    `[0.01, 2000]`, the second is the rollouts over which a KL that is far off changes the weight by
+    a fifth (10000)."""
 
     reward_model: str = ""
     """A model that scores conversations (a sequence classifier with one label); clipped to 10."""
@@ -315,23 +311,23 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """Episodes alive at once."""
 
     max_staleness: int = pydantic.Field(default=0, ge=0)
-    """Steps that weights may be behind when what they played is trained on; older groups are
-    dropped and counted. 0 plays and trains in turn; 1 plays the next step's tasks while this one's
-    are trained on, in a process of its own; more plays further ahead."""
+    """How many steps old the weights that sampled a group may be; older groups are dropped. 0 plays
+    and trains in turn; 1 plays the next step's tasks while this one's are trained on, in a process
+    of its own; more plays further ahead."""
 
     max_uses: int = pydantic.Field(default=1, ge=1)
-    """Steps that may train on a group; each after the first takes one of `max_staleness`."""
+    """How many steps may train on one group; N needs a `max_staleness` of N - 1 or more."""
 
     sampling: Policy = "fifo"
     """Which groups a step takes when more are stored than it needs: `fifo`, `latest`, `uniform`,
     or `priority` (newest weights first, less two steps for each use)."""
 
     early_stopping: EarlyStopping | None = None
-    """End before the last step, `{metric, mode, patience, min_delta}`; None: never."""
+    """Stop when a metric no longer improves; off by default."""
 
     workers: int = pydantic.Field(default=0, ge=0)
-    """Processes that play the episodes, at least one for each engine; 0 without engines: this one
-    plays, or on Ray one actor."""
+    """Processes that play episodes, at least one per engine; 0: the main process plays (on Ray, one
+    actor)."""
 
     weights: Literal["files", "group"] = "group"
     """How engines get new weights: by broadcast from the learner or its ranks (NCCL where each has

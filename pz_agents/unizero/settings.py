@@ -38,13 +38,13 @@ class UniZeroSettings(RunSettings):
     """Episodes of a game alive at once; their searches are one batch."""
 
     replay_ratio: float = pydantic.Field(default=0.25, gt=0)
-    """The world model's updates a collected turn."""
+    """World-model updates per collected turn."""
 
     wm_every: int = pydantic.Field(default=1, ge=1)
-    """The world model learns every so many steps, and then takes the updates of all of them."""
+    """The world model learns every N steps, with the updates of all N."""
 
     off_policy: int = pydantic.Field(default=0, ge=0)
-    """Collections that a step's episodes wait for before they enter the replay; 0: none."""
+    """Collections by which episodes are delayed before they enter the replay buffer."""
 
     temperature: float = pydantic.Field(default=0.25, ge=0)
     """While collecting, commands are drawn from visits^(1 / temperature)."""
@@ -68,7 +68,7 @@ class UniZeroSettings(RunSettings):
     """The world model's updates and its loss."""
 
     replay: ReplaySettings = ReplaySettings()
-    """What is remembered and how it is drawn."""
+    """The replay buffer."""
 
     search: SearchSettings = SearchSettings()
     """The tree search."""
@@ -77,7 +77,7 @@ class UniZeroSettings(RunSettings):
     """Commands offered below the root, where the admissible ones are unknown."""
 
     root: PriorSettings = PriorSettings()
-    """Noise at the root while collecting."""
+    """The prior and the noise at the search's root."""
 
     @property
     def games(self) -> tuple[str, ...]:

@@ -78,7 +78,7 @@ class LearnerSettings(Settings):
     """Weight of the policy's entropy, a bonus."""
 
     discount: float = Field(default=0.997, gt=0, le=1)
-    """Factor on the worth of a reward for each step that it lies ahead."""
+    """Discount per step."""
 
     td_steps: int = Field(default=5, ge=1)
     """Rewards summed before the bootstrap."""
