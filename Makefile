@@ -2,7 +2,7 @@
 # make test    install, lint and run every test;  make test-fast leaves the slow ones out
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
 # make test-vllm   the vLLM backend for real, on a CPU, in an environment of its own
-# make figures the speeds on docs/performance.md, measured anew (15 minutes)
+# make figures the speeds on docs/speeds.md, measured anew
 # make lint    ruff's checks and format on all code, mypy on the source
 
 SHELL := /bin/bash

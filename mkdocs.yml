@@ -1,5 +1,5 @@
 site_name: pz
-site_description: One table for every way to play a text game
+site_description: Train and compare agents on text environments
 docs_dir: docs
 site_dir: site
 use_directory_urls: false
@@ -52,10 +52,13 @@ nav:
   - Coming from another tool: coming-from.md
   - 从其他工具迁移: coming-from.zh.md
   - Guides:
-      - Installing on a GPU node: guides/gpu-node.md
-      - An agent from anywhere: guides/agent.md
+      - Your own agent: guides/agent.md
       - Your own environment: guides/new-environment.md
-      - A new algorithm: guides/new-algorithm.md
+      - Your own data and reward: guides/own-data.md
+      - Your own algorithm: guides/new-algorithm.md
+      - Using a trained model: guides/trained-model.md
+      - A small model: guides/small-model.md
+      - A node of GPUs: guides/gpu-node.md
       - Other trainers: guides/other-trainers.md
   - Environments:
       - Overview: environments.md
@@ -71,9 +74,8 @@ nav:
       - Other projects: envs/foreign.md
       - Play and check: envs/play.md
       - Vector environments: envs/vector.md
-  - Players:
-      - Prompted players: prompted.md
-      - Engines and servers: engines.md
+  - Agents and models:
+      - Prompted agents: prompted.md
       - Models: models.md
   - Algorithms:
       - All algorithms: algorithms/index.md
@@ -83,21 +85,28 @@ nav:
       - UniZero: algorithms/unizero.md
       - PriorZero: algorithms/priorzero.md
       - PriorZero with PPO: algorithms/priorzero-ppo.md
-      - The learner: algorithms/learner.md
       - Training runs: algorithms/training.md
-  - Benchmark:
-      - Running it: bench.md
+  - Running at scale:
+      - Scaling and memory: scaling.md
+      - Stopping and resuming: reliability.md
+  - Benchmarks:
+      - Running benchmarks: bench.md
       - Panels of held-out tasks: panels.md
       - Statistics: statistics.md
       - The R3L study: studies/r3l.md
-  - Figures:
-      - Performance: performance.md
-      - Reliability: reliability.md
-      - Several GPUs: scaling.md
-      - The memory plan: memory.md
+      - Results: results.md
+      - Speeds: speeds.md
   - Reference:
+      - Settings: reference/settings.md
+      - Algorithm options: reference/algorithm-options.md
+      - World-model settings: reference/world-model-settings.md
+      - Matrix keys: reference/matrix.md
+      - Commands: reference/commands.md
+      - Glossary: glossary.md
+      - Limits: limits.md
       - Architecture: architecture.md
       - Upgrading: upgrading.md
+      - How to cite: cite.md
       - pz_envs: api/envs.md
       - pz_agents: api/agents.md
       - pz_bench: api/bench.md

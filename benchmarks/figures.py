@@ -1,8 +1,8 @@
-"""Writes docs/performance.md: every figure on that page was printed by a script of this folder.
+"""Writes docs/speeds.md: every figure on that page was printed by a script of this folder.
 
     python benchmarks/figures.py [--only NAME ...]
 
-Runs the commands of ``figures.toml`` one after another, about 15 minutes on two quiet cores, and
+Runs the commands of ``figures.toml`` one after another, which takes some minutes, and
 puts what each prints into the page, with the class of machine and its load. The page is written
 after every command, so an interrupted run goes on with the same command line. A command that fails
 keeps its old section, and the exit code is 1. ``--only`` takes the names of scripts; without a name
@@ -12,7 +12,6 @@ it measures nothing and writes the text around the figures anew.
 from __future__ import annotations
 
 import argparse
-import ast
 import os
 import platform
 import re
@@ -28,7 +27,7 @@ from pathlib import Path
 from pz_envs.files import write_atomic
 
 HERE = Path(__file__).resolve().parent
-PAGE = HERE.parent / "docs" / "performance.md"
+PAGE = HERE.parent / "docs" / "speeds.md"
 TABLE = tomllib.loads((HERE / "figures.toml").read_text("utf-8"))
 COMMANDS: dict[str, str] = {
     Path(section["run"].partition(".py")[0]).name: section["run"] for section in TABLE["section"]
@@ -55,26 +54,15 @@ def render(results: Mapping[str, str], left: Sequence[str] = ()) -> str:
         results: as ``measured`` returns them; one of a command that is no longer run is left out.
         left: names of the scripts that an interrupted run still has to measure.
     """
-    parts = ["# Performance", TABLE["introduction"].strip()]
+    parts = ["# Speeds", TABLE["introduction"].strip()]
     for section in TABLE["section"]:
         command = section["run"]
         parts += [f"## {section['title']}", section["text"].strip()]
         parts += [f"`python benchmarks/{command}`", results.get(command, MISSING)]
-    parts += ["## Other scripts", TABLE["others"].strip(), "\n".join(_others())]
+    parts.append(TABLE["others"].strip())
     if left:
         parts.append(f"<!-- left to measure: {' '.join(left)} -->")
     return "\n\n".join(parts) + "\n"
-
-
-def _others() -> list[str]:
-    """Return a line for each script that the table does not run: the first of its docstring."""
-    lines = []
-    for path in sorted(HERE.rglob("*.py")):
-        if path.stem not in COMMANDS and path != Path(__file__).resolve():
-            documentation = ast.get_docstring(ast.parse(path.read_text("utf-8"))) or path.stem
-            name = path.relative_to(HERE).as_posix()
-            lines.append(f"- `benchmarks/{name}`: {documentation.splitlines()[0]}")
-    return lines
 
 
 def machine() -> str:

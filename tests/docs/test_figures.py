@@ -13,7 +13,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 BENCHMARKS = ROOT / "benchmarks"
-PAGE = ROOT / "docs" / "performance.md"
+PAGE = ROOT / "docs" / "speeds.md"
 OTHER_PAGES = [*(ROOT / "docs").rglob("*.md"), *ROOT.glob("README*.md")]
 OTHER_PAGES.remove(PAGE)
 SCRIPTS = {
@@ -69,12 +69,12 @@ def test_no_other_page_repeats_a_figure_that_the_command_measures() -> None:
     for page in OTHER_PAGES:
         for section in re.split(r"^(?=## )", page.read_text("utf-8"), flags=re.MULTILINE):
             named = set(re.findall(r"benchmarks/([\w/]+\.py)", section))
-            assert not named & SCRIPTS, f"{page.name}: link to performance.md instead"
+            assert not named & SCRIPTS, f"{page.name}: link to speeds.md instead"
             assert named or not _RATE.search(section), f"{page.name}: printed by no script"
 
 
 def test_a_failing_script_keeps_its_old_figures_and_the_command_fails(small: Path) -> None:
-    page = small / "docs" / "performance.md"
+    page = small / "docs" / "speeds.md"
     assert figures(small).returncode == 0
     before = page.read_text("utf-8")
     assert "```text\nfirst 1\n```\n\nMeasured on: " in before
@@ -88,7 +88,7 @@ def test_a_failing_script_keeps_its_old_figures_and_the_command_fails(small: Pat
 
 
 def test_an_interrupted_run_goes_on_with_what_is_left(small: Path) -> None:
-    page, second = small / "docs" / "performance.md", small / "benchmarks" / "second.py"
+    page, second = small / "docs" / "speeds.md", small / "benchmarks" / "second.py"
     works = second.read_text()
     second.write_text("import os, signal; os.kill(os.getppid(), signal.SIGINT); signal.pause()")
     assert figures(small).returncode == 130
@@ -107,7 +107,7 @@ def test_figures_of_other_arguments_are_not_shown_as_those_of_a_command(small: P
     assert figures(small).returncode == 0
     table.write_text(table.read_text().replace("second.py 3", "second.py 4"))
     assert figures(small, "--only").returncode == 0
-    page = (small / "docs" / "performance.md").read_text("utf-8")
+    page = (small / "docs" / "speeds.md").read_text("utf-8")
     assert "first 1" in page
     assert "second 3" not in page
 
@@ -115,3 +115,7 @@ def test_figures_of_other_arguments_are_not_shown_as_those_of_a_command(small: P
 def test_the_page_names_no_folder_of_the_machine_that_measured() -> None:
     named = re.findall(r"(?<![\w.])/(?:home|root|tmp|var|work|Users)/\S*", PAGE.read_text("utf-8"))
     assert named == []
+
+
+def test_the_page_has_measurements_and_no_goals() -> None:
+    assert not re.search(r"(?i)\bgoals?\b|MISSED", PAGE.read_text("utf-8"))

@@ -20,6 +20,9 @@ from pz_envs.catalog import families
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES = sorted(DOCS.rglob("*.md"))
+MANUAL = [*ROOT.glob("README*.md"), ROOT / "CHANGELOG.md", *PAGES]
+MOST_WORDS = 35_000
+MOST_README_WORDS = 700
 QUICK = ("countdown", "gymcards", "math", "sokoban")
 
 _spec = importlib.util.spec_from_file_location("pages", ROOT / "tools" / "pages.py")
@@ -27,6 +30,15 @@ assert _spec is not None
 assert _spec.loader is not None
 pages = importlib.util.module_from_spec(_spec)
 _spec.loader.exec_module(pages)
+
+
+def prose(page: Path) -> str:
+    return re.sub(r"^```.*?^```$", "", page.read_text("utf-8"), flags=re.MULTILINE | re.DOTALL)
+
+
+def anchors(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.+)$", prose(page), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
 
 
 def page_of(family: str) -> Path:
@@ -114,8 +126,23 @@ def test_the_page_for_users_of_other_tools_has_each_old_name_and_its_places(page
         assert all(f"`{place}`" in shown[name] for place in places if place != "none"), name
 
 
-@pytest.mark.parametrize("page", ["README.md", "README.zh.md"])
-def test_the_links_of_the_readme_lead_to_files(page: str) -> None:
-    links = re.findall(r"\]\((?!https?:)([^)#]+)", (ROOT / page).read_text("utf-8"))
-    assert links
-    assert [link for link in links if not (ROOT / link).exists()] == []
+def test_links_lead_to_files_and_headings() -> None:
+    broken = []
+    for page in MANUAL:
+        for link in re.findall(r"\]\((?!https?:)([^)\s]+)\)", prose(page)):
+            name, _, anchor = link.partition("#")
+            target = page.parent / name if name else page
+            if not target.exists() or (anchor and anchor not in anchors(target)):
+                broken.append(f"{page.relative_to(ROOT)}: {link}")
+    assert broken == []
+
+
+def test_the_manual_stays_short() -> None:
+    words = {page: len(page.read_text("utf-8").split()) for page in MANUAL}
+    assert sum(words.values()) <= MOST_WORDS
+    assert words[ROOT / "README.md"] < MOST_README_WORDS
+
+
+def test_only_the_api_pages_need_the_site_to_be_read() -> None:
+    raw = [page for page in PAGES if re.search(r"^::: ", page.read_text("utf-8"), re.MULTILINE)]
+    assert {page.parent.name for page in raw} == {"api"}

@@ -33,11 +33,15 @@ ROOT = Path(__file__).resolve().parents[2]
 DOCS = [str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md")]
 PAGES = ["README.md", "README.zh.md", *DOCS]
 QUICK = {
+    "README.md",
     "README.zh.md",
+    "docs/bench.md",
     "docs/environments.md",
     "docs/envs/play.md",
+    "docs/guides/agent.md",
     "docs/guides/new-environment.md",
     "docs/guides/other-trainers.md",
+    "docs/panels.md",
 }
 RUN = ("python", "bash", "console", "diff", "yaml", "toml", "json")
 SHOWN = "text"

@@ -1,56 +1,39 @@
-"""What the README shows does what it says: its snippets are run as they stand."""
+"""The two READMEs begin with the installation and say the same; tests/docs runs their snippets."""
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 
-import pytest
-
 from pz_agents.sdk import check_agent, load_agent
-from pz_bench.matrix import load_matrix
 
-README = (Path(__file__).parents[2] / "README.md").read_text("utf-8")
-
-
-def snippets(language: str) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", README, re.DOTALL)
+ROOT = Path(__file__).parents[2]
+README = (ROOT / "README.md").read_text("utf-8")
+CHINESE = (ROOT / "README.zh.md").read_text("utf-8")
 
 
-def test_the_environment_snippet_runs():
-    (snippet,) = (text for text in snippets("python") if "gym.make" in text)
-    done = subprocess.run(
-        [sys.executable, "-c", snippet], capture_output=True, text=True, timeout=60, check=False
-    )
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.startswith("Numbers: ")
+def code(page):
+    fences = "".join(re.findall(r"```\w+\n(.*?)```", page, re.DOTALL))
+    return [line.partition("#")[0].strip() for line in fences.splitlines()]
 
 
-@pytest.mark.parametrize("name", ["agent", "MyAgent"])
-def test_the_agents_are_agents(name, tmp_path):
-    (snippet,) = (text for text in snippets("python") if f" {name}(" in text or f" {name}:" in text)
+def test_the_first_screen_installs_runs_and_tests():
+    screen = "\n".join(README.splitlines()[:24])
+    for command in ("git clone", "make bench", "make test", ".venv/bin/activate", "pip install ."):
+        assert command in screen
+
+
+def test_the_make_targets_exist():
+    targets = re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE)
+    assert set(re.findall(r"(?:^|`)make ([\w-]+)", README, re.MULTILINE)) <= set(targets)
+
+
+def test_the_agent_is_an_agent(tmp_path):
+    (snippet,) = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
     path = tmp_path / "my_agent.py"
     path.write_text(snippet)
-    check_agent(load_agent(f"{path}:{name}"), "pz/NumberLine-v0")
+    check_agent(load_agent(f"{path}:agent"), "pz/NumberLine-v0")
 
 
-def test_the_matrix_is_a_matrix(tmp_path):
-    (snippet,) = snippets("yaml")
-    path = tmp_path / "matrix.yaml"
-    path.write_text(snippet)
-    matrix = load_matrix(str(path))
-    assert matrix.name == "mine"
-    assert len(matrix.rows) == 2
-
-
-def test_the_commands_exist():
-    verbs = {line.split()[0] for text in snippets("bash") for line in text.splitlines() if line}
-    assert {"make", "pz-envs", "pz-bench", "pz-agents"} <= verbs
-    for line in (line for text in snippets("bash") for line in text.splitlines()):
-        program, *rest = line.split("#")[0].split()[:2] or [""]
-        if program.startswith("pz-") and rest:
-            tool = Path(sys.executable).with_name(program)
-            done = subprocess.run(
-                [tool, rest[0], "--help"], capture_output=True, text=True, timeout=60, check=False
-            )
-            assert done.returncode == 0, line
+def test_the_chinese_page_has_the_same_commands_links_and_percentages():
+    assert code(CHINESE) == code(README)
+    for pattern in (r"\]\((docs/[\w/-]+)", r"([\d.]+) ?%"):
+        assert sorted(re.findall(pattern, CHINESE)) == sorted(re.findall(pattern, README))
