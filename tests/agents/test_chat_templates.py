@@ -266,7 +266,7 @@ def test_a_served_talk_whose_next_message_cannot_follow_the_replys_end_is_read_a
     make: Make,
 ) -> None:
     chat = make(ENDS["open"][0])
-    memory, reply = api.ReplayView(), chat.encode("north")
+    memory, reply = api.Memory(), chat.encode("north")
     done = Completion(reply, np.zeros(len(reply), np.float32), "north", "length", 0)
     memory.add(chat, api.Call("chat", chat.render(QUESTION), done, 1.0, tuple(QUESTION)))
     talk = [*QUESTION, {"role": "assistant", "content": "north"}]

@@ -2,7 +2,7 @@
 
 The faults are made, not imitated: real signals, a real file system without room, a real proxy
 that closes its connections. Those of single parts are tested beside the parts; docs/reliability.md
-lists them all.
+says what pz does after each.
 """
 
 from __future__ import annotations
@@ -209,7 +209,7 @@ def test_an_engine_never_serves_weights_that_did_not_arrive_whole(micro, straigh
         with pytest.raises(Exception, match=r".+"):
             host.load(broken, 5)
         with pytest.raises(LostError, match="this process has -2"):
-            host.score(b"", [], -1)
+            host.score([], -1)
     host.load(packed, 5)
     assert model.score(prompt, candidates)[0].tolist() == served.tolist()
 
