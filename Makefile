@@ -31,7 +31,7 @@ $(INSTALLED): constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/
 	@touch $@
 
 bench: $(FOR_BENCH)
-	@$(BIN)/pz-bench run --matrix
+	@$(BIN)/pz-bench run --matrix --out runs/leaderboards
 
 test: lint
 	@$(BIN)/pytest -n auto --dist worksteal

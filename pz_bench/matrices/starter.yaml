@@ -1,18 +1,39 @@
-# What `make bench` runs: the whole path at its smallest, in minutes on two cores.
-# Games follow the common protocol of 100 steps an episode; Countdown's puzzles are held out from
-# training and the same for every algorithm and seed, so that differences are paired.
+# What `make bench` runs: every kind of player on four games of several turns, in minutes on two
+# cores. It needs no data. Zork I joins where its free release can be fetched.
 name: starter
 title: Starter
-seeds: [0, 1, 2]
+seeds: [0]
+defaults: {episodes: 40}
 rows:
-  - environments: [pz/Countdown-v0]
-    algorithms: [random, expert, zeroshot, grpo]
-    models: [tiny]
-    env_kwargs: {numbers: 3, max_number: 20, operators: "+-*"}
-    episodes: 256
-    train: {preset: tiny-countdown, steps: 48}
-  - environments: [pz/Zork1-v0, pz/Detective-v0, pz/Pentari-v0]
-    algorithms: [random, expert, zeroshot]
-    models: [tiny]
-    episodes: 5
-    max_turns: 100
+  - algorithms: [grpo, zeroshot]
+    models: [mini]
+    environments: &games [pz/ALFWorld-v0, pz/WebShop-v0, pz/NumberLine-v0, pz/Sokoban-v0]
+    agent_kwargs: {max_new_tokens: 16, temperature: 0.4, choose: true}
+    train: {choose: true, steps: 10, groups_per_step: 6, group_size: 4, learning_rate: 3.0e-4,
+            warmup_updates: 2, save_every: 100}
+  - algorithms: [unizero, priorzero]
+    environments: *games
+    train: {preset: quick, steps: 4, episodes_per_step: 8, slots: 8, eval_episodes: 0, save_every: 4}
+  - {algorithms: [random, expert], environments: *games}
+  - algorithms: [random, expert, unizero]
+    environments: [pz/Zork1-v0]
+    optional: true
+    env_kwargs: {admissible_mode: fast}
+    episodes: 3
+    max_turns: 30
+    train: {preset: quick, steps: 3, eval_episodes: 0}
+adjust:
+  - env: pz/ALFWorld-v0
+    env_kwargs: {source: generated, task_types: pick_and_place_simple}
+    episodes: all
+    max_turns: 12
+    train: {max_turns: 12}
+  - {env: pz/WebShop-v0, max_turns: 6, train: {max_turns: 6}}
+  - {env: pz/NumberLine-v0, max_turns: 6, train: {max_turns: 6}}
+  - env: pz/Sokoban-v0
+    env_kwargs: {size: 5, boxes: 1, min_pushes: 1}
+    max_turns: 8
+    train: {max_turns: 8}
+  - {algorithm: grpo, env: pz/ALFWorld-v0, train: {steps: 24, groups_per_step: 8}}
+  - {algorithm: grpo, env: pz/NumberLine-v0, train: {steps: 30, groups_per_step: 12}}
+  - {algorithm: grpo, env: pz/Sokoban-v0, train: {steps: 40, groups_per_step: 10}}

@@ -196,14 +196,29 @@ def test_every_built_in_matrix_is_named_like_its_file_and_expands(name):
     assert expand(loaded)
 
 
-def test_the_starter_is_the_whole_path_on_three_seeds():
+def test_in_the_starter_every_row_plays_four_games_that_need_no_data():
     found = expand(load_matrix("starter"))
-    games = {"pz/Zork1-v0", "pz/Detective-v0", "pz/Pentari-v0"}
-    everywhere = {(agent, env) for agent in ("random", "expert", "zeroshot") for env in games}
-    everywhere |= {(a, "pz/Countdown-v0") for a in ("random", "expert", "zeroshot", "grpo")}
-    assert {(cell.algorithm, cell.env) for cell in found} == everywhere
-    assert {cell.seed for cell in found} == {0, 1, 2}
-    assert len(found) == 39
+    games = ("pz/ALFWorld-v0", "pz/WebShop-v0", "pz/NumberLine-v0", "pz/Sokoban-v0")
+    rows = ("grpo", "zeroshot", "unizero", "priorzero", "random", "expert")
+    required = [cell for cell in found if cell.env != "pz/Zork1-v0"]
+    assert {(cell.algorithm, cell.env) for cell in required} == {
+        (row, game) for row in rows for game in games
+    }
+    assert all(cell.max_turns > 1 for cell in required)
+    assert [row.environments for row in load_matrix("starter").rows if row.optional] == [
+        ("pz/Zork1-v0",)
+    ]
+
+
+def test_the_study_gives_every_algorithm_of_a_family_the_same_number_of_episodes():
+    budgets = {}
+    for cell in expand(load_matrix("study")):
+        if cell.algorithm != "zeroshot":
+            episodes = (
+                cell.train["steps"] * cell.train["groups_per_step"] * cell.train["group_size"]
+            )
+            budgets.setdefault(cell.env, []).append(episodes)
+    assert [(len(each), len(set(each))) for each in budgets.values()] == [(7 * 3, 1)] * 5
 
 
 def test_all_episodes_are_one_for_each_task_of_a_finite_set(tmp_path):
