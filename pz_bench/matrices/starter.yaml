@@ -37,3 +37,4 @@ adjust:
   - {algorithm: grpo, env: pz/ALFWorld-v0, train: {steps: 24, groups_per_step: 8}}
   - {algorithm: grpo, env: pz/NumberLine-v0, train: {steps: 30, groups_per_step: 12}}
   - {algorithm: grpo, env: pz/Sokoban-v0, train: {steps: 40, groups_per_step: 10}}
+  - {algorithm: "*zero", env: pz/NumberLine-v0, train: {steps: 16, episodes_per_step: 16, slots: 16}}
