@@ -89,7 +89,7 @@ def average_curves(
         seeds: the trainings, one a seed; those without a step are left out.
         imitates: an expert played in training, so that successes say nothing of the model.
     """
-    trained = [seed for seed in seeds if seed]
+    trained = [_fill_idle_steps(seed) for seed in seeds if seed]
     length = min((len(seed) for seed in trained), default=0)
     if length == 0:
         return None
@@ -130,6 +130,17 @@ def average_curves(
         high=tuple(map(rounded, points.max(axis=0))),
         evaluations=_evaluations(trained, _EVALUATED.get(measure, ())),
     )
+
+
+def _fill_idle_steps(steps: Training) -> Training:
+    """Give a step that played no episode, as PriorZero's prior takes them, the last results."""
+    filled = []
+    last: dict[str, float] = {}
+    for line in steps:
+        if "reward" in line:
+            last = {name: line[name] for name in ("reward", "success") if name in line}
+        filled.append({**last, **line})
+    return filled
 
 
 def _evaluations(

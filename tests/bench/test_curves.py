@@ -10,6 +10,7 @@ import pytest
 from pz_agents.algorithms import ALGORITHMS
 from pz_bench import report
 from pz_bench.report import _canvas, _curve_plots, leaderboard, plots, tables
+from pz_bench.report._curves import average_curves
 from pz_envs.errors import DataError
 
 COUNTDOWN, ZORK, DETECTIVE = "pz/Countdown-v0", "pz/Zork1-v0", "pz/Detective-v0"
@@ -159,3 +160,9 @@ def test_a_broken_line_of_metrics_names_its_file(tmp_path):
     (tmp_path / "train" / "metrics.jsonl").write_text('{"step": 1}\n{"st\n{"step": 3}\n')
     with pytest.raises(DataError, match=r"metrics.jsonl: line 2 is broken"):
         leaderboard.read_training(tmp_path)
+
+
+def test_a_step_that_plays_no_episode_keeps_the_last_result():
+    steps = [{"step": 1, "reward": 0.2}, {"step": 2, "loss": 1.0}, {"step": 3, "reward": 0.6}]
+    curve = average_curves("priorzero", "pz/NumberLine-v0", "score_norm", [steps])
+    assert (curve.steps, curve.values) == ((1, 2, 3), (0.2, 0.2, 0.6))
