@@ -69,9 +69,10 @@ def _encode(chat: Chat, tokenizer: Tokenizer, recipe: Recipe) -> _Row:
     weights: list[float] = []
     by_role = {"system": 0.0, "user": recipe.observation_weight, "assistant": 1.0}
     for message in chat:
-        body = [*tokenizer.encode(message["content"]).ids, tokenizer.token_to_id(END)]
+        role, end = tokenizer.encode(ROLES[message["role"]] + END).ids
+        body = [*tokenizer.encode(message["content"]).ids, end]
         weight = by_role[message["role"]] if message.get("loss", True) else 0.0
-        ids += [tokenizer.token_to_id(ROLES[message["role"]]), *body]
+        ids += [role, *body]
         weights += [0.0] + [weight] * len(body)
     return _Row(np.array(ids[: recipe.context]), np.array(weights[: recipe.context], np.float32))
 
