@@ -331,35 +331,29 @@ def answers_of(kind: str) -> dict[str, str]:
 
 
 def table(found: Mapping[str, Mapping[str, str]]) -> str:
-    """Return what the page shows of all architectures' answers."""
-    rows, refused, untried = [], [], []
-    for kind in sorted(found):
-        answers = found[kind]
+    """Return how many architectures work, and a table of those that do not simply work."""
+    exceptions: dict[str, list[str]] = {}
+    working = 0
+    for kind, answers in sorted(found.items()):
         if "not built" in answers:
-            untried.append(f"`{kind}`")
+            notes = ["untested: no small configuration"]
         elif "refused" in answers:
-            reason = answers["refused"].removeprefix("ModelError: ").partition(". ")[0]
-            refused.append(f"| `{kind}` | {reason} |")
+            notes = ["refused when loaded"]
         else:
-            cells = (answers.get(column, answers.get("died", "")) for column in COLUMNS)
-            rows.append(f"| `{kind}` | {' | '.join(cells)} |")
-    return "\n".join(
-        [
-            f"transformers {transformers.__version__}: {len(rows)} architectures play and learn, "
-            f"{len(refused)} are refused.",
-            "",
-            f"| architecture | {' | '.join(COLUMNS)} |",
-            f"|---|{'---|' * len(COLUMNS)}",
-            *rows,
-            "",
-            "| refused when it is loaded | because |",
-            "|---|---|",
-            *refused,
-            "",
-            f"Not tried, for their default settings give no small model: {', '.join(untried)}.",
-            "",
-        ]
-    )
+            working += 1
+            cells = {column: answers.get(column, answers.get("died", "")) for column in COLUMNS}
+            notes = [f"{column}: {cell}" for column, cell in cells.items() if cell != "yes"]
+        for note in notes:
+            exceptions.setdefault(note, []).append(f"`{kind}`")
+    lines = [
+        f"With transformers {transformers.__version__}, {working} architectures sample and train. "
+        "The exceptions:",
+        "",
+        "| Outcome | Architectures |",
+        "|---|---|",
+        *(f"| {note} | {', '.join(kinds)} |" for note, kinds in sorted(exceptions.items())),
+    ]
+    return "\n".join(lines) + "\n"
 
 
 def write_page(found: Mapping[str, Mapping[str, str]]) -> None:

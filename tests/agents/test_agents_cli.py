@@ -393,7 +393,7 @@ def test_a_terminal_is_asked_and_shown_a_bar_with_the_epoch(run, micro, tmp_path
 
 
 def test_plan_prints_what_the_docs_show_and_its_advice_can_be_pasted(run):
-    page = (Path(__file__).parents[2] / "docs" / "memory.md").read_text("utf-8")
+    page = (Path(__file__).parents[2] / "docs" / "scaling.md").read_text("utf-8")
     words = ["plan", "--gpus", "8x80", "--preset"]
     shown = run(*words, "study,alfworld,qwen2.5-7b,8x80gb-7b", "--set", "options.beta=0.01")
     assert shown.returncode == 0

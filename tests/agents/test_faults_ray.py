@@ -1,6 +1,6 @@
 """Whole runs over both runtimes, and what dies, hangs or breaks in them.
 
-The faults are made, not imitated; docs/reliability.md lists them. Ray is started once for all the
+The faults are made, not imitated; see also docs/reliability.md. Ray is started once for all the
 tests of this file.
 """
 
