@@ -39,6 +39,7 @@ QUICK = {
     "docs/environments.md",
     "docs/envs/play.md",
     "docs/guides/agent.md",
+    "docs/guides/new-algorithm.md",
     "docs/guides/new-environment.md",
     "docs/guides/other-trainers.md",
     "docs/panels.md",
