@@ -674,7 +674,9 @@ def serve(
         with (
             Interrupt() as interrupt,
             interrupt.allowed(),
-            ModelServer(load_model(model), host=host, port=port, key=key) as server,
+            ModelServer(
+                load_model(model), host=host, port=port, key=key, aliases=[model]
+            ) as server,
         ):
             print(f"serving {model} at {server.url} (Ctrl-C ends it)", flush=True)
             threading.Event().wait()

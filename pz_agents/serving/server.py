@@ -86,6 +86,7 @@ class ModelServer:
         key: the API key that is demanded; None demands none, and refuses pages in a browser.
         sessions: by key, instead of ``key``: only their requests are answered. The mapping may
             change while the server runs.
+        aliases: further names that requests may give the model.
 
     Raises:
         InfraError: the port is taken.
@@ -99,10 +100,12 @@ class ModelServer:
         port: int = 0,
         key: str | None = None,
         sessions: Mapping[str, Session] | None = None,
+        aliases: Sequence[str] = (),
     ) -> None:
         self._model = model
         self._batcher = Batcher(model)
         self._key = key
+        self._aliases = tuple(aliases)
         self._sessions = sessions
         self._everybody = Session()
         self._submitted: queue.SimpleQueue[list[Future[Completion]] | None] = queue.SimpleQueue()
@@ -258,7 +261,8 @@ class ModelServer:
         return {**card, "max_model_len": self._model.max_context}
 
     def _check_name(self, name: Any) -> None:
-        if name not in (None, "", "default", self._model.name):
+        # Earlier releases served every trained model as `policy`.
+        if name not in (None, "", "default", "policy", self._model.name, *self._aliases):
             raise ApiError(
                 f"The model `{name!s:.200}` does not exist here; "
                 f"this server has `{self._model.name}`",

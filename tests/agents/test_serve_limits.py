@@ -95,3 +95,9 @@ def test_beyond_loopback_a_server_without_a_key_warns(key, warns, caplog, monkey
     monkeypatch.setattr("pz_agents.serving.server.WebServer", lambda app, **_: WebServer(app))
     with ModelServer(ScriptedModel(["north"]), host="0.0.0.0", key=key):
         assert ("--token" in caplog.text) == warns
+
+
+@pytest.mark.parametrize(("name", "status"), [("runs/mine", 200), ("policy", 200), ("other", 404)])
+def test_a_model_also_answers_to_the_name_it_was_started_with(name, status):
+    with ModelServer(ScriptedModel(["north"]), aliases=["runs/mine"]) as server:
+        assert send(server, CHAT, {**chat("?"), "model": name})[0] == status
