@@ -17,7 +17,7 @@ import time
 import traceback
 from pathlib import Path
 
-from pz_envs.errors import ConfigError, DataError, LostError
+from pz_envs.errors import ConfigError, DataError, LostError, PzError
 
 STACKS_SIGNAL = signal.SIGUSR1
 """Makes a process with a log write the stack of each of its threads there."""
@@ -65,8 +65,12 @@ def record_error(error: Exception, action: str, log: str) -> None:
     """Write the traceback of ``error`` to the log, and add a note that names the log.
 
     An error about the user's settings or data says all by itself and gets no note. Neither does one
-    that names the log of the process where it began.
+    that names the log of the process where it began. Without a log, the note of an unexpected
+    error names the file and line that raised it.
     """
+    if not log and not isinstance(error, PzError):
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        error.add_note(f"Raised in {frame.filename}, line {frame.lineno}, in {frame.name}")
     if not log or isinstance(error, LostError):  # callers repeat a lost call many times
         return
     _write(f"{action} failed\n{''.join(traceback.format_exception(error))}")

@@ -62,6 +62,15 @@ def test_a_failed_start_and_a_hang_can_be_read_in_the_log(tmp_path, capfd):
     assert "Traceback" not in shown.err + shown.out
 
 
+def test_without_a_log_an_unexpected_error_names_its_file_and_line():
+    with contextlib.closing(open_runtime("local")) as runtime:
+        (noisy,) = runtime.spawn("engine_toy:Noisy")
+        with pytest.raises(InfraError, match=r"no luck\s.*engine_toy\.py, line \d+, in fail$"):
+            runtime.call(noisy, "fail").result()
+        with pytest.raises(ConfigError, match=r"^a wrong setting$"):
+            runtime.call(noisy, "refuse").result()
+
+
 def test_gpu_memory_is_read_in_a_child_so_that_cuda_does_not_start(monkeypatch):
     class Probe(contextlib.nullcontext):
         def __init__(self, function, arguments):
