@@ -17,6 +17,7 @@ _DATE = re.compile(r"[0-9]+(?:[-./:][0-9]+){2,}|[0-9]+-[0-9]+")
 _CLOCK = re.compile(r"[0-9]{1,2}:[0-9]{2}")
 _CHOICE = re.compile(r"(?:(?i:option|choice) )?\(?([A-J])(?:[).:](?: (.*))?)?")
 _OTHER_CHOICE = re.compile(r"(?<![A-Za-z])[A-J][).:]|\b(?:or|and|not) \(?[A-J]\b")
+_ARITHMETIC = re.compile(r"(?:[*/^×] ?|[+-] )[0-9]")  # `(C) + 1` is no choice with its text
 _NEIGHBOURS = "abcdef ijk uvwxyz"  # runs of the alphabet that are used as variables
 _QUOTES = str.maketrans("‘’“”„«»", "''" + '"' * 5)
 
@@ -57,7 +58,9 @@ def same_words(gold: str, answer: str) -> bool:
         return False
     choices = _CHOICE.fullmatch(wanted), _CHOICE.fullmatch(given)
     if choices[0] and choices[1] and not choices[0][2]:
-        return choices[0][1] == choices[1][1] and not _OTHER_CHOICE.search(choices[1][2] or "")
+        rest = choices[1][2] or ""
+        says_more = _OTHER_CHOICE.search(rest) or _ARITHMETIC.match(rest)
+        return choices[0][1] == choices[1][1] and not says_more
     if _CLOCK.fullmatch(wanted):
         return wanted.removeprefix("0") == given.removeprefix("0")
     if wanted == given:

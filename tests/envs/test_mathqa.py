@@ -174,6 +174,8 @@ def test_numbers_compare_by_the_stated_rule(gold: str, answer: str, right: bool)
     [
         ("\\text{(C)}", "C", True),
         ("\\text{(C)}", "(B)", False),
+        ("\\text{(C)}", "(C) + 1", False),
+        ("\\text{(C)}", "(C) -1", True),
         ("\\text{Evelyn}", "evelyn", True),
         ("p - q", "-q + p", True),
         ("p - q", "q - p", False),
