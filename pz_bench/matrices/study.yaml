@@ -35,9 +35,9 @@ adjust:
     agent_kwargs: {choose: true}
     train: {steps: 8, groups_per_step: 6, max_turns: 6, choose: true, eval_every: 4, eval_episodes: 16}
   - env: pz/ScienceWorld-FindNonLivingThing-v0
-    episodes: 12
+    episodes: 50
     max_turns: 10
-    train: {steps: 4, groups_per_step: 3, max_turns: 10}
+    train: {steps: 10, groups_per_step: 4, max_turns: 10, eval_every: 5, eval_episodes: 10}
   - env: pz/Math-v0
     env_kwargs: {level: 1}
     <<: &one_turn
@@ -53,4 +53,4 @@ adjust:
   - {algorithm: more-sft, train: {group_size: 1, groups_per_step: 128}}
   - {algorithm: more-sft, env: pz/ALFWorld-v0, train: {groups_per_step: 40}}
   - {algorithm: more-sft, env: pz/WebShop-v0, train: {groups_per_step: 24}}
-  - {algorithm: more-sft, env: "pz/ScienceWorld*", train: {groups_per_step: 12}}
+  - {algorithm: more-sft, env: "pz/ScienceWorld*", train: {groups_per_step: 16}}
