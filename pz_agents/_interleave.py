@@ -9,7 +9,10 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import time
 from collections.abc import Callable, Iterator
+
+_THREAD_NAME = "pz-turn"
 
 _current = threading.local()
 
@@ -28,7 +31,7 @@ class Interleaver:
 
     def start(self, function: Callable[[], None]) -> None:
         """Call ``function`` in a new thread of the group. It must catch its own errors."""
-        threading.Thread(target=self._run, args=(function,), name="pz-turn", daemon=True).start()
+        threading.Thread(target=self._run, args=(function,), name=_THREAD_NAME, daemon=True).start()
 
     @contextlib.contextmanager
     def owner_waits(self) -> Iterator[None]:
@@ -66,6 +69,14 @@ class Interleaver:
             _current.group = self
             if self._closed:
                 raise _Closed
+
+
+def wait_for_turns(seconds: float) -> None:
+    """Wait at most so long for the threads of closed groups, whose requests may be under way."""
+    until = time.monotonic() + seconds
+    for thread in threading.enumerate():
+        if thread.name == _THREAD_NAME and thread.is_alive():
+            thread.join(max(until - time.monotonic(), 0.0))
 
 
 def let_others_run() -> contextlib.AbstractContextManager[None]:

@@ -25,6 +25,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pz_agents._interleave import wait_for_turns
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.models import merge_adapter
 from pz_agents.training import checkpoint
@@ -52,6 +53,8 @@ _MODEL_CONCURRENCY = 32
 _CONCURRENCY = 8
 _LOCK_SECONDS = 3.0
 _SPENDING_SECONDS = 1.0
+_LAST_ANSWERS_SECONDS = 20.0
+"""How long a stopped cell waits for requests under way. The runner kills it after 30 s."""
 
 _logger = logging.getLogger(__name__)
 
@@ -95,7 +98,8 @@ def read_spending(folder: Path) -> tuple[int, int]:
 def _spending_kept(folder: Path, model: LanguageModel | None) -> Iterator[None]:
     """Write down every second what a served model has taken, so that a limit can end the cell.
 
-    What unfinished episodes took was paid for too, so it is added up over all processes.
+    What unfinished episodes took was paid for too, so it is added up over all processes. So were
+    the requests that are under way when the cell is stopped: their answers are waited for.
     """
     spent: Callable[[], tuple[int, int]] | None = getattr(model, "spent", None)
     if spent is None:
@@ -116,9 +120,12 @@ def _spending_kept(folder: Path, model: LanguageModel | None) -> Iterator[None]:
     try:
         yield
     finally:
-        over.set()
-        thread.join()
-        write()
+        try:
+            wait_for_turns(_LAST_ANSWERS_SECONDS)
+        finally:
+            over.set()
+            thread.join()
+            write()
 
 
 def measure(folder: Path) -> int:

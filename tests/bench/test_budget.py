@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import threading
+import time
 from collections import Counter
 
 import pytest
@@ -193,6 +194,7 @@ def test_cells_that_take_more_than_was_estimated_are_ended_together_at_the_limit
         """Beyond the limit nothing is answered until the cells are told to end, however late."""
         if next(answers) > 100:
             assert told.wait(120)
+            time.sleep(0.5)  # so these are still under way when the cells stop
 
     def terminate(child, terminate=runner._Child.terminate):
         terminate(child)
