@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import itertools
 import os
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -15,8 +17,8 @@ _REPOSITORY = Path(__file__).resolve().parents[1]
 _BESIDE = _REPOSITORY.parent / "shared" / "data"
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
-# One cache for all runs of this checkout: building the tiny model takes a minute.
-os.environ.setdefault("PZ_CACHE", str(_REPOSITORY / ".pytest_cache" / "pz"))
+# One cache for all runs of this checkout. Never the user's: it may hold downloaded data sets.
+os.environ["PZ_CACHE"] = str(_REPOSITORY / ".pytest_cache" / "pz")
 # Else every process that a test starts compiles all that it imports of pz.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # Ray gives its workers the lowest priority but for a few: beside other tests they would starve.
@@ -54,15 +56,41 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
+@contextlib.contextmanager
+def _show_data(visible: bool):
+    """Hide ``PZ_DATA`` unless ``visible``. Task counts made with the data are not kept."""
+
+    def forget_counts() -> None:
+        if visible and (matrix := sys.modules.get("pz_bench.matrix")):
+            matrix._count_tasks.cache_clear()
+
+    with pytest.MonkeyPatch.context() as patch:
+        if not visible:
+            patch.delenv("PZ_DATA", raising=False)
+        forget_counts()
+        yield
+        forget_counts()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector):
+    """Import a test file without ``PZ_DATA`` unless it marks a test ``data``.
+
+    Its parameters and skip conditions then see what its tests will see.
+    """
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with _show_data("pytest.mark.data" in collector.path.read_text("utf-8")):
+        return (yield)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item):
     """Hide ``PZ_DATA`` from every test, and its fixtures, that is not marked ``data``.
 
     A test that needs data without saying so then fails everywhere, not only on a fresh machine.
     """
-    with pytest.MonkeyPatch.context() as patch:
-        if item.get_closest_marker("data") is None:
-            patch.delenv("PZ_DATA", raising=False)
+    with _show_data(item.get_closest_marker("data") is not None):
         return (yield)
 
 

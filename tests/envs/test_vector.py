@@ -518,13 +518,18 @@ def test_what_the_page_shows_runs() -> None:
 # Every family.
 
 
-def _representatives() -> list[str]:
-    """Return the first id of each family that is playable here."""
-    found: dict[str, str] = {}
+def _representatives() -> list[Any]:
+    """Return the first playable id of each family; one that needs data is marked so."""
+    rows = {}
     for row in pz_envs.rows():
-        if row.family not in found and pz_envs.missing(row) is None:
-            found[row.family] = row.id
-    return list(found.values())
+        if row.family not in rows and pz_envs.missing(row) is None:
+            rows[row.family] = row
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("PZ_DATA", raising=False)
+        return [
+            pytest.param(row.id, marks=[pytest.mark.data] if pz_envs.missing(row) else [])
+            for row in rows.values()
+        ]
 
 
 @pytest.mark.slow
