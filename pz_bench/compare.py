@@ -2,7 +2,7 @@
 
 A side is named by a row's label (``grpo · tiny``), by its player's name where only one row has it,
 or by the first letters of a cell's id. Nothing is measured: differences are paired on shared
-instances, p-values are sign-flip permutation tests, corrected by Holm's method over the
+instances, p-values are those of the intervals' t tests, corrected by Holm's method over the
 environments that the two sides share.
 """
 

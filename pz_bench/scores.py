@@ -52,8 +52,8 @@ ANCHORS = ("random", "expert")
 STARTING_POINT = "zeroshot"
 
 Metric = Literal["success", "score_norm"]
-_Method = Literal["wilson", "bootstrap", "constant"]
-ComparisonKind = Literal["trained", "controls", "anchors", "asked"]
+_Method = Literal["wilson", "bootstrap", "constant", "seeds"]
+ComparisonKind = Literal["trained", "controls", "anchors", "asked", "prior", "preset"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,8 @@ class Score:
     ``value``, ``low`` and ``high`` are the environment's metric in 0..1 with its 95 % interval
     (none for a single episode); ``interval`` is how it was made (``wilson`` also of points that
     are all equal, as if they were successes; ``constant``, with no width, where the expert or a
-    player of a single game had the same result in every episode). ``success_rate`` and
+    player of a single game had the same result in every episode; ``seeds``, Student's over the
+    training seeds, in a single game, where one seed has none). ``success_rate`` and
     ``invalid_share`` (of turns), ``format_error_share`` (of turns) are in 0..1. ``score`` is the
     mean in the family's own units and ``max_score`` the most that can be had; where an environment
     does not tell that, it is None, and so are ``value`` and ``success_rate``. ``turns``,
@@ -217,11 +218,13 @@ class Comparison:
 
     ``kind`` ``trained``: against what it started from, zero-shot play or ``sft``; ``controls``:
     against more imitation in its place, or the same algorithm on shuffled rewards; ``anchors``:
-    expert minus random, the room there is; ``asked``: any other two. ``p`` is the two-sided
-    sign-flip permutation p-value, ``p_holm`` the same corrected over all comparisons of its kind in
-    the leaderboard. ``improvement`` is P(row > against) + half P(equal), ``detectable`` the
+    expert minus random, the room there is; ``prior``: PriorZero against UniZero; ``preset``:
+    ``frontier`` against another preset; ``asked``: any other two. ``p`` is two-sided, from the t
+    test that gives the interval; ``p_holm`` is the same corrected over all comparisons of its kind
+    in the leaderboard. ``improvement`` is P(row > against) + half P(equal), ``detectable`` the
     smallest true difference that this many seeds and instances would find four times in five.
-    ``low``, ``high`` and ``detectable`` are None where nothing varied.
+    ``low``, ``high`` and ``detectable`` are None where nothing varied, and in a single game if a
+    side has one seed.
     """
 
     kind: ComparisonKind
@@ -238,6 +241,11 @@ class Comparison:
     instances: int
     seeds: int
     against_seeds: int
+
+    @property
+    def is_tested(self) -> bool:
+        """Whether ``p`` says anything: one task needs several seeds on both sides."""
+        return self.low is not None or self.instances > 1 or min(self.seeds, self.against_seeds) > 1
 
     @property
     def stands_out(self) -> bool:
@@ -257,8 +265,10 @@ def comparison_cells(
     return (
         Cell(signed(comparison.difference), comparison.difference, title, "value", strong),
         Cell(span(comparison.low, comparison.high), comparison.low, title, "value"),
-        number(p_value(comparison.p), comparison.p),
-        number(p_value(comparison.p_holm), comparison.p_holm),
+        *(
+            number(p_value(p), p) if comparison.is_tested else number(ABSENT, None)
+            for p in (comparison.p, comparison.p_holm)
+        ),
         share(comparison.improvement),
         number(ABSENT if detectable is None else percent(detectable), detectable),
         number(str(comparison.instances), comparison.instances),
@@ -276,6 +286,24 @@ def matrix(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
     where none was played; cells without any episode are left out.
     """
     return stats.stack(_by_instance(cells, metric, _instances(cells)))
+
+
+def _is_trained_on_one_game(cells: Sequence[CellResult], metric: Metric) -> bool:
+    """Return whether a trained row plays one game again and again.
+
+    Its episodes then mostly repeat each other, and only the training seeds are independent.
+    """
+    tasks = {episode.task_id for cell in cells for episode in cell.episodes if episode.task_id}
+    is_game = len(tasks) == 1 and metric == "score_norm"
+    return is_game and any(is_trained(cell.spec.algorithm) for cell in cells)
+
+
+def _independent_values(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
+    """Return ``matrix``; of a row trained on one game, [S, 1] with each seed's mean."""
+    values = matrix(cells, metric)
+    if _is_trained_on_one_game(cells, metric):
+        values = np.nanmean(values, axis=1, keepdims=True)
+    return values
 
 
 def score(
@@ -318,7 +346,10 @@ def score(
     tasks = len({episode.task_id for episode in episodes if episode.task_id})
     is_game = tasks == 1 and row.metric == "score_norm"
     can_repeat = is_game or cells[0].spec.algorithm == "expert"
-    interval, method = _interval(values, row.metric, name, can_repeat=can_repeat)
+    if _is_trained_on_one_game(cells, row.metric):
+        interval, method = _interval_over_seeds(np.nanmean(values, axis=1))
+    else:
+        interval, method = _interval(values, row.metric, name, can_repeat=can_repeat)
     most = max(episode.max_score for episode in episodes)
     told = most > 0 or _failures(episodes) == len(episodes)
     result = replace(
@@ -396,7 +427,8 @@ def compare(
 
     The interval ends at -1 and 1, as differences of shares do. Only instances that every seed of
     both sides played are used, and of these only such as were the same task for all; None when
-    there is none, or when the two played other data. The other arguments are for the answer.
+    there is none, or when the two played other data. A trained row in a single game is
+    compared by the means of its seeds. The other arguments are for the answer.
     """
     played = _by_key(map(_played, (*left, *right)))
     differing = {key for key, values in played.items() if len(set(values)) > 1}
@@ -411,17 +443,33 @@ def compare(
     shared = sorted(set.intersection(*(set(values) for values in (*left_rows, *right_rows))))
     if not shared:
         return None
-    ours = [[values[key] for key in shared] for values in left_rows]
-    theirs = [[values[key] for key in shared] for values in right_rows]
+    ours, theirs = (
+        np.array([[values[key] for key in shared] for values in rows])
+        for rows in (left_rows, right_rows)
+    )
+    by_seeds = _is_trained_on_one_game((*left, *right), metric)
+    comparison = _compare_values(ours, theirs, by_seeds=by_seeds)
+    return replace(comparison, kind=kind, environment=environment, row=row, against=against)
+
+
+def _compare_values(ours: stats.Floats, theirs: stats.Floats, *, by_seeds: bool) -> Comparison:
+    """Return the comparison of [S, I] with [T, I], still without names.
+
+    With ``by_seeds`` each seed's mean is its only value, and one seed gives no interval.
+    """
+    if by_seeds:
+        ours, theirs = (side.mean(axis=1, keepdims=True) for side in (ours, theirs))
     difference = stats.paired_difference(ours, theirs)
+    if by_seeds and min(len(ours), len(theirs)) == 1:
+        difference = stats.Difference(difference.mean, None, None, 1.0)
     if difference.low is not None and difference.high is not None:
         low, high = max(-1.0, difference.low), min(1.0, difference.high)
         difference = difference._replace(low=low, high=high)
     return Comparison(
-        kind=kind,
-        environment=environment,
-        row=row,
-        against=against,
+        kind="asked",
+        environment="",
+        row="",
+        against="",
         difference=rounded(difference.mean),
         low=rounded_or_none(difference.low),
         high=rounded_or_none(difference.high),
@@ -429,18 +477,18 @@ def compare(
         p_holm=1.0,
         improvement=rounded(stats.probability_of_improvement(ours, theirs)),
         detectable=rounded_or_none(stats.detectable_difference(difference)),
-        instances=len(shared),
-        seeds=sum(bool(cell.episodes) for cell in left),
-        against_seeds=sum(bool(cell.episodes) for cell in right),
+        instances=ours.shape[1],
+        seeds=len(ours),
+        against_seeds=len(theirs),
     )
 
 
 def correct(found: Sequence[AnyComparison]) -> list[AnyComparison]:
-    """Return the comparisons with p-values corrected over all of them by Holm's method."""
-    corrected = stats.holm([comparison.p for comparison in found])
+    """Return the comparisons with p-values corrected by Holm's method over all that are tested."""
+    corrected = iter(stats.holm([comparison.p for comparison in found if comparison.is_tested]))
     return [
-        replace(comparison, p_holm=rounded(p))
-        for comparison, p in zip(found, corrected, strict=True)
+        replace(comparison, p_holm=rounded(next(corrected))) if comparison.is_tested else comparison
+        for comparison in found
     ]
 
 
@@ -546,6 +594,16 @@ def _interval(
         low, high = stats.bootstrap_interval(values, stream=stream)
         return stats.Interval(max(0.0, low), min(1.0, high)), "bootstrap"
     return stats.Interval(*wilson(mean * trials, trials)), "wilson"
+
+
+def _interval_over_seeds(means: stats.Floats) -> tuple[stats.Interval | None, _Method | None]:
+    """Return the interval of the mean of the seeds' means [S] and how it was made."""
+    if len(means) < 2:
+        return None, None
+    if np.ptp(means) < _SAME:
+        return stats.Interval(float(means[0]), float(means[0])), "constant"
+    low, high = stats._student_interval(means)
+    return stats.Interval(max(0.0, low), min(1.0, high)), "seeds"
 
 
 def _played(cell: CellResult) -> dict[str, str]:

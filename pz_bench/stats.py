@@ -159,6 +159,13 @@ def stretched_means(
     return stretched
 
 
+def _student_interval(values: Floats) -> Interval:
+    """Return Student's interval of the mean of independent values [N], N > 1."""
+    error = float(values.std(ddof=1)) / math.sqrt(len(values))
+    half = error * float(scipy.special.stdtrit(len(values) - 1, 0.5 + LEVEL / 2))
+    return Interval(float(values.mean()) - half, float(values.mean()) + half)
+
+
 def combined_interval(parts: Sequence[tuple[float, float, Interval]]) -> Interval:
     """Return the interval of a weighted sum of independent means that have intervals of their own.
 
@@ -179,19 +186,19 @@ def paired_difference(
 ) -> Difference:
     """Return mean(left) - mean(right) on shared instances, with its interval and p-value.
 
-    The interval is Student's around the difference; there is none where nothing varied. Its
-    variance adds three mean squares: of the differences per instance, in which how hard an instance
-    is cancels, and, where a side has several seeds, of what its seeds differ by beyond what their
-    instances explain (together never below 0; seed 0 of one side has nothing to do with seed 0 of
-    the other). Degrees of freedom are Satterthwaite's (1946, Biometrics Bulletin 2). A bootstrap of
-    seeds and instances counts the residual up to three times (Owen 2007) and covers 97 to 100 %
-    where seeds differ little. ``p`` is ``sign_flip_p`` of the differences per instance.
+    Interval and p come from one t test, so the interval excludes 0 exactly when p < 1 - level. The
+    variance has two parts: each side's variance over its seeds' means, and what the instances add
+    to that. How hard an instance is cancels. Degrees of freedom are Satterthwaite's. With one
+    instance this is Welch's test over seeds; with one seed a side, the paired t test over
+    instances. Seeds are not paired, so it is cautious where both sides share their random numbers.
+
+    Where nothing varied there is no interval, and p is that of an exact permutation test.
 
     Args:
         left: [S, I] seeds by instances, complete.
         right: [T, I] the same instances in the same order, complete.
         level: of the interval.
-        resamples: random sign vectors of the p-value.
+        resamples: random sign vectors of the p-value where nothing varied.
 
     Raises:
         ValueError: the instances differ in number, or a value is missing.
@@ -205,37 +212,39 @@ def paired_difference(
         )
     differences = left.mean(axis=0) - right.mean(axis=0)
     mean = float(differences.mean())
-    half = _paired_half_width(left, right, level)
-    p = sign_flip_p(differences, resamples)
-    if half <= _TIE:
-        return Difference(mean, None, None, p)
+    error, freedom = _paired_error(left, right)
+    if error <= _TIE:
+        if len(differences) > 1 or abs(mean) <= _TIE:
+            return Difference(mean, None, None, sign_flip_p(differences, resamples))
+        splits = math.comb(len(left) + len(right), len(left))
+        return Difference(mean, None, None, 2 / splits)
+    half = error * float(scipy.special.stdtrit(freedom, 0.5 + level / 2))
+    p = 2 * float(scipy.special.stdtr(freedom, -abs(mean) / error))
     return Difference(mean, mean - half, mean + half, p)
 
 
-def _paired_half_width(left: Floats, right: Floats, level: float) -> float:
+def _paired_error(left: Floats, right: Floats) -> tuple[float, float]:
+    """Return the standard error of mean(left) - mean(right), and its degrees of freedom."""
     instances = left.shape[1]
-    variance, squares = 0.0, 0.0
-    if instances > 1:
-        differences = left.mean(axis=0) - right.mean(axis=0)
-        variance = float(differences.var(ddof=1)) / instances
-        squares = variance**2 / (instances - 1)
-    # By seeds: freedom, variance of the mean, and what of it instances do not explain.
     sides = [(len(side) - 1, *_seed_variance(side)) for side in (left, right) if len(side) > 1]
-    extra = sum(beyond for _, _, beyond in sides)
-    if extra > 0:
-        variance += extra
-        squares += sum(whole**2 / freedom for freedom, whole, _ in sides)
-    if variance <= 0 or squares <= 0:
-        return 0.0
-    return float(scipy.special.stdtrit(variance**2 / squares, 0.5 + level / 2)) * math.sqrt(
-        variance
-    )
+    parts = [(whole, freedom) for freedom, whole, _ in sides]
+    by_instances = 0.0
+    if instances > 1:
+        by_instances = float((left.mean(axis=0) - right.mean(axis=0)).var(ddof=1)) / instances
+        # The noise of single episodes is in the seeds' variances already.
+        noise = sum(noise for _, _, noise in sides)
+        parts.append((max(0.0, by_instances - noise), instances - 1))
+    # Seeds can agree by chance; the instances alone then give the larger variance.
+    variance = max(sum(part for part, _ in parts), by_instances)
+    squares = sum(part**2 / freedom for part, freedom in parts)
+    most = float(sum(freedom for _, freedom in parts))
+    return math.sqrt(variance), min(variance**2 / squares, most) if squares else most
 
 
 def _seed_variance(values: Floats) -> tuple[float, float]:
     """Return how much the seeds of one side [S, I], S > 1, make its mean vary.
 
-    All of the variance, and what of it the instances do not explain, which may be below 0.
+    All of the variance, and the part that the noise of single episodes explains.
     """
     seeds, instances = values.shape
     means = values.mean(axis=1)
@@ -243,7 +252,7 @@ def _seed_variance(values: Floats) -> tuple[float, float]:
     residual = values - means[:, None] - values.mean(axis=0)[None, :] + values.mean()
     freedom = (seeds - 1) * max(1, instances - 1)
     explained = float(np.square(residual).sum()) / freedom / values.size
-    return whole, whole - explained
+    return whole, explained
 
 
 def sign_flip_p(differences: ArrayLike, resamples: int = RESAMPLES) -> float:

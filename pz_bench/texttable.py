@@ -126,7 +126,7 @@ def amount(value: float | None, decimals: int = 1) -> str:
 def interval_title(low: float | None, high: float | None) -> str:
     """Return the interval in words."""
     if low is None or high is None:
-        return "One episode: no interval"
+        return "One episode, or one training seed in a single game: no interval"
     if low == high:
         return "Every episode had the same result"
     return f"95 % interval {percent(low)} to {percent(high)}"

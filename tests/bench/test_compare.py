@@ -6,9 +6,8 @@ import json
 
 import numpy as np
 import pytest
-from scipy import stats as scipy_stats
 
-from pz_bench import compare, status, store
+from pz_bench import compare, stats, status, store
 from pz_bench.cell import cell_id
 from pz_bench.cell_process import Progress
 from pz_bench.cli import main
@@ -59,7 +58,7 @@ def runs(tmp_path, make_cell):
     return tmp_path
 
 
-def test_a_comparison_is_paired_and_its_p_is_scipys(runs, make_cell):
+def test_a_comparison_is_paired_over_seeds_and_instances(runs, make_cell):
     found = compare.compare(runs, "zeroshot", "random")
     assert (found.left, found.right) == ("zeroshot · tiny", "random")
     assert found.not_shared == ("pz/Zork1-v0",)
@@ -68,25 +67,17 @@ def test_a_comparison_is_paired_and_its_p_is_scipys(runs, make_cell):
     assert line.difference == pytest.approx(line.left - line.right, abs=2e-6)
     assert line.low < line.difference < line.high
 
-    results = {cell.spec.slot: cell for cell in store.load(runs)}
-    means = {
-        player: np.mean(
-            [
-                [episode.score_norm for episode in sorted(c.episodes, key=lambda e: e.env_seed)]
-                for c in results.values()
-                if c.spec.env == DETECTIVE and c.spec.algorithm == player
-            ],
-            axis=0,
-        )
+    cells = sorted(store.load(runs), key=lambda cell: cell.spec.seed)
+    left, right = (
+        [
+            [episode.score_norm for episode in sorted(c.episodes, key=lambda e: e.env_seed)]
+            for c in cells
+            if c.spec.env == DETECTIVE and c.spec.algorithm == player
+        ]
         for player in ("zeroshot", "random")
-    }
-    test = scipy_stats.permutation_test(
-        (means["zeroshot"] - means["random"],),
-        lambda values: values.mean(),
-        permutation_type="samples",
-        n_resamples=5000,
     )
-    assert line.p == pytest.approx(test.pvalue, abs=1e-6)
+    test = stats.paired_difference(left, right)
+    assert (line.low, line.p) == pytest.approx((test.low, test.p), abs=1e-6)
 
 
 def test_environments_have_the_names_of_the_tables(tmp_path, make_cell):

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import scipy.stats
 from rich.console import Console
 
 from pz_bench import report, texttable
@@ -130,7 +131,7 @@ def test_trained_rows_are_compared_with_their_own_starting_model(cells, make_cel
     assert [(each.row, each.against, each.difference) for each in trained] == [
         ("grpo · tiny", "zeroshot · tiny", 0.5)
     ]
-    assert (trained[0].instances, trained[0].seeds, trained[0].p) == (4, 2, 0.5)
+    assert (trained[0].instances, trained[0].seeds, trained[0].p) == (4, 2, 0.18169)
     assert [each.environment for each in found if each.kind == "anchors"] == [COUNTDOWN, DETECTIVE]
 
 
@@ -148,7 +149,8 @@ def test_what_goes_on_from_sft_is_compared_with_its_controls_too(make_cell):
         ("sft+grpo · tiny", "sft+more-sft · tiny", 5),
         ("sft+raft · tiny", "sft+more-sft · tiny", 2),
     ]
-    assert found[0].p_holm == pytest.approx(3 * 2 / 2**6, abs=1e-4)
+    p = scipy.stats.ttest_1samp([0, 0, 1, 1, 1, 1, 1, 1], 0).pvalue
+    assert found[0].p_holm == pytest.approx(3 * p, abs=1e-4)
 
 
 def test_unranked_rows_are_not_compared(played):
@@ -354,9 +356,10 @@ def test_p_values_are_corrected_over_the_comparisons_of_a_kind(make_cell):
             make_cell("grpo", env, [1, 1, 1, 1, 1], model="tiny", most=most, train={"steps": 9})
         )
     found = report.build(made, "small").comparisons
-    assert [each.p for each in found] == [0.125, 0.125]
-    assert [each.p_holm for each in found] == [0.25, 0.25]
-    assert not any(each.stands_out for each in found)
+    p = scipy.stats.ttest_1samp([1, 1, 1, 1, 0], 0).pvalue
+    assert [each.p for each in found] == pytest.approx([p, p], abs=1e-6)
+    assert [each.p_holm for each in found] == pytest.approx([2 * p, 2 * p], abs=2e-6)
+    assert not any(replace(each, p_holm=0.06).stands_out for each in found)
     assert [each.improvement for each in found] == [0.9, 0.9]
     assert all(each.detectable > 0 for each in found)
 
@@ -373,9 +376,9 @@ def difference(make_cell, left, right):
 
 
 def test_bold_needs_an_interval_and_a_corrected_p_that_agree(make_cell):
-    board, found = difference(make_cell, [0.5, 0.51, 0.52, 0.53], [0.1, 0.1, 0.1, 0.1])
-    assert found.low > 0  # four instances: the interval excludes 0, p is 1/8
-    assert found.p_holm == 0.125
+    board, found = difference(make_cell, [0.5, 0.1, 0.52, 0.1], [0.1, 0.1, 0.1, 0.1])
+    assert found.low < 0
+    assert found.p_holm > 0.05
     assert not any(cell.strong for row in tables.comparisons(board).rows for cell in row)
     many = np.linspace(0.5, 0.6, 8)
     board, found = difference(make_cell, many.tolist(), [0.1] * 8)

@@ -239,8 +239,8 @@ def test_comparisons_use_the_instances_that_both_played(make_cell):
     right = [make_cell("zeroshot", COUNTDOWN, [0, 1, 0, 0], seed=seed) for seed in (0, 1)]
     found = scores.compare(left, right, "success")
     assert (found.instances, found.difference) == (4, 0.5)
-    # of 16 sign vectors of (1, 0, 1, 0), those with equal signs on the two ones: 8
-    assert found.p == 0.5
+    # the differences (1, 0, 1, 0) have t = 3 ** 0.5 with 3 degrees of freedom
+    assert found.p == pytest.approx(0.18169, abs=1e-5)
 
 
 def test_without_shared_instances_there_is_no_comparison(make_cell):

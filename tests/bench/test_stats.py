@@ -314,6 +314,36 @@ def binary_world(random, seeds, instances, spread):
     )
 
 
+def shared_luck_world(random, seeds, instances, spread):
+    """The same, but a seed draws nine in ten of its random numbers alike on both sides."""
+    shared = random.normal(0, 0.3 * 0.9**0.5, (seeds, instances))
+    left, right = (shared + random.normal(0, 0.3 * 0.1**0.5, shared.shape) for _ in range(2))
+    return left + random.normal(0, spread, (seeds, 1)), right
+
+
+def test_shared_random_numbers_give_cautious_intervals_of_a_bounded_width():
+    random = np.random.default_rng(29)
+    found = [stats.paired_difference(*shared_luck_world(random, 3, 64, 0.03)) for _ in range(400)]
+    assert np.mean([each.low <= 0 <= each.high for each in found]) >= 0.95
+    assert max(each.high - each.low for each in found) < 1
+
+
+@pytest.mark.parametrize(("seeds", "instances"), [(1, 20), (2, 8), (3, 1), (3, 64)])
+def test_the_interval_excludes_zero_exactly_when_p_is_small(seeds, instances):
+    random = np.random.default_rng(31)
+    found = [
+        stats.paired_difference(*normal_world(random, seeds, instances, 0.05)) for _ in range(200)
+    ]
+    excludes = [each.low > 0 or each.high < 0 for each in found]
+    assert excludes == [each.p < 0.05 for each in found]
+    assert any(excludes)
+
+
+def test_seeds_that_all_agree_in_one_game_have_the_permutation_p():
+    # Of the 20 ways to split six seeds in halves, two are as far apart.
+    assert stats.paired_difference(np.ones((3, 1)), np.zeros((3, 1))) == (1.0, None, None, 0.1)
+
+
 PAIRED = [
     (normal_world, 0.1, 1, 64, 0.0),
     (normal_world, 0.1, 3, 64, 0.05),
@@ -343,6 +373,7 @@ def test_one_seed_a_side_is_the_paired_t_interval_of_scipy():
     found = stats.paired_difference(left, right)
     theirs = scipy.stats.ttest_rel(left[0], right[0]).confidence_interval(0.95)
     assert (found.low, found.high) == pytest.approx((theirs.low, theirs.high))
+    assert found.p == pytest.approx(scipy.stats.ttest_rel(left[0], right[0]).pvalue)
 
 
 def test_one_instance_is_the_welch_interval_over_seeds_of_scipy():
