@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from pz_bench import store
-from pz_bench.report import _check, _definitions, _headline, _sentences, tables
+from pz_bench.report import _check, _definitions, _game_tables, _headline, _sentences, tables
 from pz_bench.report._console import render_terminal
 from pz_bench.report._data_files import as_csv, as_json
 from pz_bench.report._markdown import to_markdown
@@ -113,6 +113,7 @@ def to_html(board: Leaderboard) -> str:
         notes=_sentences.notes(board, columns),
         caption=_sentences.curves_caption(board),
         definitions=_definitions.definitions(board),
+        open_sections=_game_tables.open_sections(board),
         tables=tables,
         plots=plots,
     )

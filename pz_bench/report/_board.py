@@ -15,6 +15,9 @@ from pz_bench.stats import Aggregate, Standing
 THRESHOLDS = tuple(round(0.02 * step, 2) for step in range(51))
 """Scores at which a performance profile is taken."""
 
+MOST_COLUMNS = 9
+"""Environments in a page's first table; so many fit a window of 1,280 pixels."""
+
 
 @dataclass(frozen=True, slots=True)
 class Environment:
@@ -23,6 +26,7 @@ class Environment:
     ``data`` says what was played, one entry for each difference: files by name with the beginning
     of their hash, ``generated`` in place of published files, or nothing where none are published.
     ``stand_in`` says what was played in place of the benchmark; it is None for the benchmark.
+    ``choose`` says that all language models chose among the commands here, unlike elsewhere.
     """
 
     name: str
@@ -37,6 +41,7 @@ class Environment:
     seeds: tuple[int, ...]
     data: tuple[str, ...] = ()
     stand_in: str | None = None
+    choose: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +86,7 @@ class Row:
         earlier_tasks: the release whose tasks it played, where these are not the other rows' tasks.
         unselected: environments that the matrix has for this row and that no run has chosen.
         settings_by_environment: (environment, the player's settings there).
+        too_few: in a table of games, why the row has no rank: too few seeds or games.
     """
 
     label: str
@@ -105,11 +111,12 @@ class Row:
     earlier_tasks: str = ""
     unselected: tuple[str, ...] = ()
     settings_by_environment: tuple[tuple[str, str], ...] = ()
+    too_few: str = ""
 
     @property
     def competes(self) -> bool:
         """Whether the row can have a rank and a best score."""
-        return not self.anchor and not self.earlier_tasks
+        return not self.anchor and not self.earlier_tasks and not self.too_few
 
     def score(self, environment: str) -> Score | None:
         """Return the score on the environment of that name, None when it was never planned."""
@@ -160,6 +167,50 @@ class Published:
 
 
 @dataclass(frozen=True, slots=True)
+class HeldOutCurve:
+    """One row's evaluations in one game during training, in the game's points.
+
+    ``values`` is the mean of ``seeds`` seeds after each of ``env_steps`` environment steps; ``low``
+    and ``high`` are the lowest and the highest seed. Between two evaluations a seed's score is
+    interpolated. The last value is the score in the table.
+    """
+
+    row: str
+    environment: str
+    seeds: int
+    env_steps: tuple[float, ...]
+    values: tuple[float, ...]
+    low: tuple[float, ...]
+    high: tuple[float, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class PublishedMethod:
+    """A published method's scores in the games of a table.
+
+    Attributes:
+        main: the page shows it at once; the others are folded away.
+        first_hand: the scores were read in the paper or in the authors' repository.
+        env_steps: environment steps of training; None if unknown.
+        turns: turns of an episode, as a number or in words; None if unknown.
+        metric: what the scores are a mean or a maximum of.
+        handicaps: ``lists``, ``look``, ``seed`` and ``snapshots``. Each is true, false, None if
+            unknown, or words that say how far the method used it.
+        points: the score by the name of the column.
+    """
+
+    name: str
+    main: bool
+    source: str
+    first_hand: bool
+    env_steps: int | None
+    turns: int | str | None
+    metric: str
+    handicaps: Mapping[str, bool | str | None]
+    points: Mapping[str, float]
+
+
+@dataclass(frozen=True, slots=True)
 class Lead:
     """How far a row of the first rank is ahead of its closest rival, ``against``.
 
@@ -186,6 +237,12 @@ class Leaderboard:
     measured. ``Row.profile`` has the share of runs above each of ``thresholds``. ``shared`` names
     the environments on which all ranked rows are compared; it is empty where that differs from
     pair to pair. ``task_sets`` names the earlier releases whose tasks any cell played.
+    ``unselected`` are the matrix's environments in which no run has chosen a cell; they are in
+    no mean.
+
+    ``in_points`` marks a table of games, whose pages show game points. Only such a table has
+    ``held_out_curves``, ``published_methods`` and ``mean_comparisons``. These compare two rows'
+    means over the games that ``comparisons`` has for them, and their p-values are not corrected.
     """
 
     suite: str
@@ -203,6 +260,16 @@ class Leaderboard:
     shared: tuple[str, ...] = ()
     leads: tuple[Lead, ...] = ()
     task_sets: tuple[str, ...] = ()
+    unselected: tuple[Environment, ...] = ()
+    in_points: bool = False
+    held_out_curves: tuple[HeldOutCurve, ...] = ()
+    published_methods: tuple[PublishedMethod, ...] = ()
+    mean_comparisons: tuple[Comparison, ...] = ()
+
+    @property
+    def columns(self) -> tuple[Environment, ...]:
+        """The environments that have cells, then the unselected ones."""
+        return (*self.environments, *self.unselected)
 
     @property
     def not_run(self) -> tuple[tuple[str, Score], ...]:
@@ -217,7 +284,7 @@ class Leaderboard:
     @property
     def short_names(self) -> Mapping[str, str]:
         """What the tables call each environment, by its name."""
-        return {environment.name: environment.short for environment in self.environments}
+        return {environment.name: environment.short for environment in self.columns}
 
     def results(self, environment: Environment) -> list[tuple[Row, Score]]:
         """Return the rows that were planned on ``environment``, each with its score there."""

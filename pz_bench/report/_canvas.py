@@ -52,6 +52,8 @@ _COLOURS = {
     "mcts": "#c2253c",
     "grpo-shuffled": "#8ab8e6",
     "more-sft": "#f29d7e",
+    "drrn": "#f76707",
+    "graph": "#339af0",
 }
 _REFERENCES = {"random": "#a7afb8", "expert": "#6b7580"}
 _DASHES = ("solid", (0, (5, 2)), (0, (1.5, 1.5)), (0, (6, 2, 1.5, 2)))
@@ -104,11 +106,13 @@ def colours(board: Leaderboard) -> dict[str, str]:
     return {row.label: palette[_algorithm(row)] for row in board.rows}
 
 
-def line_styles(board: Leaderboard, labels: Sequence[str]) -> dict[str, dict[str, Any]]:
-    """Return label -> the style of its line; rows of one colour differ in their dashes."""
+def line_styles(
+    board: Leaderboard, labels: Sequence[str], order: Callable[[str], Any] = str
+) -> dict[str, dict[str, Any]]:
+    """Return label -> the style of its line; rows of one colour get their dashes in ``order``."""
     ink, uses = colours(board), Counter[str]()
     styles = {}
-    for label in sorted(labels):
+    for label in sorted(labels, key=order):
         dashes = _DASHES[uses[ink[label]] % len(_DASHES)]
         styles[label] = {"color": ink[label], "linestyle": dashes, "linewidth": 1.7}
         uses[ink[label]] += 1

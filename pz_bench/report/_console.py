@@ -24,13 +24,13 @@ def render_terminal(board: Leaderboard) -> RenderableType:
     A table that is too wide is turned (a line an environment) or loses its intervals. If it still
     does not fit, it is printed in several parts.
     """
-    lines = [(note, "dim") for note in _sentences.notes(board, board.environments)]
+    lines = [(note, "dim") for note in _sentences.notes(board, board.columns)]
     for head, table in (("Not run", tables.not_run(board)), ("Not ranked", tables.unranked(board))):
         for row in table.rows:
             environment, name, reason, command = (cell.text for cell in row)
             tail = f"  →  {command}" if command else ""
             lines.append((f"{head}: {environment} ({name}): {reason}{tail}", "yellow"))
-    trained = [comparison for comparison in board.comparisons if comparison.kind != "anchors"]
+    trained = [each for each in board.comparisons if each.kind in ("trained", "controls")]
     for comparison in trained if len(trained) <= _MOST_COMPARISONS else ():
         equals = "" if comparison.p < 0.001 else "= "
         text = (
@@ -52,8 +52,8 @@ class _Headline:
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         """Yield the table."""
-        title, full = self.board.title, headline(self.board, self.board.environments)
-        is_wide = len(self.board.environments) > max(6, len(self.board.rows))
+        title, full = self.board.title, headline(self.board, self.board.columns)
+        is_wide = len(self.board.columns) > max(6, len(self.board.rows))
         for table in (full, _without_intervals(full)):
             forms = [fit_table(title, table, always=3), fit_table(title, turn(table), always=2)]
             for form in reversed(forms) if is_wide else forms:

@@ -1,7 +1,8 @@
 """Plots of learning curves: one panel an environment, one smoothed line a row.
 
 A band goes from the lowest to the highest seed, and diamonds mark evaluations. Curves by sampled
-tokens and by hours are in the leaderboard's JSON.
+tokens and by hours are in the leaderboard's JSON. A table of games shows its evaluations by
+environment steps instead, because its training episodes explore.
 """
 
 from __future__ import annotations
@@ -12,11 +13,11 @@ from typing import Any
 
 import numpy as np
 from matplotlib.figure import Figure
-from matplotlib.ticker import MaxNLocator
+from matplotlib.ticker import FuncFormatter, MaxNLocator
 
 from pz_bench import stats
 from pz_bench.report import _canvas
-from pz_bench.report._board import Curve, Leaderboard
+from pz_bench.report._board import Curve, HeldOutCurve, Leaderboard
 from pz_bench.report.tables import number_range
 
 _MEASURES = {
@@ -29,8 +30,9 @@ _FEWEST_TO_SMOOTH = 8
 
 def trained_environments(board: Leaderboard) -> list[str]:
     """Return the environments whose curves are drawn; those where all stay at 0 come last."""
-    names = dict.fromkeys(curve.environment for curve in board.curves)
-    moving = {curve.environment for curve in board.curves if any(curve.values)}
+    curves = board.held_out_curves or board.curves
+    names = dict.fromkeys(curve.environment for curve in curves)
+    moving = {curve.environment for curve in curves if any(curve.values)}
     return sorted(names, key=lambda name: name not in moving)[: _canvas.MOST_PANELS]
 
 
@@ -38,9 +40,8 @@ def training_panels(board: Leaderboard) -> list[_canvas.Panel]:
     """Return a panel of learning curves for each environment that has any."""
     panels = []
     for name in trained_environments(board):
-        curves = _curves(board, name)
-        rows = ", ".join(curve.row for curve in curves)
-        alt = f"{board.short_names[name]}: {_MEASURES[curves[0].measure]} by step: {rows}"
+        measure = "points" if board.held_out_curves else _MEASURES[_curves(board, name)[0].measure]
+        alt = f"{board.short_names[name]}: {measure} by step: {', '.join(_labels(board, name))}"
         draw = functools.partial(training_figure, board, [name])
         panels.append(_canvas.panel(f"{board.suite} {name} training", alt, draw))
     return panels
@@ -48,11 +49,57 @@ def training_panels(board: Leaderboard) -> list[_canvas.Panel]:
 
 def training_figure(board: Leaderboard, environments: Sequence[str]) -> Figure:
     """Return a figure with a panel for each environment."""
-    panels = [_curves(board, name) for name in environments]
-    figure, grid = _canvas.line_sheet([[curve.row for curve in curves] for curves in panels])
-    for axes, curves in zip(grid, panels, strict=True):
-        _draw(axes, board, curves)
+    figure, grid = _canvas.line_sheet([_labels(board, name) for name in environments])
+    for axes, name in zip(grid, environments, strict=True):
+        if board.held_out_curves:
+            _draw_held_out(axes, board, name)
+        else:
+            _draw(axes, board, _curves(board, name))
     return figure
+
+
+def _labels(board: Leaderboard, environment: str) -> list[str]:
+    """Return the names in one panel's legend."""
+    if not board.held_out_curves:
+        return [curve.row for curve in _curves(board, environment)]
+    curves = _held_out_curves(board, environment)
+    return [*(curve.row for curve in curves), *_random_levels(board, environment)]
+
+
+def _held_out_curves(board: Leaderboard, environment: str) -> list[HeldOutCurve]:
+    """Return the held-out curves of one panel, in the order of the table."""
+    curves = [curve for curve in board.held_out_curves if curve.environment == environment]
+    return curves[: _canvas.MOST_ROWS]
+
+
+def _random_levels(board: Leaderboard, environment: str) -> dict[str, float]:
+    """Return label -> points of random play in a game."""
+    results = ((row, row.score(environment)) for row in board.rows if row.algorithm == "random")
+    return {row.label: score.score for row, score in results if score and score.score is not None}
+
+
+def _draw_held_out(axes: Any, board: Leaderboard, environment: str) -> None:
+    # A row keeps its dashes in every panel, and ranked rows get the solid lines.
+    order = [row.label for row in board.rows]
+    styles = _canvas.line_styles(board, order, order=order.index)
+    lines = []
+    for curve in _held_out_curves(board, environment):
+        style, steps = styles[curve.row], curve.env_steps
+        lines += axes.plot(steps, curve.values, **style)
+        axes.fill_between(steps, curve.low, curve.high, color=style["color"], alpha=0.13, lw=0)
+        axes.plot(steps[-1], curve.values[-1], "o", color=style["color"], ms=4, clip_on=False)
+    for label, level in _random_levels(board, environment).items():
+        lines.append(axes.axhline(level, **styles[label] | {"linewidth": 1.0, "zorder": 1}))
+    low, high = min(axes.dataLim.y0, 0.0), max(axes.dataLim.y1, 1.0)
+    axes.set_ylim(low - 0.03 * (high - low), high + 0.06 * (high - low))
+    axes.set_xlim(left=0)
+    axes.xaxis.set_major_locator(MaxNLocator(5, integer=True, steps=[1, 2, 2.5, 5, 10]))
+    axes.xaxis.set_major_formatter(FuncFormatter(lambda steps, _: f"{steps:,.0f}"))
+    axes.yaxis.set_major_locator(MaxNLocator(5, steps=[1, 2, 2.5, 5, 10]))
+    axes.set_xlabel("environment steps")
+    axes.set_ylabel("points in evaluation")
+    _canvas.finish(axes, _canvas.name(board.short_names[environment]), grid="both")
+    _canvas.legend(axes, lines, _labels(board, environment))
 
 
 def _curves(board: Leaderboard, environment: str) -> list[Curve]:

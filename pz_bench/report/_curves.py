@@ -12,7 +12,7 @@ import numpy as np
 
 from pz_agents import algorithms
 from pz_bench import stats, store
-from pz_bench.report._board import Curve
+from pz_bench.report._board import Curve, HeldOutCurve
 from pz_bench.scores import Metric, Score, rounded
 from pz_bench.store import CellResult
 
@@ -23,10 +23,13 @@ Training = Sequence[Mapping[str, float]]
 """One mapping a step: ``step``, ``reward``, and where known ``success``, ``sampled_tokens`` and
 ``seconds``."""
 
+_MOST_HELD_OUT_POINTS = 60
+_HELD_OUT_POINTS = "evaluator_step/reward_mean"
+
 # What language models and world models call a measure in an evaluation during training.
 _EVALUATED = {
     "success": ("eval_success", "evaluator_step/success"),
-    "reward": ("eval_reward", "evaluator_step/reward_mean"),
+    "reward": ("eval_reward", _HELD_OUT_POINTS),
 }
 
 
@@ -73,6 +76,49 @@ def learning_curve(
     return replace(
         curve, evaluations=tuple(evaluations.items()), turn_limit=turns if is_shorter else None
     )
+
+
+def held_out_curve(
+    label: str, environment: str, cells: Sequence[CellResult], training: Mapping[str, Training]
+) -> HeldOutCurve | None:
+    """Return one row's evaluations in one game by environment steps; None without any.
+
+    It begins where every seed has been evaluated. Seeds that are still training are left out
+    unless none has finished.
+
+    Args:
+        label: the row's label.
+        environment: the column's name.
+        cells: the row's cells in the game, one a seed.
+        training: cell id -> the steps of its training.
+    """
+    cells = [cell for cell in cells if cell.episodes] or cells
+    seeds = [seed for cell in cells if (seed := _held_out(cell, training.get(cell.id, ())))]
+    if not seeds:
+        return None
+    steps = np.unique([step for seed in seeds for step in seed])
+    steps = steps[steps >= max(map(min, seeds))]
+    if len(steps) > _MOST_HELD_OUT_POINTS:
+        steps = np.linspace(steps[0], steps[-1], _MOST_HELD_OUT_POINTS).round()
+    values = np.array([np.interp(steps, list(seed), list(seed.values())) for seed in seeds])
+    lines = (steps, values.mean(axis=0), values.min(axis=0), values.max(axis=0))
+    return HeldOutCurve(
+        label, environment, len(seeds), *(tuple(map(rounded, line)) for line in lines)
+    )
+
+
+def _held_out(cell: CellResult, steps: Training) -> dict[float, float]:
+    """Return environment steps -> mean points of a cell's evaluations, its final one last."""
+    counted = [line for line in steps if "env_steps" in line]
+    points = {
+        line["env_steps"]: value
+        for line in counted
+        if (value := line.get(_HELD_OUT_POINTS)) is not None and math.isfinite(value)
+    }
+    if counted and cell.episodes:
+        final = [episode.score if episode.status == "ok" else 0.0 for episode in cell.episodes]
+        points[counted[-1]["env_steps"]] = float(np.mean(final))
+    return points
 
 
 def average_curves(

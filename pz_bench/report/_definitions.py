@@ -19,6 +19,11 @@ def definitions(board: Leaderboard) -> list[tuple[str, str, str]]:
         "A row's rank is 1 plus the number of rows that are ahead of it, directly or through other "
         "rows. Rows that share no environment can have the same rank."
     )
+    if board.in_points:
+        rank += (
+            " A row has no rank if it has one seed where others have several, or at most half as "
+            "many games as the fullest row."
+        )
     families = []
     for family in board.families:
         members = [column for column in board.environments if column.family == family]
@@ -54,13 +59,15 @@ def _statistics(board: Leaderboard) -> list[str]:
         "episode.",
         "The interval of a mean over environments combines theirs: distances to each end are added "
         "in squares.",
-        "Comparisons are paired: the difference on shared instances, with Student's interval over "
-        "the variances of instances and of each side's seeds and Satterthwaite's degrees of "
-        "freedom; p is the two-sided sign-flip permutation p-value over instances, "
+        "A trained row in a single game has Student's interval over the means of its training "
+        "seeds, and none with one seed.",
+        "Comparisons are paired on shared instances. Interval and p come from one t test: its "
+        "variance is that of each side's seeds plus what the instances add, with Satterthwaite's "
+        "degrees of freedom. In a single game this is Welch's test over the seeds. p is "
         "corrected by Holm's method over all comparisons of one kind; "
         "P(better) counts a tie as one half; the detectable difference is (z.975 + z.8) standard "
-        "errors. A difference is bold when its interval excludes 0 and the corrected p is below "
-        "0.05; it has no interval when all paired differences are equal.",
+        "errors. A difference is bold when the corrected p is below 0.05. Where nothing varied it "
+        "has no interval and is not bold, and p is that of a permutation test.",
         "Rank intervals are of the rank of the macro mean over the same bootstrap draws; the IQM "
         "is the mean of the middle half of all seed means, with a bootstrap stratified by "
         "environment.",

@@ -3,17 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from pz_bench import scores
-from pz_bench.report._board import Environment, FamilyMean, Leaderboard, Macro, Row
-from pz_bench.texttable import ABSENT, Cell, Header, Table, interval_title, label, mean_text
-
-MOST_COLUMNS = 9
-"""Environments in a page's first table; so many fit a window of 1,280 pixels."""
+from pz_bench.report._board import MOST_COLUMNS, Environment, FamilyMean, Leaderboard, Macro, Row
+from pz_bench.texttable import (
+    ABSENT,
+    Cell,
+    Header,
+    Table,
+    amount,
+    interval_title,
+    label,
+    mean_text,
+    percent,
+)
 
 REFERENCE = "ref"
 NOT_RUN = "not run"
 TRAINING_DATA_MARK = "†"
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """A table of a page, with its heading and note; columns in ``code`` are set as code."""
+
+    anchor: str
+    title: str
+    table: Table
+    note: str = ""
+    code: tuple[int, ...] = ()
 
 
 def headline_columns(board: Leaderboard) -> Sequence[Environment]:
@@ -23,8 +42,8 @@ def headline_columns(board: Leaderboard) -> Sequence[Environment]:
         rows = [row for row, score in board.results(column) if score.value is not None]
         return sum(row.competes for row in rows), len(rows)
 
-    kept = sorted(board.environments, key=players, reverse=True)[:MOST_COLUMNS]
-    return [column for column in board.environments if column in kept]
+    kept = sorted(board.columns, key=players, reverse=True)[:MOST_COLUMNS]
+    return [column for column in board.columns if column in kept]
 
 
 def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -> Table:
@@ -46,14 +65,18 @@ def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -
         *overall_head,
     ]
     for column in columns:
-        title = f"{column.name}: {metric_name(column).lower()}, percent"
-        heads.append(Header(column.short, title, link(column)))
+        unit = "game points" if board.in_points else f"{metric_name(column).lower()}, percent"
+        definition = link(column) if column.family in board.families else ""
+        heads.append(Header(column.short, f"{column.name}: {unit}", definition))
     lines = (
         (
             _rank(row),
             row_label(row),
             *cells,
-            *(score_cell(row, column.name, best.get(column.name)) for column in columns),
+            *(
+                score_cell(row, column.name, best.get(column.name), in_points=board.in_points)
+                for column in columns
+            ),
         )
         for row, cells in zip(board.rows, overall, strict=True)
     )
@@ -83,10 +106,20 @@ def _overall(board: Leaderboard) -> tuple[list[Header], list[list[Cell]]]:
     is_whole = len(board.shared) == len(board.environments)
     names = ", ".join(board.short_names[name] for name in board.shared)
     text = "Macro mean" if is_whole else f"Mean of {len(board.shared)} shared"
+    if board.in_points:
+        text = f"{'Mean' if is_whole else text}, % of max"
     head = Header(text, f"Mean over the families of {names}; percent", "score-macro")
     return [head], [
-        [mean_cell(row.shared_mean, strong=row.rank == 1 and row.rivals > 0)] for row in board.rows
+        [_mark(row, mean_cell(row.shared_mean, strong=row.rank == 1 and row.rivals > 0))]
+        for row in board.rows
     ]
+
+
+def _mark(row: Row, cell: Cell) -> Cell:
+    """Return a number in parentheses if its row has too few seeds or games for a rank."""
+    if not row.too_few or cell.kind != "value":
+        return cell
+    return Cell(f"({cell.text})", cell.sort, row.too_few, "unranked")
 
 
 def _wins(row: Row) -> Cell:
@@ -101,7 +134,7 @@ def _rank(row: Row) -> Cell:
     if row.earlier_tasks:
         return Cell(ABSENT, 1e9, "It played other tasks than the ranked rows", "missing")
     if row.rank is None:
-        return Cell(ABSENT, 1e5, row.reason or "", "missing")
+        return Cell(ABSENT, 1e5, row.too_few or row.reason or "", "missing")
     title = ""
     if row.standing is not None:
         low, high, group = row.standing
@@ -132,8 +165,11 @@ def mean_cell(mean: Macro | FamilyMean | None, *, strong: bool = False) -> Cell:
     return Cell(text, mean.mean, title, "value", strong and mean.mean > 0)
 
 
-def score_cell(row: Row, environment: str, best: float | None) -> Cell:
-    """Return the cell of a row on an environment; it is strong where it has the ``best`` score."""
+def score_cell(row: Row, environment: str, best: float | None, *, in_points: bool = False) -> Cell:
+    """Return the cell of a row on an environment; it is strong where it has the ``best`` score.
+
+    It shows percent, or with ``in_points`` the game's own points.
+    """
     score = row.score(environment)
     if score is None and environment in row.unselected:
         return Cell(NOT_RUN, None, "In the matrix, and no run has chosen it", "missing")
@@ -146,10 +182,28 @@ def score_cell(row: Row, environment: str, best: float | None) -> Cell:
         return Cell(text, None, score.reason or "", "missing")
     text = mean_text(score.value, score.low, score.high)
     mark = TRAINING_DATA_MARK if score.on_training_data else ""
+    title = interval_title(score.low, score.high)
+    if in_points:  # a footnote says for all rows that they play the game they were trained on
+        most = score.max_score or 0.0
+        mark, text = "", points_text(score.score or 0.0) + side_text(score.value, score, most)
+        title = f"{percent(score.value)} % of {amount(most)} points. {title}"
     if score.status == "unranked":
         return Cell(f"{mark}({text})", score.value, score.reason or "", "unranked")
-    title = interval_title(score.low, score.high)
-    return Cell(f"{mark}{text}", score.value, title, "value", row.competes and score.value == best)
+    strong = row.competes and score.value == best
+    return _mark(row, Cell(f"{mark}{text}", score.value, title, "value", strong))
+
+
+def points_text(points: float, *, sign: bool = False) -> str:
+    """Return game points with one decimal; with ``sign`` also a plus."""
+    points = round(points, 1) + 0.0
+    return f"{points:{'+' if sign and points else ''}.1f}".replace("-", "−")
+
+
+def side_text(mean: float, ends: scores.Score | scores.Comparison, most: float) -> str:
+    """Return `` ± 4.2``: an interval's larger side in a game of ``most`` points; empty without."""
+    if ends.low is None or ends.high is None or ends.low == ends.high:
+        return ""
+    return f" ± {points_text(most * max(mean - ends.low, ends.high - mean))}"
 
 
 def metric_name(environment: Environment) -> str:

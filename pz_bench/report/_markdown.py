@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import quote
 
-from pz_bench.report import _sentences, tables
+from pz_bench.report import _game_tables, _sentences, tables
 from pz_bench.report._board import Leaderboard
 from pz_bench.report._definitions import definitions
 from pz_bench.report._headline import headline, headline_columns
@@ -37,6 +37,8 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
     ]
     if curves := _images(pictures, {"training": "Learning curves"}):
         parts += ["## Learning curves", *curves, _escape(_sentences.curves_caption(board))]
+    for section in _game_tables.open_sections(board):
+        parts += [f"## {section.title}", _table(section.table), _escape(section.note)]
     parts.append("## Details")
     if images := _images(pictures, _OTHER_PLOTS):
         parts.append(_fold("Plots", images))

@@ -1,6 +1,7 @@
 """Which row and column of a table a cell belongs to, and what they are called.
 
-A row is an algorithm with a model. A column is an environment with its arguments. A stand-in for a
+A row is an algorithm with a model or a prior. Its name has only the settings that tell it from
+another row in the same column. A column is an environment with its arguments. A stand-in for a
 benchmark has a column of its own, and cells that played an earlier release's tasks have rows of
 their own. No name holds a folder or a server of this machine.
 """
@@ -10,10 +11,11 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from pz_agents.algorithms import TRAINERS
 from pz_bench import scores
 from pz_bench._task_sets import CURRENT_TASKS, task_set
 from pz_bench.cell import CellSpec, canonical, short_model
@@ -152,8 +154,18 @@ def label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]
 
 def _label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
     """Return rows by label; models that differ only by folder or server get a mark."""
-    players = group_cells(cells, lambda cell: canonical([cell.spec.player, cell.spec.model]))
-    rows = [(label, key, row) for key in players for label, row in _variants(players[key])]
+    players = group_cells(cells, lambda cell: canonical([cell.spec.player, row_model(cell.spec)]))
+    # Where these trainers meet with different presets, each of their rows names its preset.
+    presets = [cell for cell in cells if cell.spec.algorithm in TRAINERS and preset_of(cell.spec)]
+    names_presets = any(
+        len({preset_of(cell.spec) for cell in place}) > 1 for place in _places(presets)
+    )
+    choosing = choosing_environments(cells)
+    rows = [
+        (scores.portable(label) + _choose_mark(row, choosing), key, row)
+        for key in players
+        for label, row in _variants(players[key], names_presets=names_presets)
+    ]
     counts = Counter(label for label, _, _ in rows)
     marks = {key: hashlib.blake2b(key.encode(), digest_size=2).hexdigest() for key in players}
     return [
@@ -161,9 +173,24 @@ def _label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]
     ]
 
 
-def _variants(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
-    """Return (label, cells) of one player and model; R3L helped by the expert stands apart."""
-    player, model = cells[0].spec.player, model_name(cells[0].spec.model)
+def row_model(spec: CellSpec) -> str | None:
+    """Return the model that plays, or the prior that the cell's training settings name."""
+    language = spec.train.get("language")
+    prior = language.get("model") if isinstance(language, Mapping) else None
+    return spec.model or (str(prior) if prior else None)
+
+
+def preset_of(spec: CellSpec) -> str:
+    """Return the presets that the cell's training settings name, with commas between."""
+    return str(spec.train.get("preset") or "").replace(" ", "")
+
+
+def _variants(
+    cells: Sequence[CellResult], *, names_presets: bool
+) -> Iterator[tuple[str, list[CellResult]]]:
+    """Yield (label, cells) of one player and model; R3L helped by the expert stands apart."""
+    spec = cells[0].spec
+    player, model = spec.player, model_name(row_model(spec))
     helped = {canonical(cell.spec.train) for cell in cells if _expert_reflects(cell)}
     names = group_cells(
         cells,
@@ -171,17 +198,35 @@ def _variants(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]
             f"{player} (expert reflector)" if canonical(cell.spec.train) in helped else player
         ),
     )
-    return [
-        (label + _choose_mark(row), row)
-        for name, group in names.items()
-        for label, row in _by_settings(
-            scores.portable(f"{name} · {model}" if model else name), group
-        )
-    ]
+    for name, group in names.items():
+        label = f"{name} · {model}" if model else name
+        by_preset = (names_presets and spec.algorithm in TRAINERS) or "preset" in _differing(group)
+        presets = group_cells(group, lambda cell: preset_of(cell.spec))
+        for preset, alike in (presets if by_preset else {"": group}).items():
+            variants = _by_settings(alike)
+            for text, row in variants.items():
+                words = ", ".join(filter(None, (preset, text)))
+                if not words and len(variants) > 1:
+                    words = "default settings"
+                yield f"{label} ({words})" if words else label, row
 
 
-def _choose_mark(row: Sequence[CellResult]) -> str:
-    """Return the end of a label that says where the model chose among the admissible commands."""
+def choosing_environments(cells: Sequence[CellResult]) -> set[str]:
+    """Return the environments in which every language model chose among the commands.
+
+    A footnote says so for these columns. There are none if the models chose everywhere.
+    """
+    models = [cell for cell in cells if cell.spec.model]
+    writing = {environment_name(cell.spec) for cell in models if not _chooses(cell)}
+    return {environment_name(cell.spec) for cell in models} - writing if writing else set()
+
+
+def _choose_mark(row: Sequence[CellResult], footnoted: Container[str]) -> str:
+    """Return the end of a label that says where the model chose among the admissible commands.
+
+    The ``footnoted`` environments are left out.
+    """
+    row = [cell for cell in row if environment_name(cell.spec) not in footnoted]
     choosing = [cell for cell in row if _chooses(cell)]
     if len(choosing) in (0, len(row)):
         return " [choose]" if choosing else ""
@@ -204,30 +249,40 @@ def _expert_reflects(cell: CellResult) -> bool:
     )
 
 
-def _by_settings(label: str, cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
-    """Return (label, cells); several only when one place was played with two settings."""
+def _places(cells: Sequence[CellResult]) -> list[list[CellResult]]:
+    """Return the cells that share an environment and a seed, group by group."""
+    places = group_cells(cells, lambda cell: f"{environment_name(cell.spec)} {cell.spec.seed}")
+    return list(places.values())
 
-    def key(cell: CellResult) -> str:
-        return canonical(player_settings(cell))
 
-    slots = group_cells(cells, lambda cell: f"{environment_name(cell.spec)} {cell.spec.seed}")
-    if all(len(set(map(key, slot))) == 1 for slot in slots.values()):
-        return [(label, list(cells))]
-    variants = list(group_cells(cells, key).values())
-    settings = [player_settings(variant[0]) for variant in variants]
-    differing = {
-        name
-        for name in set().union(*settings)
-        if len({canonical(values.get(name)) for values in settings}) > 1
+def _differing(cells: Sequence[CellResult]) -> set[str]:
+    """Return the settings that differ between two cells of the same environment and seed."""
+    names: set[str] = set()
+    for place in _places(cells):
+        settings = [player_settings(cell) for cell in place]
+        names |= {
+            name
+            for name in set().union(*settings)
+            if len({canonical(values.get(name)) for values in settings}) > 1
+        }
+    return names
+
+
+def _by_settings(cells: Sequence[CellResult]) -> dict[str, list[CellResult]]:
+    """Return the cells by the text of those settings that differ within a place of the table."""
+    differing = _differing(cells)
+
+    def settings(cell: CellResult) -> dict[str, Any]:
+        return {name: value for name, value in player_settings(cell).items() if name in differing}
+
+    groups = group_cells(cells, lambda cell: canonical(settings(cell)))
+    variants = [groups[key] for key in sorted(groups)]
+    # Paths that differ only in their folders have one text.
+    texts = [settings_text(settings(variant[0])) for variant in variants]
+    return {
+        text if texts.count(text) == 1 else f"{text} #{texts[: index + 1].count(text)}": variant
+        for index, (text, variant) in enumerate(zip(texts, variants, strict=True))
     }
-    texts = (
-        settings_text({name: value for name, value in values.items() if name in differing})
-        for values in settings
-    )
-    return [
-        (f"{label} ({text or 'default settings'})", variant)
-        for text, variant in zip(texts, variants, strict=True)
-    ]
 
 
 def model_name(model: str | None) -> str | None:

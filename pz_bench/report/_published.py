@@ -1,19 +1,24 @@
-"""Other people's published figures (``anchors.json``). Tables show them and never rank them."""
+"""Other people's published figures. Tables show them and never rank them.
+
+``anchors.json`` has figures for every family. ``published_jericho.json`` has the methods that a
+table of games shows, with their budgets and handicaps.
+"""
 
 from __future__ import annotations
 
 import functools
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from pz_bench.report._board import Published
+from pz_bench.report._board import Environment, Published, PublishedMethod
 from pz_bench.report._names import environment_name, stand_in
 from pz_bench.scores import rounded, rounded_or_none
 from pz_bench.store import CellResult
 from pz_bench.texttable import ABSENT
+from pz_envs import catalog
 
 _UNITS = {"percent": 0.01, "share": 1.0}
 _WEBSHOP = "pz/WebShop-v0"
@@ -56,6 +61,27 @@ def published_figures(environments: Iterable[str]) -> tuple[Published, ...]:
             key=lambda figure: (-(figure.value or 0.0), -(figure.success or 0.0), figure.system),
         )
     )
+
+
+def published_methods(games: Sequence[Environment]) -> Iterator[PublishedMethod]:
+    """Yield the methods that have a score in any of these Jericho games; a stand-in has none.
+
+    The best method of each game is among the main ones.
+    """
+    names = {
+        game.name: catalog.find(game.id).kwargs.get("game") for game in games if not game.stand_in
+    }
+    methods = json.loads((Path(__file__).parents[1] / "published_jericho.json").read_bytes())
+    best = {
+        game: max((method["points"].get(game, 0.0) for method in methods), default=0.0)
+        for game in names.values()
+    }
+    for method in methods:
+        known = {name: game for name, game in names.items() if game in method["points"]}
+        points = {name: method["points"][game] for name, game in known.items()}
+        is_best = any(points[name] == best[game] > 0 for name, game in known.items())
+        if points:
+            yield PublishedMethod(**method | {"points": points, "main": method["main"] or is_best})
 
 
 @functools.cache

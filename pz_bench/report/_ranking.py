@@ -66,7 +66,7 @@ def matrices(line: Line, environments: Sequence[Environment]) -> dict[str, dict[
     """Return family -> environment -> [S, I], one row's numbers as seeds x instances."""
     families: dict[str, dict[str, stats.Floats]] = {}
     for column in environments:
-        matrix = scores.matrix(line[column.name], column.metric)
+        matrix = scores._independent_values(line[column.name], column.metric)
         families.setdefault(column.family, {})[column.name] = matrix
     return families
 
@@ -89,8 +89,9 @@ def rank_rows(
     environments: Sequence[Environment],
     shared: Sequence[Environment],
 ) -> tuple[Row, ...]:
-    """Return the rows with their ranks: best first, then the references, then earlier tasks.
+    """Return the rows with their ranks: best first, then those that do not compete.
 
+    Of these, rows with too few seeds or games come first, then the references, then earlier tasks.
     A row without a finished score has no rank. It stands where its unfinished scores put it.
     """
     rows = [replace(row, shared_mean=macro_mean(row, shared)) for row in rows]
@@ -104,7 +105,8 @@ def rank_rows(
             beaten = np.flatnonzero(_margins([row, *table], environments, unfinished=True)[0] > 0)
             table.insert(beaten[0] - 1 if len(beaten) else len(table), row)
     for earlier, anchor in sorted({(r.earlier_tasks, r.anchor) for r in rows if not r.competes}):
-        block = [row for row in rows if (row.anchor, row.earlier_tasks) == (anchor, earlier)]
+        alike = (row for row in rows if (row.anchor, row.earlier_tasks) == (anchor, earlier))
+        block = [row for row in alike if not row.competes]
         table += [replace(row, rank=None, wins=0, rivals=0) for row in _rank(block, environments)]
     return tuple(table)
 
@@ -182,6 +184,10 @@ def _lead(
         parts.append((weight, *_difference(ours[column.name], theirs[column.name], paired)))
     low, high = stats.combined_interval(parts)
     varied = high - low > _SAME
+    by_seeds = compare_game_means(lines[row.label], lines[against.label], shared)
+    if by_seeds is not None:
+        varied = by_seeds.low is not None
+        low, high = by_seeds.low or 0.0, by_seeds.high or 0.0
     mean, other_mean = (
         weighted_mean([side[column.name] for column in shared], weights).mean
         for side in (ours, theirs)
@@ -196,6 +202,25 @@ def _lead(
         high=rounded(min(high, 1.0)) if varied else None,
         seeds=min(len(side[column.name].seeds) for side in (ours, theirs) for column in shared),
     )
+
+
+def compare_game_means(
+    left: Line, right: Line, games: Sequence[Environment]
+) -> scores.Comparison | None:
+    """Return the difference of two rows' macro means, each seed's mean being one value.
+
+    None unless both rows were trained, each environment is a single game, and each row has the
+    same seeds in all of them.
+    """
+    sides = []
+    for line in (left, right):
+        places = [(line[game.name], game.metric) for game in games]
+        seeds = {frozenset(cell.spec.seed for cell in cells) for cells, _ in places}
+        if len(seeds) != 1 or not all(scores._is_trained_on_one_game(*place) for place in places):
+            return None
+        means = np.hstack([scores._independent_values(*place) for place in places])
+        sides.append(means @ np.array(family_weights(games))[:, None])
+    return scores._compare_values(sides[0], sides[1], by_seeds=True)
 
 
 def _difference(

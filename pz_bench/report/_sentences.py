@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pz_bench import scores
 from pz_bench._task_sets import describe_task_set
 from pz_bench.report._board import Environment, Lead, Leaderboard
+from pz_bench.report._game_tables import comparison_findings, points_notes
 from pz_bench.report._headline import NOT_RUN, REFERENCE, TRAINING_DATA_MARK, is_pairwise
 from pz_bench.report._names import EARLIER_MARK
 from pz_bench.report._ranking import finished, macro_mean
@@ -31,20 +32,28 @@ def findings(board: Leaderboard) -> list[str]:
     if more := [lead.row for lead in board.leads[_MOST_LEADS:]]:
         sentences.append(f"Also first on their environments: {_listed(more, 'rows')}.")
     sentences += _without_rivals(board)
+    sentences += comparison_findings(board)
     sentences += filter(None, (_training(board), _below_random(board), _missing(board)))
     return sentences or ["This table has only reference rows, which have no rank."]
 
 
 def _lead(board: Leaderboard, lead: Lead) -> str:
-    place = _place(board, lead.environments)
+    place, points = _place(board, lead.environments), "points"
+    if board.in_points:
+        place, points = f"of the maximum {place}", "percentage points"
     if lead.difference == 0:
         return f"{lead.row} and {lead.against} tie for first with {percent(lead.mean)} % {place}."
     if lead.difference < 0:
         return (
             f"{lead.row} ranks first with the fewest losses, but is "
-            f"{percent(-lead.difference)} points behind {lead.against} {place}."
+            f"{percent(-lead.difference)} {points} behind {lead.against} {place}."
         )
-    if lead.low is None:
+    if lead.low is None and board.in_points:
+        cause = (
+            "One seed gives" if lead.seeds == 1 else "All seeds had the same result, so there is"
+        )
+        sureness = f"{cause} no interval."
+    elif lead.low is None:
         sureness = "No episode had another result, so there is no interval."
     else:
         verdict = "The lead is clear" if lead.low > 0 else "The lead could be chance"
@@ -53,7 +62,7 @@ def _lead(board: Leaderboard, lead: Lead) -> str:
         sureness = f"{verdict} (95 % interval {span(lead.low, lead.high)})."
     return (
         f"{lead.row} leads with {percent(lead.mean)} % {place}, "
-        f"{percent(lead.difference)} points ahead of {lead.against}. {sureness}"
+        f"{percent(lead.difference)} {points} ahead of {lead.against}. {sureness}"
     )
 
 
@@ -126,12 +135,13 @@ def _missing(board: Leaderboard) -> str:
 def notes(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
     """Return the footnotes of a first table that shows ``columns``."""
     sentences = []
-    if len(columns) < len(board.environments):
+    if len(columns) < len(board.columns):
         sentences.append(
-            f"Shown: the {len(columns)} of {len(board.environments)} environments that most rows "
+            f"Shown: the {len(columns)} of {len(board.columns)} environments that most rows "
             "played. Ranks use all of them; the full table is below."
         )
     sentences.append(" ".join(_legend(board, columns)))
+    sentences += points_notes(board)
     if is_pairwise(board):
         sentences.append(
             "Rows played different environments. Each pair is compared on those it shares, so "
@@ -145,6 +155,10 @@ def notes(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
         for name in board.task_sets
     ]
     sentences += [f"{column.short}: {column.stand_in}" for column in columns if column.stand_in]
+    if choosing := [column.short for column in columns if column.choose]:
+        sentences.append(
+            f"{', '.join(choosing)}: language models chose among the admissible commands."
+        )
     if any(row.tiny for row in board.rows):
         sentences.append(f"{scores.TINY_LABEL}.")
     sentences += filter(None, (" ".join(_sample_sizes(board)), *warnings(board)))
@@ -156,15 +170,19 @@ def _legend(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[str]
     places = [(row, column.name) for row in board.rows for column in columns]
     shown = [score for row, name in places if (score := row.score(name)) is not None]
     absent = [name in row.unselected for row, name in places if row.score(name) is None]
-    yield "Percent ± the larger side of the 95 % interval."
+    unit = "Game points" if board.in_points else "Percent"
+    yield f"{unit} ± the larger side of the 95 % interval."
     if bare := [s for s in shown if s.value is not None and s.low == s.high]:
-        single = ", or there was only one" if any(score.low is None for score in bare) else ""
-        yield f"No ±: every episode had the same result{single}."
+        single = [score.episodes for score in bare if score.low is None]
+        causes = [f"every {'seed' if board.in_points else 'episode'} had the same result"]
+        causes += ["there was only one"] if 1 in single else []
+        causes += ["one training seed played one game"] if max(single, default=0) > 1 else []
+        yield f"No ±: {', or '.join(causes)}."
     if any(score.failures for score in shown):
         yield "A failed episode counts as 0."
     if kinds := sorted({_REFERENCES[row.algorithm] for row in board.rows if row.anchor}):
         yield f"{REFERENCE}: a reference without a rank ({', '.join(kinds)})."
-    if any(score.on_training_data for score in shown):
+    if any(score.on_training_data for score in shown) and not board.in_points:
         yield f"{TRAINING_DATA_MARK}: scored on training data (the same game or tasks)."
     if not all(absent):
         yield f"{ABSENT}: not in the matrix."
@@ -176,7 +194,7 @@ def _legend(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[str]
 
 def _sample_sizes(board: Leaderboard) -> Iterator[str]:
     """Yield on how many tasks and seeds the numbers stand, and where turn limits differ."""
-    if tasks := _by_environment(board, lambda score: score.tasks):
+    if not board.in_points and (tasks := _by_environment(board, lambda score: score.tasks)):
         yield f"Different tasks played: {tasks}."
     if seeds := [len(score.seeds) for row in board.rows for score in row.scores if score.seeds]:
         yield f"Seeds: {number_range(seeds)}."
@@ -225,6 +243,11 @@ def warnings(board: Leaderboard) -> list[str]:
 
 def curves_caption(board: Leaderboard) -> str:
     """Return how to read the learning curves."""
+    if board.held_out_curves:
+        return (
+            "Lines: evaluation episodes during training, without exploration, as a mean over "
+            "seeds. Dots: the scores in the table. Bands: from the lowest to the highest seed."
+        )
     sentences = ["Lines: training episodes, smoothed."]
     if any(curve.seeds > 1 for curve in board.curves):
         sentences.append("Bands: from the lowest to the highest seed.")

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -17,7 +17,7 @@ import numpy as np
 from pz_bench import scores, stats
 from pz_bench._task_sets import task_set
 from pz_bench.cell import CellSpec, canonical, is_trained
-from pz_bench.report import _ranking
+from pz_bench.report import _games, _ranking
 from pz_bench.report._board import (
     THRESHOLDS,
     Curve,
@@ -32,13 +32,16 @@ from pz_bench.report._curves import (
     MOST_POINTS,
     Training,
     average_curves,
+    held_out_curve,
     learning_curve,
     read_training,
 )
 from pz_bench.report._names import (
     choose_fullest,
+    choosing_environments,
     column_name,
     column_namer,
+    environment_name,
     group_cells,
     label_rows,
     model_name,
@@ -48,7 +51,12 @@ from pz_bench.report._names import (
     stand_in,
     task_set_namer,
 )
-from pz_bench.report._published import column_figures, published_figures, read_sources
+from pz_bench.report._published import (
+    column_figures,
+    published_figures,
+    published_methods,
+    read_sources,
+)
 from pz_bench.report._ranking import Line
 from pz_bench.scores import Comparison, Score, rounded
 from pz_bench.stats import Aggregate
@@ -93,8 +101,8 @@ def build(
         suite: the suite's name; files are called after it.
         title: a heading for people; the suite's name by default.
         training: cell id -> the steps of its training, where there were any.
-        unselected: cells of the suite's matrix that no run has chosen. They add no row and no
-            column; their places in the table read "not run".
+        unselected: cells of the suite's matrix that no run has chosen. They add no row, and
+            their places in the table read "not run".
 
     Raises:
         ConfigError: a cell's environment does not exist.
@@ -102,7 +110,9 @@ def build(
     cells, left_out = choose_fullest(results)
     column_of, tasks_of = column_namer(cells), task_set_namer(cells)
     columns = group_cells(cells, column_of)
-    environments = _environments(columns)
+    waiting = [CellResult(spec) for spec in unselected]
+    every = _environments(group_cells(waiting, column_of) | columns, choosing_environments(cells))
+    environments = [column for column in every if column.name in columns]
     lines = {label: group_cells(line, column_of) for label, line in label_rows(cells)}
     played = {
         tasks: {
@@ -111,15 +121,18 @@ def build(
         }
         for tasks, alike in group_cells(cells, tasks_of).items()
     }
-    waiting = {(spec.player, spec.model, column_of(CellResult(spec))) for spec in unselected}
+    planned = _planned_columns(cells, waiting, column_of)
     rows = []
     for label, line in sorted(lines.items()):
         first = next(iter(line.values()))[0]
-        earlier, player = tasks_of(first), (first.spec.player, first.spec.model)
-        absent = (column.name for column in environments if column.name not in line)
-        not_chosen = tuple(name for name in absent if (*player, name) in waiting and not earlier)
+        earlier = tasks_of(first)
+        absent = set() if earlier else planned[id(first)] - line.keys()
+        not_chosen = tuple(column.name for column in every if column.name in absent)
         row = _row(label, line, environments, played[earlier], not_chosen)
         rows.append(replace(row, earlier_tasks=earlier))
+    in_points = _games.is_table_of_games(cells, environments)
+    if in_points:
+        rows = _games.mark_too_few(rows)
     shared = _ranking.shared_environments(rows, environments)
     ranked = _ranking.rank_rows(rows, lines, environments, shared)
     curves = (
@@ -127,7 +140,7 @@ def build(
         for column, row in itertools.product(environments, rows)
         if (score := row.score(column.name)) is not None
     )
-    return Leaderboard(
+    board = Leaderboard(
         suite=suite,
         title=title or suite,
         level=stats.LEVEL,
@@ -146,7 +159,43 @@ def build(
         shared=tuple(column.name for column in shared),
         leads=tuple(_ranking.leads(ranked, lines, environments)),
         task_sets=tuple(sorted(filter(None, set(map(task_set, cells))))),
+        unselected=tuple(column for column in every if column.name not in columns),
     )
+    return _with_games(board, lines, training or {}) if in_points else board
+
+
+def _with_games(
+    board: Leaderboard, lines: Mapping[str, Line], training: Mapping[str, Training]
+) -> Leaderboard:
+    """Return the leaderboard with what only a table of games has."""
+    curves = (
+        held_out_curve(row.label, column.name, lines[row.label][column.name], training)
+        for column in board.environments
+        for row, _ in board.results(column)
+    )
+    by_game, means = _games.compare_rows(board.rows, lines, board.environments)
+    return replace(
+        board,
+        in_points=True,
+        held_out_curves=tuple(filter(None, curves)),
+        published_methods=tuple(published_methods(board.environments)),
+        comparisons=(*by_game, *board.comparisons),
+        mean_comparisons=tuple(means),
+    )
+
+
+def _planned_columns(
+    cells: Sequence[CellResult],
+    waiting: Sequence[CellResult],
+    column_of: Callable[[CellResult], str],
+) -> dict[int, set[str]]:
+    """Return, by ``id`` of each cell, the columns in which its row has ``waiting`` cells."""
+    columns = {id(cell): column_of(cell) for cell in waiting}
+    planned: dict[int, set[str]] = {}
+    for _, row in label_rows([*cells, *waiting]):
+        names = {columns[id(cell)] for cell in row if id(cell) in columns}
+        planned |= dict.fromkeys(map(id, row), names)
+    return planned
 
 
 def _steps_left_out(cells: Sequence[CellResult]) -> Iterator[str]:
@@ -170,8 +219,13 @@ def _sample(cells: Sequence[CellResult]) -> CellResult:
     return next((cell for cell in cells if cell.identity), cells[0])
 
 
-def _environments(columns: Mapping[str, list[CellResult]]) -> list[Environment]:
-    """Return the columns in the order of the catalogue, each with a heading of its own."""
+def _environments(
+    columns: Mapping[str, list[CellResult]], choosing: Container[str]
+) -> list[Environment]:
+    """Return the columns in the order of the catalogue, each with a heading of its own.
+
+    ``choosing`` is what ``choosing_environments`` returned.
+    """
     positions = {row.id: position for position, row in enumerate(catalog.rows())}
     samples = {name: _sample(cells) for name, cells in columns.items()}
     kinds = {name: (cell.spec.env, stand_in(cell)) for name, cell in samples.items()}
@@ -179,7 +233,10 @@ def _environments(columns: Mapping[str, list[CellResult]]) -> list[Environment]:
     shorts = {name: short_name(cell, alike[kinds[name]] == 1) for name, cell in samples.items()}
     uses = Counter(shorts.values())
     environments = [
-        _environment(name, shorts[name] if uses[shorts[name]] == 1 else name, cells)
+        replace(
+            _environment(name, shorts[name] if uses[shorts[name]] == 1 else name, cells),
+            choose=environment_name(cells[0].spec) in choosing,
+        )
         for name, cells in columns.items()
     ]
     return sorted(

@@ -141,14 +141,15 @@ def _bar(row: Row, group: Group) -> _Bar | None:
         score = row.score(group.name)
         if score is None or score.value is None:
             return None
-        ranked = score.status == "ranked" and not row.earlier_tasks
+        ranked = score.status == "ranked" and not row.earlier_tasks and not row.too_few
         tokens = score.sampled_tokens or 0.0
         return _Bar(row.label, score.value, score.low, score.high, row.anchor, ranked, tokens)
     families = {mean.family: mean for mean in row.families}
     mean = row.shared_mean if group is None else families.get(group)
     if mean is None:
         return None
-    return _Bar(row.label, mean.mean, mean.low, mean.high, row.anchor, not row.earlier_tasks)
+    ranked = not row.earlier_tasks and not row.too_few
+    return _Bar(row.label, mean.mean, mean.low, mean.high, row.anchor, ranked)
 
 
 def _points(board: Leaderboard, environment: Environment) -> list[_Bar]:

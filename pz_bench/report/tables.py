@@ -6,11 +6,13 @@ The columns of an environment's own table are ``pz_bench.scores.COLUMNS``.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from pz_bench import scores
 from pz_bench.report._board import Environment, Leaderboard, Row
+from pz_bench.report._game_tables import other_methods_table, sources_table
 from pz_bench.report._headline import (
+    Section,
     best_scores,
     headline,
     headline_columns,
@@ -126,7 +128,7 @@ def comparisons(board: Leaderboard) -> Table:
         Header("against"),
         Header("Difference", "Percentage points, paired on shared instances", "statistics"),
         Header("95 % interval", "Percentage points", "statistics"),
-        Header("p", "Two-sided sign-flip permutation test over instances", "statistics"),
+        Header("p", "Two-sided, of the t test that gives the interval", "statistics"),
         Header("p (Holm)", "Corrected over the comparisons of its kind", "statistics"),
         Header("P(better)", "Chance that a run beats a run of the other, percent", "statistics"),
         Header("Detectable", "True difference found 4 times in 5, points", "statistics"),
@@ -149,6 +151,8 @@ def comparisons(board: Leaderboard) -> Table:
 
 
 def _why_bold(comparison: Comparison) -> str:
+    if not comparison.is_tested:
+        return "One seed in a single game: no interval"
     if comparison.low is None or comparison.high is None:
         return "All paired differences are equal: no interval"
     excludes = comparison.low > 0 or comparison.high < 0
@@ -340,26 +344,17 @@ def number_range(numbers: Sequence[int]) -> str:
     return amount(low) if low == high else f"{amount(low)} to {amount(high)}"
 
 
-@dataclass(frozen=True, slots=True)
-class Section:
-    """A table that a page folds away; columns in ``code`` are set as code."""
-
-    anchor: str
-    title: str
-    table: Table
-    note: str = ""
-    code: tuple[int, ...] = ()
-
-
 def sections(board: Leaderboard) -> list[Section]:
     """Return the tables over all environments that have any line, in the order of the page."""
     is_provisional = any(row.aggregate and row.aggregate.provisional for row in board.rows)
     provisional = f"*: provisional, from fewer than {ENOUGH_SEEDS} seeds." if is_provisional else ""
-    is_cut = len(headline_columns(board)) < len(board.environments)
-    every = turn(headline(board, board.environments)) if is_cut else Table((), ())
+    is_cut = len(headline_columns(board)) < len(board.columns)
+    every = turn(headline(board, board.columns)) if is_cut else Table((), ())
     candidates = (
-        Section("all", f"All {len(board.environments)} environments", every),
+        Section("all", f"All {len(board.columns)} environments", every),
         Section("comparisons", "Comparisons", comparisons(board)),
+        Section("more-published", "More published scores", other_methods_table(board)),
+        Section("sources", "Sources of the published scores", sources_table(board)),
         Section("aggregates", "Over the whole suite", aggregates(board), provisional),
         Section("families", "By family", families(board)),
         Section("retries", "Success, steps, attempts, improvement", retries(board)),

@@ -105,12 +105,13 @@ def test_r3l_says_in_its_name_when_the_expert_reflects(make_cell):
 
 def test_a_label_says_where_the_model_chose_among_the_commands(make_cell):
     made = [
+        make_cell("raft", LINE, [1, 0], model="mini"),
         make_cell("grpo", LINE, [1, 0], model="mini", train={"choose": True}),
         make_cell("grpo", ZORK, [1, 0], model="mini"),
         make_cell("zeroshot", LINE, [1, 0], model="mini", agent_kwargs={"choose": True}),
     ]
     labels = {row.label for row in report.build(made, "s").rows}
-    assert labels == {"grpo · mini [choose: NumberLine]", "zeroshot · mini [choose]"}
+    assert labels == {"grpo · mini [choose: NumberLine]", "zeroshot · mini [choose]", "raft · mini"}
 
 
 def test_a_score_on_training_data_is_marked_in_every_form(make_cell):
@@ -158,3 +159,35 @@ def test_users_text_stays_text_in_every_file_and_on_the_terminal(make_cell):
     )
     assert "<b>" not in texts["s.html"]
     assert "<b> 模型" in "".join(ElementTree.fromstring(files["s-scores.svg"]).itertext())
+
+
+def test_choosing_in_one_column_is_a_footnote_and_in_no_name(make_cell):
+    made = [
+        make_cell(name, env, [1, 0], model="mini", agent_kwargs={"choose": env == LINE})
+        for name in ("grpo", "zeroshot")
+        for env in (LINE, ZORK)
+    ]
+    board = report.build(made, "s")
+    assert {row.label for row in board.rows} == {"grpo · mini", "zeroshot · mini"}
+    assert report.to_markdown(board).count("NumberLine: language models chose among") == 1
+
+
+def test_a_name_has_no_setting_that_differs_only_between_environments(make_cell):
+    made = [
+        make_cell("grpo", env, [1, 0], model="mini", train={"steps": steps, "learning_rate": rate})
+        for env, steps in ((LINE, 8), (ZORK, 12))
+        for rate in (0.1, 0.2)
+    ]
+    assert {row.label: len(row.scores) for row in report.build(made, "s").rows} == {
+        "grpo · mini (learning_rate=0.1)": 2,
+        "grpo · mini (learning_rate=0.2)": 2,
+    }
+
+
+def test_an_environment_that_no_run_has_chosen_is_a_column_and_changes_no_number(make_cell):
+    made = [make_cell("a.py:A", env, [1, 0]) for env in (LINE, SHOP)]
+    board = report.build(made, "s", unselected=[make_cell("a.py:A", ZORK, []).spec])
+    assert board.rows[0].macro == report.build(made, "s").rows[0].macro
+    for text in (terminal(board), report.to_markdown(board), report.to_html(board)):
+        assert "Zork1" in text
+        assert "Of 3 planned scores: 1 not run." in text

@@ -1,0 +1,225 @@
+"""The tables and sentences that only a table of games has: differences and published scores."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from pz_bench.report._board import Leaderboard, PublishedMethod
+from pz_bench.report._headline import Section, points_text, side_text
+from pz_bench.report._ranking import finished
+from pz_bench.scores import Comparison
+from pz_bench.texttable import ABSENT, Cell, Header, Table, label, number, p_value, signed, span
+
+_MISSING = Cell(ABSENT, kind="missing")
+_UNKNOWN = "?"
+_MOST_FINDINGS = 4
+
+_DIFFERENCES_NOTE = (
+    "Game points ± the 95 % interval over training seeds; the mean is in percentage points of each "
+    "game's maximum. Bold: p < 0.05, for single games after Holm's correction. No ±: one seed, or "
+    "all seeds had the same result."
+)
+_PUBLISHED_NOTE = (
+    "Game points. Conditions differ, so nothing here is ranked. Handicaps: lists of valid "
+    "commands; look and inventory in the state; a fixed seed of the game; snapshots to search or "
+    "return. *: in part; ?: not known. Second-hand: from someone else's copy of the paper's table. "
+    "Some scores are a run's best and not a mean: see the sources below."
+)
+
+
+def open_sections(board: Leaderboard) -> list[Section]:
+    """Return the tables that a page shows below its learning curves; none but for games."""
+    sections = (
+        Section("published-scores", "Published scores", _main_methods(board), _PUBLISHED_NOTE),
+        Section("differences", "What changes the score", _differences(board), _DIFFERENCES_NOTE),
+    )
+    return [section for section in sections if section.table.rows]
+
+
+def points_notes(board: Leaderboard) -> Iterator[str]:
+    """Yield the footnotes of a first table in game points."""
+    if not board.in_points:
+        return
+    steps = [curve.env_steps[-1] for curve in board.held_out_curves]
+    budget = f", for {_steps_text(steps)} environment steps," if steps else ""
+    yield (
+        f"Each game has its own training{budget} and is then scored in evaluation episodes of the "
+        "same game. A trained row's interval is over its training seeds."
+    )
+    if most := _maxima(board):
+        names = (f"{board.short_names[name]} {points:g}" for name, points in most.items())
+        yield f"Maximum: {', '.join(names)}."
+    lacks: dict[str, list[str]] = {}
+    for row in board.rows:
+        if row.too_few:
+            lacks.setdefault(row.too_few, []).append(row.label)
+    for lack, labels in lacks.items():
+        yield f"In parentheses and without a rank ({lack}): {'; '.join(labels)}."
+
+
+def comparison_findings(board: Leaderboard) -> list[str]:
+    """Return a sentence on whether each prior helps, and on whether ``frontier`` does.
+
+    The priors that have only one seed share a sentence.
+    """
+    tested = [mean for mean in board.mean_comparisons if mean.is_tested]
+    sentences = [_finding(board, mean) for mean in tested[:_MOST_FINDINGS]]
+    untested = (mean for mean in board.mean_comparisons if not mean.is_tested)
+    if rows := list(dict.fromkeys(mean.row for mean in untested if mean.kind == "prior")):
+        sentences.append(f"One seed cannot show whether the prior helps in {' or '.join(rows)}.")
+    return sentences
+
+
+def _finding(board: Leaderboard, mean: Comparison) -> str:
+    subject = "The prior" if mean.kind == "prior" else "The preset frontier"
+    if mean.stands_out:
+        verdict = "helps" if mean.difference > 0 else "lowers the score"
+    else:
+        verdict = "makes no clear difference"
+    games = _by_game(board, mean)
+    place = f"over {len(games)} games" if len(games) > 1 else f"in {board.short_names[min(games)]}"
+    sureness = "the same in all seeds"
+    if mean.low is not None:
+        sureness = f"95 % interval {span(mean.low, mean.high)}"
+    sentence = (
+        f"{subject} {verdict}: {signed(mean.difference)} percentage points for {mean.row} against "
+        f"{mean.against} {place} ({sureness})."
+    )
+    for word, sign in (("better", 1), ("worse", -1)):
+        clear = [name for name, c in games.items() if c.stands_out and sign * c.difference > 0]
+        if clear and len(games) > 1:
+            sentence += (
+                f" Clearly {word} in {', '.join(map(board.short_names.__getitem__, clear))}."
+            )
+    return sentence
+
+
+def _by_game(board: Leaderboard, pair: Comparison) -> dict[str, Comparison]:
+    """Return the comparisons of the same two rows, by game."""
+    same = (c for c in board.comparisons if (c.row, c.against) == (pair.row, pair.against))
+    return {comparison.environment: comparison for comparison in same}
+
+
+def _maxima(board: Leaderboard) -> dict[str, float]:
+    """Return the most points of each game that was played."""
+    return {
+        game.name: score.max_score
+        for game in board.environments
+        for _, score in board.results(game)
+        if score.max_score
+    }
+
+
+def _differences(board: Leaderboard) -> Table:
+    """Return a line for each pair of rows that differ in their prior or preset."""
+    most = _maxima(board)
+    means = {(mean.row, mean.against): mean for mean in board.mean_comparisons}
+    pairs = {(c.row, c.against): c for c in board.comparisons if c.kind in ("prior", "preset")}
+    lines = []
+    for (row, against), pair in pairs.items():
+        games = _by_game(board, pair)
+        # A mean over fewer games would not be comparable with the other lines.
+        is_whole = games.keys() >= set(board.shared or (game.name for game in board.environments))
+        lines.append(
+            (
+                label(f"{row} − {against}"),
+                _difference_cell(means.get((row, against)) if is_whole else None, 100.0),
+                *(
+                    _difference_cell(games.get(game.name), most.get(game.name, 0.0))
+                    for game in board.environments
+                ),
+            )
+        )
+    heads = ("Difference", "Mean, % of max", *(game.short for game in board.environments))
+    return Table(tuple(map(Header, heads)), tuple(lines))
+
+
+def _difference_cell(comparison: Comparison | None, most: float) -> Cell:
+    if comparison is None:
+        return _MISSING
+    difference = comparison.difference
+    text = points_text(most * difference, sign=True) + side_text(difference, comparison, most)
+    if not comparison.is_tested:
+        return Cell(f"({text})", difference, "One seed: no interval", "unranked")
+    title = f"p {p_value(comparison.p)}; corrected {p_value(comparison.p_holm)}"
+    return Cell(text, difference, title, "value", comparison.stands_out)
+
+
+def _main_methods(board: Leaderboard) -> Table:
+    """Return the main published methods, below the first trained row of this table."""
+    table = _methods_table(board, [method for method in board.published_methods if method.main])
+    row = next((row for row in board.rows if row.rank is not None and row.trained), None)
+    if row is None or not table.rows:
+        return table
+    steps = [curve.env_steps[-1] for curve in board.held_out_curves if curve.row == row.label]
+    points = {name: score.score for name, score in finished(row).items()}
+    ours = (
+        label(f"This table: {row.label}"),
+        number(_steps_text(steps), max(steps, default=None)),
+        *(_points_cell(points.get(game.name)) for game in board.environments),
+        Cell("see the settings", kind="missing"),
+        Cell("measured", kind="missing"),
+    )
+    return Table(table.headers, (ours, *table.rows))
+
+
+def _points_cell(points: float | None) -> Cell:
+    return _MISSING if points is None else number(points_text(points), points)
+
+
+def other_methods_table(board: Leaderboard) -> Table:
+    """Return the published methods that the page folds away."""
+    return _methods_table(board, [method for method in board.published_methods if not method.main])
+
+
+def _methods_table(board: Leaderboard, methods: Sequence[PublishedMethod]) -> Table:
+    heads = (
+        Header("Method"),
+        Header("Steps", "Environment steps of training"),
+        *(Header(game.short, "Game points") for game in board.environments),
+        Header("Handicaps"),
+        Header("Read", "Whether the scores were read in the paper itself"),
+    )
+    lines = []
+    for method in methods:
+        steps = [] if method.env_steps is None else [method.env_steps]
+        lines.append(
+            (
+                Cell(method.name, method.name, method.metric, "label"),
+                number(_steps_text(steps), method.env_steps),
+                *(_points_cell(method.points.get(game.name)) for game in board.environments),
+                Cell(_handicaps_text(method), kind="missing"),
+                Cell("first-hand" if method.first_hand else "second-hand", kind="missing"),
+            )
+        )
+    return Table(heads, tuple(lines))
+
+
+def _handicaps_text(method: PublishedMethod) -> str:
+    marks = {True: "", None: _UNKNOWN}
+    used = (
+        name + ("*" if isinstance(use, str) else marks[use])
+        for name, use in method.handicaps.items()
+        if use is not False
+    )
+    return ", ".join(used) or "none"
+
+
+def sources_table(board: Leaderboard) -> Table:
+    """Return where each published method's scores come from, and what they measure."""
+    lines = []
+    for method in board.published_methods:
+        partly = (
+            f"{name}: {use}" for name, use in method.handicaps.items() if isinstance(use, str)
+        )
+        texts = (method.metric, str(method.turns or _UNKNOWN), "; ".join(partly), method.source)
+        lines.append((label(method.name), *(Cell(text, text) for text in texts)))
+    heads = ("Method", "Score", "Turns an episode", "Handicaps in part", "Source")
+    return Table(tuple(map(Header, heads)), tuple(lines))
+
+
+def _steps_text(steps: Sequence[float]) -> str:
+    """Return the fewest and the most steps, as one number if they are the same."""
+    if not steps:
+        return _UNKNOWN
+    return " to ".join(dict.fromkeys(f"{pick(steps):,.0f}" for pick in (min, max)))

@@ -1,0 +1,122 @@
+"""What is computed for a table of games: which rows have a rank, and which rows are compared.
+
+A table of games has only a few Jericho games, and its trained rows learn from environment steps,
+as UniZero and DRRN do. Its pages show game points, as papers do.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from pz_agents.algorithms import TRAINERS
+from pz_bench import scores
+from pz_bench.cell import CellSpec, is_trained
+from pz_bench.report._board import MOST_COLUMNS, Environment, Row
+from pz_bench.report._names import model_name, preset_of, row_model
+from pz_bench.report._ranking import Line, compare_game_means, finished
+from pz_bench.scores import Comparison, ComparisonKind
+from pz_bench.store import CellResult
+
+FRONTIER = "frontier"
+
+
+def is_table_of_games(cells: Sequence[CellResult], environments: Sequence[Environment]) -> bool:
+    """Return whether these cells make a table of games."""
+    trained = {cell.spec.algorithm for cell in cells if is_trained(cell.spec.algorithm)}
+    are_games = all(column.family == "jericho" for column in environments)
+    fits = len(environments) <= MOST_COLUMNS
+    return are_games and fits and bool(trained) and trained <= TRAINERS.keys()
+
+
+def mark_too_few(rows: Sequence[Row]) -> list[Row]:
+    """Return the rows, with ``too_few`` set where a rank would rest on luck.
+
+    That is a trained row with one seed where others have several, or a row with at most half as
+    many games as the fullest row.
+    """
+    counts = {
+        row.label: (len(done), min(len(score.seeds) for score in done.values()))
+        for row in rows
+        if row.competes and (done := finished(row))
+    }
+    most_seeds = max((seeds for _, seeds in counts.values()), default=0)
+    lucky = {
+        row.label
+        for row in rows
+        if row.trained and row.label in counts and counts[row.label][1] == 1 < most_seeds
+    }
+    most_games = max((counts[label][0] for label in counts.keys() - lucky), default=0)
+
+    def lack(label: str) -> str:
+        games = counts[label][0]
+        lacks = ["one seed"] if label in lucky else []
+        if 2 * games <= most_games:
+            lacks.append(f"{games} of {most_games} games")
+        return ", ".join(lacks)
+
+    return [replace(row, too_few=lack(row.label)) if row.label in counts else row for row in rows]
+
+
+def compare_rows(
+    rows: Sequence[Row], lines: Mapping[str, Line], games: Sequence[Environment]
+) -> tuple[list[Comparison], list[Comparison]]:
+    """Return what a prior and the preset ``frontier`` change: game by game, and on the mean."""
+    by_game: dict[ComparisonKind, list[Comparison]] = {"prior": [], "preset": []}
+    means = []
+    for kind, row, against in sorted(_pairs(rows, lines), key=lambda pair: pair[0] != "prior"):
+        left, right = lines[row.label], lines[against.label]
+        both = finished(row).keys() & finished(against).keys()
+        shared = []
+        for game in (game for game in games if game.name in both):
+            comparison = scores.compare(
+                left[game.name],
+                right[game.name],
+                game.metric,
+                kind=kind,
+                environment=game.name,
+                row=row.label,
+                against=against.label,
+            )
+            if comparison is not None:
+                shared.append(game)
+                by_game[kind].append(comparison)
+        if (mean := compare_game_means(left, right, shared)) is not None:
+            means.append(
+                replace(mean, kind=kind, row=row.label, against=against.label, p_holm=mean.p)
+            )
+    return [each for alike in by_game.values() for each in scores.correct(alike)], means
+
+
+def _pairs(
+    rows: Sequence[Row], lines: Mapping[str, Line]
+) -> Iterator[tuple[ComparisonKind, Row, Row]]:
+    """Yield (kind, row, against) of the trained rows that differ in the prior or in the preset."""
+    trained = [
+        (row, next(iter(lines[row.label].values()))[0].spec)
+        for row in rows
+        if row.trained and not row.earlier_tasks
+    ]
+    for (row, spec), (against, other) in itertools.permutations(trained, 2):
+        ours, theirs = _presets(spec), _presets(other)
+        same_method = (FRONTIER in ours) == (FRONTIER in theirs)
+        if _has_prior(spec) and other.algorithm == "unizero" and spec.best == other.best:
+            # PriorZero has further presets for its language model, such as `lora`.
+            if ours == theirs or (theirs and theirs < ours and same_method):
+                yield "prior", row, against
+        elif FRONTIER in ours - theirs and _player(spec) == _player(other):
+            yield "preset", row, against
+
+
+def _presets(spec: CellSpec) -> set[str]:
+    return set(filter(None, preset_of(spec).split(",")))
+
+
+def _player(spec: CellSpec) -> tuple[str, str | None]:
+    return spec.player, model_name(row_model(spec))
+
+
+def _has_prior(spec: CellSpec) -> bool:
+    is_off = "pure" in _presets(spec) or spec.train.get("language") == "none"
+    return spec.algorithm.startswith("priorzero") and not is_off
