@@ -56,8 +56,17 @@ GENERATE_FLOPS = DECODE_FLOPS
 TRAIN_FLOPS = PREFILL_FLOPS
 """FLOPs a second of one 80 GB data-centre GPU while reading a prompt (2 a parameter a token)."""
 
-CPU_FLOPS = 1e10
+CPU_FLOPS = 6e10
 """FLOPs a second of one CPU core, for models small enough to be run on it."""
+
+_BRIEF_TOKENS = 30
+"""Tokens of an observation for `mini`, whose prompts are brief and whose tokens are whole words."""
+
+_BRIEF_REPLY = 8
+"""Tokens of a reply of `mini`, which writes a command and no reasons."""
+
+_LEARNED_TURN_SECONDS = 0.005
+"""Seconds that a trainer without a search spends on learning for each turn, on one core."""
 
 TURN_SECONDS = 0.005
 """Seconds of a turn of a player that only chooses, on one core."""
@@ -169,7 +178,8 @@ def assumptions() -> str:
     return (
         "These figures are arithmetic, not measurements, except hours marked *, which another seed "
         f"took. Assumed: all turns in training and {USED_TURNS:.0%} in evaluation, "
-        f"{USED_REPLY:.0%} of the longest reply, {OBSERVATION_TOKENS} tokens an observation, and "
+        f"{USED_REPLY:.0%} of the longest reply, {OBSERVATION_TOKENS} tokens an observation "
+        f"(mini: {_BRIEF_TOKENS}, and {_BRIEF_REPLY} a reply), and "
         f"prompts that stay in the cache; a GPU samples at {DECODE_FLOPS / 1e12:.0f} and learns at "
         f"{LEARN_FLOPS / 1e12:.0f} TFLOP/s. Training on GPUs counts attention, recomputation, the "
         "reference model, the critic, moving weights and saving."
@@ -182,7 +192,7 @@ def _evaluated(spec: CellSpec, settings: Any) -> tuple[float, float]:
         return 0.0, 0.0
     longest = EVALUATED_REPLY if settings is None else settings.max_new_tokens
     reply = float(spec.agent_kwargs.get("max_new_tokens", longest))
-    return _play(spec.episodes, max(1.0, USED_TURNS * spec.max_turns), reply)
+    return _play(spec.model, spec.episodes, max(1.0, USED_TURNS * spec.max_turns), reply)
 
 
 def _trained(spec: CellSpec, settings: Any) -> tuple[float, float, float]:
@@ -196,22 +206,34 @@ def _trained(spec: CellSpec, settings: Any) -> tuple[float, float, float]:
         return 0.0, 0.0, 0.0
     if guide is not None:
         used = max(1.0, USED_TURNS * settings.max_turns)
-        turns = settings.steps * settings.episodes_per_step * used
-        reads = turns * (1 + min(guide.history, used / 2)) * OBSERVATION_TOKENS
+        turns = _collected_turns(settings)
+        reads = turns * (1 + min(guide.history, used / 2)) * _observation_tokens(str(guide.model))
         speaks = guide.reasoning or guide.kind == "generate"
         writes = turns * USED_REPLY * guide.max_new_tokens if speaks else 0.0
         return reads, writes, (reads + writes) if settings.trains_language else 0.0
     from pz_agents.prompting.reflect_retry import RetryOptions  # with it come all agents
 
     attempts = settings.steps * settings.groups_per_step * settings.group_size
-    reads, writes = _play(attempts, settings.max_turns, settings.max_new_tokens)
+    reads, writes = _play(spec.model, attempts, settings.max_turns, settings.max_new_tokens)
     if isinstance(load_algorithm(spec.algorithm).defaults, RetryOptions):
         reads, writes = REFLECTION * reads, REFLECTION * writes
     return reads, writes, (reads + writes) * settings.iterations
 
 
-def _play(episodes: float, turns: float, reply: float) -> tuple[float, float]:
-    return episodes * turns * OBSERVATION_TOKENS, episodes * turns * USED_REPLY * reply
+def _play(model: str | None, episodes: float, turns: float, reply: float) -> tuple[float, float]:
+    written = min(reply, _BRIEF_REPLY) if model == "mini" else USED_REPLY * reply
+    return episodes * turns * _observation_tokens(model), episodes * turns * written
+
+
+def _observation_tokens(model: str | None) -> int:
+    return _BRIEF_TOKENS if model == "mini" else OBSERVATION_TOKENS
+
+
+def _collected_turns(settings: Any) -> float:
+    """Return the turns that a trainer of ``TRAINERS`` plays in its whole training."""
+    turns = getattr(settings, "turns_per_step", None)
+    turns = turns or settings.episodes_per_step * max(1.0, USED_TURNS * settings.max_turns)
+    return float(settings.steps * turns)
 
 
 def _hours_without_model(spec: CellSpec, settings: Any) -> float | None:
@@ -225,8 +247,10 @@ def _hours_without_model(spec: CellSpec, settings: Any) -> float | None:
             return turns * TURN_SECONDS / 3600
         simulations = float(spec.agent_kwargs.get("simulations", search.default))
         return turns * simulations * SIMULATION_SECONDS / 3600
-    if spec.trains:
-        turns += settings.steps * settings.episodes_per_step * USED_TURNS * settings.max_turns
+    collected = _collected_turns(settings) if spec.trains else 0.0
+    turns += collected
+    if not hasattr(settings, "search"):
+        return (turns * TURN_SECONDS + collected * _LEARNED_TURN_SECONDS) / 3600
     width: float = settings.network.embed / 96
     simulations = float(settings.search.simulations)
     return float(turns * simulations * IMAGINED_SECONDS * max(1.0, width**2) / 3600)

@@ -156,6 +156,13 @@ def test_the_time_of_players_without_a_model_follows_from_what_they_do():
     assert hours("somebody:Agent") is None
 
 
+@pytest.mark.parametrize(("env", "seconds"), [("pz/ALFWorld-v0", 75), ("pz/Countdown-v0", 10)])
+def test_a_cell_of_mini_is_estimated_near_what_the_study_took(env, seconds):
+    cells = expand(load_matrix("study"))
+    spec = next(cell for cell in cells if (cell.algorithm, cell.env) == ("grpo", env))
+    assert seconds / 2 < 3600 * plan.estimate(spec).hours < 2 * seconds
+
+
 def test_a_measured_sister_decides_the_time():
     spec = CellSpec(algorithm="random", env="pz/Countdown-v0", seed=3)
     sister = spec.model_copy(update={"seed": 1})
