@@ -33,9 +33,8 @@ class Recorder:
         expert: ask the environment's expert at each turn.
     """
 
-    needs_admissible_commands = True
-
     def __init__(self, agent: ZeroShot, *, expert: bool) -> None:
+        self.needs_admissible_commands = agent.needs_admissible_commands
         self.moments: dict[str, list[Moment]] = {}
         self.reset_options: Mapping[str, Any] | None = {"expert": True} if expert else None
         self._agent = agent
@@ -106,6 +105,7 @@ class GuidedAgent(ZeroShot):
     ) -> None:
         super().__init__(agent.model, agent._temperature, agent._max_new_tokens, agent.template)
         self._commands = agent._commands
+        self.needs_admissible_commands = agent.needs_admissible_commands
         self.reset_options = reset_options
         self.guided: dict[str, list[Sample]] = {}
         self._plans = plans

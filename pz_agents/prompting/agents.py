@@ -136,6 +136,9 @@ class ZeroShot:
         self._top_p = top_p
         self._top_k = top_k
         self._commands = CommandChoices(model, template) if choose else None
+        # Listing commands can cost more than the step itself. A subclass may read them on its own.
+        if type(self) is ZeroShot and not (choose or template.lists_commands):
+            self.needs_admissible_commands = False
         self._conversations: dict[str, Conversation] = {}
         self._warned = False
 

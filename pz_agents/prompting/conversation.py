@@ -62,6 +62,11 @@ class Template:
     observation_chars: int | None = None
     commands_chars: int | None = None
 
+    @property
+    def lists_commands(self) -> bool:
+        """Whether a prompt or a reply can depend on the admissible commands."""
+        return self.by_family or self.numbered or bool(self.commands)
+
 
 TEMPLATES: Mapping[str, Template] = {
     template.name: template

@@ -387,3 +387,15 @@ def test_best_of_n_refuses_what_would_make_its_samples_equal() -> None:
         BestOfN(ScriptedModel(["x"]), n=2, temperature=0)
     with pytest.raises(ConfigError, match="n=0"):
         BestOfN(ScriptedModel(["x"]), n=0)
+
+
+@pytest.mark.parametrize(
+    ("template", "needs"), [("brief", False), ("chat", True), ("compact", True)]
+)
+def test_commands_are_listed_only_for_an_agent_that_reads_them(template, needs):
+    class Own(ZeroShot):
+        pass
+
+    model = ScriptedModel(["x"])
+    assert ZeroShot(model, template=template).needs_admissible_commands is needs
+    assert Own(model, template=template).needs_admissible_commands
