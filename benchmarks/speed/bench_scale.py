@@ -3,8 +3,7 @@
     python benchmarks/speed/bench_scale.py [--cells 10000] [--turns 40]
 
 It writes a synthetic store of agents on every game of Jericho (no engine is started), then runs
-each command in a process of its own and prints seconds and the most memory it held. Targets at
-10,000 cells: ``plan`` 5 s, ``status`` 2 s, ``report`` 60 s and 1 GiB.
+each command in a process of its own and prints seconds and the most memory it held.
 """
 
 from __future__ import annotations

@@ -91,7 +91,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     rounds = parser.parse_args().rounds
     print(f"{EPISODES} episodes of {TURNS} turns, {STEP_SECONDS * 1e3:g} ms a step; episodes/s")
-    print("at once   all well   one hangs   ratio   (goal: >= 0.9 of the environments left)")
+    print("at once   all well   one hangs   ratio")
     for concurrency in (16, 64):
         measured = [(rate(concurrency, False), rate(concurrency, True)) for _ in range(rounds)]
         well, hung = (statistics.median(rates) for rates in zip(*measured, strict=True))

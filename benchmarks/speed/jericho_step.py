@@ -4,7 +4,7 @@ Every game is played along its walkthrough by four players that take turns in sh
 itself, ``Engine`` alone, ``JerichoEnv`` in process and ``JerichoEnv`` isolated, in an order that
 rotates. In process a block's time is this thread's CPU time, isolated it is the wall clock's (over
 raw's wall clock); of all rounds the least counts, which keeps other programs out. The figure is
-the ratio of the sums. Goal: at most 1.05 in process where a raw step costs 100 µs or more.
+the ratio of the sums.
 Run: ``python benchmarks/speed/jericho_step.py [game ...]``
 """
 

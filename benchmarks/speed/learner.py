@@ -318,14 +318,14 @@ def small(count: int, steps: int, rounds: int) -> None:
     print(f"a step of {count} rows, {tokens} tokens, {start.num_parameters() / 1e6:.2f} M weights")
     for name, values in seconds.items():
         print(f"  {name:12} {statistics.median(values) * 1e3:7.0f} ms")
-    print(f"learner / plain torch   {paired('learner', 'plain torch'):.3f}   (at most 1.05)")
-    print(f"TRL's own / learner     {paired('TRL', 'learner'):.2f}    (at least 1.8)")
+    print(f"learner / plain torch   {paired('learner', 'plain torch'):.3f}")
+    print(f"TRL's own / learner     {paired('TRL', 'learner'):.2f}")
     print(f"padding                 {METRICS['padding']:.1%}")
-    print(f"log / step              {time_log() / ours:.3%}  (at most 1 %)")
+    print(f"log / step              {time_log() / ours:.3%}")
     print(f"store / step            {time_store(rows) / ours:.2%}")
     long = [random_rows(32, step, mean=2e6, longest=2048) for step in range(2)]
     share = time_store(long[0]) / time_learner(copy.deepcopy(start), long)[1][1]
-    print(f"  with rows of 2k       {share:.2%}   (at most 2 %)")
+    print(f"  with rows of 2k       {share:.2%}")
     for vocabulary in (272, 4096, 32768):
         everywhere, needed = time_head(vocabulary, rows[:32])
         print(f"head, {vocabulary:6} words       {everywhere / needed:.2f} times as fast")

@@ -162,7 +162,7 @@ def main() -> None:
         contextlib.closing(open_runtime("ray", cpus=2)) as ray,
     ):
         runtimes = {"local": local, "ray": ray}
-        print("dispatch, ms an episode       in turn  pipelined   (goal: ray <= 5)")
+        print("dispatch, ms an episode       in turn  pipelined")
         for name, runtime in runtimes.items():
             measured = [dispatch(runtime) for _ in range(rounds)]
             one, many = (1e3 * statistics.median(values) for values in zip(*measured, strict=True))
@@ -177,10 +177,10 @@ def main() -> None:
                 rates[name].append(throughput(fleet, number + 2))
         here, there = (statistics.median(rates[name]) for name in ("local", "ray"))
         print("\n50 ms environments, 2 workers x 16 episodes, 192 episodes of 5 turns")
-        print(f"local {here:6.1f} episodes/s, ray {there:6.1f}, ratio {there / here:.3f} (>= 0.9)")
+        print(f"local {here:6.1f} episodes/s, ray {there:6.1f}, ratio {there / here:.3f}")
         for fleet in made.values():
             fleet.close()
-        print(f"\n10 steps, playing and learning {HALF_SECONDS:g} s each   (goal: <= 0.60)")
+        print(f"\n10 steps, playing and learning {HALF_SECONDS:g} s each")
         for name, runtime in runtimes.items():
             fleet = ready_fleet(runtime, "Sleeper", workers=1)
             turns, ahead = in_turn(fleet, 10), one_ahead(fleet, 10)

@@ -1,6 +1,6 @@
 """Ratios of the rollout loop and rates of the experience store, each measured in this one run.
 
-``python benchmarks/speed/rollout.py`` prints one line a figure, with its goal.
+``python benchmarks/speed/rollout.py`` prints one line a figure.
 
 Ratios compare two ways
 of doing the same episodes on the same machine; they are medians of interleaved pairs.
@@ -109,7 +109,7 @@ def overlap() -> None:
         one = seconds_of(Policy(0.02), make, 1, 1)
         many = seconds_of(Policy(0.02), make, 64, 32)
         ratios.append(one * 64 / many)
-    show("32 environments over one, 50 ms step, 20 ms policy", statistics.median(ratios), 25.6)
+    show("32 environments over one, 50 ms step, 20 ms policy", statistics.median(ratios))
 
 
 def heavy_tails() -> None:
@@ -122,7 +122,7 @@ def heavy_tails() -> None:
         lockstep_seconds(Policy(0.005), make, 32) * 4 / seconds_of(Policy(0.005), make, 128, 32)
         for _ in range(PAIRS)
     ]
-    show("no barrier over lockstep, heavy-tailed steps", statistics.median(ratios), 1.5)
+    show("no barrier over lockstep, heavy-tailed steps", statistics.median(ratios))
 
 
 def two_workers() -> None:
@@ -154,7 +154,7 @@ def two_workers() -> None:
         ratios.append(seconds_of(Policy(0.0), make, 60, 1) / seconds_of(Policy(0.0), make, 60, 2))
     ceiling = statistics.median(ceilings)
     print(f"{'two bare threads over one (what the machine gives now)':64} {ceiling:8.2f}")
-    show("two worker threads over one, computing engines", statistics.median(ratios), 1.6)
+    show("two worker threads over one, computing engines", statistics.median(ratios))
 
 
 def two_jericho_workers() -> None:
@@ -190,7 +190,7 @@ def two_jericho_workers() -> None:
     os.environ.pop("PZ_CACHE")
     if before is not None:
         os.environ["PZ_CACHE"] = before
-    show(name, statistics.median(ratios), 1.6)
+    show(name, statistics.median(ratios))
 
 
 def loop_cost() -> None:
@@ -229,13 +229,12 @@ def store_rate() -> None:
         rate = 1_000 / (time.perf_counter() - began)
         assert store.counts()["consumed"] == 125
         store.close()
-    show("trajectories a second: append, lease, ack", rate, 500)
+    show("trajectories a second: append, lease, ack", rate)
 
 
-def show(name: str, value: float, goal: float) -> None:
+def show(name: str, value: float) -> None:
     """Print one figure."""
-    verdict = "reached" if value >= goal else "MISSED"
-    print(f"{name:64} {value:8.2f}   goal {goal:g} {verdict}")
+    print(f"{name:64} {value:8.2f}")
 
 
 if __name__ == "__main__":

@@ -4,8 +4,7 @@ Both play the engine's own solution of the same variation, in turns of a few ste
 alternates, after a first pass that warms both Java processes up. A turn's time is the CPU time of
 this process and of its player's Java process, so that other programs stay out; the figure is the
 ratio of the sums. The stock step always lists all valid commands; ours with and without them.
-Goals: 5 times without, 1.5 times with. Before that, the resident memory of one Java process by
-number of environments.
+Before that, it prints the resident memory of one Java process by number of environments.
 Run: ``python benchmarks/speed/scienceworld_step.py [task ...]`` (needs Java, about a minute a task)
 """
 

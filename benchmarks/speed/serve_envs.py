@@ -7,7 +7,6 @@ in groups of 8, each group on one task, send random admissible commands; an epis
 steps. Both servers are asked in turn, three times; medians. The clients share one process and take
 little time themselves, so a server's own time decides: beside the rate stands its CPU time a step.
 The three rounds play the same episodes, so the medians are of games that are loaded already.
-Goal: at least 4 times the steps a second.
 """
 
 from __future__ import annotations

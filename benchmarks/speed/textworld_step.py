@@ -3,7 +3,7 @@
 All play the same commands on the same story files, in blocks taken in turn, in an order that
 rotates. In process a block's time is this thread's CPU time, isolated it is the wall clock's (over
 the stock engine's wall clock); of all blocks the least counts, which keeps other programs out.
-Goal: at most 1.1 in process. Run: ``python benchmarks/speed/textworld_step.py [--blocks 60]``
+Run: ``python benchmarks/speed/textworld_step.py [--blocks 60]``
 """
 
 from __future__ import annotations

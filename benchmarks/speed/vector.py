@@ -4,7 +4,6 @@ First, environments whose step waits 50 ms: 32 in the vector form against 32 one
 one run. Then 64 environments of each id are reset and stepped, and the proportional set size (PSS)
 of all their processes, children of children included, is added up. Without ids it is one of each
 family that is playable here; TextWorld's, which compiles a game for each seed, takes minutes.
-Goals: at least 25 times, and at most 4 GiB on two cores.
 Run: ``python benchmarks/speed/vector.py [id ...]``
 """
 

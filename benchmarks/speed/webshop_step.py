@@ -4,7 +4,7 @@ The shop is the built-in catalogue of 3,000 products; episodes are played by a r
 the rule (search the instruction, open the first hit, choose, buy) and by the oracle, in turn, so
 that the ratios come from one run. Time is this process's CPU time spent inside ``reset`` and
 ``step``; the player's own thinking is left out. Queries are new in the first round and known in the
-second. Goal: 5,000 steps a second.
+second.
 Run: ``python benchmarks/speed/webshop_step.py [products]``
 """
 

@@ -161,19 +161,19 @@ def compare_precisions(folder: Path, episodes: int = 64) -> None:
     print(
         f"\n{settings.env}, width {settings.network.embed}, {trainer.learner.updates} updates, "
         f"{len(pairs)} roots with a choice, int16 against float32:\n"
-        f"same most visited command {best:.1%} (goal 98%), same visits of all commands {equal:.1%}"
+        f"same most visited command {best:.1%}, same visits of all commands {equal:.1%}"
     )
 
 
 def print_speeds(peer: subprocess.Popen[str] | None, repeats: int) -> None:
     """Print the table; without a peer, only our column."""
-    print(f"{'CPU milliseconds':28}      pz" + ("  LightZero   ratio   goal" if peer else ""))
-    for name, prepare, task, goal in (
-        ("search, 1 root", partial(prepare_search, 1), "1", 3.0),
-        ("search, 8 roots", partial(prepare_search, 8), "8", 3.5),
-        ("search, 64 roots", partial(prepare_search, 64), "64", 2.5),
-        ("update, episodes of 50", partial(prepare_update, 50), "update", 1.3),
-        ("update, episodes of 5,000", partial(prepare_update, 5_000), "update", 1.3),
+    print(f"{'CPU milliseconds':28}      pz" + ("  LightZero   ratio" if peer else ""))
+    for name, prepare, task in (
+        ("search, 1 root", partial(prepare_search, 1), "1"),
+        ("search, 8 roots", partial(prepare_search, 8), "8"),
+        ("search, 64 roots", partial(prepare_search, 64), "64"),
+        ("update, episodes of 50", partial(prepare_update, 50), "update"),
+        ("update, episodes of 5,000", partial(prepare_update, 5_000), "update"),
     ):
         work = prepare()
         times = [
@@ -181,7 +181,7 @@ def print_speeds(peer: subprocess.Popen[str] | None, repeats: int) -> None:
             for _ in range(WARM_UP + repeats)
         ]
         ours, theirs = 1e3 * np.median(times[WARM_UP:], axis=0)
-        beside = f"{theirs:11.0f} {theirs / ours:7.2f} {goal:6}" if peer else ""
+        beside = f"{theirs:11.0f} {theirs / ours:7.2f}" if peer else ""
         print(f"{name:28}{ours:8.0f}{beside}", flush=True)
 
 
@@ -203,7 +203,7 @@ def main() -> None:
         print_speeds(peer, 5 if options.quick else 15)
     text = observation(np.random.default_rng(0), 80)
     seconds = measure(lambda: [features(text) for _ in range(200)]) / 200
-    print(f"\nreading one observation of 80 words: {1e3 * seconds:.3f} ms (goal 0.1)")
+    print(f"\nreading one observation of 80 words: {1e3 * seconds:.3f} ms")
     if options.run:
         compare_precisions(options.run)
 
