@@ -20,10 +20,10 @@ _DIFFERENCES_NOTE = (
     "all seeds had the same result."
 )
 _PUBLISHED_NOTE = (
-    "Game points. Conditions differ, so nothing here is ranked. Handicaps: lists of valid "
-    "commands; look and inventory in the state; a fixed seed of the game; snapshots to search or "
-    "return. *: in part; ?: not known. Second-hand: from someone else's copy of the paper's table. "
-    "Some scores are a run's best and not a mean: see the sources below."
+    "Game points, in many papers the mean of the last 100 training episodes. Conditions differ, so "
+    "nothing here is ranked. Handicaps: lists of valid commands; look and inventory in the state; "
+    "a fixed seed of the game; snapshots to search or return. *: in part; ?: not known. "
+    "Second-hand: from someone else's copy of the paper's table."
 )
 
 
@@ -183,9 +183,10 @@ def _methods_table(board: Leaderboard, methods: Sequence[PublishedMethod]) -> Ta
     lines = []
     for method in methods:
         steps = [] if method.env_steps is None else [method.env_steps]
+        name = f"{method.name}, best of a run" if method.metric.startswith("best") else method.name
         lines.append(
             (
-                Cell(method.name, method.name, method.metric, "label"),
+                Cell(name, name, method.metric, "label"),
                 number(_steps_text(steps), method.env_steps),
                 *(_points_cell(method.points.get(game.name)) for game in board.environments),
                 Cell(_handicaps_text(method), kind="missing"),

@@ -103,7 +103,7 @@ def _overall(board: Leaderboard) -> tuple[list[Header], list[list[Cell]]]:
         return [Header("Ahead of", title, "rank")], [[_wins(row)] for row in board.rows]
     if len(board.shared) < 2:
         return [], [[] for _ in board.rows]
-    is_whole = len(board.shared) == len(board.environments)
+    is_whole = len(board.shared) == len(board.columns)
     names = ", ".join(board.short_names[name] for name in board.shared)
     text = "Macro mean" if is_whole else f"Mean of {len(board.shared)} shared"
     if board.in_points:

@@ -60,9 +60,10 @@ def _lead(board: Leaderboard, lead: Lead) -> str:
         if lead.seeds == 1 and lead.low > 0:
             verdict += ", but from one seed"
         sureness = f"{verdict} (95 % interval {span(lead.low, lead.high)})."
+    margin = percent(lead.difference) if lead.difference >= 0.0005 else "less than 0.1"
     return (
         f"{lead.row} leads with {percent(lead.mean)} % {place}, "
-        f"{percent(lead.difference)} {points} ahead of {lead.against}. {sureness}"
+        f"{margin} {points} ahead of {lead.against}. {sureness}"
     )
 
 

@@ -350,6 +350,8 @@ PAIRED = [
     (normal_world, 0.1, 3, 256, 0.05),
     (normal_world, 0.1, 5, 16, 0.05),
     (normal_world, 0.1, 10, 64, 0.02),
+    (normal_world, 0.1, 3, 1, 0.1),
+    (normal_world, 0.1, 3, 64, 0.2),
     (binary_world, 0.0, 3, 64, 0.25),
     (binary_world, 0.0, 5, 128, 0.5),
 ]
@@ -364,7 +366,7 @@ def test_paired_intervals_cover_the_truth(world, truth, seeds, instances, spread
         left, right = world(random, seeds, instances, spread)
         found = stats.paired_difference(left, right, resamples=1)
         hits += found.low <= truth <= found.high
-    assert 0.92 <= hits / worlds <= 0.97
+    assert 0.94 <= hits / worlds <= 0.98
 
 
 def test_one_seed_a_side_is_the_paired_t_interval_of_scipy():
