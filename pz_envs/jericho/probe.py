@@ -6,7 +6,7 @@ them from the status line. Chance is held still: every attempt from a remembered
 the same fixed random number.
 
 Where the machine has a C compiler, attempts run in ``zloop.c``, a faster main loop. It is compiled
-once into pz's cache folder (about a second; jericho itself needed a compiler to be installed) and
+once into pz's cache folder (a few seconds; jericho itself needed a compiler to be installed) and
 loaded from there by every process. Without a compiler everything works as before, only slower:
 nothing that is listed or played depends on it. The compiled loop alone gives up a turn that never
 ends; without it, only the timeout of an isolated engine does.
@@ -37,6 +37,7 @@ from pz_envs.jericho._guards import guard_printing
 
 _LOG = logging.getLogger(__name__)
 _SOURCE = Path(__file__).with_name("zloop.c")
+_HEADERS = ("zdecode.h", "zmemo.h")
 _FLAGS = ("-O2", "-fno-strict-aliasing", "-shared", "-fPIC")
 _COMPILE_SECONDS = 120.0
 
@@ -392,7 +393,7 @@ def load_loop() -> ctypes.CDLL | None:
     """Return the compiled loop, building it when needed; None without a working compiler."""
     if not sys.platform.startswith("linux"):
         return None
-    source = _SOURCE.read_bytes() + _SOURCE.with_name("zdecode.h").read_bytes()
+    source = b"".join(path.read_bytes() for path in (_SOURCE, *map(_SOURCE.with_name, _HEADERS)))
     name = hashlib.blake2b(source + platform.machine().encode(), digest_size=8).hexdigest()
     path = cache_dir() / "jericho" / f"zloop-{name}.so"
     try:

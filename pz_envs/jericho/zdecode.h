@@ -35,6 +35,7 @@ struct decoded {
     insn *chunks[CHUNKS];
     unsigned used;
     insn *slots[SLOTS];
+    struct memo *memo; /* of zmemo.h, once commands are tried */
     insn foreign; /* the last instruction that could not be kept */
 };
 
@@ -42,6 +43,7 @@ struct decoded *zloop_open(void) { return calloc(1, sizeof(struct decoded)); }
 
 void zloop_close(struct decoded *d) {
     for (int i = 0; d && i < CHUNKS; i++) free(d->chunks[i]);
+    if (d) free(d->memo);
     free(d);
 }
 
@@ -61,7 +63,7 @@ static const byte tails[4][32] = {
     [MANY] = {STORES, NOTHING, NOTHING, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN,
               NOTHING, NOTHING, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN,
               UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN,
-              UNKNOWN, NOTHING, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN}};
+              UNKNOWN, NOTHING, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, BRANCHES}};
 
 static void place(byte variable, byte *kind, int16_t *offset) {
     *kind = variable == 0 ? STACK : variable < 16 ? LOCAL : GLOBAL;
@@ -94,6 +96,7 @@ static void decode(const byte *m, uint32_t start, insn *i, const void *const lab
     tail = tails[form][number];
     if (tail == UNKNOWN || i->go == stop) return;
     if (m[0] < 5 && ((form == TWO && number == 26) || (form == ONE && number == 15))) return;
+    if (m[0] < 5 && form == MANY && number == 31) return;
     if (m[0] < 4 && ((form == TWO && number == 25) || (form == ONE && number == 8))) return;
 
     byte kinds[4] = {3, 3, 3, 3};

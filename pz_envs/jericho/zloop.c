@@ -5,6 +5,8 @@
  * every other one, and every case that the interpreter would report as an error, to the
  * interpreter's own run_opcode. Memory, stack and registers are the interpreter's, so the state
  * after a command is the one it would have reached; tests compare the two byte for byte.
+ * Commands that are only tried also reuse the results of earlier calls (zmemo.h); that leaves other
+ * values in the unused part of the stack, and nothing else.
  *
  * Opcodes follow the Z-Machine Standards Document 1.1. Versions 3, 4, 5 and 8.
  */
@@ -12,7 +14,7 @@
 #include <stdint.h>
 #include <string.h>
 
-#include "zdecode.h"
+#include "zmemo.h"
 
 /* Filled in from Python; the order of fields is part of the contract with probe.py. */
 typedef struct {
@@ -66,8 +68,11 @@ typedef struct {
     byte saved_opcode;
 } engine;
 
-#define WORD(a) ((word)(m[(word)(a)] << 8 | m[(word)((a) + 1)]))
-#define SET(a, v) (m[(word)(a)] = (byte)((v) >> 8), m[(word)((a) + 1)] = (byte)(v))
+/* Every access to the story's memory is noted in `watch` while a call is recorded. */
+#define NOTE(address, bytes, how) (watch ? note(watch, m, (word)(address), bytes, how) : (void)0)
+#define BYTE(a) (NOTE(a, 1, 0), m[(word)(a)])
+#define WORD(a) (NOTE(a, 2, 0), (word)(m[(word)(a)] << 8 | m[(word)((a) + 1)]))
+#define SET(a, v) (NOTE(a, 2, WRITTEN), m[(word)(a)] = (byte)((v) >> 8), m[(word)((a) + 1)] = (byte)(v))
 #define SWAP(w) ((word)((w) >> 8 | (w) << 8))
 /* Operand k of the instruction; reading the stack takes from it. */
 #define FETCH(x, k)                                              \
@@ -76,6 +81,7 @@ typedef struct {
         const char *base_ = kind_ == STACK ? (char *)sp : base[kind_]; \
         word w_;                                                 \
         memcpy(&w_, base_ + ip->offset[k], 2);                   \
+        if (watch && kind_ == GLOBAL) NOTE(globals + ip->offset[k], 2, 0); \
         w_ = kind_ == GLOBAL ? SWAP(w_) : w_;                    \
         x = kind_ == CONSTANT ? ip->value[k] : w_;               \
         sp += kind_ == STACK;                                    \
@@ -84,6 +90,7 @@ typedef struct {
     do {                                                         \
         const unsigned kind_ = ip->store_kind;                   \
         word w_ = (word)(v);                                     \
+        if (watch && kind_ == GLOBAL) NOTE(globals + ip->store_offset, 2, WRITTEN); \
         w_ = kind_ == GLOBAL ? SWAP(w_) : w_;                    \
         sp -= kind_ == STACK;                                    \
         memcpy((kind_ == STACK ? (char *)sp : base[kind_]) + ip->store_offset, &w_, 2); \
@@ -131,7 +138,8 @@ typedef struct {
 #define ENDLESS 4000000
 #endif
 
-static void run(engine *e) {
+/* Run until the story reads input. Calls are recorded in and replayed from `calls`, if given. */
+static void run(engine *e, memo *calls) {
     static const void *const labels[4][32] = {
         {&&other, &&je, &&jl, &&jg, &&dec_chk, &&inc_chk, &&jin, &&test,
          &&or, &&and, &&test_attr, &&other, &&other, &&store, &&other, &&loadw,
@@ -142,7 +150,7 @@ static void run(engine *e) {
         {&&rtrue, &&rfalse, X4(other), X2(other), &&ret_popped, X4(other), X2(other), &&other,
          X8(other), X8(other)},
         {&&call_s, &&storew, &&storeb, X4(other), &&other, &&push, &&pull, X4(other), X2(other),
-         X8(other), &&other, &&call_n, X4(other), X2(other)}};
+         X8(other), &&other, &&call_n, X4(other), &&other, &&check_arg_count}};
     byte *const m = *e->memory;
     word *const stack = e->stack;
     struct decoded *const d = e->decoded;
@@ -163,6 +171,7 @@ static void run(engine *e) {
     word frames = *e->frame_count, a, b, c, result = 0, at;
     int taken, thrown, left = ENDLESS;
     byte size;
+    memo *watch = NULL;
     goto *ip->go;
 
     /* Two operands. */
@@ -200,7 +209,7 @@ jin:
     FETCH(b, 1);
     if (a == 0 || a > highest) goto other;
     at = (word)(tree + a * entry + link);
-    result = old ? m[at] : WORD(at);
+    result = old ? BYTE(at) : WORD(at);
     BRANCH_NEXT(result == b);
 test:
     FETCH(a, 0);
@@ -219,7 +228,7 @@ test_attr:
     FETCH(b, 1);
     if (a == 0 || a > highest || b > (old ? 31 : 47)) goto other;
     at = (word)(tree + a * entry + (b >> 3));
-    BRANCH_NEXT(m[at] & (0x80 >> (b & 7)));
+    BRANCH_NEXT(BYTE(at) & (0x80 >> (b & 7)));
 store:
     FETCH(a, 0);
     FETCH(b, 1);
@@ -233,7 +242,7 @@ loadw:
 loadb:
     FETCH(a, 0);
     FETCH(b, 1);
-    STORE_NEXT(m[(word)(a + b)]);
+    STORE_NEXT(BYTE(a + b));
 get_prop:
 get_prop_addr:
     FETCH(a, 0);
@@ -241,12 +250,12 @@ get_prop_addr:
     if (a == 0 || a > highest || b == 0) goto other;
     at = (word)(tree + a * entry + (old ? 7 : 12));
     at = WORD(at);
-    at = (word)(at + 1 + 2 * m[at]);
-    while (((size = m[at]) & mask) > b) {
+    at = (word)(at + 1 + 2 * BYTE(at));
+    while (((size = BYTE(at)) & mask) > b) {
         at++;
         if (old) at = (word)(at + (size >> 5) + 1);
         else if (!(size & 0x80)) at = (word)(at + (size >> 6) + 1);
-        else at = (word)(at + 1 + ((m[at] & 0x3f) ? m[at] & 0x3f : 64));
+        else at = (word)(at + 1 + ((BYTE(at) & 0x3f) ? BYTE(at) & 0x3f : 64));
     }
     if ((ip->op & 31) == 0x12) {
         if ((size & mask) != b) STORE_NEXT(0);
@@ -257,7 +266,7 @@ get_prop_addr:
         STORE_NEXT(WORD(at));
     }
     at++;
-    STORE_NEXT(size & (old ? 0xe0 : 0xc0) ? WORD(at) : m[at]);
+    STORE_NEXT(size & (old ? 0xe0 : 0xc0) ? WORD(at) : BYTE(at));
 add:
     FETCH(a, 0);
     FETCH(b, 1);
@@ -285,26 +294,26 @@ get_sibling:
     FETCH(a, 0);
     if (a == 0 || a > highest) goto other;
     at = (word)(tree + a * entry + link + (old ? 1 : 2));
-    result = old ? m[at] : WORD(at);
+    result = old ? BYTE(at) : WORD(at);
     STORE(result);
     BRANCH_NEXT(result);
 get_child:
     FETCH(a, 0);
     if (a == 0 || a > highest) goto other;
     at = (word)(tree + a * entry + link + (old ? 2 : 4));
-    result = old ? m[at] : WORD(at);
+    result = old ? BYTE(at) : WORD(at);
     STORE(result);
     BRANCH_NEXT(result);
 get_parent:
     FETCH(a, 0);
     if (a == 0 || a > highest) goto other;
     at = (word)(tree + a * entry + link);
-    result = old ? m[at] : WORD(at);
+    result = old ? BYTE(at) : WORD(at);
     STORE_NEXT(result);
 get_prop_len:
     FETCH(a, 0);
     if (a == 0) goto other;
-    size = m[(word)(a - 1)];
+    size = BYTE(a - 1);
     if (old) STORE_NEXT((size >> 5) + 1);
     if (!(size & 0x80)) STORE_NEXT((size >> 6) + 1);
     STORE_NEXT((size & 0x3f) ? size & 0x3f : 64);
@@ -364,6 +373,7 @@ storeb: {
     FETCH(c, 2);
     where = (word)(a + b);
     if (where < 64 || where >= dynamic) goto other;
+    NOTE(where, 1, WRITTEN);
     m[where] = (byte)c;
     NEXT();
 }
@@ -377,6 +387,10 @@ pull:
     result = *sp++;
     POKE(a, result);
     NEXT();
+check_arg_count:
+    FETCH(a, 0);
+    if (frames == 0) goto other;
+    BRANCH_NEXT(a <= (*fp & 0xff));
 
     /* Calls: the result is stored or thrown away. */
 call_s:
@@ -399,6 +413,17 @@ enter: {
     routine = (uint32_t)arguments[0] << scale;
     locals = m[routine++];
     if (locals > 15 || sp - stack < 32) goto other;
+    if (calls && calls->accounts[arguments[0]].pause) {
+        calls->accounts[arguments[0]].pause--;
+    } else if (calls) {
+        const record *known = memo_call(calls, m, arguments, n, (word)(frames + 1), left);
+        if (known) {
+            left -= (int)known->jumps;
+            if (thrown) NEXT();
+            STORE_NEXT(known->result);
+        }
+        watch = calls->depth ? calls : NULL;
+    }
     *--sp = (word)(from >> 9);
     *--sp = (word)(from & 0x1ff);
     *--sp = (word)(fp - stack - 1);
@@ -426,6 +451,10 @@ leave: {
     uint32_t to;
     /* Other kinds belong to interrupts, which run in the interpreter's own loop. */
     if (kind > 1) goto other;
+    if (watch && watch->open[watch->depth - 1].frame == frames) {
+        memo_return(watch, m, dynamic, result, left);
+        watch = watch->depth ? watch : NULL;
+    }
     sp = fp + 1;
     frames--;
     fp = stack + 1 + *sp++;
@@ -458,6 +487,8 @@ branch:
     }
 
 other:
+    if (watch) memo_abandon(watch);
+    watch = NULL;
     *e->pc = m + ip->at;
     *e->sp = top;
     *e->fp = fp;
@@ -483,21 +514,24 @@ stop:
     *e->next_opcode = ip->op;
 }
 
-/* Give a command (it ends in a newline) and return the reply, as Jericho's step does. */
-const char *zloop_step(engine *e, const char *command) {
+static const char *step(engine *e, const char *command, memo *calls) {
     char *text;
     for (int i = 0; i < 4; i++) *e->changes[i] = 0;
     e->update_special_ram();
     e->set_next_action(command);
     e->run_opcode(*e->next_opcode);
     *e->next_opcode = e->get_next_opcode();
-    run(e);
+    if (calls) memo_begin(calls);
+    run(e, calls);
     e->update_ram_diff();
     text = e->clean_observation(e->get_screen());
     strcpy(e->world, text);
     e->clear_screen();
     return e->world;
 }
+
+/* Give a command (it ends in a newline) and return the reply, as Jericho's step does. */
+const char *zloop_step(engine *e, const char *command) { return step(e, command, NULL); }
 
 /* Return to the remembered state. */
 void zloop_restore(engine *e) {
@@ -577,9 +611,10 @@ enum { CHANGED = 1, REFUSED = 2 };
  */
 int zloop_try(engine *e, const char *commands, int count, byte *outcomes, uint64_t *replies,
               uint64_t (*worlds)[2]) {
+    if (!e->decoded->memo) e->decoded->memo = calloc(1, sizeof(memo));
     for (int i = 0; i < count; i++, commands += strlen(commands) + 1) {
         uint64_t hash = 14695981039346656037u;
-        const char *reply = zloop_step(e, commands);
+        const char *reply = step(e, commands, e->decoded->memo);
         for (const char *c = reply; *c; c++) hash = (hash ^ (byte)*c) * 1099511628211u;
         if (*e->halted > 0) return i;
         replies[i] = hash;
