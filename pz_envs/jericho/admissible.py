@@ -11,11 +11,13 @@ in the same words for a sentence of the same kinds of objects. What it can miss 
 looks at the very verb typed. ``fast`` also leaves out templates that neither occur in the game's
 walkthrough nor had an effect at states sampled along it, so its list draws on the walkthrough (a
 game without one keeps every template); and two-object sentences with ``all`` or nothing held.
-Neither lists what the input rules refuse (``quit``, cheats, hints) or what asks for help. In the
-dark, where no text names a lamp, all modes also try to turn one on.
+Neither lists what the input rules refuse (``quit``, cheats, hints) or what asks for help. All
+modes also try what no template spells out: a light in the dark, spells, the digits of a keypad, and
+pushing a thing through an exit.
 
 ``quick`` (``quick.py``) searches things when they are first met in an episode, and elsewhere
-tries only what has worked with them; it knows no walkthrough.
+tries only what has worked with them; it knows no walkthrough. ``survey`` (``_survey.py``) tries
+only what worked in one search of the whole story.
 
 A searched list depends on the state and the story alone, never on what was tried before: chance is
 held still, so a list does not tell the next roll of the dice. A cached list is that of the first
@@ -32,12 +34,22 @@ import re
 import time
 import warnings
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import (
+    Callable,
+    Collection,
+    Container,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+    Set,
+)
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
 from pz_envs.errors import ConfigError, require
+from pz_envs.jericho import _beyond_grammar as beyond
 from pz_envs.jericho.cache import CommandCache
 from pz_envs.jericho.commands import RefusedVerbs, asks_for_help, refusal, refused_verbs, tidy
 from pz_envs.jericho.console import READ_CHAR
@@ -52,12 +64,12 @@ from pz_envs.jericho.grammar import (
     things,
     unseen_lights,
 )
-from pz_envs.jericho.probe import Probe
+from pz_envs.jericho.probe import Outcome, Probe
 
 Mode = Literal["fast", "exact", "quick"]
 _LOG = logging.getLogger(__name__)
 
-_VERSION = "2"
+_VERSION = "3"
 """Part of every key of the cache; it changes whenever a list may come out differently."""
 BATCH = 256
 """Commands tried between two looks at the clock."""
@@ -80,6 +92,8 @@ class _Story:
     vocabulary: Vocabulary
     refused: RefusedVerbs
     walkthrough: tuple[str, ...]
+    spell_list: str
+    """The command that prints the spells which the player knows; empty if there is none."""
 
 
 Names = tuple[str, ...]
@@ -137,7 +151,7 @@ class AdmissibleCommands:
         self._engine = f"jericho {engine} pz {_VERSION}"
         self._recognized = require("jericho.util", "pz-envs[jericho]").recognized
         self._likely: frozenset[str] | None = None
-        self._guide: tuple[AdmissibleCommands, list[Any]] | None = None
+        self._guide: tuple[AdmissibleCommands, list[tuple[Any, str]]] | None = None
         self._counts_turns = False
         self._tries = 0
 
@@ -147,10 +161,7 @@ class AdmissibleCommands:
         A game that is over, or that waits for a single key, has none. Nothing is cached when time
         runs out.
         """
-        frotz = self._frotz
-        if frotz.game_over() or frotz.victory() or frotz._emulator_halted():
-            return ()
-        if frotz.frotz_lib.get_opcode() == READ_CHAR:
+        if not self._reads_a_line():
             return ()
         deadline = time.monotonic() + self._timeout
         with self._probe.remembered():
@@ -172,12 +183,21 @@ class AdmissibleCommands:
     def names(self) -> tuple[str, ...]:
         """Return the names of the things in reach, ``all`` last, as the search uses them."""
         with self._probe.remembered():
-            in_reach = self._things(self._surroundings(), time.monotonic() + self._timeout)
+            in_reach, _ = self._things(self._surroundings(), time.monotonic() + self._timeout)
         return (*in_reach, ALL)
 
     def objects(self) -> Any:
         """Return the present world's objects (``Probe.objects``)."""
         return self._probe.objects()
+
+    def _place(self, objects: Any) -> int:
+        return int(objects[0, self._frotz.player_obj_num]) if objects.size else 0
+
+    def _reads_a_line(self) -> bool:
+        """Return whether the game goes on and waits for a command, not for a single key."""
+        frotz = self._frotz
+        over = frotz.game_over() or frotz.victory() or frotz._emulator_halted()
+        return not over and frotz.frotz_lib.get_opcode() != READ_CHAR
 
     def _surroundings(self) -> Surroundings:
         (look, refused), (inventory, _) = (self._probe.ask(text) for text in ("look", "inventory"))
@@ -211,9 +231,13 @@ class AdmissibleCommands:
         parts += [text.translate(DIGITS) for text in (surroundings.look, surroundings.inventory)]
         return "\0".join(parts)
 
-    def _things(self, surroundings: Surroundings, deadline: float) -> dict[str, bool]:
-        examine = functools.partial(self._examine, deadline=deadline)
-        return things(surroundings, self._story.vocabulary, examine)
+    def _things(
+        self, surroundings: Surroundings, deadline: float
+    ) -> tuple[dict[str, bool], dict[str, str]]:
+        """Return the things in reach: whether each is held, and its description."""
+        examine = functools.cache(functools.partial(self._examine, deadline=deadline))
+        held = things(surroundings, self._story.vocabulary, examine)
+        return held, {name: examine(name) or "" for name in held}
 
     def _examine(self, name: str, deadline: float) -> str | None:
         """Return a thing's description; None where the parser does not know the name here."""
@@ -228,39 +252,91 @@ class AdmissibleCommands:
         if self._mode == "fast":
             likely = self._likely_templates(deadline)
             templates = tuple(item for item in templates if item.text in likely)
-        effects = self._effects(templates, surroundings, deadline, frugal=self._mode == "fast")
-        commands = {effect: command for effect, (command, _) in effects.items()}
-        return tuple(sorted((self._lighting(surroundings) | commands).values(), key=plainness))
+        held, descriptions = self._things(surroundings, deadline)
+        effects = self._effects(templates, held, deadline, frugal=self._mode == "fast")
+        commands = {effect: fill_text(*best) for effect, (best, _) in effects.items()}
+        others = self._beyond(surroundings, held, descriptions, commands.values())
+        return self._listed(commands, others, deadline)
 
-    def _lighting(self, surroundings: Surroundings) -> dict[bytes, str]:
-        """Return effect → command for turning on a light that cannot be seen in the dark."""
-        commands = [
-            f"turn on {name}" for name in unseen_lights(surroundings, self._story.vocabulary)
+    def _beyond(
+        self,
+        surroundings: Surroundings,
+        held: Mapping[str, bool],
+        descriptions: Mapping[str, str],
+        working: Collection[str],
+    ) -> list[beyond.Sentence]:
+        """Return the sentences that no template spells out; ``working`` commands show the exits."""
+        return [
+            *self._lights(surroundings),
+            *beyond.spells(self._spell_books(descriptions), held),
+            *beyond.keys([surroundings.look, *descriptions.values()]),
+            *beyond.pushes(held, working),
         ]
-        if not commands:
-            return {}
-        idle, *outcomes = self._probe.attempt(["look", *commands])
-        tried = zip(reversed(commands), reversed(outcomes), strict=True)
-        return {
-            outcome.effect: command
-            for command, outcome in tried
-            if outcome.effect is not None and outcome.effect != idle.effect
-        }
+
+    def _lights(self, surroundings: Surroundings) -> list[beyond.Sentence]:
+        """Return the sentences that turn on a light that cannot be seen in the dark."""
+        names = unseen_lights(surroundings, self._story.vocabulary)
+        return [(f"turn on {HOLE}", (name,)) for name in names]
+
+    def _spell_books(self, descriptions: Mapping[str, str]) -> dict[str, str]:
+        """Return each spell in reach or in the player's memory, with the book that has it."""
+        question = self._story.spell_list
+        known = self._probe.ask(question)[0].decode("cp1252", "replace") if question else ""
+        return beyond.spell_books(descriptions, known)
+
+    def _listed(
+        self, commands: Mapping[bytes, str], sentences: Iterable[beyond.Sentence], deadline: float
+    ) -> Names:
+        """Return the list: ``commands`` by effect, and a sentence for each other effect."""
+        others = self._other_effects(commands, sentences, deadline).values()
+        return tuple(sorted([*commands.values(), *(fill_text(*x) for x in others)], key=plainness))
+
+    def _other_effects(
+        self, known: Container[bytes], sentences: Iterable[beyond.Sentence], deadline: float
+    ) -> dict[bytes, beyond.Sentence]:
+        """Return the first sentence with each effect that is not ``known``.
+
+        A sentence that does no more than its first clause and waiting is left out.
+        """
+        filled = {fill_text(*sentence): sentence for sentence in sentences}
+        tries = [each for each in filled if refusal(each, self._story.refused) is None]
+        found: dict[bytes, beyond.Sentence] = {}
+
+        @functools.cache
+        def idle(before: str) -> set[bytes | None]:
+            waits = [before, f"{before}. look"] if before else ["look"]
+            return {outcome.effect for outcome in self._probe.attempt(waits)}
+
+        for command, (effect, _, _) in self._outcomes(tries, deadline):
+            if effect and effect not in known and effect not in idle(command.rpartition(".")[0]):
+                found.setdefault(effect, filled[command])
+        return found
+
+    def _outcomes(self, commands: Sequence[str], deadline: float) -> Iterator[tuple[str, Outcome]]:
+        """Try commands in batches, and yield each with what it did."""
+        for start in range(0, len(commands), BATCH):
+            if time.monotonic() > deadline:
+                raise OutOfTime
+            batch = commands[start : start + BATCH]
+            yield from zip(batch, self._probe.attempt(batch), strict=True)
 
     def _effects(
         self,
         templates: Sequence[Template],
-        surroundings: Surroundings,
+        in_reach: Mapping[str, bool],
         deadline: float,
         *,
         frugal: bool,
-    ) -> dict[bytes, tuple[str, list[str]]]:
-        """Return effect → (plainest command, the templates that have it)."""
-        in_reach = self._things(surroundings, deadline)
+        only: Set[str] | None = None,
+    ) -> dict[bytes, tuple[beyond.Sentence, list[str]]]:
+        """Return effect → (plainest sentence, the templates that have it).
+
+        With ``only``, a sentence must have one of these names; "" stands for sentences without any.
+        """
         refusals: defaultdict[int | None, Refusals] = defaultdict(Refusals)
         self._tries = 0
-        effects: dict[bytes, tuple[str, list[str]]] = {}
-        for batch in _batches(templates, in_reach, refusals, frugal):
+        effects: dict[bytes, tuple[beyond.Sentence, list[str]]] = {}
+        for batch in _batches(templates, in_reach, refusals, frugal, only):
             if time.monotonic() > deadline:
                 raise OutOfTime
             commands = [_fill(template, names) for template, names in batch]
@@ -274,9 +350,10 @@ class AdmissibleCommands:
                     else:
                         refusals[template.signature].accept(names)
                 if effect is not None and refusal(command, self._story.refused) is None:
-                    best, sources = effects.setdefault(effect, (command, []))
+                    best, sources = effects.setdefault(effect, ((template.text, names), []))
                     sources.append(template.text)
-                    effects[effect] = (min(best, command, key=plainness), sources)
+                    if plainness(command) < plainness(fill_text(*best)):
+                        effects[effect] = ((template.text, names), sources)
         return effects
 
     def _likely_templates(self, deadline: float) -> frozenset[str]:
@@ -318,17 +395,18 @@ class AdmissibleCommands:
         walker, states = self._guide
         # Bits reversed: wherever the tries run out, the states are spread over the whole way.
         position = int(f"{index:06b}"[::-1], 2)
-        walker._frotz.set_state(states[position * len(states) // _PRIOR_STATES])
+        walker._frotz.set_state(states[position * len(states) // _PRIOR_STATES][0])
         templates = self._story.templates
         with walker._probe.remembered():
-            effects = walker._effects(templates, walker._surroundings(), deadline, frugal=True)
+            held, _ = walker._things(walker._surroundings(), deadline)
+            effects = walker._effects(templates, held, deadline, frugal=True)
         # What many templates do is the passing of time, not their own doing.
         limit = len(templates) // 4
         effective = {x for _, texts in effects.values() if len({*texts}) <= limit for x in texts}
         return str(walker._tries), *sorted(effective)
 
-    def _walk(self) -> tuple[AdmissibleCommands, list[Any]]:
-        """Play the walkthrough on a new engine and return it with every state on the way."""
+    def _walk(self) -> tuple[AdmissibleCommands, list[tuple[Any, str]]]:
+        """Play the walkthrough on a new engine and return it with each state and its command."""
         old = self._frotz
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
@@ -336,9 +414,9 @@ class AdmissibleCommands:
         frotz._bindings, frotz.act_gen = old.bindings, old.act_gen
         walker = AdmissibleCommands(frotz, story_md5=self._md5, mode="exact")
         states = []
-        for command in self._story.walkthrough:
+        for command in self._story.walkthrough or ("look",):
             if frotz.frotz_lib.get_opcode() != READ_CHAR:
-                states.append(frotz.get_state())
+                states.append((frotz.get_state(), tidy(command)))
             frotz.step(tidy(command))
             if frotz.game_over() or frotz.victory():
                 break
@@ -426,6 +504,7 @@ def _batches(
     in_reach: Mapping[str, bool],
     refusals: Mapping[int | None, Refusals],
     frugal: bool,
+    only: Set[str] | None,
 ) -> Iterator[list[Attempt]]:
     """Yield what to try, in batches; what one batch teaches is left out of the next.
 
@@ -435,6 +514,8 @@ def _batches(
     fillings = {
         many: _fillings(many, in_reach, frugal) for many in {item.many for item in templates}
     }
+    for rows in fillings.values() if only is not None else ():
+        rows[:] = [[x for x in row if only and not only.isdisjoint(x or [""])] for row in rows]
     for holes in range(3):
         waves: list[list[Template]] = [[] for _ in range(ENOUGH + 1)]
         seen: Counter[int] = Counter()
@@ -531,4 +612,5 @@ def _story(
         vocabulary=read_vocabulary(story),
         refused=refused,
         walkthrough=tuple(walkthrough.split("/")) if walkthrough else (),
+        spell_list=min(beyond.SPELL_LISTS.intersection(allowed), default=""),
     )

@@ -90,7 +90,7 @@ class Engine:
         story: str,
         md5: str,
         *,
-        commands: Literal["fast", "exact", "quick"] | None = None,
+        commands: Literal["fast", "exact", "quick", "survey"] | None = None,
         timeout_s: float = 30.0,
     ) -> None:
         rom = Path(story).read_bytes()
@@ -120,14 +120,22 @@ class Engine:
         self._known_md5 = known_md5
         self._timeout_s = timeout_s
         self._lister: Any = None
+        self._surveys = commands == "survey"
         if commands is not None and commands != "quick":
+            from pz_envs.jericho._survey import SurveyCommands
             from pz_envs.jericho.admissible import AdmissibleCommands
             from pz_envs.jericho.cache import CommandCache
 
             self._frotz.act_gen = _templates(known_md5)
-            self._lister = AdmissibleCommands(
-                self._frotz, story_md5=md5, mode=commands, cache=CommandCache(), timeout_s=timeout_s
-            )
+            options: dict[str, Any] = {
+                "story_md5": md5,
+                "cache": CommandCache(),
+                "timeout_s": timeout_s,
+            }
+            if commands == "survey":
+                self._lister = SurveyCommands(self._frotz, **options)
+            else:
+                self._lister = AdmissibleCommands(self._frotz, mode=commands, **options)
         elif commands == "quick":
             self._lister = self._quick
         self._score = 0
@@ -167,6 +175,7 @@ class Engine:
         self._followed = 0
         if "_quick" in vars(self):
             self._quick.forget()
+        self._survey()
         self._list_commands()
         return self._report(text.strip(), accepted=True)
 
@@ -260,6 +269,7 @@ class Engine:
             counter.value = value
         self._console.select_window(window)
         self._score, self._moves, self._over, self._won, self._followed = progress
+        self._survey()
         self._list_commands()
         return self._report("", accepted=True)
 
@@ -331,6 +341,11 @@ class Engine:
                 return "enter"
             self._followed += 1
         return None
+
+    def _survey(self) -> None:
+        """Have the story surveyed now, even if a key is awaited: a step has no time for it."""
+        if self._surveys and self._lister is not None:
+            interruptible(self._lister.survey)
 
     def _list_commands(self) -> None:
         if self._lister is not None:

@@ -26,6 +26,8 @@ from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, World
 
 _LOG = logging.getLogger(__name__)
 
+_SURVEY_S = 1800.0
+"""Seconds that an isolated engine may take for the survey of a story."""
 _INSTRUCTION = """\
 You are playing {title}, a text adventure. Each turn you read what happens and reply with one \
 command for the game.
@@ -63,6 +65,7 @@ class InterpreterEnv(TextEnv):
     ) -> None:
         super().__init__(**options)
         self._expert: str | None = None
+        self._loading_s = self.loading_s
         self._extra: dict[str, Any] = {"engine_restarts": 0}
         self._engine = None if isolated else engine(**arguments)
         self._worker: Worker | None = None
@@ -106,7 +109,7 @@ class InterpreterEnv(TextEnv):
         if self._worker is None:
             return getattr(self._engine, method)(*arguments)
         resumes = method not in ("start", "load")
-        limit = self._worker.timeout_s + (0 if resumes else self.loading_s)
+        limit = self._worker.timeout_s + (0 if resumes else self._loading_s)
         try:
             return self._worker.call(method, *arguments, timeout_s=limit, resumes=resumes)
         finally:
@@ -138,9 +141,10 @@ class JerichoEnv(InterpreterEnv):
         story: path of the story file; None searches the data folders.
         admissible_commands: list in info the commands that would change something; costs from
             milliseconds to seconds a step.
-        admissible_mode: ``"exact"``, ``"fast"`` or ``"quick"``. Exact lists every effect. Fast is
-            up to six times as fast and misses some, in one game 39 % of them. Quick searches only
-            what is new in the episode, so a list depends on those before it.
+        admissible_mode: ``"exact"``, ``"fast"``, ``"quick"`` or ``"survey"``. Exact lists every
+            effect. Fast is up to six times as fast and misses some, in one game 39 % of them. Quick
+            searches only what is new in the episode, so a list depends on those before it. Survey
+            is the fastest: it tries only what worked in one cached search of the whole story.
         isolated: run the engine in a child process, so a crash or hang costs one episode.
         timeout_s: seconds allowed for a step, and again for listing commands. A hung engine can be
             stopped only when isolated.
@@ -161,15 +165,15 @@ class JerichoEnv(InterpreterEnv):
         *,
         story: Path | str | None = None,
         admissible_commands: bool = False,
-        admissible_mode: Literal["fast", "exact", "quick"] = "exact",
+        admissible_mode: Literal["fast", "exact", "quick", "survey"] = "exact",
         isolated: bool = True,
         timeout_s: float = 30.0,
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
     ) -> None:
-        if admissible_mode not in ("fast", "exact", "quick"):
+        if admissible_mode not in ("fast", "exact", "quick", "survey"):
             raise ConfigError(
-                f"admissible_mode is {admissible_mode!r}; allowed: fast, exact, quick"
+                f"admissible_mode is {admissible_mode!r}; allowed: fast, exact, quick, survey"
             )
         self.game = find_game(game)
         path, md5 = find_or_fetch_story(self.game, story)
@@ -188,6 +192,8 @@ class JerichoEnv(InterpreterEnv):
             render_mode=render_mode,
         )
         self._lists_commands = admissible_commands
+        if admissible_commands and admissible_mode == "survey":
+            self._loading_s = _SURVEY_S
         self._origin: bytes | tuple[int, bool] | None = None
         self._played: list[str] = []
         self._max_score = float(self.game.max_score)

@@ -8,8 +8,9 @@ and the Infocom tables of version-3 games; their layouts are those of The Inform
 and of the ztools documentation. A table that fits none of them yields no knowledge, never a guess:
 every template then stands for itself.
 
-Names come from the room's description, the inventory and the object tree around the player; the
-game's own dictionary says which words are nouns or adjectives, so no language parser is needed.
+Names come from the room's description, the inventory and the object tree around the player, and
+from the descriptions of these things; the game's own dictionary says which words are nouns or
+adjectives, so no language parser is needed.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ import itertools
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+
+from pz_envs.jericho.commands import was_refused
 
 _ALPHABETS = ("abcdefghijklmnopqrstuvwxyz", "ABCDEFGHIJKLMNOPQRSTUVWXYZ")
 _PUNCTUATION = " ^0123456789.,!?_#'\"/\\-:()"
@@ -35,8 +38,13 @@ three to two under up us we west with you your yourself d e n ne nw s se sw u w
 _NOT_THINGS = frozenset(_STOP_WORDS.split())
 _DARK = re.compile(r"(?i)pitch[- ](?:black|dark)|too dark|darkness|(?:is|'s) (?:\w+ )?dark\b")
 _LIGHTS = ("light", "lights", "lamp", "lantern", "flashlight", "torch")
-# Lower is plainer: nouns before names of the tree before adjectives.
-_NOUN, _NAME, _ADJECTIVE = 0, 1, 2
+BOOK_ENTRY = re.compile(r"\b([a-z]+) (?:spell|chant)(?::| \()")
+"""An entry of a spell book; its name is a verb that no grammar table has in some games."""
+_WHICH = re.compile(r"(?is)\bwhich\b.{0,40}\bdo you mean\b([^?]*)")
+_MOST_PARTS = 4
+"""Things in one state that only another thing's description names."""
+# Lower is plainer: the parser's own choices, nouns, names of the tree, adjectives.
+_CHOICE, _NOUN, _NAME, _ADJECTIVE = -1, 0, 1, 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,7 +198,9 @@ def things(
     """Return the plainest name of each thing in reach, by the alphabet, and whether it is held.
 
     Names with the same ``examine`` reply are taken for one thing, so a list is a function of what
-    ``look`` and ``inventory`` print and of the object tree, never of earlier replies.
+    ``look`` and ``inventory`` print and of the object tree, never of earlier replies. A part that
+    only a thing's description names (the handle of a machine) is in reach too. Things that share a
+    noun are told apart as the parser does when it asks which one is meant.
 
     Args:
         surroundings: what the engine shows.
@@ -203,9 +213,9 @@ def things(
         reply = examine(name)
         if reply is not None:
             aliases.setdefault(reply, []).append(name)
-    held = {name.lower() for name in surroundings.carried}
-    for text in (surroundings.inventory, *surroundings.carried):
-        held.update(word for word, _ in vocabulary.words(text))
+    _add_namesakes(aliases, ranks, vocabulary, examine)
+    _add_parts(aliases, ranks, vocabulary, examine)
+    held = _held_names(surroundings, vocabulary)
     return dict(
         sorted(
             (
@@ -215,6 +225,64 @@ def things(
             for names in aliases.values()
         )
     )
+
+
+def candidate_names(surroundings: Surroundings, vocabulary: Vocabulary) -> dict[str, bool]:
+    """Return every name that the surroundings show, unexamined, and whether it is held."""
+    held = _held_names(surroundings, vocabulary)
+    return {name: name in held for name in _rank_names(surroundings, vocabulary)}
+
+
+def _held_names(surroundings: Surroundings, vocabulary: Vocabulary) -> set[str]:
+    held = {name.lower() for name in surroundings.carried}
+    for text in (surroundings.inventory, *surroundings.carried):
+        held.update(word for word, _ in vocabulary.words(text))
+    return held
+
+
+def _add_namesakes(
+    aliases: dict[str, list[str]],
+    ranks: dict[str, int],
+    vocabulary: Vocabulary,
+    examine: Callable[[str], str | None],
+) -> None:
+    """Add the choices of each question like "Which do you mean, the iron door or the oak door?"."""
+    for question in list(aliases):
+        asked = _WHICH.search(question)
+        replies = set()
+        for choice in re.split(r",|\bor\b", asked[1]) if asked else ():
+            words = [word for word, _ in vocabulary.words(choice)]
+            name = " ".join(words[-2:])
+            reply = examine(name) if len(words) > 1 else None
+            if reply is None or was_refused(reply) or _WHICH.search(reply):
+                continue
+            # Two choices are two things, even if they look the same.
+            if reply in replies:
+                if name in aliases[reply]:
+                    aliases[reply].remove(name)
+                aliases[f"{reply} {name}"] = [name]
+            else:
+                aliases.setdefault(reply, []).append(name)
+            replies.add(reply)
+            ranks[name] = _CHOICE  # a single word may mean another of the choices
+
+
+def _add_parts(
+    aliases: dict[str, list[str]],
+    ranks: dict[str, int],
+    vocabulary: Vocabulary,
+    examine: Callable[[str], str | None],
+) -> None:
+    """Add the things that only the descriptions of the others name."""
+    limit = len(aliases) + _MOST_PARTS
+    told = " ".join(text for text in aliases if not BOOK_ENTRY.search(text))
+    for word, rank in vocabulary.words(told):
+        if word in ranks or rank != _NOUN or len(aliases) >= limit:
+            continue
+        ranks[word] = rank
+        reply = examine(word)
+        if reply is not None and reply not in aliases and not was_refused(reply):
+            aliases[reply] = [word]
 
 
 def unseen_lights(surroundings: Surroundings, vocabulary: Vocabulary) -> list[str]:

@@ -8,13 +8,13 @@ import json
 import math
 import random
 import re
-import string
 import time
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from pz_envs.jericho import _beyond_grammar as beyond
 from pz_envs.jericho.admissible import (
     BATCH,
     DIGITS,
@@ -39,10 +39,6 @@ _COMMON = re.compile(
 """Templates that it tries without having seen them work, on what is not held."""
 _REPEATED = ("dig", "hit", "kill", "attack", "stab")
 """Verbs that it gives several times in a row, since the first time may show nothing."""
-_SPELL = re.compile(r"\b([a-z]+) (?:spell|chant)(?::| \()")
-"""An entry of a spell book; its name is a verb that no grammar table has in some games."""
-_KEYPAD = re.compile(r"(?i)\b(?:key ?pad|numbered|buttons|digits)\b")
-"""Words for a thing whose parts are numbers, which no dictionary has as nouns."""
 _AGAIN = 24
 """It tries every template with a place, a thing or a pair at one in so many meetings."""
 _FAMILIAR = 10
@@ -87,9 +83,6 @@ class QuickCommands(AdmissibleCommands):
         for key, commands in self._found.lists.items() if refused else ():
             self._found.lists[key] = [command for command in commands if command not in refused]
 
-    def _place(self, objects: Any) -> int:
-        return int(objects[0, self._frotz.player_obj_num]) if objects.size else 0
-
     def _key(self, surroundings: Surroundings) -> str:
         # All dark places look the same, and so does a box that is open.
         here, carried = self._probe.around(self._frotz.player_obj_num)
@@ -121,9 +114,7 @@ class QuickCommands(AdmissibleCommands):
                 texts = self._by_holes[len(names)]
             tries += [(text, names) for text in texts]
         tries += self._new_spells(replies, looks)
-        if _KEYPAD.search(" ".join([surroundings.look, *replies.values()])):
-            for text in (f"press {HOLE}", f"press button {HOLE}"):
-                tries += [(text, (digit,)) for digit in string.digits]
+        tries += beyond.keys([surroundings.look, *replies.values()])
         tries += itertools.islice(self._new_pairs(held, looks, deadline), _MOST_PAIRS)
         for names in itertools.permutations(held, 2):
             tries += [(text, names) for text in found.working(names)]
@@ -135,7 +126,8 @@ class QuickCommands(AdmissibleCommands):
         for _, text, names in effects.values():
             found.worked(text, names)
         commands = {effect: command for effect, (command, _, _) in effects.items()}
-        return tuple(sorted((self._lighting(surroundings) | commands).values(), key=plainness))
+        sentences = [*self._lights(surroundings), *beyond.pushes(held, commands.values())]
+        return self._listed(commands, sentences, deadline)
 
     def _examine_all(
         self, surroundings: Surroundings, place: int, deadline: float
@@ -146,13 +138,15 @@ class QuickCommands(AdmissibleCommands):
         """
         vocabulary, parts = self._story.vocabulary, self._found.parts.setdefault(str(place), [])
 
-        @functools.cache
+        ask = functools.cache(functools.partial(self._examine, deadline=deadline))
+
         def examine(name: str) -> str | None:
-            reply = self._examine(name, deadline)
+            reply = ask(name)
             return None if reply is None or was_refused(reply) else reply
 
         look = " ".join([surroundings.look, *parts])
-        held = things(replace(surroundings, look=look), vocabulary, examine)
+        held = things(replace(surroundings, look=look), vocabulary, ask)
+        held = {name: held[name] for name in held if examine(name) is not None}
         replies = {name: examine(name) or "" for name in held}
         if self._found.count(f"parts at {place}") % _AGAIN == 4:
             told = {examine(word): word for word, _ in vocabulary.words(" ".join(replies.values()))}
@@ -189,14 +183,13 @@ class QuickCommands(AdmissibleCommands):
         self, replies: Mapping[str, str], looks: Mapping[str, str]
     ) -> Iterator[tuple[str, Names]]:
         """Yield sentences that cast the spells of books and scrolls, like ``_new_pairs``."""
-        books = {spell: book for book in replies for spell in _SPELL.findall(replies[book])}
+        books = self._spell_books(replies)
         for spell, other in itertools.permutations(books, 2):
             if books[spell] != books[other]:  # one spell may copy another into the book
                 yield f"{spell} {HOLE}", (other,)
         for (spell, book), target in itertools.product(books.items(), replies):
             if target not in books and self._found.is_due(f"{spell} of {book} on {looks[target]}"):
-                yield f"{spell} {HOLE}", (target,)
-                yield f"learn {spell}. {spell} {HOLE}", (target,)  # casting it forgets it
+                yield from beyond.castings(spell, target)
 
     def _new_pairs(
         self, held: Mapping[str, bool], looks: Mapping[str, str], deadline: float
