@@ -83,8 +83,7 @@ def held_out_curve(
 ) -> HeldOutCurve | None:
     """Return one row's evaluations in one game by environment steps; None without any.
 
-    It begins where every seed has been evaluated. Seeds that are still training are left out
-    unless none has finished.
+    It begins where every seed has been evaluated. Seeds that are still training are left out.
 
     Args:
         label: the row's label.
@@ -92,7 +91,7 @@ def held_out_curve(
         cells: the row's cells in the game, one a seed.
         training: cell id -> the steps of its training.
     """
-    cells = [cell for cell in cells if cell.episodes] or cells
+    cells = [cell for cell in cells if cell.episodes]
     seeds = [seed for cell in cells if (seed := _held_out(cell, training.get(cell.id, ())))]
     if not seeds:
         return None
@@ -115,7 +114,7 @@ def _held_out(cell: CellResult, steps: Training) -> dict[float, float]:
         for line in counted
         if (value := line.get(_HELD_OUT_POINTS)) is not None and math.isfinite(value)
     }
-    if counted and cell.episodes:
+    if counted:
         final = [episode.score if episode.status == "ok" else 0.0 for episode in cell.episodes]
         points[counted[-1]["env_steps"]] = float(np.mean(final))
     return points

@@ -54,7 +54,7 @@ def points_notes(board: Leaderboard) -> Iterator[str]:
         if row.too_few:
             lacks.setdefault(row.too_few, []).append(row.label)
     for lack, labels in lacks.items():
-        yield f"In parentheses and without a rank ({lack}): {'; '.join(labels)}."
+        yield f"Without a rank ({lack}): {'; '.join(labels)}."
 
 
 def comparison_findings(board: Leaderboard) -> list[str]:

@@ -50,13 +50,15 @@ def mark_too_few(rows: Sequence[Row]) -> list[Row]:
     most_games = max((counts[label][0] for label in counts.keys() - lucky), default=0)
 
     def lack(label: str) -> str:
+        if label not in counts:
+            return "no game finished with all seeds"
         games = counts[label][0]
         lacks = ["one seed"] if label in lucky else []
         if 2 * games <= most_games:
             lacks.append(f"{games} of {most_games} games")
         return ", ".join(lacks)
 
-    return [replace(row, too_few=lack(row.label)) if row.label in counts else row for row in rows]
+    return [replace(row, too_few=lack(row.label)) if row.competes else row for row in rows]
 
 
 def compare_rows(

@@ -189,7 +189,9 @@ def _legend(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[str]
         yield f"{ABSENT}: not in the matrix."
     if any(absent) or any(score.status == "not_run" for score in shown):
         yield f"{NOT_RUN}: in the matrix, and not measured."
-    if any(score.status == "unranked" and score.value is not None for score in shown):
+    in_parentheses = [score for score in shown if score.status == "unranked"]
+    in_parentheses += [score for row in board.rows if row.too_few for score in row.scores]
+    if any(score.value is not None for score in in_parentheses):
         yield "In parentheses: not ranked; the reason is below."
 
 
