@@ -14,8 +14,8 @@ ScoreRequest = tuple[Ids, Sequence[Ids]]
 def score_batch(model: LanguageModel, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
     """Return ``model.score(prefix, candidates)`` for each request, in order.
 
-    A model with a method ``score_batch`` (vLLM, a model in another process) gets all requests in
-    one call. Any other model is asked once for each.
+    A model with a method ``score_batch`` gets all requests in one call. Any other model is asked
+    once for each.
     """
     if requests and hasattr(model, "score_batch"):
         return list(model.score_batch(requests))

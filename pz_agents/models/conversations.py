@@ -9,6 +9,7 @@ to the rounding of matrix products of another size.
 
 from __future__ import annotations
 
+import math
 from collections import Counter, OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -25,7 +26,7 @@ from pz_agents.types import Ids
 MOST_BYTES = 2**31
 """Memory for conversations that may go on; the one that was used longest ago goes first."""
 
-_RECENT = 16
+RECENT = 32
 """How many of the latest prefixes ``find_closest`` compares."""
 
 
@@ -72,10 +73,12 @@ class Conversations(Generic[_Prefix]):
 
     Args:
         most_bytes: of all prefixes together.
+        most_prefixes: how many are kept; None: as many as fit.
     """
 
-    def __init__(self, most_bytes: int = MOST_BYTES) -> None:
+    def __init__(self, most_bytes: int = MOST_BYTES, most_prefixes: int | None = None) -> None:
         self._most = most_bytes
+        self._most_prefixes = math.inf if most_prefixes is None else most_prefixes
         self._size = 0
         self._version = -1
         self._prefixes: OrderedDict[bytes, _Prefix] = OrderedDict()
@@ -100,7 +103,7 @@ class Conversations(Generic[_Prefix]):
     def find_closest(self, ids: Ids) -> tuple[_Prefix | None, int]:
         """Return the recent prefix that shares most tokens with ``ids[:-1]``, and how many."""
         closest, most = None, 0
-        for prefix in islice(reversed(self._prefixes.values()), _RECENT):
+        for prefix in islice(reversed(self._prefixes.values()), RECENT):
             if (shared := shared_length(prefix.ids, ids[:-1])) > most:
                 closest, most = prefix, shared
         return closest, most
@@ -111,7 +114,7 @@ class Conversations(Generic[_Prefix]):
         self._prefixes[prefix.ids.tobytes()] = prefix
         self._size += prefix.size
         self._lengths[len(prefix.ids)] += 1
-        while self._size > self._most:
+        while self._size > self._most or len(self._prefixes) > self._most_prefixes:
             self.forget(next(iter(self._prefixes.values())))
 
     def forget(self, prefix: _Prefix) -> None:

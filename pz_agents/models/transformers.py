@@ -35,6 +35,7 @@ from pz_agents.models._sampling import STOP_MARGIN, SeededChoice, StopRule
 from pz_agents.models._sampling import gumbel_noise as gumbel_noise
 from pz_agents.models._sampling import mask_top_k as mask_top_k
 from pz_agents.models._sampling import mask_top_p as mask_top_p
+from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models._weights import TAKES, read_network
 from pz_agents.models.adapters import check_state, has_adapter, merged_state, untie_differing
 from pz_agents.models.architecture import (
@@ -164,12 +165,17 @@ class TransformersModel(ChatModel):
 
     def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
         """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``, computed once."""
-        check_candidates(self, prefix_ids, candidates)
-        self._check_ids(np.concatenate([prefix_ids, *candidates]))
-        if candidates and (sampler := self._cpu_sampler()):
-            return sampler.score(prefix_ids, candidates)
+        return self.score_batch([(prefix_ids, candidates)])[0]
+
+    def score_batch(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
+        """Return ``score`` of each prefix and its candidates; the CPU sampler reads all at once."""
+        for prefix_ids, candidates in requests:
+            check_candidates(self, prefix_ids, candidates)
+            self._check_ids(np.concatenate([prefix_ids, *candidates]))
+        if any(candidates for _, candidates in requests) and (sampler := self._cpu_sampler()):
+            return sampler.score(requests)
         with self._products():
-            return score_candidates(self.network, prefix_ids, candidates)
+            return [score_candidates(self.network, *request) for request in requests]
 
     def load_weights(self, source: Path) -> int:
         """Load a folder's weights in place; see ``LanguageModel``.

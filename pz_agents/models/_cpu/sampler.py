@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -12,12 +13,16 @@ from pz_agents.models._choices import allowed_next
 from pz_agents.models._cpu import kernels
 from pz_agents.models._cpu.kernels import Singles
 from pz_agents.models._cpu.network import EMPTY, Network, Text
-from pz_agents.models.conversations import Conversations, shared_length
+from pz_agents.models._scoring import ScoreRequest
+from pz_agents.models.conversations import RECENT, Conversations, shared_length
 from pz_agents.models.protocol import GenerateRequest
 from pz_agents.types import Ids, LogProbs
 
-SCORED_BYTES = 2**29
+SCORED_BYTES = 2**31
 """Memory for the prefixes of ``score``; a later prefix often begins like one of them."""
+
+_SCORED_TOGETHER = 8
+"""Most prefixes whose candidates are read in the same passes; each candidate takes a page."""
 
 _MOST_LOGITS = 2**22
 """Most logits that ``score`` holds at once."""
@@ -47,7 +52,7 @@ class Sampler:
         self._stamp = _stamp_weights(network, version)
         self._network = Network(network)
         self._conversations: Conversations[Text] = Conversations()
-        self._scored: Conversations[Text] = Conversations(SCORED_BYTES)
+        self._scored: Conversations[Text] = Conversations(SCORED_BYTES, RECENT)
 
     def is_current(self, network: Any, version: int) -> bool:
         """Return whether the network still has the weights that the sampler was made with."""
@@ -71,19 +76,35 @@ class Sampler:
             self._generate_batch(batch, has_ended)
         return replies
 
-    def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
-        """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``."""
-        prefix_ids = np.asarray(prefix_ids, np.int32)
-        closest, shared = self._scored.find_closest(prefix_ids)
-        start = closest.cut(shared) if closest else EMPTY
-        (prefix,), last = self._network.read([start], [prefix_ids[shared:]])
-        if closest and 2 * shared > len(closest.ids):
-            self._scored.forget(closest)
-        self._scored.keep(prefix)
-        targets = [np.asarray(candidate, np.int32) for candidate in candidates]
-        # Rows of `states`: the prefix's last token, then each token that is read.
-        states, sources = [last], [[0] if len(ids) else [] for ids in targets]
-        texts, count = [prefix] * len(targets), 1
+    def score(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
+        """Return log-probs [N_k] of each candidate's tokens, for each prefix and its candidates."""
+        scores: list[list[LogProbs]] = []
+        for start in range(0, len(requests), _SCORED_TOGETHER):
+            scores += self._score_together(requests[start : start + _SCORED_TOGETHER])
+        return scores
+
+    def _read_prefixes(self, prompts: Sequence[Ids]) -> tuple[list[Text], Singles]:
+        """Return the texts of ``prompts`` and their last states; read only what was not kept."""
+        kept = [self._scored.find_closest(ids) for ids in prompts]
+        texts = [closest.cut(shared) if closest else EMPTY for closest, shared in kept]
+        last = self._read_states(
+            texts, [ids[shared:] for ids, (_, shared) in zip(prompts, kept, strict=True)]
+        )
+        for closest, shared in kept:
+            if closest and 2 * shared > len(closest.ids):
+                self._scored.forget(closest)
+        for text in texts:
+            self._scored.keep(text)
+        return texts, np.array([last[row] for row in range(len(texts))])
+
+    def _score_together(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
+        prefixes, last = self._read_prefixes([np.asarray(ids, np.int32) for ids, _ in requests])
+        owners = [row for row, (_, candidates) in enumerate(requests) for _ in candidates]
+        targets = [np.asarray(ids, np.int32) for _, candidates in requests for ids in candidates]
+        # Rows of `states`: each prefix's last token, then each token that is read.
+        states, count = [last], len(last)
+        sources = [[row] if len(ids) else [] for row, ids in zip(owners, targets, strict=True)]
+        texts = [prefixes[row] for row in owners]
         for groups, additions in _plan_reading(texts, [ids[:-1] for ids in targets]):
             longer, new = self._network.read(
                 [texts[rows[0]] for rows in groups], additions, every=True
@@ -94,7 +115,8 @@ class Sampler:
                     texts[row] = text
                     sources[row] += range(count, count + len(ids))
                 count += len(ids)
-        return self._pick_log_probs(np.concatenate(states), sources, targets)
+        scores = iter(self._pick_log_probs(np.concatenate(states), sources, targets))
+        return [list(islice(scores, len(candidates))) for _, candidates in requests]
 
     def _pick_log_probs(
         self, states: Singles, sources: Sequence[Sequence[int]], targets: Sequence[Ids]
@@ -135,14 +157,19 @@ class Sampler:
         closest, shared = self._conversations.find_closest(ids)
         return closest.cut(shared) if closest else EMPTY
 
-    def _read(self, texts: list[Text], additions: Sequence[Ids]) -> dict[int, Singles]:
-        """Extend ``texts`` in place; return the next token's logits of each row that has grown."""
+    def _read_states(self, texts: list[Text], additions: Sequence[Ids]) -> dict[int, Singles]:
+        """Extend ``texts`` in place; return the last hidden state of each row that has grown."""
         last: dict[int, Singles] = {}
         for groups, parts in _plan_reading(texts, additions):
             longer, states = self._network.read([texts[rows[0]] for rows in groups], parts)
             for rows, text, state in zip(groups, longer, states, strict=True):
                 for row in rows:
                     texts[row], last[row] = text, state
+        return last
+
+    def _read(self, texts: list[Text], additions: Sequence[Ids]) -> dict[int, Singles]:
+        """Extend ``texts`` in place; return the next token's logits of each row that has grown."""
+        last = self._read_states(texts, additions)
         distinct = {id(state): state for state in last.values()}
         logits = dict(
             zip(distinct, self._network.logits(np.array([*distinct.values()])), strict=True)
