@@ -22,7 +22,7 @@ from typing import Annotated, Any
 
 import typer
 
-from pz_agents.pretraining.cli import pretrain
+from pz_agents.pretraining.cli import pretrain, teach_prior
 
 app = typer.Typer(
     help="Language-model agents for text environments.",
@@ -572,6 +572,14 @@ app.command(
     )
 )(pretrain)
 
+app.command(
+    **_help(
+        "Teach a prior for PriorZero on other games.",
+        "teach-prior --recipe mini-prior --out models/my-prior",
+        "teach-prior --recipe smollm2-prior --set epochs=0.5 --out models/my-adapter",
+    )
+)(teach_prior)
+
 data_app = typer.Typer(no_args_is_help=True)
 app.add_typer(
     data_app,
@@ -721,6 +729,8 @@ def models(context: typer.Context) -> None:
         "tiny": "a model of under 1 M parameters that comes with pz-agents; for trying things",
         "mini": "a model of 1 M parameters that comes with pz-agents; it learns by RL on a CPU",
         "smollm2": "a chat model of 135 M parameters: `pz-agents models get smollm2` fetches it",
+        "mini-prior": "a prior for priorzero of 1 M parameters that comes with pz-agents",
+        "smollm2-prior": "smollm2 with an adapter that makes it such a prior; it needs smollm2",
         "FILE.gguf": "a model in one file, converted once",
         "ORG/NAME": "a model of the Hugging Face hub: `hf download ORG/NAME` fetches it",
         "PATH": "a folder written by transformers' save_pretrained, or by `pz-agents train`",

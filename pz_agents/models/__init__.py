@@ -1,9 +1,9 @@
 """Language models behind one protocol: from a short text to a model, and what its weights are.
 
-A spec is ``tiny``, ``mini``, ``smollm2``, a ``save_pretrained`` folder, a training run's folder, a
-``.gguf`` file, ``ORGANISATION/NAME`` on the Hugging Face hub, ``openai:MODEL@URL``, ``vllm:`` or
-``supervised:`` before one of these, or ``scripted:REPLY|REPLY``. Arguments of the chat template
-follow a question mark: ``Qwen/Qwen3-8B?enable_thinking=false``.
+A spec is ``tiny``, ``mini``, ``smollm2``, ``mini-prior``, ``smollm2-prior``, a ``save_pretrained``
+folder, a training run's folder, a ``.gguf`` file, ``ORGANISATION/NAME`` on the Hugging Face hub,
+``openai:MODEL@URL``, ``vllm:`` or ``supervised:`` before one of these, or ``scripted:REPLY|REPLY``.
+Arguments of the chat template follow a question mark: ``Qwen/Qwen3-8B?enable_thinking=false``.
 Importing this package imports neither torch nor transformers; loading a model does.
 """
 
@@ -24,6 +24,7 @@ from pz_agents.models._folders import (
     holds_model,
     is_adapter,
     is_run,
+    merges_on_load,
     read_config,
 )
 from pz_agents.models._specs import KINDS as KINDS
@@ -75,6 +76,8 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
 
     folder, arguments = model_folder(spec), split_arguments(spec)[1]
     name = name_model(spec, folder)
+    if merges_on_load(folder):  # the CPU sampler takes no adapter
+        folder = merge_adapter(folder.resolve(), cache_dir() / "models")
     return TransformersModel(folder, device=device, name=name, template_arguments=arguments)
 
 
@@ -203,7 +206,7 @@ def starting_model(spec: str) -> str:
     if not is_adapter(folder):
         return spec
     is_ours = not is_hub_id(name) and os.access(folder.resolve().parent, os.W_OK)
-    parent = None if is_ours else cache_dir() / "models"
+    parent = None if is_ours and not merges_on_load(folder) else cache_dir() / "models"
     return f"{merge_adapter(folder.resolve(), parent)}{spec.removeprefix(name)}"
 
 

@@ -10,12 +10,16 @@ from pathlib import Path, PurePath
 from typing import Any
 
 from pz_agents.errors import WrongModelError
+from pz_envs._formats import FORMAT_KEY, check_format
 
 ADAPTER_CONFIG = "adapter_config.json"
 """The file that tells an adapter's folder from a whole model's."""
 
 FORMAT_FILE = "pz_format.json"
 """Holds the format version of a converted model in pz's cache; it is no part of the model."""
+
+MERGE_FILE = "pz_merge.json"
+"""Marks an adapter that is merged into its base when it is loaded; holds a format version."""
 
 _VOCABULARIES = ("tokenizer.json", "vocab.*", "*.model", "*.tiktoken", "tekken.json")
 _POLICIES = ("policy", "policy/language")  # the second is PriorZero's language model
@@ -36,6 +40,18 @@ def read_config(path: Path) -> dict[str, Any]:
 def is_adapter(folder: Path) -> bool:
     """Return whether ``folder`` holds an adapter of peft."""
     return (folder / ADAPTER_CONFIG).is_file()
+
+
+def merges_on_load(folder: Path) -> bool:
+    """Return whether ``folder`` holds an adapter that is loaded as merged weights.
+
+    Raises:
+        DataError: a later release wrote it.
+    """
+    if not (is_adapter(folder) and (folder / MERGE_FILE).is_file()):
+        return False
+    check_format(read_config(folder / MERGE_FILE).get(FORMAT_KEY), folder)
+    return True
 
 
 def holds_model(folder: Path) -> bool:

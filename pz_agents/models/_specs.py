@@ -62,12 +62,16 @@ KINDS: Mapping[str, Kind] = {
 
 
 _ALLOWED = (
-    "Allowed: `tiny`, `mini`, `smollm2`, a folder that save_pretrained wrote, a run's folder, "
-    "a .gguf file, `Organisation/Name` of the Hugging Face hub, "
+    "Allowed: `tiny`, `mini`, `smollm2`, `mini-prior`, `smollm2-prior`, a folder that "
+    "save_pretrained wrote, a run's folder, a .gguf file, "
+    "`Organisation/Name` of the Hugging Face hub, "
     f"{', '.join(f'`{kind.form}`' for kind in KINDS.values())}"
 )
 
-NAMED = ("tiny", "mini", "smollm2")
+TAUGHT_PRIORS = ("mini-prior", "smollm2-prior")
+"""The priors that come with pz; ``pz-agents teach-prior`` made them."""
+
+NAMED = ("tiny", "mini", "smollm2", *TAUGHT_PRIORS)
 """Models that go by a name of their own."""
 
 
@@ -127,8 +131,8 @@ def model_folder(spec: str, *, weights: bool = True) -> Path:
     spec = split_arguments(spec)[0]
     if spec == "tiny":
         return tiny_folder()
-    if spec == "mini":
-        return Path(__file__).with_name("mini_model")
+    if spec == "mini" or spec in TAUGHT_PRIORS:
+        return Path(__file__).with_name(f"{spec.replace('-', '_')}_model")
     if spec == "smollm2" or spec.endswith(".gguf"):
         from pz_agents.models import gguf
 

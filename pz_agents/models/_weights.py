@@ -19,6 +19,7 @@ from transformers import AutoConfig, AutoModelForCausalLM
 from pz_agents.errors import ModelError
 from pz_agents.models._folders import ADAPTER_CONFIG, is_adapter, read_config
 from pz_agents.models._loading import base_folder
+from pz_agents.models._specs import NAMED
 from pz_agents.models.architecture import FAILURES, vocabulary_of
 from pz_agents.models.chat import without_progress_bars
 from pz_envs.errors import require
@@ -45,7 +46,9 @@ def read_network(folder: Path, dtype: torch.dtype | None = None) -> Any:
         return _read_with_transformers(folder, dtype)
     require("peft", "pz-agents[train]")
     base = base_folder(folder)
-    if is_plain_lora(folder):
+    # transformers would look for a base such as `smollm2` on the hub.
+    is_named = read_config(folder / ADAPTER_CONFIG)["base_model_name_or_path"] in NAMED
+    if is_plain_lora(folder) and not is_named:
         return _read_with_transformers(folder, dtype)
     return _add_with_peft(read_network(base, dtype), folder)
 

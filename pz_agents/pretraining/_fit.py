@@ -18,11 +18,11 @@ from numpy.typing import NDArray
 from tokenizers import Tokenizer
 from transformers import AttentionInterface, LlamaConfig, LlamaForCausalLM
 
+from pz_agents.models._cpu import uses_bfloat16
 from pz_agents.models.chat import without_progress_bars
 from pz_agents.pretraining._chats import Chat
 from pz_agents.pretraining._recipe import Recipe
 from pz_agents.pretraining._tokenizer import END, PAD, ROLES, save_tokenizer, train_tokenizer
-from pz_agents.worldmodel.network import product_dtype
 from pz_envs.seeding import generator
 
 _WARMUP_UPDATES = 20
@@ -118,9 +118,7 @@ def _train(
     network: Any, batches: Sequence[Sequence[_Row]], recipe: Recipe, say: Callable[[str], None]
 ) -> None:
     optimizers = list(_optimizers(network, recipe.learning_rate))
-    in_bfloat16 = recipe.precision == "bfloat16" or (
-        recipe.precision == "auto" and product_dtype() is torch.bfloat16
-    )
+    in_bfloat16 = uses_bfloat16(recipe.precision)
     losses: list[float] = []
     started = time.process_time()
     for update, batch in enumerate(batches):

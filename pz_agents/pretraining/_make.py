@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
+from pz_agents.config import Settings
 from pz_agents.data.mixture import read_chat
 from pz_agents.data.settings import DataSource
 from pz_agents.data.table import select_rows
@@ -27,8 +29,7 @@ def make_model(recipe: Recipe, folder: Path, say: Callable[[str], None]) -> None
     """
     if not recipe.demonstrations and not recipe.data:
         raise ConfigError("nothing to learn from. Give --env ID, --data FILE or --recipe FILE")
-    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
-        raise ConfigError(f"{folder} is there already. Give a new folder as --out")
+    check_unused(folder)
     from_files = [chat for path in recipe.data for chat in _read_chats(path)]
     chats: list[Chat] = []
     for index, source in enumerate(recipe.demonstrations):
@@ -36,12 +37,25 @@ def make_model(recipe: Recipe, folder: Path, say: Callable[[str], None]) -> None
         random = generator(recipe.seed, "advice", index)
         chats += play_chats(source, recipe.advice, random) * source.repeats
 
+    with new_model_folder(folder, recipe) as unfinished:
+        fit_model([*chats, *from_files], recipe, unfinished, say)
+
+
+def check_unused(folder: Path) -> None:
+    """Raise a ``ConfigError`` unless ``folder`` is new or empty."""
+    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
+        raise ConfigError(f"{folder} is there already. Give a new folder as --out")
+
+
+@contextmanager
+def new_model_folder(folder: Path, recipe: Settings) -> Iterator[Path]:
+    """Yield a path to save a model at. It then gets the recipe and is moved to ``folder``."""
     folder.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=folder.parent, prefix=f".{folder.name}.") as scratch:
-        made = Path(scratch, "model")
-        fit_model([*chats, *from_files], recipe, made, say)
-        write_atomic(made / "recipe.json", recipe.model_dump_json(indent=1) + "\n")
-        made.replace(folder)
+        unfinished = Path(scratch, "model")
+        yield unfinished
+        write_atomic(unfinished / "recipe.json", recipe.model_dump_json(indent=1) + "\n")
+        unfinished.replace(folder)
 
 
 def _read_chats(path: str) -> list[Chat]:

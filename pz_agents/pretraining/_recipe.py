@@ -61,7 +61,7 @@ class Recipe(Settings):
     observation_weight: float = pydantic.Field(default=0.1, ge=0)
     """Weight in the loss of an observation's token; a reply's token has 1."""
     precision: Literal["auto", "float32", "bfloat16"] = "auto"
-    """Type of matrix products. `auto` takes bfloat16 where the CPU has instructions for it."""
+    """Type of matrix products. bfloat16 is used only where the CPU has instructions for it."""
 
     def with_sources(self, env_ids: Sequence[str], files: Sequence[str]) -> Self:
         """Return the recipe with further environments and files to learn from."""

@@ -1,7 +1,8 @@
-"""The command ``pz-agents pretrain``. Importing it loads no torch."""
+"""The commands ``pz-agents pretrain`` and ``teach-prior``. Importing this loads no torch."""
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -43,3 +44,50 @@ def pretrain(
     chosen = parse_settings(Recipe, values, recipe or "--set")
     make_model(chosen.with_sources(env or (), data or ()), out, print)
     print(f"the model is in {out}; use it with --model {out}")
+
+
+def teach_prior(
+    out: Annotated[Path, typer.Option(help="New folder for the prior.")],
+    recipe: Annotated[
+        str,
+        typer.Option(
+            metavar="NAME", help="`mini-prior`, `smollm2-prior`, or a YAML, TOML or JSON file."
+        ),
+    ] = "mini-prior",
+    lessons: Annotated[
+        Path | None,
+        typer.Option(help="Folder that keeps the played games. Default: in pz's cache."),
+    ] = None,
+    assignments: Annotated[
+        list[str] | None,
+        typer.Option("--set", metavar="KEY=VALUE", help="Change a setting, e.g. epochs=2."),
+    ] = None,
+) -> None:
+    """Teach a model to rank the commands of text adventures, as a prior for PriorZero.
+
+    It learns from Jericho's walkthroughs and from what `explore` finds, on the CPU. It needs the
+    story files: pz-envs data get jericho.
+    """
+    from pz_agents._command_settings import parse_assignments
+    from pz_agents._settings_file import read_settings_file
+    from pz_agents.config import parse_settings
+    from pz_agents.pretraining._prior.recipe import RECIPES, PriorRecipe
+    from pz_envs.datasets import cache_dir
+    from pz_envs.errors import ConfigError, did_you_mean
+
+    if recipe not in RECIPES and not Path(recipe).is_file():
+        raise ConfigError(
+            f"No recipe `{recipe}`.{did_you_mean(recipe, RECIPES)} Allowed: "
+            f"{', '.join(RECIPES)}, or a file of settings"
+        )
+    values = dict(RECIPES[recipe]) if recipe in RECIPES else read_settings_file(Path(recipe))
+    chosen = parse_settings(PriorRecipe, parse_assignments(assignments or (), values), recipe)
+
+    from pz_agents.pretraining._prior.make import make_taught_prior
+
+    say = partial(print, flush=True)
+    make_taught_prior(chosen, out, lessons or cache_dir() / "prior-lessons", say)
+    print(
+        f"the prior is in {out}; use it with --model {out} --set language.kind=transcript "
+        "--set language.reduction=sum --set language.history=2"
+    )

@@ -14,15 +14,13 @@ which reads other prompts, is in ``trials.py``.
 from __future__ import annotations
 
 import contextlib
-import itertools
+import hashlib
 import logging
-import math
-import re
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, Self, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -33,15 +31,22 @@ from pz_agents._legacy.run_settings import merge_reasoning_into_kind
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError
 from pz_agents.models._scoring import score_batch
+from pz_agents.models._specs import TAUGHT_PRIORS
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
     LanguageModel,
-    Message,
     begin_reply,
     close_reply,
     encode_after,
 )
+from pz_agents.priorzero._prompts import LABEL as LABEL
+from pz_agents.priorzero._prompts import REASONING as REASONING
+from pz_agents.priorzero._prompts import fit_transcript, recent_turns, transcript_lines
+from pz_agents.priorzero._prompts import messages_of as messages_of
+from pz_agents.priorzero._prompts import prompt_ids as prompt_ids
+from pz_agents.priorzero._prompts import shorten as shorten
+from pz_agents.priorzero._ranked_lists import read_ranking as read_ranking
 from pz_agents.search.planner import entropy, softmax
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids, LogProbs
@@ -49,44 +54,10 @@ from pz_agents.unizero.root_prior import ActionScores, PriorInput
 from pz_envs.catalog import load_object
 from pz_envs.seeding import derive_seed
 
-LABEL = "Action:"
-"""Stands before a scored command; it belongs to the prefix and is never scored."""
-
-REASONING = "Reasoning:"
-"""Stands before the thoughts."""
-
-
-_FLOOR = 1e-9
-"""The share of a command that a ranked list leaves out."""
-
-_MOST_REMEMBERED = 4096
-
-_COMPACT_HISTORY = 3
-
-_COMPACT_CHARS = 400
+_MOST_REMEMBERED = 2**16
+"""Most states whose scores a prior keeps, and most commands whose token ids it keeps."""
 
 _THOUGHT_ENDS = ("\n\n", LABEL)
-
-_RANKED = re.compile(r"^\s*(\d+)\s*[.):]\s*(\S.*?)\s*$", re.MULTILINE)
-
-_WORD = re.compile(r"\w+")
-
-
-_RULES = "You are playing a text adventure, one command a turn."
-
-_ANSWER = f"Reply with one line: `{LABEL}`, then one of the valid actions, word for word."
-
-_THINK = (
-    f"First think briefly in one paragraph that begins with `{REASONING}`. Then, on a line of its "
-    f"own, write `{LABEL}` and one of the valid actions, word for word."
-)
-
-_RANK = (
-    "Think step by step about which actions bring the game forward. Then list the {top} best of "
-    "the valid actions, the best first, one a line, word for word, in this form:\n"
-    "1. action\n2. action\nWrite nothing else."
-)
-
 
 _Result = TypeVar("_Result")
 
@@ -104,7 +75,8 @@ class LanguageSettings(Settings):
     """``tiny``, a folder, a name of the hub; see ``pz_agents.models``."""
     kind: str = "score"
     """``score`` scores every command; ``reason`` does so after the model has thought aloud;
-    ``generate`` lets the model write a ranked list; ``path/file.py:Name`` is a prior of yours."""
+    ``generate`` lets the model write a ranked list; ``transcript`` scores behind a short prompt
+    that the taught priors know; ``path/file.py:Name`` is a prior of yours."""
     reduction: Literal["mean", "sum"] = "mean"
     """A command's score: the mean of its tokens' log-probs, terminator included, or their sum."""
     history: int = Field(default=25, ge=0)
@@ -117,6 +89,9 @@ class LanguageSettings(Settings):
     """Attempts, each with its own seed, before the prior of a state counts as failed."""
     seconds: float = Field(default=30.0, gt=0)
     """No further attempt starts later than this many seconds after the first."""
+    history_jump: int = Field(default=1, ge=1)
+    """The oldest past turns leave the prompt this many at a time. In between, a model on a CPU
+    reads only what is new. 13 suits a history of 25."""
 
     @property
     def reasoning(self) -> bool:
@@ -128,6 +103,14 @@ class LanguageSettings(Settings):
     def _read_reasoning(cls, values: Any) -> Any:
         """Take `reasoning: true` with kind ``score``, as earlier versions had it, as ``reason``."""
         return merge_reasoning_into_kind(values)
+
+    @model_validator(mode="after")
+    def _check_jump(self) -> Self:
+        if self.history_jump > max(self.history, 1):
+            raise ValueError(
+                f"history_jump={self.history_jump} is more than history={self.history}; lower it"
+            )
+        return self
 
     @field_validator("kind")
     @classmethod
@@ -165,11 +148,18 @@ class LanguagePrior:
 
     def __init__(self, model: LanguageModel, settings: LanguageSettings) -> None:
         use_old_judge(self)
+        if settings.model in TAUGHT_PRIORS and settings.kind in ("score", "reason", "generate"):
+            _logger.warning(
+                "%s was taught on another prompt than that of kind `%s`. Set language.kind="
+                "transcript, language.reduction=sum and language.history=2",
+                *(settings.model, settings.kind),
+            )
         self.model, self.settings = model, settings
         self._writes = settings.reasoning
         self._label = begin_reply(model, LABEL)
         self._closing = model.encode(f"\n{LABEL}")
-        self._remembered: dict[tuple[bytes, tuple[str, ...]], Floats] = {}
+        self._remembered: dict[bytes, Floats] = {}
+        self._command_ids: dict[str, Ids] = {}
         self._version = model.version
         self._has_warned = False
 
@@ -214,8 +204,11 @@ class LanguagePrior:
 
         With the terminator ``go`` is not the beginning of ``go north``.
         """
-        written = encode_after(self.model, LABEL, [f" {command}" for command in commands])
-        return [close_reply(self.model, ids) for ids in written]
+        if len(self._command_ids) >= _MOST_REMEMBERED:
+            self._command_ids.clear()
+        if new := [command for command in commands if command not in self._command_ids]:
+            self._command_ids.update(zip(new, self._encode_commands(new), strict=True))
+        return [self._command_ids[command] for command in commands]
 
     def decision(
         self, prefix: Ids, commands: Sequence[str], visits: Floats, played: int, advantage: float
@@ -226,6 +219,10 @@ class LanguagePrior:
         """
         candidates = tuple(self.candidates(commands))
         return Decision(prefix, candidates, np.asarray(visits), played, advantage)
+
+    def _encode_commands(self, commands: Sequence[str]) -> list[Ids]:
+        written = encode_after(self.model, LABEL, [f" {command}" for command in commands])
+        return [close_reply(self.model, ids) for ids in written]
 
     def _attempt(self, moments: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
         """Ask once about each moment; what fails has no scores."""
@@ -265,7 +262,7 @@ class LanguagePrior:
         missing = {}
         for prompt, commands, reply in roots:
             prefix = self._scored_prefix(prompt, reply)
-            if (key := (prefix.tobytes(), commands)) not in self._remembered:
+            if (key := _state_key(prefix, commands)) not in self._remembered:
                 missing[key] = (prefix, self.candidates(commands))
         answers = score_batch(self.model, list(missing.values()))
         for key, log_probs in zip(missing, answers, strict=True):
@@ -323,13 +320,13 @@ class LanguagePrior:
         return ids[: max(count - 1, 0)]
 
     def _score(self, prefix: Ids, commands: tuple[str, ...]) -> Floats | None:
-        key = (prefix.tobytes(), commands)
+        key = _state_key(prefix, commands)
         if key not in self._remembered or self._version != self.model.version:
             self._forget_old_scores()
             self._remember(key, self.model.score(prefix, self.candidates(commands)))
         return self._remembered[key].copy() if key in self._remembered else None
 
-    def _remember(self, key: tuple[bytes, tuple[str, ...]], log_probs: list[LogProbs]) -> None:
+    def _remember(self, key: bytes, log_probs: list[LogProbs]) -> None:
         """Keep the scores of a root's commands, unless one is not finite."""
         reduce = np.mean if self.settings.reduction == "mean" else np.sum
         scores = np.array([float(reduce(tokens)) for tokens in log_probs], np.float64)
@@ -342,9 +339,11 @@ class LanguagePrior:
             self._version = self.model.version
 
     def _prompt(self, moment: PriorInput, room: int, top: int = 0) -> Ids:
-        first = max(len(moment.history) - self.settings.history, 0)
-        shown = replace(moment, history=moment.history[first:])
+        shown = self._shown(moment)
         return prompt_ids(self.model, shown, room=room, reasoning=self.settings.reasoning, top=top)
+
+    def _shown(self, moment: PriorInput) -> PriorInput:
+        return recent_turns(moment, self.settings.history, self.settings.history_jump)
 
     def _longest(self, commands: Sequence[str]) -> int:
         return max((len(ids) for ids in self.candidates(commands)), default=0)
@@ -394,121 +393,32 @@ class RankingPrior(LanguagePrior):
         return ActionScores(read_ranking(reply.text, commands), prefix, {"cut": cut})
 
 
-def read_ranking(text: str, commands: Sequence[str]) -> Floats | None:
-    """Return log weights [A] of a ranked list such as ``1. north``; None where nothing is read.
+class TranscriptPrior(LanguagePrior):
+    """Scores commands as the next line of a short transcript, without a chat template.
 
-    The k-th of n recognised commands (from 0) weighs n - k, all weights together 1; what is not
-    named weighs next to nothing. A line means the command that it is, letter for letter but for
-    case and what stands around it, or else the one with the greatest share of words in common.
+    The prompt has neither the instruction nor the list of commands. ``mini-prior`` and
+    ``smollm2-prior`` were taught on it, with `history` 2 and `reduction` ``sum``.
     """
-    ranked: list[int] = []
-    for _, line in _RANKED.findall(text):
-        place = _match_command(line, commands)
-        if place is not None and place not in ranked:
-            ranked.append(place)
-    if not ranked:
-        return None
-    weights = np.zeros(len(commands))
-    weights[ranked] = np.arange(len(ranked), 0, -1)
-    return np.asarray(np.log(weights / weights.sum() + _FLOOR))
+
+    def prefix(self, moment: PriorInput) -> Ids:
+        """Return the ids of the longest transcript that fits; see ``LanguagePrior``."""
+        room = self.model.max_context - self._longest(moment.commands)
+        return fit_transcript(self.model, self._shown(moment), room)[1]
+
+    def _encode_commands(self, commands: Sequence[str]) -> list[Ids]:
+        return transcript_lines(self.model, commands)
 
 
-def _match_command(line: str, commands: Sequence[str]) -> int | None:
-    """Return the place of the command that a line of a ranked list means."""
-    text = line.strip("\"'`*. ").casefold()
-    words = set(_WORD.findall(text))
-    best, most = None, 0.0
-    for place, command in enumerate(commands):
-        if command.casefold() == text:
-            return place
-        others = set(_WORD.findall(command.casefold()))
-        overlap = len(words & others) / max(len(words | others), 1)
-        if overlap > most:
-            best, most = place, overlap
-    return best
-
-
-def messages_of(
-    moment: PriorInput, *, compact: bool = False, reasoning: bool = False, top: int = 0
-) -> list[Message]:
-    """Return the messages that ask for the next command.
-
-    Args:
-        moment: where the game is; all of its history is shown.
-        compact: for models that take no more than the last commands and the observation.
-        reasoning: the reply begins with thoughts.
-        top: the reply is a ranked list of so many commands; 0: it is one command.
-    """
-    observation = moment.observation.strip()
-    if compact:
-        past = [f"> {command}" for _, command, _ in moment.history[-_COMPACT_HISTORY:]]
-        return [{"role": "user", "content": "\n".join([*past, observation])}]
-    answer = _RANK.format(top=top) if top else _THINK if reasoning else _ANSWER
-    system = f"{moment.instruction.strip() or _RULES}\n\n{answer}"
-    parts = []
-    if moment.history:
-        turns = [
-            f"Observation: {seen.strip()}\nAction: {command}\nReward: {reward:g}"
-            for seen, command, reward in moment.history
-        ]
-        parts.append("=== GAME HISTORY ===\n" + "\n\n".join(turns))
-    parts.append(f"=== CURRENT OBSERVATION ===\n{observation}")
-    parts.append("[Valid Actions] " + "; ".join(moment.commands))
-    return [
-        {"role": "system", "content": system},
-        {"role": "user", "content": "\n\n".join(parts)},
-    ]
-
-
-def prompt_ids(
-    model: LanguageModel, moment: PriorInput, *, room: int, reasoning: bool = False, top: int = 0
-) -> Ids:
-    """Return the ids of the longest prompt that leaves ``room`` tokens for what comes after it.
-
-    The model's template decides the form; ``reasoning`` and ``top`` are those of ``messages_of``.
-
-    Raises:
-        ModelError: not even a prompt without an observation fits.
-    """
-    compact = model.template == "compact"
-    for part in shorten(moment, _COMPACT_CHARS if compact else None):
-        ids = model.render(messages_of(part, compact=compact, reasoning=reasoning, top=top))
-        if len(ids) <= model.max_context - room:
-            return ids
-    raise ModelError(
-        f"No prompt fits {model.name}: its context is {model.max_context} tokens and the reply may "
-        f"take {room}. Lower `max_new_tokens`, or take a model with a longer context"
-    )
-
-
-def shorten(moment: PriorInput, chars: int | None) -> Iterator[PriorInput]:
-    """Yield ``moment`` with less and less to show, until a prompt fits.
-
-    Past turns are left out first, the oldest before the newest, then the end of the observation and
-    of the list of commands, each of which has at most ``chars`` characters (None: all).
-    """
-    observation, turns = moment.observation.strip(), len(moment.history)
-    ends = list(itertools.accumulate(len(command) + 2 for command in moment.commands))
-    while True:
-        count = sum(end <= (math.inf if chars is None else chars) for end in ends)
-        yield replace(
-            moment,
-            observation=observation[:chars],
-            commands=moment.commands[:count],
-            history=moment.history[len(moment.history) - turns :],
-        )
-        if turns:
-            turns //= 2
-        elif chars == 0:
-            return
-        else:
-            chars = (8192 if chars is None else chars) // 2
+def _state_key(prefix: Ids, commands: tuple[str, ...]) -> bytes:
+    """Return a short key of a prompt and its commands; a prompt may have thousands of tokens."""
+    return hashlib.blake2b(prefix.tobytes() + ascii(commands).encode(), digest_size=16).digest()
 
 
 PRIORS: Mapping[str, type[LanguagePrior]] = {
     "score": LanguagePrior,
     "reason": LanguagePrior,
     "generate": RankingPrior,
+    "transcript": TranscriptPrior,
 }
 """The priors that ``language.kind`` can name."""
 

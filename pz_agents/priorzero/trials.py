@@ -4,7 +4,8 @@ A prompt shows a state in the form of Open-Reasoner-Zero (ORZ). A jinja template
 is given ``instruction``, ``observation``, ``commands``, ``history`` (turns with ``observation``,
 ``command``, ``reward``, oldest first) and ``compact``. It ends inside an open ``<think>``, and is
 encoded as plain text. To models whose template is ``compact`` commands are numbered, and an answer
-may be a number.
+may be a number. With ``language.kind`` ``transcript`` the prompt is that prior's, and a reply is
+one command.
 
 A state is found again by what led there: the episode's seed and its commands, checked against what
 was seen. From its snapshot each distinct command is tried once (where the engine takes no snapshot,
@@ -32,7 +33,8 @@ from pz_agents.models.protocol import (
     encode_after,
     training_sample,
 )
-from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, shorten
+from pz_agents.priorzero._prompts import fit_transcript, shorten
+from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, TranscriptPrior
 from pz_agents.types import Ids, Step, Trajectory
 from pz_agents.unizero.root_prior import PriorInput
 from pz_envs import catalog
@@ -46,6 +48,9 @@ STOPS = ("</answer>", "User:", "Human:", "Assistant:")
 _BUILT_IN = Path(__file__).with_name("prompt.jinja")
 _COMPACT_HISTORY = 3
 _COMPACT_CHARS = 300
+_COMMAND_TOKENS = 24
+"""Most tokens of a reply to a transcript."""
+
 _BOS = "\ufeff"
 """What a template's `bos_token` writes; at the beginning it becomes the model's own, if any."""
 
@@ -99,6 +104,8 @@ class Answer(NamedTuple):
 class AnswerPrior(LanguagePrior):
     """Writes the prompts, reads the replies, and scores the answers behind an empty thought."""
 
+    stops: tuple[str, ...] = STOPS
+
     def __init__(self, model: LanguageModel, settings: TrialSettings) -> None:
         import jinja2
 
@@ -124,6 +131,8 @@ class AnswerPrior(LanguagePrior):
             ConfigError: the template names something that it is not given.
             ModelError: not even a prompt without an observation fits.
         """
+        if self.settings.history_jump > 1:
+            moment = self._shown(moment)
         if self.numbered:
             moment = replace(moment, history=moment.history[-_COMPACT_HISTORY:])
         for part in shorten(moment, _COMPACT_CHARS if self.numbered else None):
@@ -191,6 +200,40 @@ class AnswerPrior(LanguagePrior):
             raise ConfigError(
                 f"prompt_template {self._path}: {error}. It may use {', '.join(values)}"
             ) from error
+
+
+class _TranscriptAnswerPrior(TranscriptPrior):
+    """Takes the place of ``AnswerPrior`` for kind ``transcript``: a reply is one bare command."""
+
+    stops = ("\n",)
+
+    def __init__(self, model: LanguageModel, settings: TrialSettings) -> None:
+        super().__init__(model, settings.guide)
+        if settings.prompt_template:
+            raise ConfigError(
+                "language.kind is transcript, which has its own prompt. Leave prompt_template "
+                "out, or set language.kind=score"
+            )
+        self.reply_tokens = min(settings.max_new_tokens, _COMMAND_TOKENS)
+        self._room = min(settings.prompt_max_len, model.max_context - self.reply_tokens)
+
+    def prompt(self, moment: PriorInput) -> tuple[str, Ids]:
+        """Return the text and the ids of the longest transcript of a state that fits."""
+        return fit_transcript(self.model, self._shown(moment), self._room)
+
+    def read(self, reply: str, commands: Sequence[str]) -> Answer:
+        """Return the first line of ``reply``; it keeps to the form if the line has ended."""
+        line, line_break, _ = reply.partition("\n")
+        command = " ".join(line.split())
+        return Answer(command or None, bool(command and line_break))
+
+
+def make_answer_prior(
+    model: LanguageModel, settings: TrialSettings
+) -> AnswerPrior | _TranscriptAnswerPrior:
+    """Return the prior of ``priorzero-ppo`` that ``language.kind`` names."""
+    is_transcript = settings.guide.kind == "transcript"
+    return (_TranscriptAnswerPrior if is_transcript else AnswerPrior)(model, settings)
 
 
 class RewardSettings(Settings):
@@ -281,7 +324,7 @@ class Trials:
 
     def __init__(self, settings: TrialSettings, model: LanguageModel) -> None:
         self._settings, self._model = settings, model
-        self.prior = AnswerPrior(model, settings)
+        self.prior = make_answer_prior(model, settings)
         self._envs: dict[str, TextEnv] = {}
 
     def play(self, states: Sequence[State]) -> list[Trajectory]:
@@ -295,7 +338,7 @@ class Trials:
                 min(self.prior.reply_tokens, self._model.max_context - len(state.prompt_ids)),
                 seed,
                 temperature=self._settings.llm_temperature,
-                stops=STOPS,
+                stops=self.prior.stops,
             )
             for state in states
             for seed in state.seeds

@@ -100,6 +100,13 @@ def bfloat16_is_quick() -> bool:
     return _has_bfloat16()
 
 
+def uses_bfloat16(precision: str) -> bool:
+    """Return whether training on this CPU multiplies in bfloat16, by the setting `precision`."""
+    if precision == "bfloat16":
+        return bfloat16_is_quick()
+    return precision == "auto" and _has_bfloat16()
+
+
 def _has_bfloat16() -> bool:
     if torch.backends.cpu.get_cpu_capability() == "AVX512":  # there oneDNN accepts emulation too
         return bool(torch.cpu._is_avx512_bf16_supported())

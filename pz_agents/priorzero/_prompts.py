@@ -1,0 +1,186 @@
+"""The prompts of the priors: a chat that lists the commands, and a short transcript."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from pz_agents.errors import ModelError
+from pz_agents.models.protocol import LanguageModel, Message, encode_after
+from pz_agents.types import Ids
+from pz_agents.unizero.root_prior import PriorInput
+
+LABEL = "Action:"
+"""Stands before a scored command; it belongs to the prefix and is never scored."""
+
+REASONING = "Reasoning:"
+"""Stands before the thoughts."""
+
+
+_COMPACT_HISTORY = 3
+
+_COMPACT_CHARS = 400
+
+_PAST_CHARS = 80
+"""Most characters of a past observation in a transcript."""
+
+_PRESENT_CHARS = 280
+"""Most characters of the current observation in a transcript."""
+
+_LINE_BREAK = re.compile(r"\s*\n\s*")
+
+_SPACES = re.compile(r" {2,}")
+
+_RULES = "You are playing a text adventure, one command a turn."
+
+_ANSWER = f"Reply with one line: `{LABEL}`, then one of the valid actions, word for word."
+
+_THINK = (
+    f"First think briefly in one paragraph that begins with `{REASONING}`. Then, on a line of its "
+    f"own, write `{LABEL}` and one of the valid actions, word for word."
+)
+
+_RANK = (
+    "Think step by step about which actions bring the game forward. Then list the {top} best of "
+    "the valid actions, the best first, one a line, word for word, in this form:\n"
+    "1. action\n2. action\nWrite nothing else."
+)
+
+
+def recent_turns(moment: PriorInput, most: int, jump: int) -> PriorInput:
+    """Return ``moment`` with at most ``most`` past turns, of which the first moves in jumps.
+
+    The first turn that is shown has an index in its episode that ``jump`` divides. Until the next
+    jump a prompt begins like the one before it, so a model need not read that part again.
+    """
+    played = max(moment.turn, len(moment.history))
+    first = math.ceil(max(played - most, 0) / jump) * jump
+    count = min(max(played - first, 0), len(moment.history))
+    return replace(moment, history=moment.history[len(moment.history) - count :])
+
+
+def write_transcript(moment: PriorInput) -> str:
+    """Return the past commands, each with the game's answer, and the mark before the next one.
+
+    The taught priors learned from exactly this form. A change here needs new ones.
+    """
+    lines = []
+    for index, (observation, command, _) in enumerate(moment.history):
+        if index:
+            lines.append(_abridge(observation, _PAST_CHARS))
+        lines.append(f"> {command}")
+    return "\n".join([*lines, _abridge(moment.observation, _PRESENT_CHARS), ">"])
+
+
+def fit_transcript(model: LanguageModel, moment: PriorInput, most_tokens: int) -> tuple[str, Ids]:
+    """Return the text and the ids of the longest transcript of at most ``most_tokens``.
+
+    Raises:
+        ModelError: not even a transcript without an observation fits.
+    """
+    for part in shorten(moment, None):
+        text = write_transcript(part)
+        if len(ids := model.encode(text)) <= most_tokens:
+            return text, ids
+    raise ModelError(
+        f"No transcript fits {model.name}: of its context of {model.max_context} tokens, "
+        f"{max(most_tokens, 0)} are left for it. Take a model with a longer context"
+    )
+
+
+def transcript_lines(model: LanguageModel, commands: Sequence[str]) -> list[Ids]:
+    """Return the ids of each command as it follows a transcript, with its line break."""
+    return encode_after(model, ">", [f" {command}\n" for command in commands])
+
+
+def _abridge(observation: str, chars: int) -> str:
+    """Return about ``chars`` characters of an observation, in whole words.
+
+    A quarter is from its beginning, which names the place. The rest is from its end, which names
+    exits and things.
+    """
+    text = _SPACES.sub(" ", _LINE_BREAK.sub("\n", observation.strip()))
+    if len(text) <= chars:
+        return text
+    head, tail = text[: chars // 4], text[chars // 4 - chars :]
+    return f"{head.rsplit(maxsplit=1)[0]} ... {tail.split(maxsplit=1)[-1]}"
+
+
+def messages_of(
+    moment: PriorInput, *, compact: bool = False, reasoning: bool = False, top: int = 0
+) -> list[Message]:
+    """Return the messages that ask for the next command.
+
+    Args:
+        moment: where the game is; all of its history is shown.
+        compact: for models that take no more than the last commands and the observation.
+        reasoning: the reply begins with thoughts.
+        top: the reply is a ranked list of so many commands; 0: it is one command.
+    """
+    observation = moment.observation.strip()
+    if compact:
+        past = [f"> {command}" for _, command, _ in moment.history[-_COMPACT_HISTORY:]]
+        return [{"role": "user", "content": "\n".join([*past, observation])}]
+    answer = _RANK.format(top=top) if top else _THINK if reasoning else _ANSWER
+    system = f"{moment.instruction.strip() or _RULES}\n\n{answer}"
+    parts = []
+    if moment.history:
+        turns = [
+            f"Observation: {seen.strip()}\nAction: {command}\nReward: {reward:g}"
+            for seen, command, reward in moment.history
+        ]
+        parts.append("=== GAME HISTORY ===\n" + "\n\n".join(turns))
+    parts.append(f"=== CURRENT OBSERVATION ===\n{observation}")
+    parts.append("[Valid Actions] " + "; ".join(moment.commands))
+    return [
+        {"role": "system", "content": system},
+        {"role": "user", "content": "\n\n".join(parts)},
+    ]
+
+
+def prompt_ids(
+    model: LanguageModel, moment: PriorInput, *, room: int, reasoning: bool = False, top: int = 0
+) -> Ids:
+    """Return the ids of the longest prompt that leaves ``room`` tokens for what comes after it.
+
+    The model's template decides the form; ``reasoning`` and ``top`` are those of ``messages_of``.
+
+    Raises:
+        ModelError: not even a prompt without an observation fits.
+    """
+    compact = model.template == "compact"
+    for part in shorten(moment, _COMPACT_CHARS if compact else None):
+        ids = model.render(messages_of(part, compact=compact, reasoning=reasoning, top=top))
+        if len(ids) <= model.max_context - room:
+            return ids
+    raise ModelError(
+        f"No prompt fits {model.name}: its context is {model.max_context} tokens and the reply may "
+        f"take {room}. Lower `max_new_tokens`, or take a model with a longer context"
+    )
+
+
+def shorten(moment: PriorInput, chars: int | None) -> Iterator[PriorInput]:
+    """Yield ``moment`` with less and less to show, until a prompt fits.
+
+    Past turns are left out first, the oldest before the newest, then the end of the observation and
+    of the list of commands, each of which has at most ``chars`` characters (None: all).
+    """
+    observation, turns = moment.observation.strip(), len(moment.history)
+    ends = list(itertools.accumulate(len(command) + 2 for command in moment.commands))
+    while True:
+        count = sum(end <= (math.inf if chars is None else chars) for end in ends)
+        yield replace(
+            moment,
+            observation=observation[:chars],
+            commands=moment.commands[:count],
+            history=moment.history[len(moment.history) - turns :],
+        )
+        if turns:
+            turns //= 2
+        elif chars == 0:
+            return
+        else:
+            chars = (8192 if chars is None else chars) // 2
