@@ -1,6 +1,6 @@
 """Commands that no template of the grammar spells out with the names of the things in reach.
 
-Each function reads what the game shows and proposes sentences as a template and the names that
+Each function reads what the game shows and proposes commands, some as a template and the names that
 fill it. The lists keep those that have an effect.
 """
 
@@ -23,6 +23,8 @@ DIRECTION = re.compile(r"(?:north|south)(?:east|west)?|east|west|[ns][ew]|up|dow
 _KNOWN_SPELL = re.compile(r"\b(?!(?:no|any|a|the|other)\b)([a-z]+) (?:spell|chant)\b")
 _KEYPAD = re.compile(r"(?i)\b(?:key ?pad|numbered|buttons|digits)\b")
 """Words for a thing whose parts are numbers, which no dictionary has as nouns."""
+_CLUE = re.compile(r"\b(\d{2,6})\b|[\"']([A-Za-z]{3,})[.!]?[\"']|\b([A-Z]{3,})\b")
+_ORDERS = ("follow me", "hello", "north", "south", "east", "west", "up", "down")
 
 
 def spell_books(descriptions: Mapping[str, str], known: str = "") -> dict[str, str]:
@@ -68,3 +70,38 @@ def pushes(held: Mapping[str, bool], working: Collection[str]) -> Iterator[Sente
     """
     for way in filter(DIRECTION.fullmatch, working):
         yield from ((f"push {HOLE} {way}", (name,)) for name in held if not held[name])
+
+
+def clues(text: str) -> list[str]:
+    """Return the numbers of a text, and the words that it quotes or writes in capitals."""
+    return [next(filter(None, groups)).lower() for groups in _CLUE.findall(text)]
+
+
+def uses_of_clues(words: Iterable[str], fixtures: Collection[str]) -> Iterator[str]:
+    """Yield the commands that say a word, or enter a number into one of the ``fixtures``."""
+    for word in words:
+        if word.isdigit():
+            yield from (f"{verb} {word}" for verb in ("type", "dial", "press"))
+            yield from (f"{verb} {x} to {word}" for verb in ("turn", "set") for x in fixtures)
+        else:
+            yield from (word, f"say {word}", f'say "{word}"', f"type {word}")
+
+
+def talk(person: str, topics: Iterable[str], held: Mapping[str, bool]) -> Iterator[str]:
+    """Yield the commands that ask a person about a topic, or give an order.
+
+    Args:
+        person: who is addressed.
+        topics: nouns that the player has read.
+        held: the things in reach, and whether each is held.
+    """
+    yield from (f"{person}, {order}" for order in _ORDERS)
+    for name in held:
+        if name != person and not held[name]:
+            yield from (f"{person}, {verb} {name}" for verb in ("give me", "take", "open", "push"))
+    yield from (f"ask {person} about {topic}" for topic in topics)
+
+
+def walls() -> list[str]:
+    """Return the commands that look for a secret door; no text names a room's walls."""
+    return [f"push {side} wall" for side in ("north", "south", "east", "west")]

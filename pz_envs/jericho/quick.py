@@ -10,7 +10,8 @@ import random
 import re
 import time
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -43,6 +44,10 @@ _AGAIN = 24
 """It tries every template with a place, a thing or a pair at one in so many meetings."""
 _FAMILIAR = 10
 """At this meeting of two things, held or not, it tries every sentence with them."""
+_MOST_TOPICS, _MOST_CLUES = 150, 20
+"""Nouns that it asks a person about in one search, and words or numbers that it enters."""
+_NO_PERSON = re.compile(rb"(?i)animate|(?:talk|speak)(?:ing)? (?:to|with)|can't see|don't know")
+"""What parsers say when a thing is addressed."""
 
 
 class QuickCommands(AdmissibleCommands):
@@ -53,6 +58,9 @@ class QuickCommands(AdmissibleCommands):
     game does not give its usual answer to the first. A list is reused while ``look``, ``inventory``
     and the things around are the same, and searched again ever more seldom. So an effect may be
     missed, but not for ever.
+
+    At a place that is met often it looks further: for things that no text names, and at questions,
+    orders, and the words and numbers that the episode has read.
 
     A list depends on those before it, since the last ``forget``. The arguments are those of
     ``AdmissibleCommands``, without a cache.
@@ -115,6 +123,7 @@ class QuickCommands(AdmissibleCommands):
             tries += [(text, names) for text in texts]
         tries += self._new_spells(replies, looks)
         tries += beyond.keys([surroundings.look, *replies.values()])
+        tries += [(text, ()) for text in self._further(surroundings, place, held, replies, chance)]
         tries += itertools.islice(self._new_pairs(held, looks, deadline), _MOST_PAIRS)
         for names in itertools.permutations(held, 2):
             tries += [(text, names) for text in found.working(names)]
@@ -124,7 +133,10 @@ class QuickCommands(AdmissibleCommands):
                 tries.append((chance.choice(texts), tuple(chance.sample(list(held), holes))))
         effects = self._attempt(list(dict.fromkeys(tries)), deadline)
         for _, text, names in effects.values():
-            found.worked(text, names)
+            if names or text in self._by_holes[0]:
+                found.worked(text, names)
+            elif text not in found.local.setdefault(str(place), []):
+                found.local[str(place)].append(text)
         commands = {effect: command for effect, (command, _, _) in effects.items()}
         sentences = [*self._lights(surroundings), *beyond.pushes(held, commands.values())]
         return self._listed(commands, sentences, deadline)
@@ -134,7 +146,8 @@ class QuickCommands(AdmissibleCommands):
     ) -> tuple[dict[str, bool], dict[str, str]]:
         """Return the things in reach: whether each is held, and its description.
 
-        At a place that is met often, those that only another's description tells of are among them.
+        At a place that is met often, those that only a part's description or no text tells of are
+        among them.
         """
         vocabulary, parts = self._story.vocabulary, self._found.parts.setdefault(str(place), [])
 
@@ -149,9 +162,56 @@ class QuickCommands(AdmissibleCommands):
         held = {name: held[name] for name in held if examine(name) is not None}
         replies = {name: examine(name) or "" for name in held}
         if self._found.count(f"parts at {place}") % _AGAIN == 4:
-            told = {examine(word): word for word, _ in vocabulary.words(" ".join(replies.values()))}
-            parts += [told[reply] for reply in told if reply and reply not in replies.values()][:4]
+            words = [word for word, _ in vocabulary.words(" ".join(replies.values()))]
+            told = {examine(word): word for word in [*self._unnamed(place), *words]}
+            new = [told[reply] for reply in told if reply and reply not in replies.values()]
+            parts += sorted(new, key=lambda word: word not in words)[:4]
         return held, replies
+
+    def _unnamed(self, place: int) -> list[str]:
+        """Return the dictionary's nouns that the parser takes here, but not elsewhere alike."""
+        vocabulary, homes = self._story.vocabulary, self._found.homes
+        nouns = sorted({word for word, _ in vocabulary.words(" ".join(vocabulary.nouns))})
+        outcomes = self._probe.attempt([f"examine {noun}" for noun in nouns])
+        answers = Counter(outcome.reply for outcome in outcomes)
+        unnamed = []
+        for noun, outcome in zip(nouns, outcomes, strict=True):
+            # Most nouns get the one answer that there is no such thing.
+            if outcome.reply is not None and answers[outcome.reply] < len(nouns) / 10:
+                reply = self._examine(noun, math.inf) or ""
+                if homes.setdefault(_look_key(noun, reply), place) == place:
+                    unnamed.append(noun)
+        return unnamed
+
+    def _further(
+        self,
+        surroundings: Surroundings,
+        place: int,
+        held: Mapping[str, bool],
+        replies: Mapping[str, str],
+        chance: random.Random,
+    ) -> Iterator[str]:
+        """Yield commands made of what the episode has read; else those that have worked here."""
+        found, text = self._found, " ".join([surroundings.look, *replies.values()])
+        found.topics |= dict.fromkeys(word for word, _ in self._story.vocabulary.words(text))
+        found.clues |= dict.fromkeys(beyond.clues(text))
+        yield from found.local.get(str(place), ())
+        if found.count(f"further at {place}") % _AGAIN != 5:
+            return
+        fixtures = [name for name in held if not held[name]]
+        yield from beyond.walls()
+        yield from beyond.uses_of_clues(_some(found.clues, _MOST_CLUES, chance), fixtures)
+        for name in fixtures:
+            if self._is_person(name):
+                yield from beyond.talk(name, _some(found.topics, _MOST_TOPICS, chance), held)
+
+    def _is_person(self, name: str) -> bool:
+        """Return whether the parser lets the player address a thing."""
+        reply, refused = self._probe.ask(f"{name}, hello")
+        if _NO_PERSON.search(reply):
+            return False
+        # A name that is a command too, like "floor" for "down", only begins a chain of commands.
+        return not self._counts_turns or (not refused and self._probe.ask(name)[1])
 
     def _attempt(
         self, tries: Sequence[tuple[str, Names]], deadline: float
@@ -241,7 +301,10 @@ class _Findings:
     works: templates that had an effect, by the names that filled them.
     proven: the same, by their number of holes.
     answers: to each template of two holes, by thing.
-    parts: names that descriptions told of, by place.
+    parts: names that descriptions or no text told of, by place.
+    homes: the first place of each thing that no text told of.
+    topics, clues: the nouns that were read, and the words and numbers that stood out.
+    local: commands made of these that had an effect, by place.
     """
 
     lists: dict[str, Sequence[str]] = field(default_factory=dict)
@@ -250,6 +313,10 @@ class _Findings:
     proven: list[list[str]] = field(default_factory=lambda: [[], [], []])
     answers: dict[str, list[str]] = field(default_factory=dict)
     parts: dict[str, list[str]] = field(default_factory=dict)
+    homes: dict[str, int] = field(default_factory=dict)
+    topics: dict[str, None] = field(default_factory=dict)
+    clues: dict[str, None] = field(default_factory=dict)
+    local: dict[str, list[str]] = field(default_factory=dict)
 
     def count(self, key: str) -> int:
         """Return how often ``key`` was met, this time included."""
@@ -270,6 +337,10 @@ class _Findings:
         for texts in (self.works.setdefault(",".join(names), []), self.proven[len(names)]):
             if text not in texts:
                 texts.append(text)
+
+
+def _some(words: Collection[str], most: int, chance: random.Random) -> list[str]:
+    return chance.sample(list(words), min(most, len(words)))
 
 
 def _look_key(name: str, description: str) -> str:

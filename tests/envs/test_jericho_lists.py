@@ -154,3 +154,39 @@ def test_the_timeout_does_not_bound_the_survey():
         assert hasty._engine._lister._sentences is not None
     with JerichoEnv("detective", **options) as env:
         assert "take paper" in env.reset(seed=0)[1]["admissible_commands"]
+
+
+def test_numbers_and_words_that_stand_out_are_entered():
+    words = beyond.clues('The note says "Plugh." Below it: DIAL 776, in 3 colours.')
+    assert words == ["plugh", "dial", "776"]
+    assert {"plugh", "say plugh", "set dial to 776"} <= {*beyond.uses_of_clues(words, ["dial"])}
+
+
+@pytest.mark.data
+@pytest.mark.parametrize(
+    ("name", "move"),
+    [
+        ("spirit.z5", "push west wall"),
+        ("zork2.z5", "robot, lift cage"),
+        ("zenon.z5", "ask officer about convention"),
+    ],
+)
+def test_quick_looks_further_at_a_place_that_is_met_often(name, move):
+    frotz, md5 = game_before(name, move)
+    quick = QuickCommands(frotz, story_md5=md5)
+    quick._found.topics["convention"] = None
+    wanted, *found = effects(frotz, [move, *quick.commands()])
+    assert wanted not in found
+    listed = {command for _ in range(25) for command in quick.commands()}
+    wanted, *found = effects(frotz, [move, *listed])
+    assert wanted is not None
+    assert wanted in found
+
+
+@pytest.mark.data
+def test_quick_finds_a_thing_that_no_text_names():
+    frotz, md5 = game_before("zork1.z5")
+    quick = QuickCommands(frotz, story_md5=md5)
+    with quick._probe.remembered():
+        assert {"ground", "mailbo"} <= {*quick._unnamed(1)}
+        assert "ground" not in quick._unnamed(2)  # it is everywhere
