@@ -147,6 +147,41 @@ def test_it_answers_questions_and_tries_empty_hands(game):
     assert replay(game(), Explorer(start(game())).run(1000).script()) == 10.0
 
 
+class Platform(House):
+    """A train comes after 30 turns of waiting, and leaves a turn later; 10 points for boarding."""
+
+    def _start(self, seed, options):
+        super()._start(seed, options)
+        self._holders[STONE] = 0  # no object: the turns waited
+        return Outcome("A platform.", 0.0, admissible_commands=())
+
+    def _advance(self, command):
+        boards = command == "board" and self._holders[STONE] == 30
+        self._holders[STONE] += 1
+        if self._holders[STONE] == 30:
+            return Outcome("A train stops.", 0.0, admissible_commands=("board",))
+        over = boards or self._holders[STONE] > 30
+        return Outcome("A platform.", 10.0 * boards, terminated=over, admissible_commands=())
+
+    def world(self):
+        return World(PLAYER, np.array([0, HALL]), np.zeros(2, int))
+
+
+def test_it_waits_for_what_only_time_brings():
+    assert Explorer(start(Platform())).run(300).script() == [*["wait"] * 30, "board"]
+
+
+def test_a_file_made_before_it_waited_is_repeated_without_waits(tmp_path):
+    explorer = Explorer(start(House()))
+    explorer._waits = False
+    explorer.run(300)
+    written = saved(explorer, tmp_path)
+    del written["resume"]["waits"]
+    (tmp_path / "saved.json").write_text(json.dumps(written))
+    loaded = Explorer.load(start(House()), tmp_path / "saved.json")
+    assert saved(loaded, tmp_path)["resume"] == {**written["resume"], "waits": False}
+
+
 def walk(archive: Archive, script: str):
     """Return the position behind some commands from the start; the archive learns from them."""
     at = archive.earlier(archive.best, 0)
@@ -210,7 +245,7 @@ def test_quick_lists_come_to_two_things_that_are_not_held(monkeypatch):
     env = start(JerichoEnv("inhumane", isolated=False))
     env.step("south. south")
     first, *_, last = (env.list_commands() for _ in range(200))
-    assert {*last} - {*first} == {"take button off radio"}
+    assert {*last} - {*first} == {"take button off signal radio"}
 
 
 def test_a_vehicle_is_another_place_at_each_stop_and_a_fine_is_remembered():
