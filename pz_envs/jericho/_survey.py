@@ -21,11 +21,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from pz_envs.jericho._batches import Names
 from pz_envs.jericho._beyond_grammar import DIRECTION, Sentence
 from pz_envs.jericho.admissible import (
     DIGITS,
     AdmissibleCommands,
-    Names,
     fill_text,
     plainness,
 )

@@ -16,16 +16,15 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from pz_envs.jericho import _beyond_grammar as beyond
+from pz_envs.jericho._batches import BATCH, Names
 from pz_envs.jericho.admissible import (
-    BATCH,
     DIGITS,
     AdmissibleCommands,
-    Names,
     OutOfTime,
     fill_text,
     plainness,
 )
-from pz_envs.jericho.commands import refusal, was_refused
+from pz_envs.jericho.commands import asks_for_help, refusal, was_refused
 from pz_envs.jericho.grammar import ALL, HOLE, Surroundings, things
 
 _BY_CHANCE = 16
@@ -194,7 +193,7 @@ class QuickCommands(AdmissibleCommands):
         """Yield commands made of what the episode has read; else those that have worked here."""
         found, text = self._found, " ".join([surroundings.look, *replies.values()])
         found.topics |= dict.fromkeys(word for word, _ in self._story.vocabulary.words(text))
-        found.clues |= dict.fromkeys(beyond.clues(text))
+        found.clues |= dict.fromkeys(filter(self._is_harmless, beyond.clues(text)))
         yield from found.local.get(str(place), ())
         if found.count(f"further at {place}") % _AGAIN != 5:
             return
@@ -202,8 +201,13 @@ class QuickCommands(AdmissibleCommands):
         yield from beyond.walls()
         yield from beyond.uses_of_clues(_some(found.clues, _MOST_CLUES, chance), fixtures)
         for name in fixtures:
-            if self._is_person(name):
+            if self._is_harmless(name) and self._is_person(name):
                 yield from beyond.talk(name, _some(found.topics, _MOST_TOPICS, chance), held)
+
+    def _is_harmless(self, word: str) -> bool:
+        """Return whether a word may be tried as a command: SAVE or HELP on a sign may not."""
+        refused = self._story.refused
+        return refusal(word, refused) is None and not asks_for_help(word, refused)
 
     def _is_person(self, name: str) -> bool:
         """Return whether the parser lets the player address a thing."""

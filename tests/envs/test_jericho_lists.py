@@ -190,3 +190,13 @@ def test_quick_finds_a_thing_that_no_text_names():
     with quick._probe.remembered():
         assert {"ground", "mailbo"} <= {*quick._unnamed(1)}
         assert "ground" not in quick._unnamed(2)  # it is everywhere
+
+
+@pytest.mark.data
+def test_a_refused_verb_on_a_sign_is_never_tried():
+    frotz, md5 = game_before("zork1.z5")
+    quick = QuickCommands(frotz, story_md5=md5)
+    sign = Surroundings("A sign: SAVE, SCRIPT, RESTART, HELP or ECHO.", "", (), ())
+    with quick._probe.remembered():
+        tried = {x for _ in range(5) for x in quick._further(sign, 1, {}, {}, random.Random(0))}
+    assert {command for command in tried if " " not in command} == {"echo"}
