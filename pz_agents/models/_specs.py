@@ -13,6 +13,7 @@ from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models._folders import (
     find_policy,
     has_weights,
+    is_adapter,
     is_run,
 )
 from pz_agents.models._template_arguments import separate_options, split_arguments
@@ -143,7 +144,8 @@ def model_folder(spec: str, *, weights: bool = True) -> Path:
         from huggingface_hub.errors import LocalEntryNotFoundError
 
         try:
-            folder = Path(snapshot_download(spec, local_files_only=True))
+            # Without the pattern the hub's client asks for every file, also of other formats.
+            folder = Path(snapshot_download(spec, local_files_only=True, ignore_patterns="*"))
         except LocalEntryNotFoundError:
             raise WrongModelError(
                 f"No folder {spec}, and no model of that name in the Hugging Face cache. "
@@ -154,13 +156,22 @@ def model_folder(spec: str, *, weights: bool = True) -> Path:
                 f"The Hugging Face cache has files of {spec}, but not all of its weights. "
                 f"Get it: hf download {spec}"
             )
+        if not _has_config(folder):
+            raise WrongModelError(
+                f"The Hugging Face cache has files of {spec}, but no config.json. "
+                f"Get it: hf download {spec}"
+            )
         return folder
     folder = Path(spec).expanduser()
     if is_run(folder):
         return find_policy(folder)
-    if not any((folder / name).is_file() for name in ("config.json", "adapter_config.json")):
+    if not _has_config(folder):
         raise WrongModelError(
             f"No model `{spec}`.{did_you_mean(spec, NAMED)} {_ALLOWED}"
             + (f"; {folder} holds no config.json" if folder.is_dir() else "")
         )
     return folder
+
+
+def _has_config(folder: Path) -> bool:
+    return (folder / "config.json").is_file() or is_adapter(folder)
