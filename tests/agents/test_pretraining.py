@@ -4,10 +4,12 @@ import json
 
 import numpy as np
 import pytest
+import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
 from pz_agents.models import GenerateRequest, load_model
+from pz_agents.pretraining import _fit
 from pz_agents.pretraining._chats import play_chats
 from pz_agents.pretraining._make import make_model
 from pz_agents.pretraining._recipe import Demonstrations, Recipe
@@ -101,3 +103,16 @@ def test_a_file_of_chats_gives_the_same_model_twice_and_no_folder_is_overwritten
         make_model(recipe, tmp_path / "a", lambda line: None)
     with pytest.raises(ConfigError, match="nothing to learn from"):
         make_model(Recipe(), tmp_path / "c", lambda line: None)
+
+
+@pytest.mark.parametrize("has_instructions", [False, True])
+def test_bfloat16_is_used_only_on_a_cpu_that_has_it(tmp_path, monkeypatch, has_instructions):
+    monkeypatch.setattr("pz_agents.models._cpu._has_bfloat16", lambda: has_instructions)
+    used, loss = set(), _fit._loss
+    monkeypatch.setattr(
+        _fit, "_loss", lambda *given: used.add(torch.is_autocast_enabled("cpu")) or loss(*given)
+    )
+    chat = [{"role": "user", "content": "ping"}, {"role": "assistant", "content": "pong"}]
+    recipe = Recipe(**SMALL | {"precision": "bfloat16", "epochs": 1})
+    _fit.fit_model([chat], recipe, tmp_path, lambda _: None)
+    assert used == {has_instructions}
