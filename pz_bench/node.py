@@ -32,6 +32,7 @@ USUAL = Machine.parse("8x80")
 
 _SMALL = 5e7
 _PARAMETERS = {"tiny": 2.7e5, "mini": 1.15e6, "smollm2": 1.35e8}
+_PARAMETERS |= {"mini-prior": 1.09e6, "smollm2-prior": 1.35e8}
 
 
 @dataclass(frozen=True, slots=True)

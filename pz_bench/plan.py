@@ -226,7 +226,7 @@ def _play(model: str | None, episodes: float, turns: float, reply: float) -> tup
 
 
 def _observation_tokens(model: str | None) -> int:
-    return _BRIEF_TOKENS if model == "mini" else OBSERVATION_TOKENS
+    return _BRIEF_TOKENS if model in ("mini", "mini-prior") else OBSERVATION_TOKENS
 
 
 def _collected_turns(settings: Any) -> float:
