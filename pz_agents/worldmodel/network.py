@@ -61,6 +61,10 @@ class NetworkSettings(Settings):
     """Width of the vectors that replace the n-grams of observations; 0: n-grams. A run with a
     `text_encoder` takes that encoder's width."""
 
+    unit_scale: bool = False
+    """Normalise each text's mean of n-grams, and start the encoders and heads with weights that
+    keep its scale. The model then tells similar states apart after far fewer updates."""
+
     @property
     def window(self) -> int:
         """Tokens that a token attends to, itself included."""
@@ -156,6 +160,11 @@ class WorldModel(nn.Module):
         self.policy_head = _mlp(width, width)
         self.policy_keys = nn.Linear(width, width, bias=False)
         self.apply(_initialise)
+        if settings.unit_scale:
+            heads = (self.policy_head[0], self.value_head[0], self.reward_head[0])
+            for layer in (*self.observation_mlp, *self.action_mlp, *heads, self.policy_keys):
+                if isinstance(layer, nn.Linear):
+                    nn.init.normal_(layer.weight, std=width**-0.5)
         # First predictions: reward and value 0, policy uniform. The latent head is left alone: its
         # output is normalised, and the derivative of a norm at 0 is enormous.
         for head in (self.reward_head, self.value_head, self.policy_head):
@@ -175,13 +184,17 @@ class WorldModel(nn.Module):
             if isinstance(texts, torch.Tensor)
             else self.observation_features(texts.ids, texts.offsets)
         )
-        return self.normalise(self.observation_mlp(read))
+        return self.normalise(self.observation_mlp(self._scaled(read)))
 
     def encode_actions(self, texts: Bags) -> torch.Tensor:
         """Return tokens [N, E] of commands."""
         texts = texts.to(self.device)
-        out: torch.Tensor = self.action_mlp(self.action_features(texts.ids, texts.offsets))
+        read = self.action_features(texts.ids, texts.offsets)
+        out: torch.Tensor = self.action_mlp(self._scaled(read))
         return out
+
+    def _scaled(self, read: torch.Tensor) -> torch.Tensor:
+        return functional.layer_norm(read, read.shape[-1:]) if self.settings.unit_scale else read
 
     def normalise(self, latents: torch.Tensor) -> torch.Tensor:
         """Return latents as the model keeps them: of unit variance, or softmaxes in groups of 8."""

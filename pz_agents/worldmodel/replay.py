@@ -114,6 +114,8 @@ class Replay:
         self._segments: deque[Segment] = deque()
         self._priorities: deque[NDArray[np.float64]] = deque()
         self._forgotten = 0
+        self._favoured: Sequence[Segment] = ()
+        self._favoured_share = 0.0
 
     def __len__(self) -> int:
         """Return how many steps are remembered."""
@@ -146,6 +148,10 @@ class Replay:
             size -= len(self._segments.popleft().actions)
             self._priorities.popleft()
             self._forgotten += 1
+
+    def favour(self, segments: Sequence[Segment], share: float) -> None:
+        """Draw ``share`` of every batch from these episodes. They are not saved with the rest."""
+        self._favoured, self._favoured_share = segments, share if segments else 0.0
 
     def state(self) -> dict[str, torch.Tensor]:
         """Return everything that is remembered, as flat tensors."""
@@ -228,22 +234,35 @@ class Replay:
         if not self._segments:
             raise ConfigError("the replay is empty; play before learning")
         chances = self.probabilities()
-        chosen = random.choice(len(chances), size=windows, p=chances)
+        favoured = min(round(windows * self._favoured_share), windows - 1)
+        chosen = random.choice(len(chances), size=windows - favoured, p=chances)
         weights = (len(chances) * chances[chosen]) ** -self.settings.beta
         places = self.locate(chosen)
         factors = np.array([self._segments[owner].weight for owner, _ in places])
-        batch = self._batch(places, td_steps, weights / weights.max() * factors)
+        starts = [(self._segments[owner], start) for owner, start in places]
+        starts += self._draw_favoured(favoured, random)
+        weights = np.concatenate([weights / weights.max() * factors, np.ones(favoured)])
+        batch = self._batch(starts, td_steps, weights)
         return Drawn(batch, [(owner + self._forgotten, start) for owner, start in places])
 
     def update(self, drawn: Drawn, priorities: torch.Tensor) -> None:
         """Set the priorities of the windows of ``drawn``; forgotten ones are passed over."""
-        values = zip(drawn.windows, priorities.tolist(), strict=True)
+        values = zip(drawn.windows, priorities[: len(drawn.windows)].tolist(), strict=True)
         for (owner, start), priority in values:
             if owner >= self._forgotten:
                 self._priorities[owner - self._forgotten][start] = priority
 
+    def _draw_favoured(self, count: int, random: np.random.Generator) -> list[tuple[Segment, int]]:
+        """Return windows in which every step of an episode, also its first, is equally often."""
+        windows = []
+        for _ in range(count):
+            segment = self._favoured[int(random.integers(len(self._favoured)))]
+            start = random.integers(1 - self.settings.horizon, len(segment.actions))
+            windows.append((segment, max(int(start), 0)))
+        return windows
+
     def _batch(
-        self, places: Sequence[tuple[int, int]], td_steps: int, weights: NDArray[np.float64]
+        self, places: Sequence[tuple[Segment, int]], td_steps: int, weights: NDArray[np.float64]
     ) -> Batch:
         horizon = self.settings.horizon
         length = horizon + td_steps
@@ -257,8 +276,7 @@ class Replay:
         rows: list[int] = []
         commands: list[int] = []
         shares: list[NDArray[np.float64]] = []
-        for number, (owner, start) in enumerate(places):
-            segment = self._segments[owner]
+        for number, (segment, start) in enumerate(places):
             for step in range(length):
                 at = start + step
                 last = min(at, len(segment.actions))
@@ -283,8 +301,8 @@ class Replay:
             action_at=torch.from_numpy(action_at),
             rewards=torch.from_numpy(rewards),
             alive=torch.from_numpy(alive),
-            ends=torch.tensor([len(self._segments[o].actions) - start for o, start in places]),
-            terminated=torch.tensor([self._segments[owner].terminated for owner, _ in places]),
+            ends=torch.tensor([len(segment.actions) - start for segment, start in places]),
+            terminated=torch.tensor([segment.terminated for segment, _ in places]),
             policy_row=torch.tensor(rows, dtype=torch.int64),
             policy_action=torch.tensor(commands, dtype=torch.int64),
             policy_share=torch.from_numpy(np.concatenate(shares).astype(np.float32)),
