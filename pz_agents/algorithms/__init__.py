@@ -63,10 +63,12 @@ TRAINERS: Mapping[str, str] = {
     "unizero": "pz_agents.unizero.trainer:UniZeroTrainer",
     "priorzero": "pz_agents.priorzero.trainer:PriorZeroTrainer",
     "priorzero-ppo": "pz_agents.priorzero.ppo_trainer:PpoTrainer",
+    "drrn": "pz_agents.baselines.drrn:DrrnTrainer",
+    "graph": "pz_agents.baselines.graph:GraphTrainer",
 }
-"""Name of each algorithm that learns a world model, and where its ``Trainer`` is.
+"""Name of each algorithm that chooses from lists of commands, and where its ``Trainer`` is.
 
-All others train a language model.
+All others train a language model alone.
 """
 
 _LANGUAGE_MODELS = "pz_agents.llm_rl.trainer:LanguageModelTrainer"

@@ -14,8 +14,9 @@ from pz_agents.config import Settings, accept_names, accepted_names
 from pz_agents.errors import EngineMissing
 from pz_agents.models import vllm
 from pz_agents.models.protocol import LanguageModel
+from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.priorzero.settings import GuidedSettings
-from pz_agents.priorzero.trials import AnswerPrior, RewardSettings
+from pz_agents.priorzero.trials import RewardSettings, make_answer_prior
 from pz_agents.rollout.programs import single
 from pz_agents.training.presets import preset_names
 from pz_agents.training.settings import (
@@ -60,9 +61,9 @@ class PpoSettings(FleetSettings, CriticSettings, PolicySettings, GuidedSettings)
         """Devices that the language model's half takes: GPUs where there are any, else cores."""
         return _nodes(self.engines, self.learner_ranks, self.colocate_all)
 
-    def prior(self, model: LanguageModel) -> AnswerPrior:
+    def prior(self, model: LanguageModel) -> LanguagePrior:
         """Return what asks ``model`` for its opinion: in the prompts that it is trained on."""
-        return AnswerPrior(model, self)
+        return make_answer_prior(model, self)
 
     def training(self) -> TrainSettings:
         """Return the settings of the language model's learner and critic."""
@@ -124,10 +125,11 @@ class PpoSettings(FleetSettings, CriticSettings, PolicySettings, GuidedSettings)
             raise ConfigError(
                 "priorzero-ppo needs a language model: set `language`, or take unizero"
             )
-        if self.language.kind != "score":
+        if self.language.kind not in ("score", "transcript"):
             raise ConfigError(
                 f"language.kind is {self.language.kind!r}; priorzero-ppo's prior scores commands "
-                "behind the prompt that the model is trained on: leave it out, or take priorzero"
+                "behind the prompt that the model is trained on: take score or transcript, or "
+                "take priorzero"
             )
         for name in CriticSettings.model_fields:
             if name in self.options:

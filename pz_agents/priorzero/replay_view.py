@@ -88,6 +88,7 @@ class ReplayView:
                 )
                 for past in range(max(turn - history, 0), turn)
             ),
+            turn=turn,
         )
 
     def strings(self, numbers: Sequence[int]) -> tuple[str, ...]:

@@ -26,8 +26,9 @@ from pz_agents.search.planner import (
 )
 from pz_agents.search.tree import Floats
 from pz_agents.types import Action, Episode, Ids, Trajectory, Turn
+from pz_agents.unizero._rooms import Rooms
 from pz_agents.unizero.root_prior import ActionScores, PriorInput, RootPrior
-from pz_agents.unizero.settings import UniZeroSettings
+from pz_agents.unizero.settings import PlaySettings, UniZeroSettings
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.texts import Texts, state_text
@@ -45,7 +46,7 @@ class Position:
     """Where a slot is: the state's text and its commands, by number, and the one played before.
 
     ``before`` is None at the start of an episode; ``moment`` is the same place as a language model
-    sees it, with the turns before it.
+    sees it, with the turns before it. ``room`` is what the last heading named, in a text adventure.
     """
 
     slot: int
@@ -53,6 +54,8 @@ class Position:
     commands: tuple[int, ...]
     before: int | None
     moment: PriorInput
+    room: str = ""
+    score: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -75,7 +78,76 @@ class Choice:
     thoughts: Ids | None = None
 
 
-class Actor:
+class BaseActor:
+    """Reads the positions of many episodes, each in a slot. A subclass chooses their commands.
+
+    Args:
+        slots: episodes alive at once.
+        history: past turns that a position's ``moment`` shows.
+    """
+
+    def __init__(self, texts: Texts, settings: PlaySettings, slots: int, history: int = 0) -> None:
+        self._texts, self._play, self._history = texts, settings, history
+        # What each slot's episode was like so far, and its last observation with its score.
+        self._past: list[list[tuple[str, str, float]]] = [[] for _ in range(slots)]
+        self._last: list[tuple[str, float]] = [("", 0.0)] * slots
+        self._rooms = [Rooms() for _ in range(slots)]
+
+    @property
+    def commands(self) -> tuple[int, ...]:
+        """The commands that a checkpoint must keep for this actor, by number."""
+        return ()
+
+    def position(
+        self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
+    ) -> Position:
+        """Return where a slot is, after the command ``before``.
+
+        Raises:
+            AgentError: the environment does not list its admissible commands.
+        """
+        listed = info["admissible_commands"]
+        if listed is None:
+            raise AgentError(
+                f"{self._play.algorithm} chooses from a list of commands, and this environment "
+                "names none in `admissible_commands`; play a family that does"
+            )
+        commands = tuple(dict.fromkeys(listed)) or _NO_COMMANDS
+        past, score = self._past[slot], float(info["score"])
+        if before is None:
+            past.clear()
+            self._rooms[slot] = Rooms()
+        else:
+            seen, earlier = self._last[slot]
+            past.append((seen, self._texts.string(before), score - earlier))
+        self._last[slot] = (observation, score)
+        shown = tuple(past[max(len(past) - self._history, 0) :])
+        moment = PriorInput(observation, info["instruction"], commands, shown, turn=len(past))
+        rooms = self._rooms[slot]
+        rooms.read(observation, commands)
+        if self._play.read_room:
+            observation = f"{rooms.current}\nScore {score:g}\n{observation}"
+        if self._play.read_instruction:
+            observation = f"{info['instruction']}\n{observation}"
+        state = self._texts.intern(state_text(observation, commands))
+        numbers = tuple(map(self._texts.intern, commands))
+        return Position(slot, state, numbers, before, moment, rooms.current, score)
+
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> int:
+        """Note that a training episode begins; return how many of its ``turns`` it will use."""
+        return turns
+
+    def arrive(self, position: Position, *, terminated: bool, won: bool) -> None:
+        """Note where the last command of a training episode led."""
+
+    def choose(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> list[Choice]:
+        """Return a command for each position; each has a slot and a random stream of its own."""
+        raise NotImplementedError
+
+
+class Actor(BaseActor):
     """Chooses the commands of many episodes, each in a slot, with one search over all of them.
 
     Args:
@@ -98,11 +170,9 @@ class Actor:
         prior: RootPrior | None = None,
         alone: bool = False,
     ) -> None:
-        self._texts, self._settings, self._explore = texts, settings, explore
+        super().__init__(texts, settings, slots, prior.settings.history if prior else 0)
+        self._settings, self._explore = settings, explore
         self._prior, self._alone = prior, alone
-        # What each slot's episode was like so far, and its last observation with its score.
-        self._past: list[list[tuple[str, str, float]]] = [[] for _ in range(slots)]
-        self._last: list[tuple[str, float]] = [("", 0.0)] * slots
         self._planner = Planner(settings.search)
         self.imagination = Imagination(
             model,
@@ -114,35 +184,32 @@ class Actor:
         )
         self.imagination.learn_commands(commands)
 
-    def position(
-        self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
-    ) -> Position:
-        """Return where a slot is, after the command ``before``.
+    @property
+    def commands(self) -> tuple[int, ...]:
+        """The commands that its searches know."""
+        return self.imagination.commands
 
-        Raises:
-            AgentError: the environment does not list its admissible commands.
-        """
-        listed = info["admissible_commands"]
-        if listed is None:
-            raise AgentError(
-                "unizero chooses from a list of commands, and this environment names none in "
-                "`admissible_commands`; play a family that does"
-            )
-        commands = tuple(dict.fromkeys(listed)) or _NO_COMMANDS
-        past, score = self._past[slot], float(info["score"])
-        if before is None:
-            past.clear()
-        else:
-            seen, earlier = self._last[slot]
-            past.append((seen, self._texts.string(before), score - earlier))
-        self._last[slot] = (observation, score)
-        history = self._prior.settings.history if self._prior else 0
-        shown = tuple(past[max(len(past) - history, 0) :])
-        moment = PriorInput(observation, info["instruction"], commands, shown)
-        if self._settings.read_instruction:
-            observation = f"{info['instruction']}\n{observation}"
-        state = self._texts.intern(state_text(observation, commands))
-        return Position(slot, state, tuple(map(self._texts.intern, commands)), before, moment)
+    def watch(self, positions: Sequence[Position]) -> None:
+        """Add positions to the world model's context of their episodes; ``choose`` does so too."""
+        imagination = self.imagination
+        imagination.forget([position.slot for position in positions if position.before is None])
+        imagination.observe(
+            [position.slot for position in positions],
+            [position.state for position in positions],
+            [position.before for position in positions],
+        )
+
+    def ask_prior(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> list[ActionScores]:
+        """Return the prior's scores of each position's commands, asked in one batch."""
+        if self._prior is None or not positions:
+            return [ActionScores()] * len(positions)
+        moments = [
+            replace(position.moment, seed=int(stream.integers(2**31)))
+            for position, stream in zip(positions, streams, strict=True)
+        ]
+        return self._prior.score_actions(moments)
 
     def choose(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
@@ -150,23 +217,12 @@ class Actor:
         """Search from all positions at once; each has a slot and a random stream of its own."""
         if not positions:
             return []
-        opinions = [ActionScores()] * len(positions)
-        if self._prior is not None:
-            moments = [
-                replace(position.moment, seed=int(stream.integers(2**31)))
-                for position, stream in zip(positions, streams, strict=True)
-            ]
-            opinions = self._prior.score_actions(moments)
+        opinions = self.ask_prior(positions, streams)
         if self._alone:
             return list(map(_choose_alone, positions, opinions, streams))
         slots = [position.slot for position in positions]
         imagination = self.imagination
-        imagination.forget([position.slot for position in positions if position.before is None])
-        imagination.observe(
-            slots,
-            [position.state for position in positions],
-            [position.before for position in positions],
-        )
+        self.watch(positions)
         lists = [position.commands for position in positions]
         roots, policies = imagination.roots(slots, lists)
         root = self._settings.root
@@ -202,7 +258,7 @@ class Actor:
                     value=float(result.values[number]),
                     visits=visits.copy(),
                     prior=prior.copy(),
-                    statistics=root_statistics(prior, visits) | _prior_metrics(opinion, visits),
+                    statistics=root_statistics(prior, visits) | prior_metrics(opinion, visits),
                     thoughts=opinion.prefix_ids if thinks and opinion.scores is not None else None,
                 )
             )
@@ -214,11 +270,11 @@ def _choose_alone(position: Position, opinion: ActionScores, stream: np.random.G
     count = len(position.commands)
     scores = opinion.scores
     place = int(stream.integers(count)) if scores is None else int(np.argmax(scores))
-    metrics = _prior_metrics(opinion, None)
+    metrics = prior_metrics(opinion, None)
     return Choice(position.commands[place], np.zeros(0), 0.0, statistics=metrics)
 
 
-def _prior_metrics(opinion: ActionScores, visits: Floats | None) -> dict[str, float]:
+def prior_metrics(opinion: ActionScores, visits: Floats | None) -> dict[str, float]:
     """Return what a log wants to know of an opinion; nothing where none was asked for.
 
     ``llm_agreement`` is 1 where the language model's favourite is among the most visited.
@@ -242,9 +298,9 @@ class ActorAgent:
 
     needs_admissible_commands: ClassVar[bool] = True
 
-    def __init__(self, texts: Texts, make_actor: Callable[[str], Actor], *, slots: int) -> None:
+    def __init__(self, texts: Texts, make_actor: Callable[[str], BaseActor], *, slots: int) -> None:
         self._texts, self._make_actor = texts, make_actor
-        self._actors: dict[str, Actor] = {}
+        self._actors: dict[str, BaseActor] = {}
         self._free = list(reversed(range(slots)))
         self._slots: dict[str, int] = {}
         self._before: dict[str, int] = {}

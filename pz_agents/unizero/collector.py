@@ -11,7 +11,6 @@ import logging
 import math
 import sys
 import time
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,21 +20,28 @@ from typing import Any
 from pz_agents.rollout import Limits
 from pz_agents.rollout.episode import EnvSlot, Finished, KeptSlots
 from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.training.metrics import STEPS
 from pz_agents.types import Trajectory
-from pz_agents.unizero.actor import Actor, ActorAgent, Choice, Position
+from pz_agents.unizero.actor import ActorAgent, BaseActor, Choice, Position
 from pz_agents.unizero.origin import Origin
-from pz_agents.unizero.settings import UniZeroSettings
+from pz_agents.unizero.settings import PlaySettings
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs import catalog
-from pz_envs.errors import ConfigError, DataError
+from pz_envs.errors import ConfigError, DataError, InfraError
 from pz_envs.seeding import derive_seed, generator
 
 HUNG_SECONDS = 600.0
 """An operation of an environment that takes longer is a failure."""
 
+MAX_EMPTY_COLLECTIONS = 3
+"""Collections in a row without one whole episode, after which a run gives up."""
 
-MakeActor = Callable[..., Actor]
+COUNTERS = ("env_steps", "episodes", "failed_episodes", "barren_collections")
+
+_PROGRESS_SECONDS = 30.0
+
+MakeActor = Callable[..., BaseActor]
 """Makes an actor of the keyword arguments ``explore``, ``commands``, ``prior`` and ``alone``."""
 
 
@@ -49,6 +55,7 @@ class Played:
     reward: the gain in score over the episode.
     success: None where the environment tells no maximum.
     statistics: means over its turns of what the searches said.
+    failed_priors: turns that the language model was asked about and gave no opinion on.
     """
 
     segment: Segment | None = None
@@ -56,27 +63,62 @@ class Played:
     success: bool | None = False
     statistics: Mapping[str, float] = field(default_factory=dict)
     error: str | None = None
-
-    @property
-    def failed_priors(self) -> int:
-        """How many turns the language model was asked about and gave no opinion on."""
-        if self.segment is None or "llm_success" not in self.statistics:
-            return 0
-        return round((1.0 - self.statistics["llm_success"]) * len(self.segment.actions))
+    failed_priors: int = 0
 
 
 @dataclass(slots=True, eq=False)
 class _Live:
-    """An episode that is being played; ``key`` names its random streams."""
+    """An episode that is being played; ``key`` names its random streams, ``turns`` is its limit."""
 
     number: int
     key: str
     env_seed: int
+    turns: int
     position: Position | None = None
     score: float = 0.0
     positions: list[Position] = field(default_factory=list)
     choices: list[Choice] = field(default_factory=list)
     rewards: list[float] = field(default_factory=list)
+
+
+class _Quota:
+    """Hands out the episodes of a step, or with `turns_per_step` its turns."""
+
+    def __init__(self, settings: PlaySettings) -> None:
+        self.most_episodes = settings.turns_per_step or settings.episodes_per_step
+        self._counts_turns, self._max_turns = settings.turns_per_step > 0, settings.max_turns
+        self._left = self.most_episodes
+
+    def reserve(self, *, is_alone: bool) -> int:
+        """Return the turn limit of a new episode, or 0 where none may begin now.
+
+        An episode gets less than `max_turns` only when no other can give turns back.
+        """
+        if not self._counts_turns:
+            self._left -= 1
+            return self._max_turns if self._left >= 0 else 0
+        turns = min(self._max_turns, self._left) if is_alone or self._left >= self._max_turns else 0
+        self._left -= turns
+        return turns
+
+    def give_back(self, turns: int) -> None:
+        """Take back turns that an episode does not use."""
+        self._left += turns if self._counts_turns else 0
+
+
+class _Progress:
+    """Logs now and then how far a long collection is."""
+
+    def __init__(self, name: str) -> None:
+        self._name, self._turns = name, 0
+        self._began = self._logged = time.monotonic()
+
+    def add(self, turns: int) -> None:
+        """Count turns that were played."""
+        self._turns += turns
+        if (now := time.monotonic()) - self._logged >= _PROGRESS_SECONDS:
+            self._logged = now
+            STEPS.info("%s: %d turns played in %.0f s", self._name, self._turns, now - self._began)
 
 
 class Collector:
@@ -96,7 +138,7 @@ class Collector:
         self,
         env: str,
         number: int,
-        settings: UniZeroSettings,
+        settings: PlaySettings,
         texts: Texts,
         make_actor: MakeActor,
         commands: Sequence[int],
@@ -114,14 +156,14 @@ class Collector:
     @property
     def commands(self) -> tuple[int, ...]:
         """The commands that its searches know."""
-        return self.actor.imagination.commands
+        return self.actor.commands
 
     def close(self) -> None:
         """Close the environments."""
         self._collecting.close()
         self._held_out.close()
 
-    def evaluate(self, actor: Actor) -> list[Trajectory]:
+    def evaluate(self, actor: BaseActor) -> list[Trajectory]:
         """Play the held-out episodes, the same ones every time."""
         settings, turns = self._settings, self._settings.max_turns
         agent = ActorAgent(self._texts, lambda env: actor, slots=settings.slots)
@@ -142,23 +184,27 @@ class Collector:
     def collect(self, step: int) -> list[Played]:
         """Play the episodes of a step and return them in their order."""
         settings, slots = self._settings, self._collecting.idle
-        count = settings.episodes_per_step
-        while len(slots) < min(settings.slots, count):
+        quota = _Quota(settings)
+        while len(slots) < min(settings.slots, quota.most_episodes):
             slots.append(self._new_slot())
-        played = [Played()] * count
-        waiting = deque(range(count))
+        played: list[Played] = []
         live: dict[int, _Live] = {}
-        while waiting or live:
+        progress = _Progress(f"step {step}, {self.name}")
+        while True:
             for place, slot in enumerate(slots):
-                if place not in live and waiting:
-                    number = waiting.popleft()
-                    task = self._number * count + number
+                if place not in live and (turns := quota.reserve(is_alone=not live)):
+                    task = self._number * quota.most_episodes + len(played)
                     env_seed = derive_seed(settings.seed, "collect", step, task) % 2**31
-                    live[place] = _Live(number, f"step{step}/episode{task}", env_seed)
+                    live[place] = _Live(len(played), f"step{step}/episode{task}", env_seed, turns)
+                    played.append(Played())
                     slot.begin(self.env, env_seed, None)
+            if not live:
+                return played
             answers = self._gather(live)
-            for place in sorted(live):
-                ended = self._take(place, live[place], answers[place])
+            for place, episode in sorted(live.items()):
+                reserved = episode.turns
+                ended = self._take(place, episode, answers[place])
+                quota.give_back(reserved - episode.turns)
                 if ended is not None:
                     played[live.pop(place).number] = ended
             ready = [episode for _, episode in sorted(live.items())]
@@ -171,7 +217,7 @@ class Collector:
                 episode.positions.append(position)
                 episode.choices.append(choice)
                 slots[position.slot].step(self._texts.string(choice.command))
-        return played
+            progress.add(len(ready))
 
     def _new_slot(self) -> EnvSlot:
         return EnvSlot(self._make_env, self._collecting.outbox)
@@ -198,7 +244,10 @@ class Collector:
         return answers
 
     def _take(self, place: int, live: _Live, answer: Finished | None) -> Played | None:
-        """Note what came of the last turn; returns the episode when it is over."""
+        """Note what came of the last turn; returns the episode when it is over.
+
+        The episode's ``turns`` shrink to what it uses. A failed one keeps them, so a step ends.
+        """
         if answer is None or answer.error is not None:
             error = answer.error if answer else TimeoutError(f"no answer in {HUNG_SECONDS:g} s")
             if isinstance(error, ConfigError | DataError):
@@ -209,6 +258,8 @@ class Collector:
             observation, info, _ = answer.value
             live.score = info["score"]
             live.position = self.actor.position(place, observation, info, None)
+            stream = generator(self._settings.seed, live.key, "begin")
+            live.turns = self.actor.begin(live.position, live.turns, stream)
             return None
         observation, _, terminated, _, info = answer.value
         live.rewards.append(float(info["score"] - live.score))
@@ -217,8 +268,10 @@ class Collector:
         shown = {**info, "admissible_commands": ()} if final else info
         command = live.choices[-1].command
         live.position = self.actor.position(place, observation, shown, command)
-        if not terminated and len(live.choices) < self._settings.max_turns:
+        self.actor.arrive(live.position, terminated=terminated, won=bool(info["success"]))
+        if not terminated and len(live.choices) < live.turns:
             return None
+        live.turns = len(live.choices)
         return self._finish(live, live.position.state, info, terminated)
 
     def _finish(self, live: _Live, last: int, info: Mapping[str, Any], terminated: bool) -> Played:
@@ -242,7 +295,31 @@ class Collector:
             reward=sum(live.rewards),
             success=info["success"] if info["max_score"] else None,
             statistics=merge_means([choice.statistics for choice in live.choices], sum),
+            failed_priors=sum(choice.statistics.get("llm_success") == 0 for choice in live.choices),
         )
+
+
+def count_episodes(
+    counters: dict[str, int], episodes: Sequence[Played], step: int
+) -> list[Segment]:
+    """Add a step's episodes to a run's ``COUNTERS``, and return the whole ones.
+
+    Raises:
+        InfraError: several collections in a row had no whole episode.
+    """
+    segments = [episode.segment for episode in episodes if episode.segment is not None]
+    errors = [episode.error for episode in episodes if episode.error is not None]
+    counters["episodes"] += len(segments)
+    counters["failed_episodes"] += len(errors)
+    counters["barren_collections"] = 0 if segments else counters["barren_collections"] + 1
+    if counters["barren_collections"] >= MAX_EMPTY_COLLECTIONS:
+        raise InfraError(
+            f"{MAX_EMPTY_COLLECTIONS} collections in a row without one whole episode, the "
+            f"last in step {step}: {errors[-1]}. Mend the environment; the same command goes "
+            "on from the last checkpoint"
+        )
+    counters["env_steps"] += sum(len(segment.actions) for segment in segments)
+    return segments
 
 
 def merge_means(

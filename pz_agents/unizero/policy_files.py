@@ -5,6 +5,7 @@ from __future__ import annotations
 import pickle
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import torch
 
@@ -42,7 +43,7 @@ def make_world_model(settings: UniZeroSettings) -> tuple[WorldModel, Texts]:
     return model, Texts(settings.network.buckets, encoder)
 
 
-def load_weights(model: WorldModel, policy: Path) -> None:
+def load_weights(model: torch.nn.Module, policy: Path) -> None:
     """Read a policy's weights into a model of the same sizes."""
     check_json_format(policy / "config.json")
     path = policy / "model.pt"
@@ -52,28 +53,36 @@ def load_weights(model: WorldModel, policy: Path) -> None:
         raise DataError(f"{path} is no whole model, or of another size: {error}") from None
 
 
-def policy_folder(folder: Path) -> Path:
-    """Return the policy of a run, finished or not, or of a policy's own folder."""
+def policy_folder(folder: Path, file: str = "model.pt") -> Path:
+    """Return the policy, which has ``file``, of a run, finished or not, or of its own folder."""
     for policy in (folder, folder / "policy"):
-        if (policy / "model.pt").is_file():
+        if (policy / file).is_file():
             return policy
     newest = checkpoint.newest(folder / "checkpoints")
     if newest is None:
         raise ConfigError(
-            f"nothing trained in {folder}: it has no policy/model.pt and no checkpoint. Train "
+            f"nothing trained in {folder}: it has no policy/{file} and no checkpoint. Train "
             "with: pz-agents train --algorithm unizero --env ID --out FOLDER"
         )
     return newest / "policy"
 
 
+def read_settings(policy: Path) -> Any:
+    """Return the settings of the run that trained a policy."""
+    saved = _read_part(policy, "config.json")
+    kind = load_trainer(saved.get("algorithm", "unizero")).Settings
+    return parse_settings(kind, {**saved, "preset": ""}, str(policy))
+
+
 def read_policy(folder: Path) -> tuple[UniZeroSettings, Mapping[str, Sequence[str]]]:
     """Return a policy's settings, and the commands of each game that was played."""
+    return read_settings(folder), _read_part(folder, "commands.json")
+
+
+def _read_part(policy: Path, name: str) -> dict[str, Any]:
     try:
-        saved = read_json(folder / "config.json")
-        commands = read_json(folder / "commands.json")
+        return read_json(policy / name)
     except NewerFormatError:
         raise
     except DataError as error:
-        raise DataError(f"{folder} is no whole policy: {error}") from None
-    kind = load_trainer(saved.get("algorithm", "unizero")).Settings
-    return parse_settings(kind, {**saved, "preset": ""}, str(folder)), commands
+        raise DataError(f"{policy} is no whole policy: {error}") from None

@@ -20,6 +20,7 @@ class PriorInput:
     commands: the state's real list, in the search's order.
     history: past (observation, command, reward), oldest first; the prompt takes the last few.
     seed: decides what is sampled.
+    turn: how many turns the episode has had; ``history`` may hold only the last of them.
     """
 
     observation: str
@@ -27,6 +28,7 @@ class PriorInput:
     commands: tuple[str, ...]
     history: tuple[tuple[str, str, float], ...] = ()
     seed: int = 0
+    turn: int = 0
 
 
 @dataclass(frozen=True, slots=True, eq=False)

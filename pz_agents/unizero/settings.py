@@ -11,6 +11,7 @@ from pz_agents._legacy.run_settings import (
     LOSS_SETTINGS,
     flatten_loss_section,
 )
+from pz_agents.frontier.settings import FrontierSettings
 from pz_agents.search.planner import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
 from pz_agents.worldmodel.learner import LearnerSettings
@@ -18,7 +19,28 @@ from pz_agents.worldmodel.network import NetworkSettings
 from pz_agents.worldmodel.replay import ReplaySettings
 
 
-class UniZeroSettings(RunSettings):
+class PlaySettings(RunSettings):
+    """How a trainer that chooses from lists of commands collects its episodes."""
+
+    episodes_per_step: int = pydantic.Field(default=8, ge=1)
+    """Episodes collected a step, of each game."""
+
+    turns_per_step: int = pydantic.Field(default=0, ge=0)
+    """Environment steps collected a step, of each game, in place of `episodes_per_step`. A run then
+    takes exactly `steps` times as many. 0: whole episodes are counted."""
+
+    slots: int = pydantic.Field(default=8, ge=1)
+    """Episodes of a game alive at once; their searches are one batch."""
+
+    read_instruction: bool = False
+    """Whether a state's text begins with the task's instruction; for families whose goal stands
+    nowhere else."""
+
+    read_room: bool = False
+    """Whether a state's text begins with the score and the heading of the player's room."""
+
+
+class UniZeroSettings(PlaySettings):
     """What a run with a world model depends on."""
 
     own_algorithm: ClassVar[str] = "unizero"
@@ -31,12 +53,6 @@ class UniZeroSettings(RunSettings):
     start_from: str = ""
     """The folder of another run, whose weights this one begins with; its game may be another."""
 
-    episodes_per_step: int = pydantic.Field(default=8, ge=1)
-    """Episodes collected a step, of each game."""
-
-    slots: int = pydantic.Field(default=8, ge=1)
-    """Episodes of a game alive at once; their searches are one batch."""
-
     replay_ratio: float = pydantic.Field(default=0.25, gt=0)
     """World-model updates per collected turn."""
 
@@ -48,10 +64,6 @@ class UniZeroSettings(RunSettings):
 
     temperature: float = pydantic.Field(default=0.25, ge=0)
     """While collecting, commands are drawn from visits^(1 / temperature)."""
-
-    read_instruction: bool = False
-    """Whether a state's text begins with the task's instruction; for families whose goal stands
-    nowhere else."""
 
     text_encoder: str = ""
     """A frozen encoder of the Hugging Face kind that reads the states, by folder or hub id; empty:
@@ -78,6 +90,10 @@ class UniZeroSettings(RunSettings):
 
     root: PriorSettings = PriorSettings()
     """The prior and the noise at the search's root."""
+
+    frontier: FrontierSettings | None = None
+    """Collect by returning to promising states, and imitate the best episodes; None: the search
+    plays every turn."""
 
     @property
     def games(self) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ episode.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -16,12 +17,23 @@ from typing import Any, ClassVar
 
 import torch
 
+from pz_agents.frontier.actor import FrontierActor
+from pz_agents.frontier.graph import StateGraph, load_graphs, save_graphs
+from pz_agents.frontier.imitation import best_segments
 from pz_agents.training._run_files import read_json, write_json, write_tensors
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import load_function
 from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.agent import TrainedAgent
-from pz_agents.unizero.collector import Collector, Played, collection_metrics, mean
+from pz_agents.unizero.collector import (
+    COUNTERS,
+    Collector,
+    Played,
+    collection_metrics,
+    count_episodes,
+    mean,
+    merge_means,
+)
 from pz_agents.unizero.delay import DelayedBatches
 from pz_agents.unizero.evaluation import evaluate
 from pz_agents.unizero.policy_files import load_weights, make_world_model, policy_folder
@@ -32,15 +44,11 @@ from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.network import device_names
 from pz_agents.worldmodel.replay import Replay, Segment
 from pz_envs.catalog import find
-from pz_envs.errors import ConfigError, InfraError
+from pz_envs.errors import ConfigError
 from pz_envs.files import write_atomic
 from pz_envs.seeding import derive_seed, generator
 
 Alter = Callable[[list[Segment]], list[Segment]]
-
-
-MAX_EMPTY_COLLECTIONS = 3
-"""Collections in a row without one whole episode, after which a run gives up."""
 
 
 _LOSSES = ("total", "latent", "reward", "value", "policy")
@@ -79,19 +87,20 @@ class UniZeroTrainer(Trainer):
         self.replay = Replay(self.texts, settings.replay)
         self.delayed = DelayedBatches(self.texts, settings.off_policy)
         self.played: list[tuple[Collector, list[Played]]] = []
-        names = ("env_steps", "episodes", "failed_episodes", "barren_collections")
-        self.counters = dict.fromkeys(names, 0)
+        self.counters = dict.fromkeys(COUNTERS, 0)
+        self.graphs = {find(env).id: StateGraph() for env in settings.games if settings.frontier}
         self.pending: dict[str, float] = {"wm_turns": 0, "llm_turns": 0, "stretch": 0}
         self.prior: RootPrior | None = None
         self.searches_with_prior = False
+        self._searchers: list[Actor] = []
         with contextlib.ExitStack() as stack:
             self._start_prior(stack, start, resumed=resumed is not None)
             commands = self._load(resumed) if resumed else {}
             prior = self.prior if self.searches_with_prior else None
-            make_actor = partial(self._actor, prior=prior)
             self.games = []
             for number, env in enumerate(settings.games):
                 known = commands.get(find(env).id, ())
+                make_actor = partial(self._collecting_actor, find(env).id, prior=prior)
                 game = Collector(env, number, settings, self.texts, make_actor, known)
                 stack.callback(game.close)
                 self.games.append(game)
@@ -157,22 +166,23 @@ class UniZeroTrainer(Trainer):
         settings = self.settings
         return Actor(self.learner.model, self.texts, settings, slots=settings.slots, **kwargs)
 
+    def _collecting_actor(self, env: str, **kwargs: Any) -> Actor:
+        """Return who plays the training episodes of a game."""
+        settings = self.settings
+        if settings.frontier is None:
+            actor = self._actor(**kwargs)
+        else:
+            actor = FrontierActor(
+                self.learner.model, self.texts, settings, env, self.graphs[env], **kwargs
+            )
+        self._searchers.append(actor)
+        return actor
+
     def _store(self, step: int) -> dict[str, float]:
         """Remember the whole episodes and return metrics of them all."""
         counters = self.counters
         episodes = [episode for _, played in self.played for episode in played]
-        segments = [episode.segment for episode in episodes if episode.segment is not None]
-        errors = [episode.error for episode in episodes if episode.error is not None]
-        counters["episodes"] += len(segments)
-        counters["failed_episodes"] += len(errors)
-        counters["barren_collections"] = 0 if segments else counters["barren_collections"] + 1
-        if counters["barren_collections"] >= MAX_EMPTY_COLLECTIONS:
-            raise InfraError(
-                f"{MAX_EMPTY_COLLECTIONS} collections in a row without one whole episode, the "
-                f"last in step {step}: {errors[-1]}. Mend the environment; the same command goes "
-                "on from the last checkpoint"
-            )
-        counters["env_steps"] += sum(len(segment.actions) for segment in segments)
+        segments = count_episodes(counters, episodes, step)
         if self.prior is not None:
             counters["failed_priors"] += sum(episode.failed_priors for episode in episodes)
         for segment in self.delayed.push(self.alter(segments) if self.alter else segments):
@@ -180,6 +190,10 @@ class UniZeroTrainer(Trainer):
             for name in ("wm_turns", "llm_turns"):
                 self.pending[name] += len(segment.actions)
         metrics = collection_metrics(episodes)
+        for graph in self.graphs.values():
+            graph.commit()
+        if self.graphs:
+            metrics |= merge_means([graph.metrics() for graph in self.graphs.values()])
         if len(self.games) > 1:
             for game, played in self.played:
                 rewards = [episode.reward for episode in played if episode.segment is not None]
@@ -199,11 +213,14 @@ class UniZeroTrainer(Trainer):
             return {}
         seed = self.settings.seed
         random = generator(seed, "learn", step)
+        if frontier := self.settings.frontier:
+            best = [best_segments(graph, self.texts) for graph in self.graphs.values()]
+            self.replay.favour(list(itertools.chain(*best)), frontier.best_share)
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(derive_seed(seed, "dropout", step))
             rows = [self.learner.learn(self.replay, random) for _ in range(count)]
-        for game in self.games:
-            game.actor.imagination.refresh()
+        for actor in self._searchers:
+            actor.imagination.refresh()
         metrics = {"train/updates": float(self.learner.updates)}
         for name in rows[0]:
             shown = f"wm_{name}_loss" if name in _LOSSES else name
@@ -230,6 +247,7 @@ class UniZeroTrainer(Trainer):
             "commands": commands,
         }
         write_json(folder / "run.json", state)
+        save_graphs(self.graphs, folder)
         policy = folder / "policy"
         write_json(policy / "config.json", self.settings.resolved(), indent=1)
         torch.save(self.learner.model.state_dict(), policy / "model.pt")
@@ -248,6 +266,7 @@ class UniZeroTrainer(Trainer):
             self.delayed.load_state(waiting)
         self.counters |= {name: state["counters"][name] for name in self.counters}
         self.pending.update(state["owed"])
+        load_graphs(self.graphs, resumed)
         commands: Mapping[str, Sequence[int]] = state["commands"]
         return commands
 

@@ -22,8 +22,9 @@ from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import train
 from pz_agents.types import Episode
 from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.collector import MAX_EMPTY_COLLECTIONS
 from pz_agents.unizero.settings import UniZeroSettings
-from pz_agents.unizero.trainer import MAX_EMPTY_COLLECTIONS, UniZeroTrainer
+from pz_agents.unizero.trainer import UniZeroTrainer
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.seeding import evaluation_seed
 from tests.support.house import HOUSE, House

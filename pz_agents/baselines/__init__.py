@@ -1,0 +1,1 @@
+"""Baselines for games that list their commands: DRRN, and the graph of `frontier` alone."""

@@ -1,0 +1,116 @@
+"""`graph`: the exploration of `frontier` without a network.
+
+It plays held-out episodes by following the best recorded episode, and at random where that fails.
+So it shows how much of a score is memory alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, ClassVar
+
+import numpy as np
+
+from pz_agents.baselines.trainer import BaselineTrainer
+from pz_agents.frontier.actor import GraphActor
+from pz_agents.frontier.explorer import has_rooms, state_of
+from pz_agents.frontier.graph import StateGraph, load_graphs, save_graphs
+from pz_agents.frontier.imitation import shown_way
+from pz_agents.frontier.settings import ExploreSettings
+from pz_agents.frontier.visits import State
+from pz_agents.frontier.ways import Follower, Move, moves_of
+from pz_agents.training._run_files import read_json, write_json
+from pz_agents.unizero.actor import ActorAgent, BaseActor, Choice, Position
+from pz_agents.unizero.policy_files import policy_folder, read_settings
+from pz_agents.unizero.settings import PlaySettings
+from pz_agents.worldmodel.replay import Segment
+from pz_agents.worldmodel.texts import Texts
+
+_WAYS = "ways.json"
+
+
+class GraphSettings(PlaySettings):
+    """Settings of the graph without a network."""
+
+    own_algorithm: ClassVar[str] = "graph"
+
+    frontier: ExploreSettings = ExploreSettings()
+    """How episodes return and explore."""
+
+
+class WayActor(BaseActor):
+    """Follows the way that begins in an episode's first state."""
+
+    def __init__(
+        self, texts: Texts, settings: PlaySettings, slots: int, ways: Sequence[Sequence[Move]]
+    ) -> None:
+        super().__init__(texts, settings, slots)
+        self._ways: Mapping[State, Sequence[Move]] = {way[0][0]: way for way in ways}
+        self._by_room = has_rooms(settings.env)
+        self._followers: dict[int, Follower] = {}
+
+    def choose(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> list[Choice]:
+        """Return each way's next command, or a random one."""
+        choices = []
+        for position, stream in zip(positions, streams, strict=True):
+            state = state_of(position, by_room=self._by_room)
+            if position.before is None:
+                self._followers[position.slot] = Follower(self._ways.get(state, ()))
+            command = self._followers[position.slot].command(state)
+            command = command or state.commands[stream.integers(len(state.commands))]
+            choices.append(Choice(self._texts.intern(command), np.zeros(0), 0.0))
+        return choices
+
+
+class GraphTrainer(BaselineTrainer):
+    """Explores a game and remembers its best episodes."""
+
+    Settings: ClassVar[Any] = GraphSettings
+
+    settings: GraphSettings
+
+    def __init__(self, settings: GraphSettings, folder: Path, resumed: Path | None) -> None:
+        self.graph = StateGraph()
+        if resumed:
+            load_graphs({"": self.graph}, resumed)
+        self._ways = self._best_ways(settings.max_turns)
+        super().__init__(settings, folder, resumed, Texts())
+
+    @staticmethod
+    def player(folder: Path, slots: int = 64) -> ActorAgent:  # type: ignore[override]
+        """Return the agent that follows the ways in a run's or a policy's folder."""
+        policy = policy_folder(folder, _WAYS)
+        settings, texts = read_settings(policy), Texts()
+        ways = [
+            [
+                (State(place, score, tuple(listed)), command)
+                for (place, score, listed), command in way
+            ]
+            for way in read_json(policy / _WAYS)["ways"]
+        ]
+        return ActorAgent(texts, lambda env: WayActor(texts, settings, slots, ways), slots=slots)
+
+    def save(self, folder: Path) -> None:
+        """Also write the graph, and its best ways as the policy."""
+        super().save(folder)
+        save_graphs({"": self.graph}, folder)
+        write_json(folder / "policy" / _WAYS, {"ways": self._ways})
+
+    def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:
+        settings = self.settings
+        if not explore:
+            return WayActor(self.texts, settings, settings.slots, self._ways)
+        actor = GraphActor(self.texts, settings, settings.slots)
+        actor.use_graph(self.graph, settings.frontier, settings.env)
+        return actor
+
+    def _learn_from(self, segments: list[Segment], step: int) -> dict[str, float]:
+        self.graph.commit()
+        self._ways = self._best_ways(self.settings.max_turns)
+        return self.graph.metrics()
+
+    def _best_ways(self, turns: int) -> list[list[Move]]:
+        return [moves_of(shown_way(ends[0], turns)) for ends in self.graph.best_ends()]

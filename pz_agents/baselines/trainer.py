@@ -1,0 +1,83 @@
+"""What the baselines share: they collect and evaluate as UniZero does, in one game."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training.trainer import Trainer
+from pz_agents.training.user_functions import load_function
+from pz_agents.unizero.actor import BaseActor
+from pz_agents.unizero.collector import (
+    COUNTERS,
+    Collector,
+    Played,
+    collection_metrics,
+    count_episodes,
+)
+from pz_agents.unizero.evaluation import evaluate
+from pz_agents.unizero.settings import PlaySettings
+from pz_agents.worldmodel.replay import Segment
+from pz_agents.worldmodel.texts import Texts
+from pz_envs.catalog import find
+
+
+class BaselineTrainer(Trainer):
+    """Plays the episodes and keeps the counters; a subclass has the actors and learns."""
+
+    def __init__(
+        self, settings: PlaySettings, folder: Path, resumed: Path | None, texts: Texts
+    ) -> None:
+        self.settings, self.texts = settings, texts
+        self.counters = dict.fromkeys(COUNTERS, 0)
+        if resumed:
+            state = read_json(resumed / "run.json")
+            self.counters |= state["counters"]
+            for text in state["texts"]:
+                texts.intern(text)
+        self._game = Collector(settings.env, 0, settings, texts, self._actor, ())
+        self._played: list[Played] = []
+        self._whole_texts = len(texts)  # an interrupted step must not change their numbers
+
+    @staticmethod
+    def check(settings: Any, *, plays: bool = True) -> None:
+        """Raise where the environment or the function `eval_metrics` does not exist."""
+        if settings.eval_metrics:
+            load_function(settings.eval_metrics)
+        find(settings.env)
+
+    def collect(self, step: int) -> None:
+        """Play the step's episodes."""
+        self._played = self._game.collect(step)
+
+    def learn(self, step: int) -> dict[str, float]:
+        """Learn from the whole episodes and return the metrics."""
+        metrics = self._learn_from(count_episodes(self.counters, self._played, step), step)
+        self._whole_texts = len(self.texts)
+        return {**self.counters, **collection_metrics(self._played), **metrics}
+
+    def evaluate(self) -> tuple[dict[str, float], float]:
+        """Play the held-out episodes."""
+        result = evaluate(
+            [self._game], self._actor, None, mixed=False, eval_metrics=self.settings.eval_metrics
+        )
+        self._whole_texts = len(self.texts)
+        return result
+
+    def save(self, folder: Path) -> None:
+        """Write the counters, the texts and the policy's settings."""
+        texts = self.texts.strings()[: self._whole_texts]
+        write_json(folder / "run.json", {"counters": self.counters, "texts": texts})
+        write_json(folder / "policy/config.json", self.settings.resolved(), indent=1)
+
+    def close(self) -> None:
+        """Close the environments."""
+        self._game.close()
+
+    def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:
+        """Return who plays the training episodes or, without ``explore``, the held-out ones."""
+        raise NotImplementedError
+
+    def _learn_from(self, segments: list[Segment], step: int) -> dict[str, float]:
+        raise NotImplementedError

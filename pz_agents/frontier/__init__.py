@@ -1,0 +1,1 @@
+"""The preset `frontier`: return to promising states, explore, and imitate the best episodes."""

@@ -1,0 +1,82 @@
+"""Turns the best episodes of a graph into segments whose policy targets are their own commands."""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Sequence
+
+import numpy as np
+
+from pz_agents.frontier.graph import StateGraph
+from pz_agents.frontier.visits import State, Visit
+from pz_agents.frontier.ways import moves_of
+from pz_agents.worldmodel.replay import Segment
+from pz_agents.worldmodel.texts import Texts
+
+_MOST_STARTS = 64
+_LOOP_TURNS = 6
+
+
+def best_segments(graph: StateGraph, texts: Texts) -> list[Segment]:
+    """Return the best episodes of each start, for the starts with the highest scores.
+
+    Episodes of one start agree: in a state that a better one passes, its command is the target.
+    """
+    starts = sorted(reversed(graph.best_ends()), key=lambda ends: -ends[0].state.score)
+    segments = []
+    for ends in starts[:_MOST_STARTS]:
+        targets: dict[State, str] = {}
+        for end in ends:
+            visits = shown_way(end, _LOOP_TURNS)
+            segments.append(_segment(visits, targets, texts))
+            targets = _commands(visits) | targets
+    return segments
+
+
+def shown_way(end: Visit, loop_turns: int) -> list[Visit]:
+    """Return an episode without the loops in which nothing happened.
+
+    A loop at its end is repeated for at least ``loop_turns`` turns.
+    """
+    way = end.way()
+    loop = way[len(way) - end.loop :]
+    kept: list[Visit] = []
+    for visit in way[: len(way) - end.loop]:
+        kept.append(visit)
+        turns = visit.loop
+        is_loop = 0 < turns < len(kept) and kept[-1 - turns].state == visit.state
+        if is_loop and _is_idle(kept[:-turns], kept[-turns:]):
+            del kept[-turns:]
+    return kept + loop * (1 + loop_turns // max(end.loop, 1))
+
+
+def _is_idle(before: Sequence[Visit], loop: Sequence[Visit]) -> bool:
+    """Return whether a loop only walked about, or stayed in one place and opened nothing."""
+    pairs = list(itertools.pairwise([before[-1], *loop]))
+    moved = [here.state.place != there.state.place for here, there in pairs]
+    return all(moved) or not (any(moved) or any(visit.opened for visit in loop))
+
+
+def _commands(visits: Sequence[Visit]) -> dict[State, str]:
+    """Return the command played in each state, for states in which it is always the same."""
+    moves = dict.fromkeys(moves_of(visits))
+    counts = Counter(state for state, _ in moves)
+    return {state: command for state, command in moves if counts[state] == 1}
+
+
+def _segment(visits: Sequence[Visit], targets: dict[State, str], texts: Texts) -> Segment:
+    pairs = list(itertools.pairwise(visits))
+    wanted = [targets.get(here.state, there.command) for here, there in pairs]
+    lists = [here.state.commands for here, _ in pairs]
+    return Segment(
+        observations=tuple(visit.text for visit in visits),
+        actions=tuple(texts.intern(there.command) for _, there in pairs),
+        rewards=tuple(there.state.score - here.state.score for here, there in pairs),
+        lists=tuple(tuple(map(texts.intern, listed)) for listed in lists),
+        visits=tuple(
+            np.array([float(command == target) for command in listed])
+            for listed, target in zip(lists, wanted, strict=True)
+        ),
+        terminated=bool(visits[-1].ending),
+    )

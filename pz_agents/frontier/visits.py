@@ -1,0 +1,96 @@
+"""The states that episodes have passed, each linked to the one before it."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple
+
+Ending = Literal["", "end", "death"]
+"""A death ends the episode without a win or a reward."""
+
+_LONGEST_LOOP = 6
+
+
+class State(NamedTuple):
+    """Where the player is. A place is a room or, in a game without rooms, the whole text."""
+
+    place: str
+    score: float
+    commands: tuple[str, ...]
+
+
+@dataclass(slots=True)
+class Edge:
+    """How often a command led from one state to another, and how often a return failed there."""
+
+    passes: int = 0
+    misses: int = 0
+
+    @property
+    def chance(self) -> float:
+        """The chance that a return gets past it."""
+        return self.passes / (self.passes + self.misses) if self.misses else 1.0
+
+
+@dataclass(slots=True, eq=False)
+class Visit:
+    """A state as one episode reached it, by ``command`` from the visit ``before``.
+
+    text: the number of what the network reads there.
+    opened: the command stayed in its place and admitted a command that was new in the episode.
+    missed: the recorded visit that the episode's return has just failed to get past.
+    index: its place among the graph's visits. episode: the index of the episode's first.
+    start: that one's state. depth, openings: turns and openings since then.
+    loop: the turns since the episode was last in this state, if that was just now; else 0.
+    """
+
+    before: Visit | None
+    command: str
+    state: State
+    text: int
+    ending: Ending = ""
+    opened: bool = False
+    missed: Visit | None = None
+    index: int = field(init=False, default=0)
+    edge: Edge = field(init=False, default_factory=Edge)
+    episode: int = field(init=False, default=0)
+    start: State = field(init=False)
+    depth: int = field(init=False, default=0)
+    openings: int = field(init=False, default=0)
+    loop: int = field(init=False, default=0)
+
+    def __post_init__(self) -> None:
+        earlier = self.before
+        self.start = earlier.start if earlier else self.state
+        if earlier:
+            self.depth, self.openings = earlier.depth + 1, earlier.openings + self.opened
+        for turns in range(1, _LONGEST_LOOP + 1):
+            if earlier is None or earlier.state == self.state:
+                self.loop = turns if earlier and not self.ending else 0
+                break
+            earlier = earlier.before
+
+    def way(self) -> list[Visit]:
+        """Return the visits of the episode from its start up to this one."""
+        visits = [self]
+        while (before := visits[-1].before) is not None:
+            visits.append(before)
+        return visits[::-1]
+
+    def chance(self) -> float:
+        """Return the chance that a return along this way arrives here."""
+        return math.prod(visit.edge.chance for visit in self.way())
+
+    def expected_score(self, death_cost: float) -> float:
+        """Return the mean final score of playing this way again, where a failure is a death.
+
+        An agent cannot stop playing. So it also fails at the end of a way that neither ends the
+        game nor goes round in a loop.
+        """
+        score = self.state.score - (0.0 if self.loop or self.ending else death_cost)
+        visit = self
+        while (before := visit.before) is not None:
+            score += (1 - visit.edge.chance) * (before.state.score - death_cost - score)
+            visit = before
+        return score

@@ -1,0 +1,196 @@
+"""The preset `frontier` and the baselines beside it: rooms, ways, luck, budgets and resuming."""
+
+import numpy as np
+import pytest
+
+from pz_agents.algorithms import load_trainer
+from pz_agents.frontier.graph import StateGraph
+from pz_agents.frontier.imitation import best_segments
+from pz_agents.frontier.visits import State, Visit
+from pz_agents.frontier.ways import Follower, without_loops
+from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
+from pz_agents.training import checkpoint
+from pz_agents.training.metrics import read_metrics
+from pz_agents.training.run import train
+from pz_agents.unizero import collector
+from pz_agents.unizero._rooms import Rooms
+from pz_agents.unizero.root_prior import ActionScores
+from pz_agents.worldmodel.replay import Replay, Segment
+from pz_agents.worldmodel.texts import Texts
+from tests.support.house import HOUSE, House
+
+SMALL = {
+    "unizero": {
+        "preset": "frontier",
+        "network": {"embed": 32, "buckets": 256},
+        "replay_ratio": 0.4,
+    },
+    "drrn": {"replay_ratio": 0.5, "batch_size": 16, "learning_rate": 5e-3},
+    "graph": {},
+}
+
+
+def settings(algorithm, **changes):
+    shared = {"env": HOUSE, "steps": 2, "turns_per_step": 23, "max_turns": 14, "save_every": 1}
+    return load_trainer(algorithm).Settings(**{**shared, **SMALL[algorithm], **changes})
+
+
+def rooms_of(*turns):
+    rooms, names = Rooms(), []
+    for text, commands in turns:
+        rooms.read(text, commands.split(","))
+        names.append(rooms.current)
+    return names
+
+
+def test_a_room_is_known_again_without_its_description_and_apart_from_its_namesake():
+    first, second, again, stayed, littered = rooms_of(
+        ("Release 3 / Serial 1\n\nForest\nYou are among oaks.", "north"),
+        ("Forest\nYou are among pines.", "south,east"),
+        ("Forest", "north"),
+        ("The box contains:\nBrass key", "north,take key"),
+        ("Forest\nThere is a key here.", "south,east"),
+    )
+    assert first == again == stayed != second == littered
+
+
+def test_darkness_is_a_room_and_a_text_without_a_heading_is_none():
+    lit, dark, still = rooms_of(
+        ("Cellar\nYou are below.", "up"), ("It is pitch black.", "up"), ("It is pitch black.", "up")
+    )
+    assert lit != dark == still
+    assert rooms_of(("You are at 3. Reach 5.", "+,-")) == [""]
+
+
+HALL, FIGHT = State("hall", 0, ("north", "wait")), State("cave", 0, ("hit", "south"))
+WON, BEYOND = State("cave", 0, ("east", "south")), State("vault", 5, ("wait",))
+
+
+def test_a_way_repeats_a_blow_that_failed_and_skips_one_that_is_needless():
+    way = [(HALL, "north"), (FIGHT, "hit"), (FIGHT, "hit"), (WON, "east")]
+    unlucky, lucky = Follower(way), Follower(way)
+    states = [HALL, FIGHT, FIGHT, FIGHT, WON, BEYOND]
+    assert list(map(unlucky.command, states)) == ["north", "hit", "hit", "hit", "east", None]
+    assert list(map(lucky.command, [HALL, FIGHT, WON, BEYOND])) == ["north", "hit", "east", None]
+    assert not unlucky.is_lost
+    lost = Follower(way)
+    assert list(map(lost.command, [HALL, BEYOND, FIGHT])) == ["north", None, None]
+    assert lost.is_lost
+    assert without_loops([(HALL, "wait"), *way], BEYOND) == [way[0], way[2], way[3]]
+
+
+def record(graph, *turns, ending="", missed=None):
+    visit = Visit(None, "", HALL, 0)
+    graph.add(visit)
+    for number, (command, state) in enumerate(turns, start=1):
+        last = number == len(turns)
+        visit = Visit(visit, command, state, 0, ending * last, missed=missed if last else None)
+        graph.add(visit)
+    return visit
+
+
+def test_a_way_that_took_luck_loses_to_a_sure_one_also_after_a_checkpoint():
+    graph, resting = StateGraph(), State("hall", 2, ("north", "wait"))
+    record(graph, ("wait", resting), ("wait", resting))
+    lucky = record(graph, ("north", FIGHT), ("hit", WON), ("east", BEYOND), ("wait", BEYOND))
+    assert graph.best_ends()[0][0] is lucky
+    for _ in range(3):
+        dead = State("cave", -1, ())
+        record(graph, ("north", FIGHT), ("hit", dead), ending="death", missed=lucky.way()[2])
+    assert lucky.chance() == 0.25
+    assert lucky.expected_score(death_cost=1) == pytest.approx(0.25 * 5 - 0.75)
+    graph.commit()
+    record(graph, ("wait", State("hall", 9, ("wait",))), ending="end")  # of an unfinished step
+    restored = StateGraph()
+    restored.restore(graph.stored())
+    assert restored.best_ends()[0][0].state == resting
+
+
+def test_the_best_episodes_agree_on_their_targets_and_have_their_share_of_a_batch():
+    graph, texts = StateGraph(), Texts(64)
+    record(graph, ("north", BEYOND), ending="end")
+    record(graph, ("wait", FIGHT), ("hit", BEYOND), ending="end")
+    short, long = best_segments(graph, texts)
+    assert texts.string(long.actions[0]) == "wait"
+    assert short.visits[0].tolist() == long.visits[0].tolist() == [1, 0]
+    replay = Replay(texts)
+    replay.add(Segment((0, 0), (0,), (0.0,), ((0,),), (np.ones(1),), True))
+    replay.favour([short], 0.75)
+    drawn = replay.draw(8, 1, np.random.default_rng(0))
+    assert drawn.batch.rewards[:, 0].tolist() == [0] * 2 + [5] * 6
+    assert len(drawn.windows) == 2
+
+
+@pytest.mark.parametrize("algorithm", SMALL)
+def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, algorithm):
+    steps = 12 if algorithm == "drrn" else 5
+    policy = train(settings(algorithm, steps=steps, save_every=99, eval_every=99), tmp_path)
+    lines = read_metrics(tmp_path / "metrics.jsonl")
+    assert [line["env_steps"] for line in lines] == [23 * n for n in range(1, steps + 1)]
+    played = run_episodes(
+        load_trainer(algorithm).player(policy),
+        [EpisodeSpec(str(number), HOUSE, number) for number in range(12)],
+        make_env=lambda env_id: House(),
+        limits=Limits(turns=14),
+        seed=0,
+    )
+    # Chance passes a third of a room. DRRN samples its commands, and the rewards are small.
+    assert np.mean([each.score for each in played]) >= (1 if algorithm == "drrn" else 4)
+
+
+@pytest.mark.parametrize("algorithm", SMALL)
+def test_a_run_interrupted_while_it_collects_ends_with_the_same_bytes(
+    tmp_path, monkeypatch, algorithm
+):
+    chosen = settings(algorithm, steps=3, save_every=9, eval_every=9)
+    train(chosen, tmp_path / "whole")
+    turns = []
+
+    def interrupt(progress, count):
+        turns.append(count)
+        if sum(turns) > 35:
+            raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(collector._Progress, "add", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            train(chosen, tmp_path / "cut")
+    assert checkpoint.last_step(tmp_path / "cut") == 1
+    train(chosen, tmp_path / "cut")
+    whole, cut = (checkpoint.newest(tmp_path / name / "checkpoints") for name in ("whole", "cut"))
+    assert read_metrics(cut.parents[1] / "metrics.jsonl") == read_metrics(
+        whole.parents[1] / "metrics.jsonl"
+    )
+    for path in [*whole.glob("policy/*"), *whole.glob("graphs.json")]:
+        assert (cut / path.relative_to(whole)).read_bytes() == path.read_bytes()
+
+
+def test_the_prior_guides_the_exploration_and_is_not_asked_on_a_recorded_way(tmp_path):
+    class Knowing:
+        settings = type("Settings", (), {"history": 0, "reasoning": False})
+        asked = 0
+
+        def score_actions(self, moments):
+            self.asked += len(moments)
+            return [ActionScores(-50.0 * (np.arange(4) != House.right[m.turn])) for m in moments]
+
+    class Guided(load_trainer("unizero")):
+        def _start_prior(self, stack, start, *, resumed):
+            self.prior, self.searches_with_prior = Knowing(), True
+
+    frontier = {"search_share": 0, "top_share": 1}
+    trainer = Guided(
+        settings("unizero", slots=1, turns_per_step=41, frontier=frontier), tmp_path, None
+    )
+    trainer.collect(1)
+    trainer.close()
+    [(_, played)] = trainer.played
+    assert played[1].reward == 4
+    assert 0 < trainer.prior.asked < 30
+
+
+def test_a_long_collection_logs_its_progress(tmp_path, monkeypatch):
+    monkeypatch.setattr(collector, "_PROGRESS_SECONDS", 0.0)
+    train(settings("graph", steps=1), tmp_path)
+    logs = "".join(path.read_text() for path in (tmp_path / "logs").glob("*.log"))
+    assert "23 turns played" in logs
