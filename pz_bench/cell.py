@@ -210,8 +210,17 @@ class CellSpec(CellSettings):
         return self.title if edition is None else self._title_on(edition.name)
 
     def _title_on(self, env_name: str) -> str:
-        model = f" {short_model(self.model)}" if self.model else ""
-        return f"{self.player}{model} on {env_name}, seed {self.seed}"
+        model = f" {short_model(self._named_model)}" if self._named_model else ""
+        preset = self.train.get("preset") if self.algorithm in algorithms.TRAINERS else None
+        name = f"{self.player}{model} ({preset})" if preset else f"{self.player}{model}"
+        return f"{name} on {env_name}, seed {self.seed}"
+
+    @property
+    def _named_model(self) -> str | None:
+        """The model that plays, or the prior that the training settings name."""
+        language = self.train.get("language")
+        prior = language.get("model") if isinstance(language, Mapping) else None
+        return self.model or (str(prior) if prior else None)
 
     @property
     def slot(self) -> tuple[str, ...]:

@@ -14,7 +14,7 @@ from pz_agents.algorithms import TRAINERS
 from pz_bench import scores
 from pz_bench.cell import CellSpec, is_trained
 from pz_bench.report._board import MOST_COLUMNS, Environment, Row
-from pz_bench.report._names import model_name, preset_of, row_model
+from pz_bench.report._names import model_name, preset_of
 from pz_bench.report._ranking import Line, compare_game_means, finished
 from pz_bench.scores import Comparison, ComparisonKind
 from pz_bench.store import CellResult
@@ -116,7 +116,7 @@ def _presets(spec: CellSpec) -> set[str]:
 
 
 def _player(spec: CellSpec) -> tuple[str, str | None]:
-    return spec.player, model_name(row_model(spec))
+    return spec.player, model_name(spec._named_model)
 
 
 def _has_prior(spec: CellSpec) -> bool:

@@ -154,7 +154,7 @@ def label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]
 
 def _label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
     """Return rows by label; models that differ only by folder or server get a mark."""
-    players = group_cells(cells, lambda cell: canonical([cell.spec.player, row_model(cell.spec)]))
+    players = group_cells(cells, lambda cell: canonical([cell.spec.player, cell.spec._named_model]))
     # Where these trainers meet with different presets, each of their rows names its preset.
     presets = [cell for cell in cells if cell.spec.algorithm in TRAINERS and preset_of(cell.spec)]
     names_presets = any(
@@ -173,13 +173,6 @@ def _label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]
     ]
 
 
-def row_model(spec: CellSpec) -> str | None:
-    """Return the model that plays, or the prior that the cell's training settings name."""
-    language = spec.train.get("language")
-    prior = language.get("model") if isinstance(language, Mapping) else None
-    return spec.model or (str(prior) if prior else None)
-
-
 def preset_of(spec: CellSpec) -> str:
     """Return the presets that the cell's training settings name, with commas between."""
     return str(spec.train.get("preset") or "").replace(" ", "")
@@ -190,7 +183,7 @@ def _variants(
 ) -> Iterator[tuple[str, list[CellResult]]]:
     """Yield (label, cells) of one player and model; R3L helped by the expert stands apart."""
     spec = cells[0].spec
-    player, model = spec.player, model_name(row_model(spec))
+    player, model = spec.player, model_name(spec._named_model)
     helped = {canonical(cell.spec.train) for cell in cells if _expert_reflects(cell)}
     names = group_cells(
         cells,

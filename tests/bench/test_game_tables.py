@@ -1,0 +1,193 @@
+"""A table of games: names by preset, points, intervals over seeds, curves, published scores."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import scipy.stats
+
+from pz_bench import plan, report
+from pz_bench.cell import CellSpec
+from pz_bench.report import _game_tables, _sentences, plots
+from pz_bench.report._headline import headline
+
+DETECTIVE, ZORK, PENTARI, ACORN = (
+    f"pz/{game}-v0" for game in ("Detective", "Zork1", "Pentari", "Acorncourt")
+)
+MOST = {DETECTIVE: 360, ZORK: 350, PENTARI: 70, ACORN: 30}
+FRONTIER, QUICK = {"preset": "frontier"}, {"preset": "quick"}
+SMOLLM2 = FRONTIER | {"language": {"model": "smollm2"}}
+
+
+@pytest.fixture
+def play(make_cell):
+    """Return ``play(algorithm, train, {game: points of each seed})``: cells of equal episodes."""
+
+    def cells(algorithm, train, games, episodes=5):
+        made = []
+        for game, seeds in games.items():
+            for seed, points in enumerate(seeds):
+                values = [points / MOST[game]] * episodes
+                cell = make_cell(algorithm, game, values, seed=seed, most=MOST[game], train=train)
+                played = tuple(replace(episode, task_id=game) for episode in cell.episodes)
+                made.append(replace(cell, episodes=played, id=f"{cell.id} {train}"))
+        return made
+
+    return cells
+
+
+def everywhere(detective, zork=(30, 35, 40)):
+    return {DETECTIVE: detective, ZORK: zork, PENTARI: (20, 25, 30), ACORN: (10, 10, 10)}
+
+
+@pytest.fixture
+def board(play):
+    cells = [
+        *play("unizero", QUICK, everywhere((100, 110, 120))),
+        *play("unizero", FRONTIER, everywhere((280, 290, 300))),
+        *play("priorzero", FRONTIER, everywhere((290, 310, 300))),
+        *play("priorzero", SMOLLM2, {DETECTIVE: [350], ZORK: [60]}),
+        *play("random", {}, everywhere((20, 30, 40), (0, 0, 0))),
+    ]
+    return report.build(cells, "games")
+
+
+def shown(table, row):
+    return {head.text: cell.text for head, cell in zip(table.headers, table.rows[row], strict=True)}
+
+
+def test_rows_are_named_by_preset_and_prior_and_a_lucky_row_has_no_rank(board):
+    assert [(row.label, row.rank) for row in board.rows] == [
+        ("priorzero (frontier)", 1),
+        ("unizero (frontier)", 2),
+        ("unizero (quick)", 3),
+        ("priorzero · smollm2 (frontier)", None),
+        ("random", None),
+    ]
+    table = headline(board)
+    assert shown(table, 3)["Detective"] == "(350.0)"
+    assert shown(table, 3)["Mean, % of max"] == ""
+    assert not any(cell.strong for cell in table.rows[3])
+    assert "Without a rank (one seed, 2 of 4 games)" in report.to_markdown(board)
+
+
+def test_cells_have_game_points_with_students_interval_over_seeds(board):
+    # 280, 290, 300: a standard error of 10 / sqrt(3), times t(2) = 4.303
+    row = shown(headline(board), 1)
+    assert (row["Detective"], row["Acorncourt"]) == ("290.0 ± 24.8", "10.0")
+    mean = (290 / 360 + 35 / 350 + 25 / 70 + 10 / 30) / 4
+    assert row["Mean, % of max"].startswith(f"{100 * mean:.1f} ± ")
+
+
+def test_repeating_a_game_does_not_narrow_a_trained_rows_interval(play):
+    def interval(episodes):
+        cells = play("unizero", QUICK, {DETECTIVE: (100, 130, 190)}, episodes)
+        (score,) = report.build(cells, "s").rows[0].scores
+        return score.low, score.high
+
+    assert interval(1) == interval(40)
+
+
+def test_a_prior_is_compared_with_the_same_preset_by_welchs_test(board):
+    assert [(mean.kind, mean.row, mean.against) for mean in board.mean_comparisons] == [
+        ("prior", "priorzero (frontier)", "unizero (frontier)"),
+        ("prior", "priorzero · smollm2 (frontier)", "unizero (frontier)"),
+        ("preset", "unizero (frontier)", "unizero (quick)"),
+    ]
+    ours, lucky, _ = (c for c in board.comparisons if c.environment == DETECTIVE)
+    welch = scipy.stats.ttest_ind([290, 310, 300], [280, 290, 300], equal_var=False)
+    assert ours.p == pytest.approx(welch.pvalue, abs=1e-6)
+    assert 360 * ours.low == pytest.approx(welch.confidence_interval().low, abs=1e-3)
+    assert (lucky.low, lucky.is_tested, lucky.stands_out) == (None, False, False)
+    (lead,) = board.leads
+    assert (lead.low, lead.high) == (board.mean_comparisons[0].low, board.mean_comparisons[0].high)
+
+
+@pytest.mark.parametrize(
+    ("points", "verdict"),
+    [
+        ((340, 350, 360), "helps: +16.7"),
+        ((280, 310, 290), "makes no clear difference: +0.9"),
+        ((100, 110, 120), "lowers the score: −50.0"),
+    ],
+)
+def test_the_page_says_whether_the_prior_helps(play, points, verdict):
+    cells = play("unizero", FRONTIER, {DETECTIVE: (280, 290, 300)})
+    cells += play("priorzero", FRONTIER, {DETECTIVE: points})
+    assert _sentences.findings(report.build(cells, "s"))[1].startswith(f"The prior {verdict} ")
+
+
+def test_one_seed_says_nothing_of_a_prior(board):
+    sentence = "One seed cannot show whether the prior helps in priorzero · smollm2 (frontier)."
+    assert sentence in _sentences.findings(board)
+    differences = _game_tables.open_sections(board)[1].table
+    assert shown(differences, 1)["Detective"] == "(+60.0)"
+    assert shown(differences, 2)["Detective"] == "+180.0 ± 22.7"
+
+
+def test_curves_show_evaluations_by_environment_steps_and_end_with_the_tables_score(play):
+    cells = play("unizero", FRONTIER, {DETECTIVE: (200, 300)})
+
+    def steps(*lines):
+        return [
+            {"step": n, "reward": 1.0, "env_steps": at, "evaluator_step/reward_mean": points}
+            for n, (at, points) in enumerate(lines)
+        ]
+
+    training = {
+        cells[0].id: steps((100, 0), (300, 100), (400, 150)),
+        cells[1].id: steps((200, 80), (420, 250)),
+    }
+    board = report.build(cells, "s", training=training)
+    (curve,) = board.held_out_curves
+    assert curve.env_steps == (200, 300, 400, 420)
+    assert (curve.low, curve.high) == ((50, 100, 200, 200), (80, 180, 280, 300))
+    assert curve.values[-1] == board.rows[0].scores[0].score == 250
+    assert "environment steps" in plots.training_panels(board)[0].svg
+
+
+def test_published_scores_have_their_budgets_and_handicaps(board):
+    table = _game_tables.open_sections(board)[0].table
+    rows = {row[0].text: shown(table, index) for index, row in enumerate(table.rows)}
+    assert rows["This table: priorzero (frontier)"]["Detective"] == "300.0"
+    xtx = [rows["XTX"][head] for head in ("Steps", "Zork1", "Detective", "Handicaps", "Read")]
+    assert xtx == ["800,000", "103.4", "–", "lists*, look, seed", "second-hand"]
+    assert rows["MC-DML (GPT-3.5)"]["Handicaps"].endswith("snapshots")
+    assert "NAIL (2020)" in {row[0].text for row in _game_tables.other_methods_table(board).rows}
+
+
+def test_a_game_that_waits_for_one_prior_is_not_missing_for_another(play):
+    cells = play("priorzero", FRONTIER, {DETECTIVE: [1]}) + play(
+        "priorzero", SMOLLM2, {DETECTIVE: [2]}
+    )
+    waiting = CellSpec(algorithm="priorzero", env=ZORK, train=FRONTIER)
+    table = headline(report.build(cells, "s", unselected=[waiting]))
+    assert {row[1].text: row[-1].text for row in table.rows} == {
+        "priorzero": "not run",
+        "priorzero · smollm2": "–",
+    }
+
+
+def test_a_row_with_pending_seeds_stands_below_and_is_not_compared(play):
+    first, *others = play("priorzero", FRONTIER, {DETECTIVE: (360, 360, 360)})
+    pending = [replace(cell, status="not_run", episodes=(), identity={}) for cell in others]
+    cells = [first, *pending, *play("unizero", FRONTIER, {DETECTIVE: (280, 290, 300)})]
+    board = report.build(cells, "s")
+    assert [(row.label, row.rank) for row in board.rows] == [("unizero", 1), ("priorzero", None)]
+    assert shown(headline(board), 1)["Detective"] == "(360.0)"
+    assert board.comparisons == board.mean_comparisons == ()
+
+
+def test_a_cells_title_tells_presets_and_priors_apart():
+    spec = CellSpec(algorithm="priorzero", env=ZORK, train=SMOLLM2)
+    assert spec.title == "priorzero smollm2 (frontier) on pz/Zork1-v0, seed 0"
+
+
+def test_the_plan_counts_the_turns_of_a_step_where_they_are_set():
+    def hours(algorithm, turns):
+        train = {"steps": 20, "turns_per_step": turns}
+        return plan.estimate(CellSpec(algorithm=algorithm, env=DETECTIVE, train=train)).hours
+
+    for algorithm in ("unizero", "drrn", "graph"):
+        assert hours(algorithm, 1000) / hours(algorithm, 500) == pytest.approx(2, rel=0.05)
