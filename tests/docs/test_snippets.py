@@ -120,9 +120,10 @@ def test_the_snippets_of_a_page_run_in_order(page: str, tmp_path: Path) -> None:
     environment["GIT_CEILING_DIRECTORIES"] = str(tmp_path.parent)
     if "/guides/" in page:
         for package in ("pz_envs", "pz_agents", "pz_bench"):
-            ignored = shutil.ignore_patterns("__pycache__", "*.so")
+            ignored = shutil.ignore_patterns("*.so")
             shutil.copytree(ROOT / package, tmp_path / package, ignore=ignored)
-        environment["PYTHONPATH"] = str(tmp_path)
+        paths = (str(tmp_path), os.environ.get("PYTHONPATH"))
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
     for snippet in snippets(page):
         if snippet.how == "not run":
             continue
