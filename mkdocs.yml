@@ -83,6 +83,7 @@ nav:
       - PPO: algorithms/ppo.md
       - Explore: algorithms/explore.md
       - UniZero: algorithms/unizero.md
+      - The preset frontier: algorithms/frontier.md
       - PriorZero: algorithms/priorzero.md
       - PriorZero with PPO: algorithms/priorzero-ppo.md
       - Training runs: algorithms/training.md

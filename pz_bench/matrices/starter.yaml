@@ -13,15 +13,16 @@ rows:
             warmup_updates: 2, save_every: 100}
   - algorithms: [unizero, priorzero]
     environments: *games
-    train: {preset: quick, steps: 4, episodes_per_step: 8, slots: 8, eval_episodes: 0, save_every: 4}
+    train: {preset: frontier, steps: 8, turns_per_step: 120, slots: 16, replay_ratio: 0.15,
+            eval_episodes: 0, save_every: 100}
   - {algorithms: [random, expert], environments: *games}
   - algorithms: [random, expert, unizero]
     environments: [pz/Zork1-v0]
     optional: true
     env_kwargs: {admissible_mode: fast}
     episodes: 3
-    max_turns: 30
-    train: {preset: quick, steps: 3, eval_episodes: 0}
+    max_turns: 60
+    train: {preset: frontier, steps: 4, max_turns: 60, eval_episodes: 0}
 adjust:
   - env: pz/ALFWorld-v0
     env_kwargs: {source: generated, task_types: pick_and_place_simple}
@@ -37,4 +38,3 @@ adjust:
   - {algorithm: grpo, env: pz/ALFWorld-v0, train: {steps: 24, groups_per_step: 8}}
   - {algorithm: grpo, env: pz/NumberLine-v0, train: {steps: 30, groups_per_step: 12}}
   - {algorithm: grpo, env: pz/Sokoban-v0, train: {steps: 40, groups_per_step: 10}}
-  - {algorithm: "*zero", env: pz/NumberLine-v0, train: {steps: 16, episodes_per_step: 16, slots: 16}}
