@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from startup import fork_server
 
 _REPOSITORY = Path(__file__).resolve().parents[1]
 _BESIDE = _REPOSITORY.parent / "shared" / "data"
@@ -84,13 +85,58 @@ def pytest_make_collect_report(collector: pytest.Collector):
         return (yield)
 
 
+_FORKING_FILES = {
+    "agents/test_agents_cli.py",
+    "agents/test_child_logs.py",
+    "agents/test_engines.py",
+    "agents/test_faults.py",
+    "agents/test_faults_ray.py",
+    "agents/test_modes.py",
+    "agents/test_places.py",
+    "agents/test_priorzero_ppo_runs.py",
+    "agents/test_ranks.py",
+    "agents/test_ray_addresses.py",
+    "agents/test_runtime.py",
+    "agents/test_stops.py",
+    "agents/test_training.py",
+    "agents/test_tune.py",
+    "agents/test_worldmodel_device.py",
+    "integration/test_fork_server.py",
+}
+"""Files whose tests start many processes that import torch; these come from ``fork_server``.
+
+With ``PZ_TEST_FORKS=0`` every process is a new Python.
+"""
+
+_CAN_FORK = (
+    sys.platform == "linux"
+    and not any(map(os.path.exists, ("/dev/nvidiactl", "/dev/dxg", "/dev/kfd")))
+    and os.environ.get("PZ_TEST_FORKS") != "0"
+)
+_servers: dict[frozenset, str] = {}
+
+
+@contextlib.contextmanager
+def _use_fork_server(item: pytest.Item):
+    """Name the fork server to a test of ``_FORKING_FILES``. The first such test starts it."""
+    with pytest.MonkeyPatch.context() as patch:
+        if _CAN_FORK and f"{item.path.parent.name}/{item.path.name}" in _FORKING_FILES:
+            variables = fork_server.import_settings(os.environ)  # a library may have set one
+            if variables not in _servers:
+                stack = contextlib.ExitStack()
+                item.config.add_cleanup(stack.close)
+                _servers[variables] = stack.enter_context(fork_server.run_server())
+            patch.setenv(fork_server.VARIABLE, _servers[variables])
+        yield
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item):
     """Hide ``PZ_DATA`` from every test, and its fixtures, that is not marked ``data``.
 
     A test that needs data without saying so then fails everywhere, not only on a fresh machine.
     """
-    with _show_data(item.get_closest_marker("data") is not None):
+    with _show_data(item.get_closest_marker("data") is not None), _use_fork_server(item):
         return (yield)
 
 
@@ -109,8 +155,8 @@ def pytest_xdist_auto_num_workers() -> int:
 _LONG_FILES = (
     "agents/test_faults_ray.py",
     "agents/test_ranks.py",
-    "agents/test_faults.py",
     "agents/test_ray_addresses.py",
+    "agents/test_faults.py",
     "agents/test_runtime.py",
     "agents/test_engines.py",
     "agents/test_gguf.py",
@@ -123,7 +169,10 @@ _LONG_FILES = (
     "agents/test_priorzero_ppo_runs.py",
     "agents/test_agents_cli.py",
 )
-"""Files with long tests or costly fixtures; they are dealt to the workers in turn."""
+"""Files with long tests or costly fixtures; they are dealt to the workers in turn.
+
+The two files about faults mostly wait. Of three workers the same one gets both, so no core idles.
+"""
 
 
 @pytest.hookimpl(trylast=True)

@@ -26,6 +26,7 @@ import pytest
 import torch
 from engine_toy import Here
 from processes import wait_until_gone
+from startup import fork_server
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -439,7 +440,7 @@ def command_of(pid: int) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize("runtime", ["local", "ray"])
 def test_a_driver_killed_with_sigkill_takes_all_its_processes_along_and_the_run_goes_on(
-    micro, tmp_path, runtime
+    micro, tmp_path, runtime, monkeypatch
 ):
     if runtime == "ray":  # one of the run's own: the raylet, its store and its servers go as well
         pytest.importorskip("ray", reason="needs pz-agents[ray]")
@@ -447,7 +448,9 @@ def test_a_driver_killed_with_sigkill_takes_all_its_processes_along_and_the_run_
     chosen = settings(micro, env="pz/Countdown-v0", runtime=runtime, **changes)
     command = [sys.executable, "-c", textwrap.dedent(DRIVER)]
     command += [chosen.model_dump_json(), str(tmp_path / "run")]
-    first = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    with monkeypatch.context() as patch:  # the processes are known by their commands and parents
+        patch.delenv(fork_server.VARIABLE, raising=False)
+        first = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     try:
         assert first.stdout.readline() == "1\n"
         assert first.stdout.readline() == "2\n"

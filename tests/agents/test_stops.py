@@ -193,11 +193,12 @@ def test_a_server_that_is_told_to_end_exits_143():
 def killed(how: str, chosen: TrainSettings, folder: Path, points: int) -> list[list[str]]:
     """Run ``tests/support/kills.py`` and return the words of its lines."""
     words = [sys.executable, "-m", "kills", how, chosen.model_dump_json(), str(folder), str(points)]
+    path = os.pathsep.join([os.environ["PYTHONPATH"], *sys.path])
     done = subprocess.run(
         words,
         capture_output=True,
         text=True,
-        env={**os.environ, "OMP_NUM_THREADS": "1", "PYTHONPATH": os.pathsep.join(sys.path)},
+        env={**os.environ, "OMP_NUM_THREADS": "1", "PYTHONPATH": path},
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr

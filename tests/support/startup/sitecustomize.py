@@ -50,3 +50,8 @@ class ImportUtils(SourceFileLoader):
 
 sys.meta_path.insert(0, ImportUtils)
 atexit.register(gc.freeze)  # as `pz-agents` does
+
+if "PZ_TEST_FORK_SERVER" in os.environ and sys.argv[0].endswith("/workers/default_worker.py"):
+    import fork_server
+
+    fork_server.replace_ray_worker()
