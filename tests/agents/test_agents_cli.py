@@ -348,7 +348,7 @@ def test_ctrl_c_exits_130_with_a_checkpoint_and_the_same_command_goes_on(run, mi
             break
     rest = process.stderr.read()
     assert process.wait(60) == 130
-    assert "The same command goes on from it" in rest
+    assert "The same command goes on from it" in " ".join(rest.split())
     (saved,) = (out / "checkpoints").iterdir()
     began = time.time()
     done = run(*arguments[len(command()) :])

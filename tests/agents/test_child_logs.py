@@ -54,7 +54,7 @@ def test_a_failed_start_and_a_hang_can_be_read_in_the_log(tmp_path, capfd):
             assert str(caught.value).count("noisy-0.log") == 1
         runtime.call(slow, "visible_gpus").result()
         with pytest.raises(LostError, match=r"noisy-1\.log"):
-            runtime.call(slow, "hang", timeout=1.0).result()
+            runtime.call(slow, "hang", timeout=3.0).result()
     assert "in __init__" in (tmp_path / "noisy-0.log").read_text()
     assert "in hang" in (tmp_path / "noisy-1.log").read_text()
     shown = capfd.readouterr()

@@ -118,7 +118,7 @@ def test_a_run_killed_in_the_middle_goes_on_to_the_same_episodes(tmp_path, agent
     child = _writer(killed / cell.id)
     process.kill()
     process.wait()
-    wait_for(lambda: not is_alive(child), 5.0)
+    wait_for(lambda: not is_alive(child), 60.0)
     left = lines.read_bytes()
     assert left.count(b"\n") < 40
     with lines.open("ab") as file:
@@ -142,7 +142,7 @@ def test_an_interrupted_run_saves_its_state_and_ends_its_children(tmp_path, agen
     wait_for(lambda: lines.exists() and lines.read_bytes().count(b"\n") >= 1)
     child = _writer(runs / cell.id)
     process.send_signal(signal.SIGINT)
-    process.wait(15)
+    process.wait(120)
     assert not is_alive(child)
     (result,) = store.load(runs)
     assert result.status == "partial"

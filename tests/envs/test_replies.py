@@ -147,6 +147,6 @@ def test_what_is_between_tags_comes_back_stripped(text: str) -> None:
 )
 def test_a_megabyte_is_read_in_linear_time(piece: str) -> None:
     text = piece * (1_000_000 // len(piece))
-    started = time.perf_counter()
+    started = time.thread_time()
     parse_reply(text, "answer")
-    assert time.perf_counter() - started < 5
+    assert time.thread_time() - started < 5

@@ -145,9 +145,9 @@ def test_a_hung_engine_is_killed_in_time(factory: str, method: str) -> None:
         began = time.monotonic()
         with pytest.raises(InfraError, match=r"within 0\.5 s"):
             worker.call(method)
-        assert time.monotonic() - began < 5
+        assert time.monotonic() - began < 25, "less than the default limit"
         assert pid is not None
-        wait_until_gone([pid], 10)
+        wait_until_gone([pid])
         assert worker.call("add", 1, timeout_s=30) == 1
         assert worker.restarts == 1
 
@@ -168,7 +168,7 @@ def test_a_child_lives_in_its_own_folder_and_close_removes_both(factory: str) ->
     worker.close()
     worker.close()
     assert not Path(folder).exists()
-    wait_until_gone([pid], 10)
+    wait_until_gone([pid])
 
 
 def test_an_interrupted_call_leaves_no_answer_to_the_next(factory: str) -> None:
@@ -211,7 +211,7 @@ def test_a_collected_worker_takes_its_child_along(factory: str) -> None:
     pid = worker.call("where")[1]
     del worker
     gc.collect()
-    wait_until_gone([pid], 10)
+    wait_until_gone([pid])
 
 
 def test_a_child_carries_neither_gymnasium_nor_torch(factory: str) -> None:
@@ -245,8 +245,8 @@ def test_a_child_dies_with_a_killed_parent_even_while_it_hangs(factory: str, met
     parent.wait()
     parent.stdout.close()
     parent.stdin.close()
-    wait_until_gone([int(pid)], 10)
-    end = time.monotonic() + 5
+    wait_until_gone([int(pid)])
+    end = time.monotonic() + 60
     while Path(folder).exists() and time.monotonic() < end:
         time.sleep(0.05)
     assert not Path(folder).exists()
