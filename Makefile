@@ -1,5 +1,6 @@
 # make bench   install and run the starter matrix to a leaderboard
-# make test    install, lint and run every test;  make test-fast leaves the slow ones out
+# make test    install, lint and run the tests;  make test-fast leaves the slow ones out
+# make test-all   the same with the sweeps, which repeat a test with more seeds and inputs
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
 # make test-vllm   the vLLM backend for real, on a CPU, in an environment of its own
 # make figures the speeds on docs/speeds.md, measured anew
@@ -18,7 +19,7 @@ ifneq ($(wildcard ../shared/data),)
 export PZ_DATA ?= $(abspath ../shared/data)
 endif
 
-.PHONY: bench test test-fast test-vllm test-docs docs figures lint format clean install
+.PHONY: bench test test-all test-fast test-vllm test-docs docs figures lint ruff format clean install
 
 install: $(INSTALLED)
 
@@ -33,11 +34,16 @@ $(INSTALLED): constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/
 bench: $(FOR_BENCH)
 	@$(BIN)/pz-bench run --matrix --out runs/leaderboards
 
-test: lint
-	@$(BIN)/pytest -n auto --dist worksteal
+# mypy uses one core, so it runs beside the tests. Either one fails the target.
+test: SELECTED := not sweep
+test-all: SELECTED :=
+test test-all: ruff
+	@$(BIN)/mypy > .venv/mypy.log 2>&1 & mypy=$$!; \
+	$(BIN)/pytest -n auto --dist worksteal --durations 15 -m "$(SELECTED)"; tests=$$?; \
+	wait $$mypy; types=$$?; cat .venv/mypy.log; exit $$((tests ? tests : types))
 
 test-fast: $(INSTALLED)
-	@$(BIN)/pytest -n auto --dist worksteal -m "not slow"
+	@$(BIN)/pytest -n auto --dist worksteal -m "not slow and not sweep"
 
 test-vllm:
 	@bash tools/test-vllm.sh
@@ -53,10 +59,12 @@ test-docs: $(INSTALLED)
 figures: $(INSTALLED)
 	@$(BIN)/python benchmarks/figures.py
 
-lint: $(INSTALLED)
+lint: ruff
+	@$(BIN)/mypy
+
+ruff: $(INSTALLED)
 	@$(BIN)/ruff check --quiet .
 	@$(BIN)/ruff format --check --quiet .
-	@$(BIN)/mypy
 
 format: $(INSTALLED)
 	@$(BIN)/ruff check --fix --quiet .

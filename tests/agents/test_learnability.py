@@ -29,6 +29,8 @@ from tests.support.toy_envs import Bandit, Echo
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.sweep) for seed in (1, 2))]
+
 
 def as_played(algorithm, played, step):
     return algorithm.credit(played, algorithm.defaults).rows
@@ -130,7 +132,7 @@ def quick(name: str) -> Algorithm:
     return algorithm._replace(defaults=defaults)
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2])
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("name", NAMES)
 def test_a_bandit_is_solved(tmp_path, name, seed):
     algorithm = quick(name)
@@ -177,14 +179,14 @@ def scripted_r3l(**options) -> Algorithm:
     )
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2])
+@pytest.mark.parametrize("seed", SEEDS)
 def test_r3l_with_a_scripted_reflector_solves_a_bandit(tmp_path, seed):
     success = learn(Bandit, tmp_path, steps=60, algorithm=scripted_r3l(), seed=seed)
     assert np.mean(success[:3]) < 0.5
     assert np.mean(success[-10:]) >= 0.95
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2])
+@pytest.mark.parametrize("seed", SEEDS)
 def test_r3l_with_a_scripted_reflector_learns_three_turns(tmp_path, seed):
     success = learn(Echo, tmp_path, steps=100, algorithm=scripted_r3l(), seed=seed, turns=3)
     assert np.mean(success[:5]) < 0.4

@@ -28,6 +28,7 @@ from tests.support.toy_envs import Bandit, Echo
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 EPISODES = 32
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.sweep) for seed in (1, 2))]
 
 
 def as_played(rows, step):
@@ -107,7 +108,7 @@ def with_inverted_masks(rows, step):
     return changed
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2])
+@pytest.mark.parametrize("seed", SEEDS)
 def test_a_bandit_is_solved(tmp_path, seed):
     success, _ = learn(Bandit, tmp_path, steps=60, seed=seed)
     assert np.mean(success[:3]) < 0.5

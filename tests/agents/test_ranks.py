@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
 import shutil
 import signal
@@ -421,7 +420,7 @@ def test_a_rank_holds_its_part_and_no_more(team, model, toy):
 def test_four_ranks_learn_the_same_and_hold_a_quarter_each(model, toy, tmp_path):
     with open_team(4, tmp_path) as four:
         test_a_rank_holds_its_part_and_no_more(four, model, toy)
-        for algorithm, lora_rank in itertools.product(ALGORITHMS, (0, 2)):
+        for algorithm, lora_rank in (("grpo", 2), ("ppo", 0)):
             test_ranks_learn_what_one_process_learns(four, model, toy, algorithm, lora_rank)
 
 

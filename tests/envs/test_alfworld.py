@@ -524,7 +524,12 @@ def test_published_games_are_all_there_and_twenty_are_won() -> None:
 @pytest.mark.data
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("split", "games", "played"), [("valid_seen", 140, 140), ("train", 3553, 300)]
+    ("split", "games", "played"),
+    [
+        ("valid_seen", 140, 140),
+        ("train", 3553, 60),
+        pytest.param("train", 3553, 300, marks=pytest.mark.sweep),
+    ],
 )
 def test_published_games_are_won_by_their_walkthroughs(split: Any, games: int, played: int) -> None:
     _published(split)

@@ -506,12 +506,12 @@ def test_it_says_what_the_original_package_says(monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.parametrize(
     "name",
     [
-        "use-thermometer",
+        pytest.param("use-thermometer", marks=pytest.mark.sweep),
         "power-component",
-        "find-animal",
+        pytest.param("find-animal", marks=pytest.mark.sweep),
         "chemistry-mix",
         "lifespan-longest-lived-then-shortest-lived",
-        "identify-life-stages-2",
+        pytest.param("identify-life-stages-2", marks=pytest.mark.sweep),
     ],
 )
 def test_the_engines_own_solution_scores_100(name: str) -> None:

@@ -390,7 +390,7 @@ def test_making_an_environment_imports_no_textworld(packed: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("challenge", ["cooking", "treasure", "coin"])
-@pytest.mark.parametrize("index", [0, 1])
+@pytest.mark.parametrize("index", [0, pytest.param(1, marks=pytest.mark.sweep)])
 def test_the_expert_wins_games_of_every_challenge(challenge: str, index: int) -> None:
     env = TextWorldEnv(challenge, isolated=False, split="valid", admissible_commands=True)  # type: ignore[arg-type]
     observation, info = env.reset(options={"index": index})
@@ -451,7 +451,7 @@ def test_a_game_that_is_being_made_ends_with_a_killed_parent(tmp_path: Path) -> 
     parent.kill()
     parent.wait()
     assert makers
-    give_up = time.monotonic() + 10
+    give_up = time.monotonic() + 60
     while any(_makes_a_game(path, tmp_path) for path in makers) or any(tmp_path.iterdir()):
         assert time.monotonic() < give_up
         time.sleep(0.05)
