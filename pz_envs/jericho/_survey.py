@@ -276,12 +276,10 @@ class _Survey:
         parts = found.places[place]
         parts += [name for name in names if name not in shown and name not in (*parts, ALL)]
         things = [_thing_key(name, shown.get(name, False)) for name in names]
-        kept: list[Any]
-        item: object
-        if len(things) == 2:
-            kept, item = found.pairs, [text, *things]
-        else:
-            kept, item = found.things.setdefault(things[0], []) if things else found.plain, text
+        kept: list[Any] = found.pairs if things else found.plain
+        if len(things) == 1:
+            kept = found.things.setdefault(things[0], [])
+        item = [text, *things] if len(things) == 2 else text
         if item in kept:
             return False
         kept.append(item)

@@ -146,8 +146,10 @@ def test_what_a_survey_never_met_is_searched(monkeypatch):
 
 
 @pytest.mark.data
-def test_the_timeout_does_not_bound_the_survey():
+def test_the_timeout_does_not_bound_the_survey(tmp_path, monkeypatch):
     game_before("detective.z5")
+    load_loop()  # from the usual cache folder, where it is compiled already
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path))
     options = {"admissible_commands": True, "admissible_mode": "survey", "isolated": False}
     with JerichoEnv("detective", timeout_s=1e-9, **options) as hasty:
         assert hasty.reset(seed=0)[1].get("admissible_commands") is None
