@@ -77,7 +77,7 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
     folder, arguments = model_folder(spec), split_arguments(spec)[1]
     name = name_model(spec, folder)
     if merges_on_load(folder):  # the CPU sampler takes no adapter
-        folder = merge_adapter(folder.resolve(), cache_dir() / "models")
+        folder = merge_adapter(folder.resolve())
     return TransformersModel(folder, device=device, name=name, template_arguments=arguments)
 
 
@@ -183,12 +183,14 @@ def merge_adapter(folder: Path, parent: Path | None = None) -> Path:
     """Return a folder with the whole weights of the model in ``folder``, to train on from.
 
     An adapter is added to its base once, into a folder in ``parent`` (None: beside the adapter).
-    Any other folder is returned.
+    One that is merged on loading goes into pz's cache. Any other folder is returned.
     """
     if not is_adapter(folder):
         return folder
     from pz_agents.models._merging import needs_only_weights, write_merged
 
+    if merges_on_load(folder):  # it may lie in the installed package
+        parent = cache_dir() / "models"
     # Earlier formats merged all other adapters wrongly, so their folders are not used again.
     version = "" if needs_only_weights(folder) else f".v{FORMAT_VERSION}"
     merged = (parent or folder.parent) / f"merged-{_folder_hash(folder)}{version}"
@@ -206,7 +208,7 @@ def starting_model(spec: str) -> str:
     if not is_adapter(folder):
         return spec
     is_ours = not is_hub_id(name) and os.access(folder.resolve().parent, os.W_OK)
-    parent = None if is_ours and not merges_on_load(folder) else cache_dir() / "models"
+    parent = None if is_ours else cache_dir() / "models"
     return f"{merge_adapter(folder.resolve(), parent)}{spec.removeprefix(name)}"
 
 
