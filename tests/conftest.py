@@ -57,6 +57,13 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _freeze_survivors() -> None:
+    """Keep what earlier files imported or cached out of this file's garbage collections."""
+    gc.collect()
+    gc.freeze()
+
+
 @contextlib.contextmanager
 def _show_data(visible: bool):
     """Hide ``PZ_DATA`` unless ``visible``. Task counts made with the data are not kept."""

@@ -52,6 +52,14 @@ _OWNER = (
 )
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _quick_compiler() -> Iterator[None]:
+    """Leave out Java's optimizing compiler: these engines end before it pays off."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("JAVA_TOOL_OPTIONS", "-XX:TieredStopAtLevel=1")
+        yield
+
+
 @pytest.fixture(scope="module")
 def house() -> Iterator[ScienceWorldEnv]:
     env = ScienceWorldEnv("find-living-thing")
@@ -475,7 +483,7 @@ def test_a_forked_child_leaves_its_parents_engine_alone(house: ScienceWorldEnv) 
 @pytest.mark.slow
 def test_it_says_what_the_original_package_says(monkeypatch: pytest.MonkeyPatch) -> None:
     original = pytest.importorskip("scienceworld")
-    monkeypatch.setenv("JAVA_TOOL_OPTIONS", "-Xmx512m")
+    monkeypatch.setenv("JAVA_TOOL_OPTIONS", "-Xmx512m -XX:TieredStopAtLevel=1")
     env = ScienceWorldEnv("boil", split="all")
     observation, info = env.reset(seed=0, options={"index": 2})
     theirs = original.ScienceWorldEnv("boil")
