@@ -13,15 +13,15 @@ from typing import Any, ClassVar
 import numpy as np
 
 from pz_agents.baselines.trainer import BaselineTrainer
-from pz_agents.frontier.actor import GraphActor
-from pz_agents.frontier.explorer import has_rooms, state_of
-from pz_agents.frontier.graph import StateGraph, load_graphs, save_graphs
-from pz_agents.frontier.imitation import shown_way
-from pz_agents.frontier.settings import ExploreSettings
-from pz_agents.frontier.visits import State
-from pz_agents.frontier.ways import Follower, Move, moves_of
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.unizero.actor import ActorAgent, BaseActor, Choice, Position
+from pz_agents.unizero.frontier.actor import GraphActor
+from pz_agents.unizero.frontier.explorer import has_rooms, state_of
+from pz_agents.unizero.frontier.graph import StateGraph, load_graphs, save_graphs
+from pz_agents.unizero.frontier.imitation import shown_way
+from pz_agents.unizero.frontier.settings import ExploreSettings
+from pz_agents.unizero.frontier.visits import State
+from pz_agents.unizero.frontier.ways import Follower, Move, moves_of
 from pz_agents.unizero.policy_files import policy_folder, read_settings
 from pz_agents.unizero.settings import PlaySettings
 from pz_agents.worldmodel.replay import Segment

@@ -11,9 +11,9 @@ from pz_agents._legacy.run_settings import (
     LOSS_SETTINGS,
     flatten_loss_section,
 )
-from pz_agents.frontier.settings import FrontierSettings
 from pz_agents.search.planner import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
+from pz_agents.unizero.frontier.settings import FrontierSettings
 from pz_agents.worldmodel.learner import LearnerSettings
 from pz_agents.worldmodel.network import NetworkSettings
 from pz_agents.worldmodel.replay import ReplaySettings

@@ -17,9 +17,6 @@ from typing import Any, ClassVar
 
 import torch
 
-from pz_agents.frontier.actor import FrontierActor
-from pz_agents.frontier.graph import StateGraph, load_graphs, save_graphs
-from pz_agents.frontier.imitation import best_segments
 from pz_agents.training._run_files import read_json, write_json, write_tensors
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import load_function
@@ -36,6 +33,9 @@ from pz_agents.unizero.collector import (
 )
 from pz_agents.unizero.delay import DelayedBatches
 from pz_agents.unizero.evaluation import evaluate
+from pz_agents.unizero.frontier.actor import FrontierActor
+from pz_agents.unizero.frontier.graph import StateGraph, load_graphs, save_graphs
+from pz_agents.unizero.frontier.imitation import best_segments
 from pz_agents.unizero.policy_files import load_weights, make_world_model, policy_folder
 from pz_agents.unizero.replay_files import load_replay
 from pz_agents.unizero.root_prior import RootPrior

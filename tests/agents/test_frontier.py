@@ -4,16 +4,16 @@ import numpy as np
 import pytest
 
 from pz_agents.algorithms import load_trainer
-from pz_agents.frontier.graph import StateGraph
-from pz_agents.frontier.imitation import best_segments
-from pz_agents.frontier.visits import State, Visit
-from pz_agents.frontier.ways import Follower, without_loops
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.unizero import collector
 from pz_agents.unizero._rooms import Rooms
+from pz_agents.unizero.frontier.graph import StateGraph
+from pz_agents.unizero.frontier.imitation import best_segments
+from pz_agents.unizero.frontier.visits import State, Visit
+from pz_agents.unizero.frontier.ways import Follower, without_loops
 from pz_agents.unizero.root_prior import ActionScores
 from pz_agents.worldmodel.replay import Replay, Segment
 from pz_agents.worldmodel.texts import Texts

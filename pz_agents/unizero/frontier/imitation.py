@@ -8,9 +8,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from pz_agents.frontier.graph import StateGraph
-from pz_agents.frontier.visits import State, Visit
-from pz_agents.frontier.ways import moves_of
+from pz_agents.unizero.frontier.graph import StateGraph
+from pz_agents.unizero.frontier.visits import State, Visit
+from pz_agents.unizero.frontier.ways import moves_of
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Sequence
 
-from pz_agents.frontier.visits import State, Visit
+from pz_agents.unizero.frontier.visits import State, Visit
 
 Move = tuple[State, str]
 """A state, and the command that was played in it."""

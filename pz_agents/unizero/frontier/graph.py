@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from pz_agents.frontier.visits import Edge, State, Visit
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.unizero.frontier.visits import Edge, State, Visit
 
 FILE = "graphs.json"
 

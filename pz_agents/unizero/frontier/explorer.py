@@ -12,12 +12,12 @@ from collections import Counter, deque
 
 import numpy as np
 
-from pz_agents.frontier.graph import Outcomes, StateGraph
-from pz_agents.frontier.settings import ExploreSettings
-from pz_agents.frontier.visits import Ending, State, Visit
-from pz_agents.frontier.ways import Follower, moves_of, without_loops
 from pz_agents.search.tree import Floats
 from pz_agents.unizero.actor import Position
+from pz_agents.unizero.frontier.graph import Outcomes, StateGraph
+from pz_agents.unizero.frontier.settings import ExploreSettings
+from pz_agents.unizero.frontier.visits import Ending, State, Visit
+from pz_agents.unizero.frontier.ways import Follower, moves_of, without_loops
 from pz_envs.catalog import find
 
 _FAMILIES_WITH_ROOMS = ("jericho", "textworld")
