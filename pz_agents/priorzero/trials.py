@@ -5,7 +5,7 @@ is given ``instruction``, ``observation``, ``commands``, ``history`` (turns with
 ``command``, ``reward``, oldest first) and ``compact``. It ends inside an open ``<think>``, and is
 encoded as plain text. To models whose template is ``compact`` commands are numbered, and an answer
 may be a number. With ``language.kind`` ``transcript`` the prompt is that prior's, and a reply is
-one command.
+one of the listed commands.
 
 A state is found again by what led there: the episode's seed and its commands, checked against what
 was seen. From its snapshot each distinct command is tried once (where the engine takes no snapshot,
@@ -26,6 +26,7 @@ import numpy as np
 
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError
+from pz_agents.models._choices import Choices
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
@@ -170,6 +171,10 @@ class AnswerPrior(LanguagePrior):
             return list(commands)
         return [str(number) for number in range(1, len(commands) + 1)]
 
+    def choices(self, commands: Sequence[str]) -> Choices:
+        """Return the replies that may be sampled; none, since a reply is free."""
+        return ()
+
     def read(self, reply: str, commands: Sequence[str]) -> Answer:
         """Return what ``reply`` says in a state with these commands."""
         command = parse_reply(reply, "answer", "tags").command
@@ -220,6 +225,15 @@ class _TranscriptAnswerPrior(TranscriptPrior):
     def prompt(self, moment: PriorInput) -> tuple[str, Ids]:
         """Return the text and the ids of the longest transcript of a state that fits."""
         return fit_transcript(self.model, self._shown(moment), self._room)
+
+    def choices(self, commands: Sequence[str]) -> Choices:
+        """Return the replies that may be sampled, where the model can keep to them.
+
+        The prompt does not list the commands, so a free reply is seldom an admissible one.
+        """
+        if not getattr(self.model, "can_choose", False):
+            return ()
+        return tuple(tuple(ids.tolist()) for ids in self.candidates(commands))
 
     def read(self, reply: str, commands: Sequence[str]) -> Answer:
         """Return the first line of ``reply``; it keeps to the form if the line has ended."""
@@ -339,6 +353,7 @@ class Trials:
                 seed,
                 temperature=self._settings.llm_temperature,
                 stops=self.prior.stops,
+                choices=self.prior.choices(state.commands),
             )
             for state in states
             for seed in state.seeds
@@ -369,6 +384,7 @@ class Trials:
             reason = f"{type(error).__name__}: {error}"
             return [_episode(state, number, error=reason) for number in range(len(replies))]
         episodes = []
+        temperature, choices = self._settings.llm_temperature, self.prior.choices(state.commands)
         for number, (reply, text, answer) in enumerate(zip(replies, texts, answers, strict=True)):
             outcome = outcomes[answer.command]
             terms = reward_terms(answer, state.commands, outcome.gain, self._settings.rewards)
@@ -379,7 +395,7 @@ class Trials:
                 score=float(outcome.info["score"]),
                 valid=is_valid(answer.command, state.commands),
                 format_error=not answer.well_formed,
-                sample=training_sample(state.prompt_ids, reply, self._settings.llm_temperature),
+                sample=training_sample(state.prompt_ids, reply, temperature, choices),
                 notes={
                     "command": answer.command or "",
                     "commands": list(state.commands),

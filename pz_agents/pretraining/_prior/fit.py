@@ -2,7 +2,7 @@
 
 loss = -log P(a right command | the listed ones) - 0.2 log P(the right command's tokens). A
 command's score is the sum of its tokens' log-probs, as with ``language.reduction=sum``. The second
-term keeps the model able to write a command, which ``priorzero-ppo`` needs.
+term keeps the single tokens' probabilities meaningful, which ``priorzero-ppo`` samples from.
 """
 
 from __future__ import annotations
