@@ -86,6 +86,7 @@ nav:
       - The preset frontier: algorithms/frontier.md
       - PriorZero: algorithms/priorzero.md
       - PriorZero with PPO: algorithms/priorzero-ppo.md
+      - Priors: algorithms/priors.md
       - Training runs: algorithms/training.md
   - Running at scale:
       - Scaling and memory: scaling.md

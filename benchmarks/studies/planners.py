@@ -133,6 +133,14 @@ def late_lists(game: str, mode: Any) -> Iterator[None]:
         yield
 
 
+TAUGHT = (
+    *("zork2", "zork3", "enter", "dragon", "jewel", "karn", "library", "loose", "ludicorp"),
+    *("murdac", "deephome", "advent", "adventureland", "inhumane", "temple", "night", "reverb"),
+    *("awaken", "omniquest", "balances", "snacktime"),
+)
+"""Games whose walkthroughs teach the priors of ``prior_for``, half of them each."""
+
+
 def games_here() -> list[str]:
     """Return the games whose story files are found."""
     return [game.name for game in GAMES if datasets.find_story(game.md5) is not None]
@@ -140,7 +148,6 @@ def games_here() -> list[str]:
 
 def prior_for(game: str) -> str:
     """Return the folder of a prior that has not seen this game; it is made once."""
-    from prior_warmup import TAUGHT
     from walkthrough_prior import lessons_of, warm_up
 
     half = int(game in TAUGHT[::2])

@@ -24,7 +24,6 @@ from typing import Any
 import numpy as np
 import torch
 from planners import Counted, prior_for
-from prior_warmup import HELD_OUT
 
 from pz_agents.explore import Explorer
 from pz_agents.models.transformers import TransformersModel
@@ -36,6 +35,8 @@ from pz_agents.unizero.settings import UniZeroSettings
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "support"))
 from walkthrough_prior import Lesson, WarmupRecipe, teach
+
+GAMES = ("detective", "pentari", "zork1")
 
 EXPLORED = 300
 """Steps of ``explore`` before its best script is taught."""
@@ -100,7 +101,7 @@ def report(game: str, curves: Mapping[str, Sequence[Curve]]) -> None:
 def main() -> None:
     """Train all runs and print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--games", nargs="+", default=HELD_OUT)
+    parser.add_argument("--games", nargs="+", default=GAMES)
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--steps", type=int, default=5)
     parser.add_argument("--out", type=Path)
