@@ -63,9 +63,8 @@ KINDS: Mapping[str, Kind] = {
 
 
 _ALLOWED = (
-    "Allowed: `tiny`, `mini`, `smollm2`, `mini-prior`, `smollm2-prior`, a folder that "
-    "save_pretrained wrote, a run's folder, a .gguf file, "
-    "`Organisation/Name` of the Hugging Face hub, "
+    "Allowed: `tiny`, `mini`, `smollm2`, a folder that save_pretrained wrote, a run's folder, "
+    "a .gguf file, `Organisation/Name` of the Hugging Face hub, `mini-prior`, `smollm2-prior`, "
     f"{', '.join(f'`{kind.form}`' for kind in KINDS.values())}"
 )
 

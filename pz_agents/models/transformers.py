@@ -165,10 +165,15 @@ class TransformersModel(ChatModel):
 
     def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
         """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``, computed once."""
-        return self.score_batch([(prefix_ids, candidates)])[0]
+        return self._score_requests([(prefix_ids, candidates)])[0]
 
     def score_batch(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
         """Return ``score`` of each prefix and its candidates; the CPU sampler reads all at once."""
+        if type(self).score is not TransformersModel.score:  # a subclass scores in its own way
+            return [self.score(*request) for request in requests]
+        return self._score_requests(requests)
+
+    def _score_requests(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
         for prefix_ids, candidates in requests:
             check_candidates(self, prefix_ids, candidates)
             self._check_ids(np.concatenate([prefix_ids, *candidates]))

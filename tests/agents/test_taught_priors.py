@@ -12,6 +12,7 @@ import torch
 from pz_agents.errors import ModelError
 from pz_agents.models import load_model, model_folder, starting_model
 from pz_agents.models._cpu import network as cpu_network
+from pz_agents.models.transformers import TransformersModel
 from pz_agents.pretraining._prior import make
 from pz_agents.pretraining._prior.fit import Example, ranking_loss, turn_compass
 from pz_agents.pretraining._prior.lessons import (
@@ -143,6 +144,15 @@ def test_roots_scored_together_get_the_scores_that_they_get_alone(model):
     fresh = load_model("mini-prior", device="cpu")
     for request, scores in zip(requests[::-1], together[::-1], strict=True):
         assert [*map(list, fresh.score(*request))] == [*map(list, scores)]
+
+
+def test_a_subclass_with_its_own_score_is_asked():
+    class Indifferent(TransformersModel):
+        def score(self, prefix_ids, candidates):
+            return [np.zeros(len(ids), np.float32) for ids in candidates]
+
+    prior = make_prior(Indifferent(model_folder("mini-prior")), make.PRIOR_SETTINGS)
+    assert prior.score_actions([CELLAR])[0].scores.tolist() == [0] * 5
 
 
 def test_a_state_is_scored_once(model, monkeypatch):
