@@ -110,6 +110,7 @@ def test_the_best_episodes_agree_on_their_targets_and_have_their_share_of_a_batc
     graph, texts = StateGraph(), Texts(64)
     record(graph, ("north", BEYOND), ending="end")
     record(graph, ("wait", FIGHT), ("hit", BEYOND), ending="end")
+    assert graph.metrics()["frontier/best_score"] == 5
     short, long = best_segments(graph, texts)
     assert texts.string(long.actions[0]) == "wait"
     assert short.visits[0].tolist() == long.visits[0].tolist() == [1, 0]

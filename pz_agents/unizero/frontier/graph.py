@@ -107,9 +107,10 @@ class StateGraph:
 
     def metrics(self) -> dict[str, float]:
         """Return what a run logs of the graph."""
+        by_score = (*self.goals.values(), *self._ends.values())
         return {
             "frontier/places": float(len(self.outcomes)),
-            "frontier/best_score": max((max(goals) for goals in self.goals.values()), default=0.0),
+            "frontier/best_score": max(map(max, by_score), default=0.0),
         }
 
     def stored(self) -> dict[str, Any]:
