@@ -1,6 +1,6 @@
 # Five RL algorithms and two controls on five families, all starting from the model `mini`.
 # In a family every algorithm plays the same number of episodes. The learning rates come from the
-# matrix `study-rates`; both controls take GRPO's.
+# matrix `study-rates`; both controls take GRPO's. In the shop all take the search's highest rate.
 # It needs ALFWorld's games (pz-envs data get alfworld) and ScienceWorld.
 name: study
 title: RL algorithms on a model of one million weights
@@ -30,10 +30,11 @@ adjust:
     train: {steps: 24, groups_per_step: 10, max_turns: 20, eval_every: 8, eval_episodes: 30}
   # `mini` cannot copy a product's id, so it chooses among the page's commands.
   - env: pz/WebShop-v0
-    episodes: 60
+    episodes: 200
     max_turns: 6
     agent_kwargs: {choose: true}
-    train: {steps: 8, groups_per_step: 6, max_turns: 6, choose: true, eval_every: 4, eval_episodes: 16}
+    train: {steps: 24, groups_per_step: 8, max_turns: 6, choose: true, learning_rate: 5.0e-4,
+            eval_every: 8, eval_episodes: 20}
   - env: pz/ScienceWorld-FindNonLivingThing-v0
     episodes: 50
     max_turns: 10
@@ -52,5 +53,5 @@ adjust:
   # The expert plays each task once, so imitation gets four times as many tasks.
   - {algorithm: more-sft, train: {group_size: 1, groups_per_step: 128}}
   - {algorithm: more-sft, env: pz/ALFWorld-v0, train: {groups_per_step: 40}}
-  - {algorithm: more-sft, env: pz/WebShop-v0, train: {groups_per_step: 24}}
+  - {algorithm: more-sft, env: pz/WebShop-v0, train: {groups_per_step: 32}}
   - {algorithm: more-sft, env: "pz/ScienceWorld*", train: {groups_per_step: 16}}
