@@ -2,7 +2,7 @@
 # 10,000 environment steps and is scored on held-out episodes of 100 turns.
 # `frontier` was tuned on Detective, Zork I and Pentari alone.
 name: priorzero
-title: World models and priors on six games
+title: World models and priors on six games (survey lists)
 seeds: [0, 1, 2]
 defaults:
   episodes: 5

@@ -23,7 +23,8 @@ _PUBLISHED_NOTE = (
     "Game points, in many papers the mean of the last 100 training episodes. Conditions differ, so "
     "nothing here is ranked. Handicaps: lists of valid commands; look and inventory in the state; "
     "a fixed seed of the game; snapshots to search or return. *: in part; ?: not known. "
-    "Second-hand: from someone else's copy of the paper's table."
+    "Second-hand: from someone else's copy of the paper's table. pz's lists draw on the game's "
+    "walkthrough in the modes fast and survey."
 )
 
 
@@ -157,7 +158,7 @@ def _main_methods(board: Leaderboard) -> Table:
         label(f"This table: {row.label}"),
         number(_steps_text(steps), max(steps, default=None)),
         *(_points_cell(points.get(game.name)) for game in board.environments),
-        Cell("see the settings", kind="missing"),
+        Cell("lists", kind="missing"),
         Cell("measured", kind="missing"),
     )
     return Table(table.headers, (ours, *table.rows))
