@@ -107,10 +107,10 @@ class StateGraph:
 
     def metrics(self) -> dict[str, float]:
         """Return what a run logs of the graph."""
-        by_score = (*self.goals.values(), *self._ends.values())
+        scores = [*map(max, self.goals.values()), *map(max, self._ends.values())]
         return {
             "frontier/places": float(len(self.outcomes)),
-            "frontier/best_score": max(map(max, by_score), default=0.0),
+            "frontier/best_score": max(scores, default=0.0),
         }
 
     def stored(self) -> dict[str, Any]:
