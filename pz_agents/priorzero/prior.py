@@ -24,7 +24,7 @@ from typing import Any, Literal, Self, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
-from pydantic import Field, field_validator, model_serializer, model_validator
+from pydantic import Field, field_validator, model_validator
 
 from pz_agents._legacy.priorzero import use_old_judge
 from pz_agents._legacy.run_settings import merge_reasoning_into_kind
@@ -111,14 +111,6 @@ class LanguageSettings(Settings):
                 f"history_jump={self.history_jump} is more than history={self.history}; lower it"
             )
         return self
-
-    @model_serializer(mode="wrap")
-    def _omit_default_jump(self, dump: Callable[[Self], dict[str, Any]]) -> dict[str, Any]:
-        """Leave out `history_jump` at 1, so that the ids of stored cells stay the same."""
-        values = dump(self)
-        if self.history_jump == 1:
-            values.pop("history_jump", None)
-        return values
 
     @field_validator("kind")
     @classmethod

@@ -32,6 +32,7 @@ from pz_agents.priorzero.prior import LanguageSettings, make_prior
 from pz_agents.priorzero.settings import LanguageLearnerSettings, PriorZeroSettings
 from pz_agents.priorzero.trials import State, Trials
 from pz_agents.unizero.root_prior import PriorInput
+from pz_bench._legacy.ids import drop_new_defaults
 from pz_envs import make_env
 from pz_envs.datasets import find_story
 from pz_envs.errors import ConfigError, DataError
@@ -108,7 +109,10 @@ def test_the_history_moves_in_jumps(turn, jump, first):
 
 def test_a_jump_is_part_of_a_cell_id_only_when_it_is_set():
     def identity(**language):
-        return PriorZeroSettings(env=LINE, steps=1, language=language).identity()["language"]
+        chosen = PriorZeroSettings(env=LINE, steps=1, language=language)
+        values = chosen.identity()
+        drop_new_defaults(values, chosen)
+        return values["language"]
 
     assert "history_jump" not in identity()
     assert identity(history_jump=13)["history_jump"] == 13
