@@ -73,7 +73,7 @@ class Explorer:
     ) -> None:
         self._graph, self._settings, self._by_room = graph, settings, by_room
         start = state_of(position, by_room=by_room)
-        self.is_new = start not in graph.starts
+        self.is_new = start not in graph.goals
         self._visit = Visit(None, "", start, position.state)
         graph.add(self._visit)
         self._seen = set(start.commands)
@@ -148,23 +148,23 @@ class Explorer:
         """Draw a score, high ones more often, and then a place that has much left to try."""
         graph = self._graph
         levels = [
-            [visit for visit in goals.values() if visit.depth <= most_turns]
+            {visit: visit.chance() for visit in goals.values() if visit.depth <= most_turns}
             for _, goals in sorted(graph.goals[self._visit.start].items(), reverse=True)
         ]
         levels = [visits for visits in levels if visits]
         if not levels:
             return self._visit
-        chances = np.array([max(visit.chance() for visit in visits) for visits in levels])
+        chances = np.array([max(visits.values()) for visits in levels])
         left = np.cumprod([1.0, *(1 - self._settings.top_share * chances[:-1])])
         visits = levels[_draw(left * chances, random)]
         weights = [
             self._untried_worth(visit.state)
-            * visit.chance()
+            * chance
             / graph.arrivals[visit.state.score, visit.state.place] ** 0.5
             / (_FEWEST_TURNS + visit.depth)
-            for visit in visits
+            for visit, chance in visits.items()
         ]
-        return visits[_draw(np.array(weights), random)]
+        return list(visits)[_draw(np.array(weights), random)]
 
     def _untried_worth(self, state: State) -> float:
         outcomes = self._graph.outcomes[state.place]

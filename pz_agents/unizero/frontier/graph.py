@@ -43,7 +43,7 @@ class StateGraph:
         outcomes: by place, and by every command that was ever admitted there.
         exits: by place, the commands that led to another place.
         goals: by start, score and place, the visit that is best to return to.
-        arrivals: visits by score and place. starts: episodes by their first state.
+        arrivals: visits by score and place.
     """
 
     def __init__(self) -> None:
@@ -51,7 +51,6 @@ class StateGraph:
         self.exits: dict[str, dict[str, Outcomes]] = defaultdict(dict)
         self.goals: dict[State, dict[float, dict[str, Visit]]] = {}
         self.arrivals: Counter[tuple[float, str]] = Counter()
-        self.starts: Counter[State] = Counter()
         self._visits: list[Visit] = []
         self._committed = 0
         self._edges: dict[tuple[State, str, State], Edge] = defaultdict(Edge)
@@ -68,7 +67,6 @@ class StateGraph:
         self._visits.append(visit)
         state = visit.state
         if visit.before is None:
-            self.starts[state] += 1
             visit.episode = visit.index
         else:
             visit.episode = visit.before.episode
