@@ -15,9 +15,10 @@ import itertools
 import json
 import logging
 import math
+import random
 import re
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -31,6 +32,7 @@ from pz_envs.jericho.admissible import (
 )
 from pz_envs.jericho.commands import refusal
 from pz_envs.jericho.grammar import ALL, HOLE, Surroundings, candidate_names
+from pz_envs.jericho.probe import Outcome
 
 _LOG = logging.getLogger(__name__)
 _SIDE_TRIES = 150_000
@@ -39,6 +41,8 @@ _ANY_PARTNER = 2
 """A sentence that worked with so many things in one hole is tried with all that is held."""
 _NUMBER = re.compile(r"\d+|four|five|six|seven|eight|nine|ten|eleven|twelve|\w+teen|\w+ty(-\w+)?")
 """Counts of things. Parsers take them for names, but they are no new things."""
+_ROLLS, _IDLE_ROLLS = range(1, 7), range(1, 25)
+"""Other random numbers for commands that may have failed by chance, and for waiting."""
 _HELD, _SEEN = "held ", "seen "
 _TAKE, _DROP = f"take {HOLE}", f"drop {HOLE}"
 
@@ -153,13 +157,48 @@ class SurveyCommands(AdmissibleCommands):
             real, _ = self._things(surroundings, deadline)
             strangers = [name for name in real if name in unmet or (new_place and not real[name])]
             tries += sentences.guessed(strangers, real)
-        tries = [*dict.fromkeys(tries)]
+        outcomes = dict(self._outcomes([*dict.fromkeys(tries)], deadline))
         commands: dict[bytes, str] = {}
-        for command, outcome in self._outcomes(tries, deadline):
+        for command, outcome in outcomes.items():
             if outcome.effect is not None and refusal(command, self._story.refused) is None:
                 best = commands.get(outcome.effect, command)
                 commands[outcome.effect] = min(best, command, key=plainness)
-        return self._listed(commands, self._lights(surroundings), deadline)
+        listed = self._listed(commands, self._lights(surroundings), deadline)
+        return tuple(sorted([*listed, *self._lucky(outcomes, listed, deadline)], key=plainness))
+
+    def _lucky(self, outcomes: Mapping[str, Outcome], listed: Names, deadline: float) -> list[str]:
+        """Return the commands that did no more than waiting, but do with luck, such as blows."""
+        unlisted = [
+            command
+            for command, outcome in outcomes.items()
+            if " " in command and command not in listed and not outcome.refused
+        ]
+        again = self._rolled(1, unlisted, deadline)
+        chancy = [
+            command for command in unlisted if again[command].reply != outcomes[command].reply
+        ]
+        if not chancy:
+            return []
+        idle = {None, *(self._rolled(n, ["look"], deadline)["look"].effect for n in _IDLE_ROLLS)}
+        failed = sorted((each for each in chancy if outcomes[each].effect in idle), key=plainness)
+        lucky: list[str] = []
+        known = idle | {outcome.effect for outcome in outcomes.values()}
+        for number in _ROLLS if failed else ():
+            for command, outcome in self._rolled(
+                number, [*listed, *lucky, *failed], deadline
+            ).items():
+                if outcome.effect not in known and command not in (*listed, *lucky):
+                    lucky.append(command)
+                known.add(outcome.effect)
+        return [command for command in lucky if refusal(command, self._story.refused) is None]
+
+    def _rolled(self, number: int, commands: Sequence[str], deadline: float) -> dict[str, Outcome]:
+        """Try commands with other random numbers, which ``number`` selects."""
+        self._probe.roll(random.Random(number).getrandbits(30))
+        return dict(self._outcomes(commands, deadline))
+
+    def _key(self, surroundings: Surroundings) -> str:
+        return f"{super()._key(surroundings)} {_ROLLS}"
 
 
 class _Survey:
