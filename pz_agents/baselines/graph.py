@@ -20,7 +20,7 @@ from pz_agents.unizero.frontier.explorer import has_rooms, state_of
 from pz_agents.unizero.frontier.graph import StateGraph, load_graphs, save_graphs
 from pz_agents.unizero.frontier.imitation import shown_way
 from pz_agents.unizero.frontier.settings import ExploreSettings
-from pz_agents.unizero.frontier.visits import State
+from pz_agents.unizero.frontier.states import State
 from pz_agents.unizero.frontier.ways import Follower, Move, moves_of
 from pz_agents.unizero.policy_files import policy_folder, read_settings
 from pz_agents.unizero.settings import PlaySettings

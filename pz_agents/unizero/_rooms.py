@@ -18,7 +18,7 @@ _DARK = re.compile(r"pitch[ -](black|dark)", re.IGNORECASE)
 _OBJECT_LINE = re.compile(r"[^.]{0,80}\bhere\b[^.]{0,30}\.")
 _DESCRIPTION = re.compile(r"You are|You're|You stand|This ")
 _EXIT = re.compile(r"(north|south)?(east|west)?|up|down")
-_NAME_CHARS = 120
+_NAME_CHARS, _MAZE_CHARS = 120, 50
 
 
 class _Room(NamedTuple):
@@ -28,10 +28,17 @@ class _Room(NamedTuple):
 
 
 class Rooms:
-    """Follows one episode. ``current`` is the room's name, empty until a heading was printed."""
+    """Follows one episode.
+
+    Attributes:
+        current: the room's name, empty until a heading was printed.
+        place: the same, with the exits where rooms of that name adjoin, as in a maze.
+    """
 
     def __init__(self) -> None:
-        self.current = ""
+        self.current = self.place = ""
+        self._mazes: set[str] = set()
+        self._exits: frozenset[str] = frozenset()
         self._seen: dict[str, list[_Room]] = {}
 
     def read(self, observation: str, commands: Sequence[str]) -> None:
@@ -40,11 +47,17 @@ class Rooms:
         headings = [n for n, line in enumerate(lines) if _HEADING.fullmatch(line)]
         # After a colon come the contents of something.
         at = max((n for n in headings if not (n and lines[n - 1].endswith(":"))), default=None)
+        exits = frozenset(filter(_EXIT.fullmatch, commands))
         if at is not None and lines[at] != DARKNESS:
-            exits = frozenset(filter(_EXIT.fullmatch, commands))
-            self.current = self._name(lines[at].partition(" (")[0], lines[at + 1 :], exits)
+            name = self._name(lines[at].partition(" (")[0], lines[at + 1 :], exits)
+            short = name[:_MAZE_CHARS]
+            if self.current.startswith(short) and exits != self._exits:
+                self._mazes.add(short)
+            self.current = name
+            self.place = " ".join([short, *sorted(exits)]) if short in self._mazes else name
         elif _DARK.search(observation) and not self.current.startswith(DARKNESS):
-            self.current = f"{DARKNESS} near {self.current}"
+            self.current = self.place = f"{DARKNESS} near {self.current}"
+        self._exits = exits
 
     def _name(self, heading: str, lines: Sequence[str], exits: frozenset[str]) -> str:
         first = lines[0] if lines else ""

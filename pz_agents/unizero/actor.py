@@ -131,14 +131,14 @@ class BaseActor:
             observation = f"{info['instruction']}\n{observation}"
         state = self._texts.intern(state_text(observation, commands))
         numbers = tuple(map(self._texts.intern, commands))
-        return Position(slot, state, numbers, before, moment, rooms.current, score)
+        return Position(slot, state, numbers, before, moment, rooms.place, score)
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> int:
-        """Note that a training episode begins; return how many of its ``turns`` it will use."""
-        return turns
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+        """Note that a training episode of at most ``turns`` turns begins."""
 
-    def arrive(self, position: Position, *, terminated: bool, won: bool) -> None:
-        """Note where the last command of a training episode led."""
+    def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
+        """Note where the last command of a training episode led; return whether it goes on."""
+        return True
 
     def choose(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]

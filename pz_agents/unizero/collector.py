@@ -259,7 +259,7 @@ class Collector:
             live.score = info["score"]
             live.position = self.actor.position(place, observation, info, None)
             stream = generator(self._settings.seed, live.key, "begin")
-            live.turns = self.actor.begin(live.position, live.turns, stream)
+            self.actor.begin(live.position, live.turns, stream)
             return None
         observation, _, terminated, _, info = answer.value
         live.rewards.append(float(info["score"] - live.score))
@@ -268,8 +268,8 @@ class Collector:
         shown = {**info, "admissible_commands": ()} if final else info
         command = live.choices[-1].command
         live.position = self.actor.position(place, observation, shown, command)
-        self.actor.arrive(live.position, terminated=terminated, won=bool(info["success"]))
-        if not terminated and len(live.choices) < live.turns:
+        goes_on = self.actor.arrive(live.position, terminated=terminated, won=bool(info["success"]))
+        if goes_on and not terminated and len(live.choices) < live.turns:
             return None
         live.turns = len(live.choices)
         return self._finish(live, live.position.state, info, terminated)

@@ -88,7 +88,11 @@ class UniZeroTrainer(Trainer):
         self.delayed = DelayedBatches(self.texts, settings.off_policy)
         self.played: list[tuple[Collector, list[Played]]] = []
         self.counters = dict.fromkeys(COUNTERS, 0)
-        self.graphs = {find(env).id: StateGraph() for env in settings.games if settings.frontier}
+        self.graphs = {
+            find(env).id: StateGraph(settings.frontier.prior_power)
+            for env in settings.games
+            if settings.frontier
+        }
         self.pending: dict[str, float] = {"wm_turns": 0, "llm_turns": 0, "stretch": 0}
         self.prior: RootPrior | None = None
         self.searches_with_prior = False

@@ -12,8 +12,9 @@ from pz_agents.unizero import collector
 from pz_agents.unizero._rooms import Rooms
 from pz_agents.unizero.frontier.graph import StateGraph
 from pz_agents.unizero.frontier.imitation import best_segments
-from pz_agents.unizero.frontier.visits import State, Visit
-from pz_agents.unizero.frontier.ways import Follower, without_loops
+from pz_agents.unizero.frontier.states import State
+from pz_agents.unizero.frontier.visits import Visit
+from pz_agents.unizero.frontier.ways import Follower
 from pz_agents.unizero.root_prior import ActionScores
 from pz_agents.worldmodel.replay import Replay, Segment
 from pz_agents.worldmodel.texts import Texts
@@ -76,7 +77,6 @@ def test_a_way_repeats_a_blow_that_failed_and_skips_one_that_is_needless():
     lost = Follower(way)
     assert list(map(lost.command, [HALL, BEYOND, FIGHT])) == ["north", None, None]
     assert lost.is_lost
-    assert without_loops([(HALL, "wait"), *way], BEYOND) == [way[0], way[2], way[3]]
 
 
 def record(graph, *turns, ending="", missed=None):
@@ -97,8 +97,8 @@ def test_a_way_that_took_luck_loses_to_a_sure_one_also_after_a_checkpoint():
     for _ in range(3):
         dead = State("cave", -1, ())
         record(graph, ("north", FIGHT), ("hit", dead), ending="death", missed=lucky.way()[2])
-    assert lucky.chance() == 0.25
-    assert lucky.expected_score(death_cost=1) == pytest.approx(0.25 * 5 - 0.75)
+    assert 0 < lucky.chance() < 0.25
+    assert lucky.expected_score(death_cost=1) < 0.25 * 5 - 0.75
     graph.commit()
     record(graph, ("wait", State("hall", 9, ("wait",))), ending="end")  # of an unfinished step
     restored = StateGraph()
@@ -124,7 +124,7 @@ def test_the_best_episodes_agree_on_their_targets_and_have_their_share_of_a_batc
 
 @pytest.mark.parametrize("algorithm", SMALL)
 def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, algorithm):
-    steps = 12 if algorithm == "drrn" else 5
+    steps = 5 if algorithm == "graph" else 12
     policy = train(settings(algorithm, steps=steps, save_every=99, eval_every=99), tmp_path)
     lines = read_metrics(tmp_path / "metrics.jsonl")
     assert [line["env_steps"] for line in lines] == [23 * n for n in range(1, steps + 1)]
@@ -179,7 +179,7 @@ def test_the_prior_guides_the_exploration_and_is_not_asked_on_a_recorded_way(tmp
         def _start_prior(self, stack, start, *, resumed):
             self.prior, self.searches_with_prior = Knowing(), True
 
-    frontier = {"search_share": 0, "top_share": 1}
+    frontier = {"search_share": 0}
     trainer = Guided(
         settings("unizero", slots=1, turns_per_step=41, frontier=frontier), tmp_path, None
     )

@@ -26,19 +26,20 @@ class GraphActor(BaseActor):
         self._graph, self._exploring, self._by_room = graph, settings, has_rooms(env)
         self._explorers: dict[int, Explorer] = {}
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> int:
-        """Choose where the episode returns to, and return its length."""
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+        """Choose where the episode returns to."""
         explorer = Explorer(
             self._graph, self._exploring, position, turns, stream, by_room=self._by_room
         )
         self._explorers[position.slot] = explorer
-        return explorer.turns
 
-    def arrive(self, position: Position, *, terminated: bool, won: bool) -> None:
-        """Record the turn in the graph."""
+    def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
+        """Record the turn in the graph; return whether the episode is worth going on with."""
         assert position.before is not None
         command = self._texts.string(position.before)
-        self._explorers[position.slot].arrive(position, command, terminated=terminated, won=won)
+        explorer = self._explorers[position.slot]
+        explorer.arrive(position, command, terminated=terminated, won=won)
+        return not explorer.is_spent
 
     def choose(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
@@ -76,12 +77,11 @@ class FrontierActor(GraphActor, Actor):
         self._frontier = settings.frontier
         self._searches = [False] * settings.slots
 
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> int:
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
         """Also decide whether the search plays this episode."""
-        turns = super().begin(position, turns, stream)
+        super().begin(position, turns, stream)
         is_drawn = stream.random() < self._frontier.search_share
         self._searches[position.slot] = is_drawn or self._explorers[position.slot].is_new
-        return turns
 
     def choose(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
@@ -100,15 +100,14 @@ class FrontierActor(GraphActor, Actor):
             if not self._explorers[position.slot].is_deadly(self._texts.string(choice.command)):
                 choices[position.slot] = choice
         rest = [position for position in positions if position.slot not in choices]
-        asked = [position for position in rest if self._explorers[position.slot].has_choice()]
+        asked = [position for position in rest if self._explorers[position.slot].wants_advice()]
         answers = self.ask_prior(asked, [stream_of[position.slot] for position in asked])
         opinions = {p.slot: opinion for p, opinion in zip(asked, answers, strict=True)}
         for position in rest:
             slot, opinion = position.slot, opinions.get(position.slot)
-            factors = None
             if opinion is not None and (scores := opinion.scores) is not None:
-                factors = (softmax(scores) * len(scores)) ** self._frontier.prior_power
-            command = self._explorers[slot].explore(stream_of[slot], factors)
+                self._explorers[slot].advise((softmax(scores) * len(scores)).tolist())
+            command = self._explorers[slot].explore(stream_of[slot])
             statistics = prior_metrics(opinion, None) if opinion else {}
             choices[slot] = replace(self._choice(position, command), statistics=statistics)
         return [choices[position.slot] for position in positions]

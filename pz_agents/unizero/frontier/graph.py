@@ -1,4 +1,4 @@
-"""What a run has seen of a game: every turn played, and what each command did in each place.
+"""Every turn that a run has played in a game, and the best ways among them.
 
 The graph is built from text, commands and score alone. Everything in it follows from its list of
 visits, so a checkpoint stores that list.
@@ -8,96 +8,96 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.unizero.frontier.visits import Edge, State, Visit
+from pz_agents.unizero.frontier.experience import Experience
+from pz_agents.unizero.frontier.places import Outcomes
+from pz_agents.unizero.frontier.promise import PROMISING
+from pz_agents.unizero.frontier.states import State, is_dark
+from pz_agents.unizero.frontier.visits import Edge, Visit
 
 FILE = "graphs.json"
 
 _KEPT_BEST = 8
-_TURNS_PER_OPENING = 4.0
-"""A way that has opened one more thing may be this many turns longer and still be preferred."""
+_TURNS_PER_OPENING, _TURNS_PER_THING = 1.2, 0.8
+"""A way that has opened, or holds, one more thing may be so much longer and still be preferred."""
 _TURNS_PER_RETURN = 50.0
 """About what a failed return wastes."""
 
 
-@dataclass(slots=True)
-class Outcomes:
-    """What a command has done in a place; ``target`` is the other place it last led to."""
-
-    tries: int = 0
-    deaths: int = 0
-    rewards: int = 0
-    openings: int = 0
-    target: str | None = None
-
-
 class StateGraph:
-    """The visits of one game, and what they say about places and commands.
+    """The visits of one game.
+
+    Args:
+        prior_power: how much a language model's advice counts at first.
 
     Attributes:
-        outcomes: by place, and by every command that was ever admitted there.
-        exits: by place, the commands that led to another place.
+        known: what the visits say about places and commands.
         goals: by start, score and place, the visit that is best to return to.
+        rewards: by start and name, the visit that earned a reward soonest.
         arrivals: visits by score and place.
+        edits: episodes by the change of a way that they tried.
     """
 
-    def __init__(self) -> None:
-        self.outcomes: dict[str, dict[str, Outcomes]] = {}
-        self.exits: dict[str, dict[str, Outcomes]] = defaultdict(dict)
-        self.goals: dict[State, dict[float, dict[str, Visit]]] = {}
+    def __init__(self, prior_power: float = 0.0) -> None:
+        self.known = Experience(prior_power)
+        self.goals: dict[State, dict[tuple[float, str], Visit]] = {}
+        self.rewards: dict[State, dict[str, Visit]] = defaultdict(dict)
         self.arrivals: Counter[tuple[float, str]] = Counter()
+        self.edits: Counter[str] = Counter()
         self._visits: list[Visit] = []
         self._committed = 0
-        self._edges: dict[tuple[State, str, State], Edge] = defaultdict(Edge)
+        self._edges: dict[tuple[State, str, State], Edge] = {}
         self._ends: dict[State, dict[float, list[Visit]]] = {}
-        self._commands: set[str] = set()
-        # By command and by verb: first tries in a place, and those that found something new.
-        self._tried: Counter[str] = Counter()
-        self._found: Counter[str] = Counter()
+        # By start and untried command, the best visit that admitted it.
+        self._admitting: dict[State, dict[Outcomes, Visit]] = defaultdict(dict)
+        # Advice with the number of visits before it, since a try counts the advice that it had.
+        self._advice: list[tuple[int, int, list[float]]] = []
         self._death_cost = 0.0
 
     def add(self, visit: Visit) -> None:
         """Record a visit; the one before it is recorded already."""
         visit.index = len(self._visits)
+        visit.episode = visit.before.episode if visit.before else visit.index
         self._visits.append(visit)
-        state = visit.state
+        self.known.add(visit)
         if visit.before is None:
-            visit.episode = visit.index
+            self.edits[visit.edit] += 1
         else:
-            visit.episode = visit.before.episode
-            self._count(visit, visit.before.state)
-        if visit.ending:
-            return
-        listed = self.outcomes.setdefault(state.place, {})
-        for command in state.commands:
-            if command not in listed:
-                listed[command] = Outcomes()
-        self._commands.update(state.commands)
-        self.arrivals[state.score, state.place] += 1
-        goals = self.goals.setdefault(visit.start, {}).setdefault(state.score, {})
-        goals[state.place] = max(visit, goals.get(state.place, visit), key=_progress)
+            self._add_edge(visit, visit.before.state)
+        if not visit.ending:
+            self._add_goal(visit)
+
+    def advise(self, visit: Visit, advice: Sequence[float]) -> None:
+        """Record what a language model thinks of a visit's commands."""
+        self._advice.append((len(self._visits), visit.index, list(advice)))
+        for command, factor in zip(visit.state.commands, advice, strict=True):
+            self.known.outcomes(visit.state, command).advice = factor
+
+    def candidates(self, start: State) -> list[Visit]:
+        """Return the best visits of each score and place, and of each promising command."""
+        promising = [
+            visit
+            for outcomes, visit in self._admitting[start].items()
+            if not outcomes.tries and self.known.promise(outcomes) >= PROMISING
+        ]
+        visits = dict.fromkeys([*self.goals[start].values(), *promising])
+        return [visit for visit in visits if not (visit.depth and is_dark(visit.state.place))]
 
     def best_ends(self) -> list[list[Visit]]:
         """Return, for each start, the ends of its best episodes; they have the same score.
 
         The first has the highest expected score, so a way that took luck loses to a sure one.
         """
-        found = []
-        for by_score in self._ends.values():
-            ranked = [sorted(ends, key=self._rank, reverse=True) for ends in by_score.values()]
-            found.append(max(ranked, key=lambda ends: self._rank(ends[0])))
-        return found
+        return [self._best_ends(start) for start in self._ends]
 
-    def promise(self, command: str) -> float:
-        """Return the chance that a command finds something new where it was not tried yet."""
-        verb = _verb(command)
-        of_verb = (self._found[verb] + 1) / (self._tried[verb] + 2)
-        return (self._found[command] + of_verb) / (self._tried[command] + 1)
+    def last_reward(self, start: State) -> Visit | None:
+        """Return the visit at which the best episode of a start earned its last reward."""
+        way = self._best_ends(start)[0].way() if start in self._ends else []
+        return next((visit for visit in reversed(way) if visit.reward), None)
 
     def commit(self) -> None:
         """Note that a step is whole: a checkpoint stores no visit after these."""
@@ -105,9 +105,9 @@ class StateGraph:
 
     def metrics(self) -> dict[str, float]:
         """Return what a run logs of the graph."""
-        scores = [*map(max, self.goals.values()), *map(max, self._ends.values())]
+        scores = [*(score for score, _ in self.arrivals), *map(max, self._ends.values())]
         return {
-            "frontier/places": float(len(self.outcomes)),
+            "frontier/places": float(len(self.known.places)),
             "frontier/best_score": max(scores, default=0.0),
         }
 
@@ -124,44 +124,52 @@ class StateGraph:
                 v.text,
                 v.ending,
                 v.opened,
+                v.edit,
             )
             for v in visits
         ]
-        return {"states": list(states), "visits": rows}
+        advice = [row for row in self._advice if row[0] <= self._committed]
+        return {"states": list(states), "visits": rows, "advice": advice}
 
     def restore(self, stored: Mapping[str, Any]) -> None:
         """Add what ``stored`` returned to an empty graph."""
         states = [State(place, score, tuple(listed)) for place, score, listed in stored["states"]]
-        for *links, state, command, text, ending, opened in stored["visits"]:
+        advice_after = defaultdict(list)
+        for count, index, advice in stored["advice"]:
+            advice_after[count].append((index, advice))
+        for *links, state, command, text, ending, opened, edit in stored["visits"]:
             before, missed = (None if index is None else self._visits[index] for index in links)
-            self.add(Visit(before, command, states[state], text, ending, opened, missed))
+            self.add(Visit(before, command, states[state], text, ending, opened, missed, edit))
+            for index, advice in advice_after[len(self._visits)]:
+                self.advise(self._visits[index], advice)
         self.commit()
 
-    def _count(self, visit: Visit, origin: State) -> None:
-        """Record what the visit's command did."""
+    def _add_edge(self, visit: Visit, origin: State) -> None:
+        """Record that a way has passed from ``origin`` to a visit."""
         state, command = visit.state, visit.command
-        reward = state.score - origin.score
-        visit.edge = self._edges[origin, command, state]
+        edge = Edge(self.known.outcomes(origin, command))
+        visit.edge = self._edges.setdefault((origin, command, state), edge)
         visit.edge.passes += 1
         if visit.missed is not None:
             visit.missed.edge.misses += 1
-        outcomes = self.outcomes[origin.place][command]
-        if not outcomes.tries:
-            is_new = state.place not in self.outcomes or not self._commands >= set(state.commands)
-            for key in (command, _verb(command)):
-                self._tried[key] += 1
-                self._found[key] += reward > 0 or (is_new and not visit.ending)
-        outcomes.tries += 1
-        outcomes.rewards += reward > 0
-        outcomes.openings += visit.opened
+        if visit.reward:
+            paid = self.rewards[visit.start]
+            paid[visit.reward] = min(paid.get(visit.reward, visit), visit, key=lambda v: v.depth)
         if visit.ending == "death":
-            outcomes.deaths += 1
-            self._death_cost = max(self._death_cost, -reward)
-        elif not visit.ending and state.place != origin.place:
-            outcomes.target = state.place
-            self.exits[origin.place][command] = outcomes
-        if state.score > visit.start.score and (reward > 0 or visit.loop or visit.ending):
+            self._death_cost = max(self._death_cost, origin.score - state.score)
+        is_end = state.score > origin.score or visit.loop or visit.ending
+        if is_end and state.score > visit.start.score:
             self._keep_if_best(visit)
+
+    def _add_goal(self, visit: Visit) -> None:
+        """Keep a visit where it is better to return to than those before it."""
+        state, key = visit.state, (visit.state.score, visit.state.place)
+        self.arrivals[key] += 1
+        goals, admitting = self.goals.setdefault(visit.start, {}), self._admitting[visit.start]
+        goals[key] = max(visit, goals.get(key, visit), key=_progress_with_luck)
+        for command in state.commands:
+            if not (outcomes := self.known.outcomes(state, command)).tries:
+                admitting[outcomes] = max(admitting.get(outcomes, visit), visit, key=_progress)
 
     def _keep_if_best(self, visit: Visit) -> None:
         """Keep the best few episodes that end with this start and score, one end of each."""
@@ -172,23 +180,26 @@ class StateGraph:
             best.setdefault(end.episode, end)
         by_score[visit.state.score] = list(best.values())[:_KEPT_BEST]
 
+    def _best_ends(self, start: State) -> list[Visit]:
+        ranked = [sorted(ends, key=self._rank, reverse=True) for ends in self._ends[start].values()]
+        return max(ranked, key=lambda ends: self._rank(ends[0]))
+
     def _rank(self, end: Visit) -> tuple[float, bool, int]:
         return end.expected_score(self._death_cost), bool(end.loop or end.ending), -end.depth
 
 
 def _progress(visit: Visit) -> float:
     """Return how good a visit is to return to, in turns."""
-    luck = _TURNS_PER_RETURN * math.log(visit.chance())
-    return visit.openings * _TURNS_PER_OPENING - visit.depth + luck
+    things = len(visit.state.held)
+    return visit.openings * _TURNS_PER_OPENING + things * _TURNS_PER_THING - visit.depth
+
+
+def _progress_with_luck(visit: Visit) -> float:
+    return _progress(visit) + _TURNS_PER_RETURN * math.log(visit.chance())
 
 
 def _index(visit: Visit | None) -> int | None:
     return None if visit is None else visit.index
-
-
-def _verb(command: str) -> str:
-    """Return a command's first word, marked so that it is no command itself."""
-    return f"{command.partition(' ')[0]} *"
 
 
 def save_graphs(graphs: Mapping[str, StateGraph], folder: Path) -> None:

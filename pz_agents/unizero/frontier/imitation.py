@@ -9,7 +9,8 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.unizero.frontier.graph import StateGraph
-from pz_agents.unizero.frontier.visits import State, Visit
+from pz_agents.unizero.frontier.states import State
+from pz_agents.unizero.frontier.visits import Visit
 from pz_agents.unizero.frontier.ways import moves_of
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts

@@ -10,11 +10,12 @@ from pz_agents.config import Settings
 class ExploreSettings(Settings):
     """How episodes return to recorded states and explore from there."""
 
-    explore_turns: int = Field(default=40, ge=1)
-    """Turns that an episode plays after its return, within `max_turns`."""
+    patience: int = Field(default=40, ge=1)
+    """An episode ends after so many turns in a row without a reward or a promising first try."""
 
-    top_share: float = Field(default=0.6, gt=0, le=1)
-    """Chance of returning to the highest score. Each lower score gets this share of the rest."""
+    improve_share: float = Field(default=0.5, ge=0, le=1)
+    """Highest chance that an episode adds a known reward to the best way; and, if it does not,
+    that it shortens or confirms that way."""
 
 
 class FrontierSettings(ExploreSettings):
@@ -28,5 +29,5 @@ class FrontierSettings(ExploreSettings):
     """Share of every batch that comes from the best episodes, which the policy imitates."""
 
     prior_power: float = Field(default=0.5, ge=0)
-    """While exploring, an untried command's weight is multiplied by its probability under the
-    language model, relative to uniform, to this power."""
+    """At first, an untried command's worth is multiplied by its probability under the language
+    model, relative to uniform, to this power. The factor then follows what such commands find."""

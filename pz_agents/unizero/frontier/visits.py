@@ -4,33 +4,36 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple
+from typing import Literal
+
+from pz_agents.unizero.frontier.places import Outcomes
+from pz_agents.unizero.frontier.states import State
 
 Ending = Literal["", "end", "death"]
 """A death ends the episode without a win or a reward."""
 
 _LONGEST_LOOP = 6
-
-
-class State(NamedTuple):
-    """Where the player is. A place is a room or, in a game without rooms, the whole text."""
-
-    place: str
-    score: float
-    commands: tuple[str, ...]
+_RESTING_TURNS = 20
+"""About how long a loop at the end of a way is played."""
+_ASSUMED_PASSES = 2.0
+"""The risk of a command in its place counts as so many returns along an edge."""
 
 
 @dataclass(slots=True)
 class Edge:
     """How often a command led from one state to another, and how often a return failed there."""
 
+    outcomes: Outcomes | None = None
     passes: int = 0
     misses: int = 0
 
     @property
     def chance(self) -> float:
-        """The chance that a return gets past it."""
-        return self.passes / (self.passes + self.misses) if self.misses else 1.0
+        """The chance that a return gets past it. The first pass may have been luck."""
+        if self.outcomes is None:
+            return 1.0
+        failures = self.misses + _ASSUMED_PASSES * self.outcomes.risk
+        return 1 - failures / (self.passes - 1 + self.misses + _ASSUMED_PASSES)
 
 
 @dataclass(slots=True, eq=False)
@@ -40,8 +43,10 @@ class Visit:
     text: the number of what the network reads there.
     opened: the command stayed in its place and admitted a command that was new in the episode.
     missed: the recorded visit that the episode's return has just failed to get past.
+    edit: in an episode's first visit, how its return changes a recorded way.
     index: its place among the graph's visits. episode: the index of the episode's first.
     start: that one's state. depth, openings: turns and openings since then.
+    peak: the highest score since then.
     loop: the turns since the episode was last in this state, if that was just now; else 0.
     """
 
@@ -52,6 +57,7 @@ class Visit:
     ending: Ending = ""
     opened: bool = False
     missed: Visit | None = None
+    edit: str = ""
     index: int = field(init=False, default=0)
     edge: Edge = field(init=False, default_factory=Edge)
     episode: int = field(init=False, default=0)
@@ -59,17 +65,37 @@ class Visit:
     depth: int = field(init=False, default=0)
     openings: int = field(init=False, default=0)
     loop: int = field(init=False, default=0)
+    peak: float = field(init=False)
 
     def __post_init__(self) -> None:
         earlier = self.before
         self.start = earlier.start if earlier else self.state
+        self.peak = max(self.state.score, earlier.peak) if earlier else self.state.score
         if earlier:
-            self.depth, self.openings = earlier.depth + 1, earlier.openings + self.opened
+            self.depth, self.openings = earlier.depth + 1, earlier.openings + self.is_gain
         for turns in range(1, _LONGEST_LOOP + 1):
             if earlier is None or earlier.state == self.state:
                 self.loop = turns if earlier and not self.ending else 0
                 break
             earlier = earlier.before
+
+    @property
+    def is_gain(self) -> bool:
+        """Whether the command opened something and lost no thing."""
+        return self.opened and self.before is not None and self.state.held >= self.before.state.held
+
+    @property
+    def points(self) -> float:
+        """How far the command raised the episode's highest score."""
+        return self.peak - self.before.peak if self.before else 0.0
+
+    @property
+    def reward(self) -> str:
+        """Names the reward that the command earned: by the place entered, or by the command."""
+        if self.before is None or not self.points:
+            return ""
+        moved = self.state.place != self.before.state.place
+        return self.state.place if moved else f"{self.state.place} > {self.command}"
 
     def way(self) -> list[Visit]:
         """Return the visits of the episode from its start up to this one."""
@@ -88,7 +114,11 @@ class Visit:
         An agent cannot stop playing. So it also fails at the end of a way that neither ends the
         game nor goes round in a loop.
         """
-        score = self.state.score - (0.0 if self.loop or self.ending else death_cost)
+        rests = 1.0 if self.ending else 0.0
+        if self.loop:
+            loop = [visit.edge.chance for visit in self.way()[-self.loop :]]
+            rests = math.prod(loop) ** (_RESTING_TURNS / self.loop)
+        score = self.state.score - (1 - rests) * death_cost
         visit = self
         while (before := visit.before) is not None:
             score += (1 - visit.edge.chance) * (before.state.score - death_cost - score)

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Sequence
 
-from pz_agents.unizero.frontier.visits import State, Visit
+from pz_agents.unizero.frontier.states import State, is_dark
+from pz_agents.unizero.frontier.visits import Visit
 
 Move = tuple[State, str]
 """A state, and the command that was played in it."""
 
 _LOOK_AHEAD = 8
-_MOST_REPEATS = 6
+_MOST_MENDINGS = 8
+_LIGHTING = re.compile("(light|(turn|switch) on) ")
 
 
 def moves_of(visits: Sequence[Visit]) -> list[Move]:
@@ -19,22 +22,8 @@ def moves_of(visits: Sequence[Visit]) -> list[Move]:
     return [(here.state, there.command) for here, there in itertools.pairwise(visits)]
 
 
-def without_loops(moves: Sequence[Move], goal: State) -> list[Move]:
-    """Return the moves but for those that lead back to the same state.
-
-    A loop may have changed something that the state does not show, so the result can fail.
-    """
-    last = {state: n for n, (state, _) in enumerate(moves)} | {goal: len(moves)}
-    kept: list[Move] = []
-    at = 0
-    while at < len(moves) and (at := last[moves[at][0]]) < len(moves):
-        kept.append(moves[at])
-        at += 1
-    return kept
-
-
 class Follower:
-    """Plays moves again. It skips those that luck made needless, and repeats one that failed.
+    """Plays moves again. It skips those that luck made needless, and mends what luck has spoiled.
 
     Attributes:
         played: how many of the moves it is past.
@@ -42,7 +31,8 @@ class Follower:
     """
 
     def __init__(self, moves: Sequence[Move]) -> None:
-        self._moves, self._repeats = moves, 0
+        self._moves, self._mendings = moves, 0
+        self._held: frozenset[str] = frozenset()
         self.played, self.is_lost = 0, False
 
     def command(self, state: State) -> str | None:
@@ -52,15 +42,33 @@ class Follower:
             return None
         same = [n for n, move in enumerate(ahead) if move[0] == state]
         like = [n for n, move in enumerate(ahead) if _fits(move, state)]
-        is_stuck = not same and like[:1] != [0] and self._repeats < _MOST_REPEATS
-        if is_stuck and self.played and _fits(self._moves[self.played - 1], state):
-            self._repeats += 1
-            return self._moves[self.played - 1][1]
+        is_stuck = not same and like[:1] != [0] and self._mendings < _MOST_MENDINGS
+        if is_stuck and (command := self._mending(state)):
+            self._mendings += 1
+            return command
         if not like:
             self.is_lost = True
             return None
-        self.played, self._repeats = self.played + (same or like)[0] + 1, 0
+        self.played, self._mendings = self.played + (same or like)[0] + 1, 0
+        self._held = state.held
         return self._moves[self.played - 1][1]
+
+    def _mending(self, state: State) -> str | None:
+        """Return a command that may let the way go on: light, a lost thing, or an earlier move."""
+        if is_dark(state.place):
+            return next((c for c in state.commands if _LIGHTING.match(c)), None)
+        if not self.played:
+            return None
+        last, wanted = self._moves[self.played - 1 : self.played + 1]
+        for thing in sorted(self._held & state.lying):
+            if thing not in last[1] and f"take {thing}" in state.commands:
+                return f"take {thing}"
+        # A foe that was beaten may be up again when the way comes back.
+        pairs = itertools.pairwise(self._moves[: self.played])
+        earlier = [
+            move for move, after in pairs if move[0].place == after[0].place == wanted[0].place
+        ]
+        return next((move[1] for move in [last, *reversed(earlier)] if _fits(move, state)), None)
 
 
 def _fits(move: Move, state: State) -> bool:

@@ -1,0 +1,168 @@
+"""Makes new ways from recorded ones: shorter, or with a reward that another episode has found.
+
+A way is reduced to its key moves, and the walks between them are planned anew on the map. The
+result is a guess. It replaces a recorded way only after an episode has played it and done better.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import math
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from pz_agents.unizero.frontier.experience import Experience
+from pz_agents.unizero.frontier.places import Place
+from pz_agents.unizero.frontier.states import State, is_dark
+from pz_agents.unizero.frontier.visits import Visit
+from pz_agents.unizero.frontier.ways import Move
+
+_DETOURS = (0, 0, 2, 6)
+"""An edit allows one of these numbers of turns of walking for an opening that is not needed."""
+_WHOLE = 0.3
+"""Chance that a reward is added with all the openings before it: a need may not show in a list."""
+_NO_WALK = 1000
+"""The length that counts for a walk which the map does not have."""
+
+
+class _Key(NamedTuple):
+    """A move worth keeping.
+
+    target: the place that it leaves the player in.
+    is_needed: False for an opening that no later move is seen to depend on.
+    walked: the exits that its episode had used by then, by place and command.
+    """
+
+    place: str
+    command: str
+    target: str
+    is_needed: bool
+    walked: dict[str, dict[str, str]]
+
+
+class Editor:
+    """Plans ways from the place ``start`` on the known map."""
+
+    def __init__(self, known: Experience, start: str, random: np.random.Generator) -> None:
+        self._known, self._start, self._random = known, start, random
+        self._exits = functools.cache(lambda place: known.places.get(place, Place()).sure_exits())
+
+    def shortened(self, goal: Visit, fixed: int) -> list[Move]:
+        """Return a way to a visit without idle moves after the first ``fixed`` ones."""
+        return self._moves(self._trimmed(goal, fixed))
+
+    def merged(self, goal: Visit, paid: Visit) -> list[Move]:
+        """Return a way to ``goal`` that also takes the reward of ``paid``, with a short detour."""
+        keys, whole = self._trimmed(goal, 0), self._random.random() < _WHOLE
+        at = 0
+        for key in self._keys(paid.way(), set()):
+            same = [n for n, other in enumerate(keys) if other[:2] == key[:2]]
+            if same and key.is_needed:
+                at = max(at, same[0] + 1)
+            elif not same and (key.is_needed or whole):
+                detours = [self._detour(keys, n, key) for n in range(at, len(keys) + 1)]
+                at += int(np.argmin(detours + 2 * self._random.random(len(detours))))
+                keys.insert(at, key)
+                at += 1
+        return self._moves(keys)
+
+    def _trimmed(self, goal: Visit, fixed: int) -> list[_Key]:
+        """Return the moves that a way's rewards need, and the other openings that lie along it."""
+        way, random = goal.way(), self._random
+        paying = [visit.depth for visit in way if visit.reward]
+        # Some games add the points a turn late.
+        early = [turn - 1 for turn in paying if _stays(way[turn - 1]) and random.random() < 0.5]
+        keys = list(self._keys(way, {*paying, *early, *range(fixed + 1)}))
+        kept, most = [key for key in keys if key.is_needed], random.choice(_DETOURS)
+        at = 0
+        for key in keys:
+            if not key.is_needed and self._detour(kept, at, key) <= most:
+                kept.insert(at, key)
+            at += at < len(kept) and kept[at] is key
+        return kept
+
+    def _keys(self, way: Sequence[Visit], wanted: set[int]) -> Iterator[_Key]:
+        """Yield the needed moves and the openings of a way, and takings of what it left lying."""
+        needed = _needed(way, wanted)
+        things = {thing for visit in way for thing in visit.state.held}
+        walked: dict[str, dict[str, str]] = {}
+        is_lost = False
+        for before, visit in itertools.pairwise(way):
+            place, target = before.state.place, visit.state.place
+            is_lost = is_dark(place) and (is_lost or is_dark(target))
+            if target != place and not is_lost:
+                walked = walked | {place: walked.get(place, {}) | {visit.command: target}}
+            for thing in sorted(before.state.lying - things):
+                if wanted and self._random.random() < 0.5:
+                    yield _Key(place, f"take {thing}", place, False, walked)
+            things |= before.state.lying
+            if visit.depth in needed or (visit.is_gain and self._lasts(way[visit.depth - 1 :])):
+                yield _Key(place, visit.command, target, visit.depth in needed, walked)
+
+    def _lasts(self, way: Sequence[Visit]) -> bool:
+        """Return whether the first move of a way closed no exit, and was not soon undone."""
+        (before, visit), command = way[:2], way[1].command
+        closed = {*before.state.commands} - {*visit.state.commands}
+        undone = sum(command in later.state.commands for later in way[2:])
+        exits = self._known.places[before.state.place].exits
+        return closed.isdisjoint(exits.keys() - {command}) and 2 * undone < len(way)
+
+    def _detour(self, keys: Sequence[_Key], at: int, key: _Key) -> int:
+        """Return the turns of walking that it adds to play ``key`` before ``keys[at]``."""
+        here = keys[at - 1].target if at else self._start
+
+        def turns(place: str, to: _Key) -> int:
+            walk = self._walk(place, to)
+            return _NO_WALK if walk is None else len(walk)
+
+        if at == len(keys):
+            return turns(here, key)
+        return turns(here, key) + turns(key.target, keys[at]) - turns(here, keys[at])
+
+    def _moves(self, keys: Sequence[_Key]) -> list[Move]:
+        """Return the key moves with walks between them, but for those that no walk leads to."""
+        moves: list[Move] = []
+        place = self._start
+        for key in keys:
+            if (walk := self._walk(place, key)) is not None:
+                moves += [*walk, _planned(key.place, key.command)]
+                place = key.target
+        return moves
+
+    def _walk(self, start: str, key: _Key) -> list[Move] | None:
+        """Return the shortest walk to a key move, by exits that are sure or that it has walked."""
+        walks: dict[str, list[Move]] = {start: []}
+        queue = deque([start])
+        while queue and key.place not in walks:
+            place = queue.popleft()
+            for command, target in (self._exits(place) | key.walked.get(place, {})).items():
+                if target not in walks:
+                    walks[target] = [*walks[place], _planned(place, command)]
+                    queue.append(target)
+        return walks.get(key.place)
+
+
+def _needed(way: Sequence[Visit], wanted: set[int]) -> set[int]:
+    """Return the last turn, those ``wanted``, and the openings that they or the walks depend on."""
+    turns = {len(way) - 1, *wanted}
+    used: set[str] = set()
+    for before, visit in reversed(list(itertools.pairwise(way))):
+        old, new = before.state, visit.state
+        if visit.opened and used & ({*new.commands} - {*old.commands} | new.held - old.held):
+            turns.add(visit.depth)
+        if visit.depth in turns or not _stays(visit):
+            used |= {visit.command, *visit.command.split(" ")}
+    return turns
+
+
+def _stays(visit: Visit) -> bool:
+    return visit.before is not None and visit.before.state.place == visit.state.place
+
+
+def _planned(place: str, command: str) -> Move:
+    """Return a move whose state is known only by its place."""
+    return State(place, math.nan, ()), command

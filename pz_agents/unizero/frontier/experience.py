@@ -1,0 +1,85 @@
+"""What a run has learned of a game's places and commands from the turns that it played."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from pz_agents.unizero.frontier.places import Outcomes, Place
+from pz_agents.unizero.frontier.promise import Promise, kinds_of
+from pz_agents.unizero.frontier.states import News, State, is_dark
+from pz_agents.unizero.frontier.visits import Visit
+
+
+class Experience:
+    """The map of a game, what each command has done, and which are still worth trying.
+
+    Args:
+        prior_power: see ``Promise``.
+    """
+
+    def __init__(self, prior_power: float) -> None:
+        self.places: dict[str, Place] = {}
+        self.promise = Promise(prior_power)
+        self._news = News()
+        self._tried_beside: dict[str, set[str]] = defaultdict(set)
+
+    def outcomes(self, state: State, command: str) -> Outcomes:
+        """Return what a command of a recorded state has done in its place."""
+        return self.places[state.place].outcomes[command]
+
+    def is_untried(self, state: State, command: str) -> bool:
+        """Return whether a command is untried in its place.
+
+        One without an object may act on what lies about, so it is also untried beside a new thing.
+        """
+        outcomes = self.outcomes(state, command)
+        if outcomes.tries and " " not in command and not outcomes.target:
+            return not self._tried_beside[command] >= state.lying
+        return not outcomes.tries
+
+    def untried_promise(self, state: State, command: str) -> float:
+        """Return the chance that a command finds something new; 0 if it was tried."""
+        is_untried = self.is_untried(state, command)
+        return self.promise(self.outcomes(state, command)) if is_untried else 0.0
+
+    def add(self, visit: Visit) -> None:
+        """Record what led to a visit, and what it admits."""
+        state = visit.state
+        is_news = not visit.ending and self._news.read(state)
+        if visit.before is not None:
+            self._count(visit, visit.before.state, is_news=is_news)
+        if visit.ending:
+            return
+        place = self.places.setdefault(state.place, Place())
+        for command in state.commands:
+            if command not in place.outcomes:
+                place.outcomes[command] = Outcomes(place, kinds_of(command, state))
+            place.outcomes[command].on_entry += visit.episode not in place.episodes
+        place.episodes.add(visit.episode)
+        place.brought |= state.held
+
+    def _count(self, visit: Visit, origin: State, *, is_news: bool) -> None:
+        state, command = visit.state, visit.command
+        outcomes, died = self.outcomes(origin, command), visit.ending == "death"
+        moved = state.place != origin.place and not visit.ending
+        if not outcomes.tries:
+            # What breaks or throws away a thing shows new words too, but leads nowhere.
+            is_find = is_news and (moved or state.held >= origin.held)
+            gave_light = moved and is_dark(origin.place) and not is_dark(state.place)
+            self.promise.count(outcomes, found=bool(visit.reward) or is_find or gave_light)
+        if " " not in command:
+            self._tried_beside[command] |= origin.lying
+        outcomes.place.turns += 1
+        outcomes.place.deaths += died
+        outcomes.episodes.add(visit.episode)
+        outcomes.tries += 1
+        outcomes.rewards += bool(visit.reward)
+        outcomes.losses += state.score < origin.score
+        outcomes.deaths += died
+        outcomes.openings += visit.is_gain
+        outcomes.takings += visit.is_gain and state.held != origin.held
+        outcomes.idles += state == origin
+        if moved:
+            outcomes.strays += outcomes.target not in ("", state.place)
+            outcomes.target = state.place
+            outcomes.place.exits[command] = outcomes
