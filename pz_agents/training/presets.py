@@ -163,7 +163,12 @@ def merge_settings(under: Mapping[str, Any], over: Mapping[str, Any]) -> dict[st
 @functools.cache
 def _table() -> Mapping[str, Any]:
     text = Path(__file__).with_name("presets.toml").read_text("utf-8")
-    return tomllib.loads(text)
+    table = tomllib.loads(text)
+    for group in table.values():
+        for name, preset in group.get("size", {}).items():
+            if base := preset.pop("extends", None):
+                group["size"][name] = merge_settings(table[base]["size"][name], preset)
+    return table
 
 
 def _group(algorithm: str) -> Mapping[str, Any]:
