@@ -146,6 +146,26 @@ def test_what_a_survey_never_met_is_searched(monkeypatch):
 
 
 @pytest.mark.data
+def test_a_blow_is_listed_also_where_the_fixed_random_number_makes_it_miss(monkeypatch):
+    frotz, md5 = game_before("zork1.z5", "kill troll with sword")
+    found = _survey._Findings(plain=["jump", "stab troll"])
+    monkeypatch.setattr(_survey._Survey, "run", lambda _: found)
+    monkeypatch.setattr(_survey._Sentences, "guessed", lambda *_: ())
+    lister = _survey.SurveyCommands(frotz, story_md5=md5)
+
+    def lists_with_the_blow():
+        count = 0
+        for number in range(1, 13):
+            monkeypatch.setattr("pz_envs.jericho.probe._RANDOM_NUMBER", number * 7919)
+            count += "stab troll" in lister.commands()
+        return count
+
+    assert lists_with_the_blow() == 12
+    monkeypatch.setattr(lister, "_lucky", lambda *_: [])
+    assert lists_with_the_blow() < 12
+
+
+@pytest.mark.data
 def test_the_timeout_does_not_bound_the_survey(tmp_path, monkeypatch):
     game_before("detective.z5")
     load_loop()  # from the usual cache folder, where it is compiled already
