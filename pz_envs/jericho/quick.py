@@ -13,7 +13,7 @@ import zlib
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, TypeVar
 
 from pz_envs.jericho import _beyond_grammar as beyond
 from pz_envs.jericho._batches import BATCH, Names
@@ -27,24 +27,32 @@ from pz_envs.jericho.admissible import (
 from pz_envs.jericho.commands import asks_for_help, refusal, was_refused
 from pz_envs.jericho.grammar import ALL, HOLE, Surroundings, things
 
+_T = TypeVar("_T")
+
 _BY_CHANCE = 16
 """Commands that a search of ``QuickCommands`` tries without a reason."""
-_MOST_PAIRS = 256
-"""Sentences of two things that it tries for the first time; the others wait for the next."""
+_MOST_PAIRS = 512
+"""Likely sentences of two things that one search tries."""
+_MOST_UNLIKELY = 256
+"""Other sentences of two things that it tries; the remaining pairs wait for the next search."""
 _COMMON = re.compile(
     r"(north|south)?(east|west)?|[ns]?[ew]?|up|down|u|d|in|out|enter|exit|wait|z|yes|no|\d"
     r"|(take|get|open|push|pull|enter) OBJ"
-    r"|(open|unlock|hit|kill|attack|cut) OBJ with OBJ|(give|tie) OBJ to OBJ"
+    r"|(open|unlock|hit|kill|attack|cut) OBJ with OBJ|(give|tie) OBJ to OBJ|put OBJ in OBJ"
 )
 """Templates that it tries without having seen them work, on what is not held."""
 _REPEATED = ("dig", "hit", "kill", "attack", "stab")
 """Verbs that it gives several times in a row, since the first time may show nothing."""
 _AGAIN = 24
 """It tries every template with a place, a thing or a pair at one in so many meetings."""
-_FAMILIAR = 10
-"""At this meeting of two things, held or not, it tries every sentence with them."""
+_FAMILIAR_TOOL, _FAMILIAR = 3, 10
+"""At these meetings it tries every use of a held thing on another, and every sentence with both."""
+_FAMILIAR_PLACE = 5
+"""From this search at a place on, a change there has every template tried on what is not held."""
 _MOST_TOPICS, _MOST_CLUES = 150, 20
 """Nouns that it asks a person about in one search, and words or numbers that it enters."""
+_GUESS = re.compile(r"\A\([^)]*\)\s*")
+"""How a parser says which thing it has taken a word to mean."""
 _NO_PERSON = re.compile(rb"(?i)animate|(?:talk|speak)(?:ing)? (?:to|with)|can't see|don't know")
 """What parsers say when a thing is addressed."""
 
@@ -52,14 +60,15 @@ _NO_PERSON = re.compile(rb"(?i)animate|(?:talk|speak)(?:ing)? (?:to|with)|can't 
 class QuickCommands(AdmissibleCommands):
     """Lists the commands of an episode's states, reusing what its earlier lists found.
 
-    Every template is tried once at each place and on each thing; later only what has worked is, and
-    a few commands by chance. A sentence of two things is tried with all that is held only where the
-    game does not give its usual answer to the first. A list is reused while ``look``, ``inventory``
-    and the things around are the same, and searched again ever more seldom. So an effect may be
-    missed, but not for ever.
+    Every template is tried once at each place and on each thing. Later it tries what has worked,
+    what got an unusual answer, and a few commands by chance. A sentence of two things is tried with
+    all that is held only where the game does not give its usual answer to the first. A place is
+    searched more widely again when a thing is new there or has changed. A list is reused while
+    ``look``, ``inventory`` and the things around are the same, and searched again ever more seldom.
+    So an effect may be missed, but not for ever.
 
-    At a place that is met often it looks further: for things that no text names, and at questions,
-    orders, and the words and numbers that the episode has read.
+    At a place that is met often it looks further: at questions, orders, and the words and numbers
+    that the episode has read.
 
     A list depends on those before it, since the last ``forget``. The arguments are those of
     ``AdmissibleCommands``, without a cache.
@@ -112,18 +121,24 @@ class QuickCommands(AdmissibleCommands):
             return ()  # with this luck the story never ends its turn
         held, replies = self._examine_all(surroundings, place, deadline)
         looks = {name: _look_key(name, reply) for name, reply in replies.items()}
+        anew = self._has_changed(place) or found.counts[self._key(surroundings)] > 1
+        is_familiar = found.count(f"searches at {place}") >= _FAMILIAR_PLACE
         tries: list[tuple[str, Names]] = []
         for names in [(), *zip(held)]:
-            common = [] if any(held[name] for name in names) else self._common[len(names)]
-            texts = [*common, *found.working(names)]
+            is_held = any(held[name] for name in names)
+            texts = [*([] if is_held else self._common[len(names)]), *found.working(names)]
+            texts += [text for name in names for text in self._unusual(name, looks[name])]
             thing = [(looks[name], held[name]) for name in names]
-            if found.is_due(f"{thing or place}"):
+            is_stale = anew and not is_held and (is_familiar or not names)
+            if found.is_due(f"{thing or place}") or is_stale:
                 texts = self._by_holes[len(names)]
             tries += [(text, names) for text in texts]
         tries += self._new_spells(replies, looks)
         tries += beyond.keys([surroundings.look, *replies.values()])
         tries += [(text, ()) for text in self._further(surroundings, place, held, replies, chance)]
-        tries += itertools.islice(self._new_pairs(held, looks, deadline), _MOST_PAIRS)
+        pairs = dict.fromkeys(self._new_pairs(held, looks, deadline, anew=anew))
+        tries += _some(pairs, _MOST_PAIRS, chance)
+        tries += itertools.islice(self._familiar_pairs(held, looks), _MOST_UNLIKELY)
         for names in itertools.permutations(held, 2):
             tries += [(text, names) for text in found.working(names)]
         for _ in range(_BY_CHANCE):
@@ -145,12 +160,14 @@ class QuickCommands(AdmissibleCommands):
     ) -> tuple[dict[str, bool], dict[str, str]]:
         """Return the things in reach: whether each is held, and its description.
 
-        At a place that is met often, those that only a part's description or no text tells of are
-        among them.
+        At a place that is met often, those that only a part's description tells of are among them.
         """
         vocabulary, parts = self._story.vocabulary, self._found.parts.setdefault(str(place), [])
 
-        ask = functools.cache(functools.partial(self._examine, deadline=deadline))
+        @functools.cache
+        def ask(name: str) -> str | None:
+            reply = self._examine(name, deadline)
+            return reply and _GUESS.sub("", reply)
 
         def examine(name: str) -> str | None:
             reply = ask(name)
@@ -159,28 +176,36 @@ class QuickCommands(AdmissibleCommands):
         look = " ".join([surroundings.look, *parts])
         held = things(replace(surroundings, look=look), vocabulary, ask)
         held = {name: held[name] for name in held if examine(name) is not None}
+        held = _by_own_nouns(held, surroundings, examine)
         replies = {name: examine(name) or "" for name in held}
         if self._found.count(f"parts at {place}") % _AGAIN == 4:
-            words = [word for word, _ in vocabulary.words(" ".join(replies.values()))]
-            told = {examine(word): word for word in [*self._unnamed(place), *words]}
-            new = [told[reply] for reply in told if reply and reply not in replies.values()]
-            parts += sorted(new, key=lambda word: word not in words)[:4]
+            told = {examine(word): word for word, _ in vocabulary.words(" ".join(replies.values()))}
+            parts += [told[reply] for reply in told if reply and reply not in replies.values()][:4]
         return held, replies
 
-    def _unnamed(self, place: int) -> list[str]:
-        """Return the dictionary's nouns that the parser takes here, but not elsewhere alike."""
-        vocabulary, homes = self._story.vocabulary, self._found.homes
-        nouns = sorted({word for word, _ in vocabulary.words(" ".join(vocabulary.nouns))})
-        outcomes = self._probe.attempt([f"examine {noun}" for noun in nouns])
-        answers = Counter(outcome.reply for outcome in outcomes)
-        unnamed = []
-        for noun, outcome in zip(nouns, outcomes, strict=True):
-            # Most nouns get the one answer that there is no such thing.
-            if outcome.reply is not None and answers[outcome.reply] < len(nouns) / 10:
-                reply = self._examine(noun, math.inf) or ""
-                if homes.setdefault(_look_key(noun, reply), place) == place:
-                    unnamed.append(noun)
-        return unnamed
+    def _has_changed(self, place: int) -> bool:
+        """Count the things at a place; return whether one is new there, or new in its condition."""
+        player = self._frotz.player_obj_num
+        holders, attributes = self.objects()
+        counts = [
+            self._found.count(
+                f"{thing} as {attributes[thing]} {holders[thing] == player} at {place}"
+            )
+            for thing in itertools.chain(*self._probe.around(player))
+        ]
+        return 1 in counts
+
+    def _unusual(self, name: str, look: str) -> list[str]:
+        """Return the templates whose answer for this thing is not the game's usual one.
+
+        Such a sentence often works at another place or time, like waving a wand.
+        """
+        found = self._found
+        if look not in found.unusual:
+            found.unusual[look] = {text: self._answer(text, (name,)) for text in self._by_holes[1]}
+        answers, rare = found.unusual[look].items(), 2 + len(found.unusual) // 16
+        found.unusual[look] = {text: key for text, key in answers if found.counts[key] <= rare}
+        return [*found.unusual[look]]
 
     def _further(
         self,
@@ -233,6 +258,8 @@ class QuickCommands(AdmissibleCommands):
             batch = {fill_text(*each): each for each in tries[start : start + BATCH]}
             outcomes = self._probe.attempt([". ".join([each] * _times(each)) for each in batch])
             for command, (effect, _, _) in zip(batch, outcomes, strict=True):
+                if effect is None and command in _REPEATED:  # some parsers read one command a line
+                    effect = self._probe.attempt([command])[0].effect
                 if effect is None or refusal(command, self._story.refused) is not None:
                     continue
                 if _times(command) > 1 and effect == idle(_times(command)):
@@ -256,11 +283,11 @@ class QuickCommands(AdmissibleCommands):
                 yield from beyond.castings(spell, target)
 
     def _new_pairs(
-        self, held: Mapping[str, bool], looks: Mapping[str, str], deadline: float
+        self, held: Mapping[str, bool], looks: Mapping[str, str], deadline: float, *, anew: bool
     ) -> Iterator[tuple[str, Names]]:
-        """Yield sentences that use something held on a thing, and were not tried or long ago.
+        """Yield likely sentences that use something held on a thing, and were not tried lately.
 
-        Then all sentences of two things that have become familiar.
+        With ``anew``, yield all of them for the things that are not held.
         """
         found = self._found
         for target in sorted(held, key=held.__getitem__):
@@ -277,11 +304,24 @@ class QuickCommands(AdmissibleCommands):
             answers = zip(self._by_holes[2], found.answers.get(thing, ()), strict=False)
             rare = 1 + len(found.answers) // 8
             texts = [text for text, answer in answers if found.counts[answer] <= rare]
-            fights = [text for text in texts if text.startswith(_REPEATED) and not held[target]]
-            texts += [] if held[target] else self._common[2]
+            always = []
+            if not held[target]:
+                fights = [text for text in texts if text.startswith(_REPEATED)]
+                texts += self._common[2]
+                always = texts if anew else fights
             for tool in tools:
-                for text in texts if found.is_due(f"{tool} on {thing}") else fights:
+                for text in texts if found.is_due(f"{tool} on {thing}") else always:
                     yield text, _in_order(text, tool, target)
+
+    def _familiar_pairs(
+        self, held: Mapping[str, bool], looks: Mapping[str, str]
+    ) -> Iterator[tuple[str, Names]]:
+        """Yield all sentences of two things that have become familiar; uses of a held one first."""
+        found = self._found
+        tools, targets = ([name for name in held if held[name] == x] for x in (True, False))
+        for tool, target in itertools.product(tools, targets):
+            if found.count(f"{looks[tool]} beside {looks[target]}") == _FAMILIAR_TOOL:
+                yield from ((text, _in_order(text, tool, target)) for text in self._by_holes[2])
         for names in itertools.permutations(held, 2):
             if found.count(f"{[(looks[name], held[name]) for name in names]}") == _FAMILIAR:
                 yield from ((text, names) for text in self._by_holes[2])
@@ -305,8 +345,8 @@ class _Findings:
     works: templates that had an effect, by the names that filled them.
     proven: the same, by their number of holes.
     answers: to each template of two holes, by thing.
-    parts: names that descriptions or no text told of, by place.
-    homes: the first place of each thing that no text told of.
+    unusual: the templates of one hole that got an unusual answer, with the answer, by thing.
+    parts: names that descriptions told of, by place.
     topics, clues: the nouns that were read, and the words and numbers that stood out.
     local: commands made of these that had an effect, by place.
     """
@@ -316,8 +356,8 @@ class _Findings:
     works: dict[str, list[str]] = field(default_factory=dict)
     proven: list[list[str]] = field(default_factory=lambda: [[], [], []])
     answers: dict[str, list[str]] = field(default_factory=dict)
+    unusual: dict[str, dict[str, str]] = field(default_factory=dict)
     parts: dict[str, list[str]] = field(default_factory=dict)
-    homes: dict[str, int] = field(default_factory=dict)
     topics: dict[str, None] = field(default_factory=dict)
     clues: dict[str, None] = field(default_factory=dict)
     local: dict[str, list[str]] = field(default_factory=dict)
@@ -343,8 +383,26 @@ class _Findings:
                 texts.append(text)
 
 
-def _some(words: Collection[str], most: int, chance: random.Random) -> list[str]:
-    return chance.sample(list(words), min(most, len(words)))
+def _some(items: Collection[_T], most: int, chance: random.Random) -> list[_T]:
+    return chance.sample(list(items), min(most, len(items)))
+
+
+def _by_own_nouns(
+    held: Mapping[str, bool], surroundings: Surroundings, examine: Callable[[str], str | None]
+) -> dict[str, bool]:
+    """Return ``held`` with each thing called by the noun of its name in the object tree.
+
+    The shortest word for a thing depends on the texts around it ("light" for a lantern that
+    provides light), and what was learned under one name is not known under another.
+    """
+    names = (name.lower().partition(" of ")[0] for name in surroundings.here + surroundings.carried)
+    nouns = sorted({name.split()[-1] for name in names if name.split()}, reverse=True)
+    by_reply = {examine(noun): noun for noun in nouns if noun.isalpha()}
+    alike = Counter(map(examine, held))
+    return {
+        by_reply.get(examine(name), name) if alike[examine(name)] == 1 else name: is_held
+        for name, is_held in held.items()
+    }
 
 
 def _look_key(name: str, description: str) -> str:

@@ -206,12 +206,57 @@ def test_quick_looks_further_at_a_place_that_is_met_often(name, move):
 
 
 @pytest.mark.data
-def test_quick_finds_a_thing_that_no_text_names():
-    frotz, md5 = game_before("zork1.z5")
+def test_quick_calls_a_thing_by_its_own_noun():
+    frotz, md5 = game_before("zork1.z5", "get rope")
+    commands = QuickCommands(frotz, story_md5=md5).commands()
+    assert {"drop lantern", "drop garlic", "take rope"} <= {*commands}  # not light, clove, coil
+
+
+@pytest.mark.data
+def test_quick_lists_a_verb_that_it_repeats_where_a_line_holds_one_command():
+    frotz, md5 = game_before("murdac.z5", "dig")
+    assert "dig" in QuickCommands(frotz, story_md5=md5).commands()
+
+
+@pytest.mark.data
+@pytest.mark.parametrize(
+    ("name", "move"),
+    [
+        ("deephome.z5", "close furnace"),  # once it is open
+        ("zenon.z5", "put grenade in cupboard"),
+    ],
+)
+def test_quick_tries_again_what_did_nothing_before_something_changed(name, move):
+    frotz, md5 = game_before(name)
+    quick = QuickCommands(frotz, story_md5=md5)
+    walkthrough = [command.lower() for command in frotz.get_walkthrough()]
+    for command in walkthrough[: walkthrough.index(move)]:
+        quick.commands()
+        frotz.step(command)
+    wanted, *found = effects(frotz, [move, *quick.commands()])
+    assert wanted is not None
+    assert wanted in found
+
+
+@pytest.mark.data
+def test_quick_keeps_trying_what_got_an_unusual_answer():
+    frotz, md5 = game_before("zork1.z5", "wave sceptre")
     quick = QuickCommands(frotz, story_md5=md5)
     with quick._probe.remembered():
-        assert {"ground", "mailbo"} <= {*quick._unnamed(1)}
-        assert "ground" not in quick._unnamed(2)  # it is everywhere
+        for name in ("lantern", "rainbow", "river", "walls", "ground", "hands", "sceptre"):
+            texts = quick._unusual(name, name)
+    assert "wave OBJ" in texts
+    assert "eat OBJ" not in texts
+
+
+@pytest.mark.data
+def test_quick_soon_tries_every_use_of_a_held_thing_on_another():
+    frotz, md5 = game_before("zork2.z5", "put mat under door")
+    quick = QuickCommands(frotz, story_md5=md5)
+    looks = {"door": "door", "mat": "mat"}
+    meetings = [[*quick._familiar_pairs({"door": False, "mat": True}, looks)] for _ in range(3)]
+    assert meetings[:2] == [[], []]
+    assert ("put OBJ under OBJ", ("mat", "door")) in meetings[2]
 
 
 @pytest.mark.data
