@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from pz_agents.errors import AgentError
+from pz_agents.explore._offers import Offers
 from pz_agents.explore.knowledge import ANSWERS, Knowledge, State, bits
 from pz_envs.textenv import TextEnv, World
 
@@ -47,6 +48,7 @@ class Archive:
         last_discovery: the step that last brought about something new, or the best score.
         best: the state with the greatest score, and of those the one with the shortest script.
         recent: positions behind a new event or answer, the newest last.
+        offers: which of the listed commands were never given, and which only kill.
         lists: of commands, in the order that they were asked for.
 
     Raises:
@@ -66,6 +68,7 @@ class Archive:
         self.best = self.knowledge.first_state(text, float(info["score"]))
         self.recent: deque[Position] = deque(maxlen=200)
         self.lists: list[Commands] = []
+        self.offers = Offers(self._merit)
         self._live = Position(self.best, world, saved)
         self._cells: dict[Hashable, Position] = {"start": self._live}
         self._chosen: Counter[Hashable] = Counter()
@@ -82,6 +85,7 @@ class Archive:
         score, depth = float(info["score"]), old.depth + 1
         state = State(text, score, old.place, old.facts, old, command, depth, over)
         after = self._live = Position(state, env.world())
+        self.offers.note_step(at, command, killed=over and score <= old.score)
         if knowledge.learn(state, at.world, after.world) or score > self.best.score:
             self.last_discovery = self.steps
             if self._prior is not None and at.commands and command in at.commands:
@@ -105,10 +109,17 @@ class Archive:
         return position
 
     def commands(self, position: Position) -> Commands:
-        """Return the admissible commands at a position, answers to a question, and ``wait``."""
+        """Return the admissible commands at a position, answers to a question, and ``wait``.
+
+        Those that have only ever killed are left out.
+        """
         if position.commands is None:
-            position.commands = self._past.popleft() if self._past else self._list(position)
-            self.lists.append(position.commands)
+            listed = self._past.popleft() if self._past else self._list(position)
+            self.lists.append(listed)
+            if self.knowledge.revised:
+                listed = {x: weight for x, weight in listed.items() if not self.offers.is_deadly(x)}
+            position.commands = listed
+            self.offers.note_list(position, listed)
         return position.commands
 
     def draw(self, dice: random.Random, weight: Callable[[Hashable, int], float]) -> Position:

@@ -2,8 +2,8 @@
 
 That is Go-Explore (Ecoffet et al., 2021) with something better than random commands behind the
 return: lines of play by rules that it has learned (``line.py``), and, the more the longer these
-discover nothing, small tree searches and long waits. No game is known beforehand, and no setting is
-of one game.
+discover nothing, small tree searches and the listed commands that were never given. No game is
+known beforehand, and no setting is of one game.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 
 _TREE_STEPS, _BRANCHES = 48, 4
 """Steps of one tree search, and commands that it tries in a state."""
-_LONGEST_WAIT = 40
-"""Turns that it waits in a row for something to happen by itself."""
+_UNTRIED = 24
+"""Most commands that it gives in a row for the first time at their place."""
 
 
 class Explorer:
@@ -61,7 +61,6 @@ class Explorer:
         self._env, self._seed = env, seed
         self._dice = random.Random(derive_seed(seed, "explore"))
         self._archive = Archive(env, prior, past)
-        self._waits = True  # files of earlier releases were made without, and must repeat
         self._course = self._explore()
         self._left_at, self._memory = env.snapshot(), env.commands_memory()
 
@@ -107,7 +106,7 @@ class Explorer:
             "seed": self._seed,
             "lists": self._archive.lists,
             "memory": self._memory.decode(),
-            "waits": self._waits,
+            "revised": self._archive.knowledge.revised,
             "checksum": self._archive.checksum,
         }
         write_atomic(
@@ -145,7 +144,7 @@ class Explorer:
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise AgentError(f"{path} is no explorer's file ({error!r}); move it away") from None
         explorer = cls(env, resume["seed"], prior, past=past)
-        explorer._waits = resume.get("waits", False)
+        explorer._archive.knowledge.revised = resume.get("revised", False)
         explorer.run(written["steps"])
         # Earlier formats summed texts that had status lines in them; their best script decides.
         by_script = FORMAT_KEY not in written and explorer.best.depth > 0
@@ -166,14 +165,14 @@ class Explorer:
             self._from_earlier,
             self._combine,
             self._search_tree,
-            *[self._wait_out] * self._waits,
+            *[self._try_untried] * self._archive.knowledge.revised,
         )
         spent = [0.0] * len(ways)
         while True:
             way, before = spent.index(min(spent)), self.steps
             yield from ways[way]()
             stale = (self.steps - self._archive.last_discovery) / 150
-            shares = (3, 3, 4, 1, min(0.5 + stale, 10), min(0.3 + stale / 2, 2))
+            shares = (3, 3, 4, 1, min(0.5 + stale, 10), min(1 + 2 * stale, 10))
             spent[way] += (1 + self.steps - before) / shares[way]
 
     def _draw_good(self, sharpness: float = 2) -> Position:
@@ -206,23 +205,23 @@ class Explorer:
             first, second = self._dice.sample([self._draw_good(4), self._dice.choice(others)], 2)
             yield from Line(archive, self._dice, first).catch_up(second.state)
 
-    def _wait_out(self) -> Iterator[None]:
-        """Wait, and play on from the last thing that happened by itself.
+    def _try_untried(self) -> Iterator[None]:
+        """Give commands that were never given at their place, each from a state that lists it.
 
-        The archive prefers short scripts, so its states are too early for what only time brings.
+        Lines pass over commands of a verb that seldom helps, and may never meet that state again.
         """
-        archive = self._archive
-        at, news = self._draw_good(1), None
-        for _ in range(_LONGEST_WAIT):
-            at = yield from archive.step(at, "wait")
-            if at.state.over:
-                break
-            if at.state.new or at.state.unheard:
-                news = archive.keep(at)
-            if at.state.new:
-                break
-        if news is not None:
-            yield from Line(archive, self._dice, news).play(brief=True)
+        archive, knowledge, dice = self._archive, self._archive.knowledge, self._dice
+        untried = archive.offers.untried
+        draws = {key: knowledge.promise(*key) * dice.uniform(0.3, 1) for key in untried}
+        for place, command in heapq.nlargest(_UNTRIED, draws, key=draws.__getitem__):
+            at = untried[place, command]
+            after = yield from archive.step(at, command)
+            state = after.state
+            knowledge.count_trial(place, command, state.new)
+            is_worth_it = state.unheard or state.score > at.state.score or not state.lost
+            if state.new and is_worth_it and not state.over:
+                yield from Line(archive, dice, archive.keep(after)).look_around()
+                return
 
     def _search_tree(self) -> Iterator[None]:
         """Search below a good or a new state, also through steps that a line would take back."""

@@ -26,6 +26,8 @@ _FAILURES = 8
 """Failures of a rule that are remembered."""
 _SUSPECTS = 3
 """Facts that a failure may lack for each of them to be taken as needed."""
+_WAITING = 0.03
+"""Least promise of waiting at a new place."""
 _SENTENCE = re.compile(r"\w[^.!?\n]*")
 _DIGITS = re.compile(r"\d+")
 
@@ -151,6 +153,7 @@ class Knowledge:
         start: the world in which the episode begins.
 
     Attributes:
+        revised: False repeats the choices of the first release, so that its files can be resumed.
         all: every event of a kind.
         effects: what a command last got or changed without a loss, at whatever place.
         aim: how surely a command leads where it led before, 0 to 1; some lead anywhere.
@@ -163,6 +166,7 @@ class Knowledge:
     """
 
     def __init__(self, start: World) -> None:
+        self.revised = True
         self.places: defaultdict[int, Place] = defaultdict(Place)
         self.all: defaultdict[Kind, int] = defaultdict(int)
         self.effects: dict[str, int] = {}
@@ -275,9 +279,10 @@ class Knowledge:
         verb = _verb(command)
         tries, news = self._trials.get((verb,), (0, 0))
         promise = (news + 1) / (tries + 1)
-        if verb != command and command in self._trials:
+        waits = self.revised and command == "wait"
+        if (verb != command or waits) and command in self._trials:
             tries, news = self._trials[command]
-            promise = (news + promise / 4) / (tries + 1)
+            promise = max((news + promise / 4) / (tries + 1), _WAITING * waits)
         elif verb == command != "wait":
             promise = 1.0
         tries, news = self._trials.get((verb, place), (0, 0))

@@ -102,6 +102,10 @@ class Line:
                 break
         self._knowledge.lines_with.update(bits(self.at.state.facts))
 
+    def look_around(self) -> Iterator[None]:
+        """Try what is promising where it is, without travelling."""
+        return self._try_commands(at_least=2)
+
     def catch_up(self, other: State) -> Iterator[None]:
         """Do, in the same order, what was done on the way to another state and not on this one.
 

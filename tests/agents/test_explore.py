@@ -147,39 +147,81 @@ def test_it_answers_questions_and_tries_empty_hands(game):
     assert replay(game(), Explorer(start(game())).run(1000).script()) == 10.0
 
 
-class Platform(House):
-    """A train comes after 30 turns of waiting, and leaves a turn later; 10 points for boarding."""
+class Vault(House):
+    """Of 200 levers only the last scores. They are listed in one state alone: the first."""
 
     def _start(self, seed, options):
         super()._start(seed, options)
-        self._holders[STONE] = 0  # no object: the turns waited
-        return Outcome("A platform.", 0.0, admissible_commands=())
+        levers = tuple(f"pull lever{number}" for number in range(200))
+        return Outcome("A vault.", 0.0, admissible_commands=levers)
 
     def _advance(self, command):
-        boards = command == "board" and self._holders[STONE] == 30
-        self._holders[STONE] += 1
-        if self._holders[STONE] == 30:
-            return Outcome("A train stops.", 0.0, admissible_commands=("board",))
-        over = boards or self._holders[STONE] > 30
-        return Outcome("A platform.", 10.0 * boards, terminated=over, admissible_commands=())
-
-    def world(self):
-        return World(PLAYER, np.array([0, HALL]), np.zeros(2, int))
+        return Outcome("Clunk.", 10.0 * (command == "pull lever199"), terminated=True)
 
 
-def test_it_waits_for_what_only_time_brings():
-    assert Explorer(start(Platform())).run(300).script() == [*["wait"] * 30, "board"]
+def test_each_untried_command_is_given_once():
+    explorer = Explorer(start(Vault()))
+    for _ in range(10):
+        list(explorer._try_untried())
+    assert (explorer.steps, explorer.best.score) == (200, 10.0)
 
 
-def test_a_file_made_before_it_waited_is_repeated_without_waits(tmp_path):
+def test_a_run_leaves_no_listed_command_untried():
+    explorer = Explorer(start(Vault()))
+    assert explorer.run(500).score == 10.0
+    assert not explorer._archive.offers.untried
+
+
+def test_a_command_is_untried_until_it_is_given_where_it_is_listed():
+    archive = Archive(start(House()), None, ())
+    hall = archive.best.place
+    assert {*archive.offers.untried} == {(hall, "up"), (hall, "down"), (hall, "take stone")}
+    archive.commands(walk(archive, "take stone"))  # lists "drop stone", which works anywhere
+    assert {*archive.offers.untried} == {(hall, "up"), (hall, "down")}
+
+
+class Armoury(House):
+    """Whatever is thrown at the player kills. The lamp makes each room safe to enter."""
+
+    def _advance(self, command):
+        outcome = super()._advance("wait" if command.startswith("throw") else command)
+        commands = (*outcome.admissible_commands, "throw sword at self", "throw sword at wall")
+        over = outcome.terminated or command.endswith("self")
+        return replace(outcome, terminated=over, admissible_commands=commands)
+
+
+def test_a_kind_of_command_that_has_killed_at_three_places_is_left_out():
+    archive = Archive(start(Armoury()), None, ())
+    walk(archive, "throw lamp at self")
+    walk(archive, "up, throw stone at self")
+    assert "throw sword at self" in archive.commands(walk(archive, "up"))
+    walk(archive, "up, take lamp, down, down, throw gold at self")
+    commands = archive.commands(walk(archive, "up"))
+    assert "throw sword at wall" in commands
+    assert "throw sword at self" not in commands
+    assert "throw sword at self" in archive.lists[-1], "a saved file keeps the whole list"
+
+
+def test_waiting_promises_little_after_it_brought_nothing_at_many_places():
+    knowledge = Knowledge(start(House()).world())
+    for place in range(30):
+        knowledge.count_trial(place, "wait", new=False)
+    assert 0 < knowledge.promise(30, "wait") < 0.05
+    for place in range(30, 60):
+        knowledge.count_trial(place, "wait", new=True)
+    assert knowledge.promise(60, "wait") > 0.4
+
+
+def test_a_file_of_the_first_release_is_repeated_by_its_rules(tmp_path):
     explorer = Explorer(start(House()))
-    explorer._waits = False
+    explorer._archive.knowledge.revised = False
     explorer.run(300)
     written = saved(explorer, tmp_path)
-    del written["resume"]["waits"]
+    assert written["resume"]["checksum"] == 3275659526, "as release bd5dc47 wrote it"
+    del written["resume"]["revised"]
     (tmp_path / "saved.json").write_text(json.dumps(written))
     loaded = Explorer.load(start(House()), tmp_path / "saved.json")
-    assert saved(loaded, tmp_path)["resume"] == {**written["resume"], "waits": False}
+    assert saved(loaded, tmp_path)["resume"] == {**written["resume"], "revised": False}
 
 
 def walk(archive: Archive, script: str):
@@ -245,7 +287,7 @@ def test_quick_lists_come_to_two_things_that_are_not_held(monkeypatch):
     env = start(JerichoEnv("inhumane", isolated=False))
     env.step("south. south")
     first, *_, last = (env.list_commands() for _ in range(200))
-    assert {*last} - {*first} == {"take button off signal radio"}
+    assert {*last} - {*first} == {"take button off radio"}
 
 
 def test_a_vehicle_is_another_place_at_each_stop_and_a_fine_is_remembered():
