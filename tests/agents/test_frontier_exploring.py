@@ -9,6 +9,8 @@ from pz_agents.algorithms import load_trainer
 from pz_agents.unizero._rooms import Rooms
 from pz_agents.unizero.frontier.edits import Editor
 from pz_agents.unizero.frontier.graph import StateGraph
+from pz_agents.unizero.frontier.returns import choose_return
+from pz_agents.unizero.frontier.settings import ExploreSettings
 from pz_agents.unizero.frontier.states import News, State
 from pz_agents.unizero.frontier.visits import Visit
 from pz_agents.unizero.frontier.ways import Follower
@@ -96,6 +98,12 @@ def test_a_reward_of_another_episode_joins_a_way_with_all_that_it_needs(seed):
     assert graph.last_reward(gold.start) is gold
     editor = Editor(graph.known, "0 yard", np.random.default_rng(seed))
     assert follow(editor.merged(gold, coin))[0] == follow(editor.merged(coin, gold))[0] == 7
+
+
+def test_an_episode_too_short_for_any_return_begins_without_one():
+    graph = StateGraph()
+    start = record(graph, "take rake").start  # now a better visit of the first place than its own
+    assert choose_return(graph, ExploreSettings(), start, 0, np.random.default_rng(0)).moves == []
 
 
 def test_moving_known_things_about_is_no_opening():

@@ -59,7 +59,8 @@ def choose_return(
         replays = graph.edits[_shortening(best)] + best.edge.passes - 1
         if best.depth <= turns and random.random() < share / (1 + replays / 2):
             return _way_to(graph, editor, best, random)
-    return _way_to(graph, editor, _goal(graph, start, turns, random), random)
+    goal = _goal(graph, start, turns, random)
+    return _way_to(graph, editor, goal, random) if goal else Return([], [])
 
 
 def _with_missing_reward(
@@ -92,8 +93,8 @@ def _shortening(goal: Visit) -> str:
     return f"shorten {goal.index}"
 
 
-def _goal(graph: StateGraph, start: State, turns: int, random: np.random.Generator) -> Visit:
-    """Draw a visit with a high score, a short and sure way, and much left to try."""
+def _goal(graph: StateGraph, start: State, turns: int, random: np.random.Generator) -> Visit | None:
+    """Draw a visit with a high score, a short and sure way, and much left to try, if one fits."""
     visits = [
         visit
         for visit in graph.candidates(start)
@@ -111,4 +112,4 @@ def _goal(graph: StateGraph, start: State, turns: int, random: np.random.Generat
             cost = (_FEWEST_TURNS + visit.depth) * graph.arrivals[state.score, state.place] ** 0.5
             worth.append(promise * chance / cost / rank**1.5)
         rank += max(chances.values())
-    return visits[draw(np.array(worth) ** _GREED, random)]
+    return visits[draw(np.array(worth) ** _GREED, random)] if visits else None
