@@ -575,9 +575,11 @@ class _Pool:
         else:
             log = folder / "log.txt"
             text = log.read_bytes().decode("utf-8", "replace") if log.exists() else "(no log)"
-            tail = "\n".join(text.splitlines()[-_LOG_LINES:]) or "(empty)"
+            tail = text.rstrip().splitlines()[-_LOG_LINES:] or ["(empty)"]
             job.state = "failed"
-            job.reason = f"its process ended {_ending(code)}, twice. {log} ends: {tail}"
+            # Tables show only the first line, and a traceback names its cause in the last.
+            first = f"its process ended {_ending(code)}, twice, after: {tail[-1].strip()}"
+            job.reason = "\n".join([first, f"{log} ends:", *tail])
             store.finish_cell(folder, "failed", reason=job.reason)
         self.view(self.board, job)
 

@@ -157,7 +157,7 @@ def test_a_cell_that_crashes_twice_is_failed_with_the_end_of_its_log(tmp_path, a
     crashed, fine = run(runs, [crash, spec(agent)])
     assert (crashed.state, fine.state) == ("failed", "done")
     assert "SIGKILL" in crashed.reason
-    assert "about to die" in crashed.reason
+    assert "about to die" in crashed.reason.partition("\n")[0]
     assert (runs / crash.id / "log.txt").read_text().count("about to die") == 2
     assert [job.state for job in runner.plan(runs, [crash])] == ["failed"]
     assert [job.state for job in runner.plan(runs, [crash], retry_failed=True)] == ["owed"]
