@@ -38,3 +38,5 @@ adjust:
   - {algorithm: grpo, env: pz/ALFWorld-v0, train: {steps: 24, groups_per_step: 8}}
   - {algorithm: grpo, env: pz/NumberLine-v0, train: {steps: 30, groups_per_step: 12}}
   - {algorithm: grpo, env: pz/Sokoban-v0, train: {steps: 40, groups_per_step: 10}}
+  # By their summed log-probabilities, the products' long ids would never be clicked.
+  - {algorithm: priorzero, env: pz/WebShop-v0, train: {language: {reduction: mean}}}
