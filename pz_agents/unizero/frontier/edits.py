@@ -86,7 +86,10 @@ class Editor:
         return kept
 
     def _keys(self, way: Sequence[Visit], wanted: set[int]) -> Iterator[_Key]:
-        """Yield the needed moves and the openings of a way, and takings of what it left lying."""
+        """Yield the needed moves and the lasting openings of a way.
+
+        Where turns are ``wanted`` beside its last, also yield takings of some things that it left.
+        """
         needed = _needed(way, wanted)
         things = {thing for visit in way for thing in visit.state.held}
         walked: dict[str, dict[str, str]] = {}
