@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from pz_agents.explore.archive import Position
+from pz_agents.explore._position import Position
 
 _FEW_PLACES = 3
 """A command that is listed at more places is about what is held, and does the same everywhere."""

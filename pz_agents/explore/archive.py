@@ -6,32 +6,19 @@ import random
 import zlib
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Hashable, Iterable
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from pz_agents.errors import AgentError
 from pz_agents.explore._offers import Offers
+from pz_agents.explore._position import Commands, Position
 from pz_agents.explore.knowledge import ANSWERS, Knowledge, State, bits
-from pz_envs.textenv import TextEnv, World
+from pz_envs.textenv import TextEnv
 
 if TYPE_CHECKING:
     from pz_agents.explore.prior import Adviser
 
-Commands = dict[str, float]
-"""Admissible commands, each with the prior's weight; their mean is 1."""
-
 _UNIFORM = 0.25
 """Share of a uniform choice in these weights, so that the prior rules nothing out."""
-
-
-@dataclass(slots=True, eq=False)
-class Position:
-    """A state to play on from: ``saved`` is its snapshot once it is kept."""
-
-    state: State
-    world: World
-    saved: bytes = b""
-    commands: Commands | None = None
 
 
 class Archive:

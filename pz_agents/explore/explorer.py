@@ -20,7 +20,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
 from pz_agents.errors import AgentError
-from pz_agents.explore.archive import Archive, Commands, Position
+from pz_agents.explore._position import Commands, Position
+from pz_agents.explore.archive import Archive
 from pz_agents.explore.knowledge import State, share_a_name
 from pz_agents.explore.line import Line
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format

@@ -19,7 +19,8 @@ import random
 from collections import Counter
 from collections.abc import Generator, Iterator
 
-from pz_agents.explore.archive import Archive, Commands, Position
+from pz_agents.explore._position import Commands, Position
+from pz_agents.explore.archive import Archive
 from pz_agents.explore.knowledge import ANSWERS, FUSE_TURNS, Rule, State, bits, share_a_name
 
 Way = tuple[Rule, ...]
