@@ -97,8 +97,9 @@ def test_a_way_that_took_luck_loses_to_a_sure_one_also_after_a_checkpoint():
     for _ in range(3):
         dead = State("cave", -1, ())
         record(graph, ("north", FIGHT), ("hit", dead), ending="death", missed=lucky.way()[2])
-    assert 0 < lucky.chance() < 0.25
-    assert lucky.expected_score(death_cost=1) < 0.25 * 5 - 0.75
+    # The blow gets past with 0.12. Leaving the cave, tried once, has 0.75 by the place's deaths.
+    assert lucky.chance() == pytest.approx(0.12 * 0.75)
+    assert lucky.expected_score(death_cost=1) == pytest.approx(0.09 * 5 - 0.91)
     graph.commit()
     record(graph, ("wait", State("hall", 9, ("wait",))), ending="end")  # of an unfinished step
     restored = StateGraph()

@@ -1,7 +1,7 @@
 """Every turn that a run has played in a game, and the best ways among them.
 
-The graph is built from text, commands and score alone. Everything in it follows from its list of
-visits, so a checkpoint stores that list.
+The graph is built from text, commands and score alone. Everything in it follows from its visits and
+a language model's advice on them, so a checkpoint stores these.
 """
 
 from __future__ import annotations
