@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from itertools import pairwise
 from os import getpid
 from typing import Any
@@ -22,6 +22,7 @@ from torch.nn.functional import pad
 from pz_agents._integer_products import IntegerLinear
 from pz_agents.models._cpu import kernels, uses_integers
 from pz_agents.models._cpu.kernels import Integers, Singles
+from pz_agents.models._cpu.trees import Forest, attend_nodes
 from pz_agents.models._cpu.vectors import LANES
 from pz_agents.types import Ids
 
@@ -89,34 +90,49 @@ class Network:
         head_size = (2 * self._width + -self._width % LANES) * LANES
         self._page_size = len(self._layers) * self._key_heads * head_size
 
-    def read(
-        self, texts: Sequence[Text], additions: Sequence[Ids], *, every: bool = False
-    ) -> tuple[list[Text], Singles]:
+    def read(self, texts: Sequence[Text], additions: Sequence[Ids]) -> tuple[list[Text], Singles]:
         """Read further ids, at least one, behind each text.
 
         Returns:
-            The longer texts, and the last hidden states: of each addition's last token, or with
-            ``every`` of all new tokens, in order.
+            The longer texts, and the last hidden state of each addition's last token.
         """
         longer = [*map(self._extend, texts, additions)]
         sizes = np.array([len(ids) for ids in additions])
         ends = sizes.cumsum()
-        lengths = np.array([len(text.ids) for text in longer])
+        lengths, starts, pages = _locate_pages(longer)
         positions = np.arange(ends[-1]) + np.repeat(lengths - ends, sizes)
-        counts = np.array([len(text.pages) for text in longer])
-        tables = np.repeat(counts.cumsum() - counts, sizes)
-        pages = np.array([page.address for text in longer for page in text.pages])
-        wanted = np.full(len(positions), every)
+        tables = np.repeat(starts, sizes)
+        wanted = np.zeros(len(positions), np.bool_)
         wanted[ends - 1] = True
         ids = np.concatenate(additions)
-        if lengths.max() > len(self._rotations):
-            self._rotations = make_rotations(self._frequencies, 2 * lengths.max())
         parts = [slice(start, start + _PASS_TOKENS) for start in range(0, len(ids), _PASS_TOKENS)]
         states = [
             self._forward(ids[part], positions[part], tables[part], pages, wanted[part])
             for part in parts
         ]
         return longer, np.concatenate(states)
+
+    def read_forest(self, texts: Sequence[Text], forest: Forest) -> Singles:
+        """Return the last hidden states [S, H] of the nodes behind ``texts``; nothing is kept."""
+        hidden: Singles = self._embeddings[forest.ids]
+        if not len(hidden):
+            return hidden
+        lengths, starts, pages = _locate_pages(texts)
+        positions = lengths[forest.owners] + forest.depths - 1
+        nodes, extra = np.arange(len(hidden)), -self._width % LANES
+
+        def attend_part(states: Singles, layer: int, part: slice) -> Singles:
+            places = forest, lengths, starts, pages, layer
+            return attend_nodes(states, self._key_heads, self._width, nodes[part], *places)
+
+        for index, layer in enumerate(self._layers):
+            states = self._project(layer, hidden, positions)
+            if extra:
+                states = np.pad(states, ((0, 0), (0, 0), (0, extra)))
+            work = int(positions.max()) * states.size
+            mixed = _share_work(partial(attend_part, states, index), len(nodes), work, 0)
+            self._add_outputs(layer, hidden, mixed)
+        return hidden
 
     def logits(self, states: Singles) -> Singles:
         """Return logits [N, V] of hidden states; V is filled up with -inf to whole vectors."""
@@ -141,26 +157,38 @@ class Network:
     ) -> Singles:
         """Store the keys and values of N tokens; return the states of those that are ``wanted``."""
         hidden: Singles = self._embeddings[ids]
-        tokens, epsilon = np.arange(len(ids)), self._epsilon
+        tokens = np.arange(len(ids))
         for index, layer in enumerate(self._layers):
-            states = layer.project(kernels.normalize(hidden, layer.first_norm, epsilon))
-            states = states.reshape(len(ids), -1, self._width)
-            for heads, weight in layer.head_norms:
-                rows = np.ascontiguousarray(states[:, heads]).reshape(-1, self._width)
-                normalized = kernels.normalize(rows, weight, epsilon)
-                states[:, heads] = normalized.reshape(len(ids), -1, self._width)
+            states = self._project(layer, hidden, positions)
             places = positions, tables, pages, index
-            kernels.rotate(states, self._key_heads, self._rotations, positions, 1.0)
             kernels.store_keys(states, self._key_heads, *places)
             if layer is self._layers[-1]:
                 hidden, tokens = hidden[wanted], tokens[wanted]
                 if not len(tokens):
                     break
-            hidden += layer.output(self._attend(states, tokens, places))
-            hidden += layer.down(
-                kernels.gate(layer.up(kernels.normalize(hidden, layer.second_norm, epsilon)))
-            )
+            self._add_outputs(layer, hidden, self._attend(states, tokens, places))
         return hidden
+
+    def _project(self, layer: _Layer, hidden: Singles, positions: Integers) -> Singles:
+        """Return the rotated queries and keys, and the values: [N, heads + 2 key heads, width]."""
+        count, epsilon = len(hidden), self._epsilon
+        states = layer.project(kernels.normalize(hidden, layer.first_norm, epsilon))
+        states = states.reshape(count, -1, self._width)
+        for heads, weight in layer.head_norms:
+            rows = np.ascontiguousarray(states[:, heads]).reshape(-1, self._width)
+            normalized = kernels.normalize(rows, weight, epsilon)
+            states[:, heads] = normalized.reshape(count, -1, self._width)
+        if (longest := int(positions.max()) + 1) > len(self._rotations):
+            self._rotations = make_rotations(self._frequencies, 2 * longest)
+        kernels.rotate(states, self._key_heads, self._rotations, positions, 1.0)
+        return states
+
+    def _add_outputs(self, layer: _Layer, hidden: Singles, mixed: Singles) -> None:
+        """Add to ``hidden`` the output of attention ``mixed``, and then that of the MLP."""
+        joined = np.ascontiguousarray(mixed[:, :, : self._width]).reshape(len(mixed), -1)
+        hidden += layer.output(joined)
+        normalized = kernels.normalize(hidden, layer.second_norm, self._epsilon)
+        hidden += layer.down(kernels.gate(layer.up(normalized)))
 
     def _attend(
         self, states: Singles, tokens: Integers, places: tuple[Integers, Integers, Integers, int]
@@ -171,8 +199,7 @@ class Network:
             scores = np.zeros((4, longest + 2 * LANES), np.float32)
             return kernels.attend(states, self._key_heads, tokens[part], *places, scores)
 
-        mixed = _share_work(attend_part, len(tokens), len(tokens) * longest * states[0].size, 0)
-        return np.ascontiguousarray(mixed[:, :, : self._width]).reshape(len(tokens), -1)
+        return _share_work(attend_part, len(tokens), len(tokens) * longest * states[0].size, 0)
 
 
 class _Layer:
@@ -230,6 +257,13 @@ def make_rotations(frequencies: Tensor, count: int) -> Singles:
     angles = np.outer(np.arange(count, dtype=np.float32), frequencies.float().numpy())
     exact = angles.astype(np.float64)
     return np.hstack([np.cos(exact), np.sin(exact)]).astype(np.float32)
+
+
+def _locate_pages(texts: Sequence[Text]) -> tuple[Integers, Integers, Integers]:
+    """Return the texts' lengths, where each begins among all pages, and the pages' addresses."""
+    counts = np.array([len(text.pages) for text in texts])
+    pages = np.array([page.address for text in texts for page in text.pages])
+    return np.array([len(text.ids) for text in texts]), counts.cumsum() - counts, pages
 
 
 def _join(layers: Sequence[Any], multiple: int = 1) -> tuple[Tensor, Tensor]:

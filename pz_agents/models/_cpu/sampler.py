@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import islice, pairwise
 from typing import Any
 
 import numpy as np
 
 from pz_agents.models._choices import allowed_next
 from pz_agents.models._cpu import kernels
-from pz_agents.models._cpu.kernels import Singles
+from pz_agents.models._cpu.kernels import Integers, Singles
 from pz_agents.models._cpu.network import EMPTY, Network, Text
+from pz_agents.models._cpu.trees import Forest, grow_tries, pick_log_probs
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.network.conversations import RECENT, Conversations, shared_length
 from pz_agents.models.protocol import GenerateRequest
@@ -22,7 +23,7 @@ SCORED_BYTES = 2**31
 """Memory for the prefixes of ``score``; a later prefix often begins like one of them."""
 
 _SCORED_TOGETHER = 8
-"""Most prefixes whose candidates are read in the same passes; each candidate takes a page."""
+"""Most prefixes whose candidates are read in the same pass."""
 
 _MOST_LOGITS = 2**22
 """Most logits that ``score`` holds at once."""
@@ -99,43 +100,26 @@ class Sampler:
 
     def _score_together(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
         prefixes, last = self._read_prefixes([np.asarray(ids, np.int32) for ids, _ in requests])
-        owners = [row for row, (_, candidates) in enumerate(requests) for _ in candidates]
-        targets = [np.asarray(ids, np.int32) for _, candidates in requests for ids in candidates]
-        # Rows of `states`: each prefix's last token, then each token that is read.
-        states, count = [last], len(last)
-        sources = [[row] if len(ids) else [] for row, ids in zip(owners, targets, strict=True)]
-        texts = [prefixes[row] for row in owners]
-        for groups, additions in _plan_reading(texts, [ids[:-1] for ids in targets]):
-            longer, new = self._network.read(
-                [texts[rows[0]] for rows in groups], additions, every=True
-            )
-            states.append(new)
-            for rows, text, ids in zip(groups, longer, additions, strict=True):
-                for row in rows:
-                    texts[row] = text
-                    sources[row] += range(count, count + len(ids))
-                count += len(ids)
-        scores = iter(self._pick_log_probs(np.concatenate(states), sources, targets))
-        return [list(islice(scores, len(candidates))) for _, candidates in requests]
+        counts = [len(candidates) for _, candidates in requests]
+        targets = [ids for _, candidates in requests for ids in candidates]
+        tokens = np.concatenate([EMPTY.ids, *targets]).astype(np.int64)
+        sizes = np.array([*map(len, targets)], np.int64)
+        owners = np.repeat(np.arange(len(requests)), counts)
+        forest = Forest(*grow_tries(tokens, sizes, owners, len(requests)))
+        states = np.concatenate([last, self._network.read_forest(prefixes, forest)])
+        log_probs = self._pick_log_probs(states, forest.sources, tokens)
+        scores = (log_probs[start:end] for start, end in pairwise([0, *sizes.cumsum().tolist()]))
+        return [list(islice(scores, count)) for count in counts]
 
-    def _pick_log_probs(
-        self, states: Singles, sources: Sequence[Sequence[int]], targets: Sequence[Ids]
-    ) -> list[LogProbs]:
-        """Return the log-probs of ``targets``; ``sources`` are the rows of states before them."""
-        scores = [np.empty(len(ids), np.float32) for ids in targets]
-        readers: list[list[tuple[int, int]]] = [[] for _ in states]
-        for row, indices in enumerate(sources):
-            for position, index in enumerate(indices):
-                readers[index].append((row, position))
+    def _pick_log_probs(self, states: Singles, sources: Integers, targets: Integers) -> LogProbs:
+        """Return the log-probs [E] of ``targets``, each after its row ``sources`` of states."""
+        log_probs, order = np.empty(len(targets), np.float32), np.argsort(sources)
         size = max(_MOST_LOGITS // self._network.vocabulary, 1)
         for start in range(0, len(states), size):
-            for index, logits in enumerate(
-                self._network.logits(states[start : start + size]), start
-            ):
-                log_probs = kernels.log_softmax(logits, 1.0)
-                for row, position in readers[index]:
-                    scores[row][position] = log_probs[targets[row][position]]
-        return scores
+            part = order[slice(*np.searchsorted(sources[order], [start, start + size]))]
+            logits = self._network.logits(states[start : start + size])
+            log_probs[part] = pick_log_probs(logits, sources[part] - start, targets[part])
+        return log_probs
 
     def _generate_batch(self, replies: Sequence[Reply], has_ended: Callable[[Reply], bool]) -> None:
         prompts = [np.asarray(reply.request.prompt_ids, np.int32) for reply in replies]
