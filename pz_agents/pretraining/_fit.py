@@ -20,6 +20,7 @@ from transformers import AttentionInterface, LlamaConfig, LlamaForCausalLM
 
 from pz_agents.errors import ModelError
 from pz_agents.models._cpu import uses_bfloat16
+from pz_agents.models._cpu.packed import compiles, packed_states
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.pretraining._chats import Chat
 from pz_agents.pretraining._recipe import Recipe
@@ -162,13 +163,14 @@ def _train(
 ) -> None:
     optimizers = list(_optimizers(network, recipe.learning_rate))
     in_bfloat16 = uses_bfloat16(recipe.precision)
+    is_packed = not in_bfloat16 and compiles(network)
     losses: list[float] = []
     started = time.process_time()
     for update, batch in enumerate(batches):
         left = len(batches) - update
         scale = min((update + 1) / _WARMUP_UPDATES, 1.0, left / (_DECAY_SHARE * len(batches)))
         with torch.autocast("cpu", torch.bfloat16, enabled=in_bfloat16):
-            loss = _loss(network, batch)
+            loss = _loss(network, batch, is_packed)
         torch.autograd.backward(loss)
         torch.nn.utils.clip_grad_norm_(network.parameters(), 1.0)
         for optimizer in optimizers:
@@ -195,15 +197,21 @@ def _optimizers(network: Any, rate: float) -> Iterator[torch.optim.Optimizer]:
     yield torch.optim.AdamW(others, rate, betas=(0.9, 0.95), weight_decay=0.0)
 
 
-def _loss(network: Any, batch: Sequence[_Row]) -> torch.Tensor:
+def _loss(network: Any, batch: Sequence[_Row], is_packed: bool) -> torch.Tensor:
+    """Return the weighted cross-entropy; ``is_packed`` computes it in pz's float32 CPU kernels."""
     ids = torch.zeros(len(batch), _padded_length(batch[0]) + 1, dtype=torch.long)
     weights = torch.zeros(ids.shape)
     for index, row in enumerate(batch):
         ids[index, : len(row.ids)] = torch.from_numpy(row.ids)
         weights[index, : len(row.ids)] = torch.from_numpy(row.weights)
-    logits = network(ids[:, :-1], use_cache=False).logits.flatten(0, 1)
-    losses = torch.nn.functional.cross_entropy(logits, ids[:, 1:].flatten(), reduction="none")
-    return (losses * weights[:, 1:].flatten()).sum() / weights.sum().clamp(min=1e-6)
+    inputs, targets, weights = ids[:, :-1], ids[:, 1:], weights[:, 1:]
+    if is_packed and (learned := weights > 0).any():
+        logits = network.lm_head(packed_states(network, learned, inputs))
+        targets, weights = targets[learned], weights[learned]
+    else:
+        logits = network(inputs, use_cache=False).logits.flatten(0, 1)
+    losses = torch.nn.functional.cross_entropy(logits, targets.flatten(), reduction="none")
+    return (losses * weights.flatten()).sum() / weights.sum().clamp(min=1e-6)
 
 
 def _attend(

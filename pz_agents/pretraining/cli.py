@@ -8,7 +8,8 @@ from typing import Annotated
 
 import typer
 
-_BUILT_IN = {name: Path(__file__).with_name(f"{name}.toml") for name in ("mini", "babyai")}
+_RECIPES = ("mini", "babyai", "shop")
+_BUILT_IN = {name: Path(__file__).with_name(f"{name}.toml") for name in _RECIPES}
 
 
 def pretrain(
@@ -23,7 +24,9 @@ def pretrain(
     ] = None,
     recipe: Annotated[
         str | None,
-        typer.Option(metavar="FILE", help="`mini`, `babyai`, or a YAML, TOML or JSON file."),
+        typer.Option(
+            metavar="FILE", help="`mini`, `babyai`, `shop`, or a YAML, TOML or JSON file."
+        ),
     ] = None,
     assignments: Annotated[
         list[str] | None,
