@@ -41,7 +41,8 @@ class StateGraph:
         arrivals: visits by score and place.
         edits: episodes by the change of a path that they tried.
         replays: whether the game has been deterministic so far.
-        best_scores: of the best path, by its first place, as of the last whole step.
+        best_scores: of each best path that does not finish the game, by its first place, as of the
+            last whole step.
     """
 
     def __init__(self, prior_power: float = 0.0) -> None:
@@ -107,7 +108,8 @@ class StateGraph:
     def commit(self) -> None:
         """Note that a step is whole: a checkpoint stores no visit after these."""
         self._committed = len(self._visits)
-        self.best_scores = {end.start.place: end.state.score for end, *_ in self.best_ends()}
+        ends = (end for end, *_ in self.best_ends() if end.ending != "end")
+        self.best_scores = {end.start.place: end.state.score for end in ends}
 
     def metrics(self) -> dict[str, float]:
         """Return what a run logs of the graph."""

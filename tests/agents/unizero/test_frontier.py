@@ -160,6 +160,16 @@ def test_a_path_that_took_luck_loses_to_a_sure_one_also_after_a_checkpoint():
     assert restored.best_ends()[0][0].state == resting
 
 
+def test_evaluation_does_not_stop_before_a_win_that_adds_no_points():
+    graph = StateGraph()
+    record(graph, ("north", FIGHT), ("hit", WON))
+    graph.commit()
+    assert graph.best_scores == {HALL.place: WON.score}
+    record(graph, ("north", FIGHT), ("hit", WON), ("east", WON), ending="end")
+    graph.commit()
+    assert graph.best_scores == {}
+
+
 def test_a_deterministic_game_is_replayed_with_its_loops_and_without_doubt():
     graph, dead = StateGraph(), State("cave", -1, ())
     record(graph, ("north", FIGHT), ("hit", dead), ending="death")
