@@ -182,6 +182,11 @@ class CellSpec(CellSettings):
         return self.source.model_copy(update=changes if self.sft else {})
 
     @property
+    def plays_otherwise(self) -> bool:
+        """Whether this is one of the `players` of a trained cell."""
+        return self.agent_kwargs != self.source.agent_kwargs
+
+    @property
     def is_trained(self) -> bool:
         """Whether what plays was trained, by this cell or by its source."""
         return self.own_algorithm or is_trained(self.algorithm)

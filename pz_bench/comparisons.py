@@ -33,7 +33,16 @@ from pz_bench.texttable import (
 )
 
 ComparisonKind = Literal[
-    "trained", "controls", "anchors", "own", "asked", "prior", "preset", "network", "random"
+    "trained",
+    "controls",
+    "anchors",
+    "own",
+    "asked",
+    "prior",
+    "preset",
+    "network",
+    "player",
+    "random",
 ]
 
 
@@ -45,7 +54,8 @@ class Comparison:
     ``controls``: a learner against a control, or a control against its start; ``anchors``: expert
     minus random, the room there is; ``random``: a row against random play; ``prior``: PriorZero
     against UniZero; ``preset``: ``frontier`` against another preset; ``network``: UniZero against
-    ``graph``; ``own``: a user's algorithm against a built-in learner; ``asked``: any other two.
+    ``graph``; ``player``: a trained row against one of its `players`; ``own``: a user's algorithm
+    against a built-in learner; ``asked``: any other two.
     ``p`` is two-sided, from the t test that gives the interval; ``p_holm`` is the same corrected
     over all comparisons of its kind in the leaderboard.
     ``improvement`` is P(row > against) + half P(equal), ``detectable`` the

@@ -13,7 +13,12 @@ from pz_bench.texttable import ABSENT, Cell, Header, Table, label, number, p_val
 _MISSING = Cell(ABSENT, kind="missing")
 _UNKNOWN = "?"
 _MOST_FINDINGS = 5
-_SUBJECTS = {"prior": "The prior", "preset": "The preset frontier", "network": "The network"}
+_SUBJECTS = {
+    "prior": "The prior",
+    "preset": "The preset frontier",
+    "network": "The network",
+    "player": "The way of playing",
+}
 
 _DIFFERENCES_NOTE = (
     "Game points with the 95 % interval over training seeds; the mean is in percentage points of "
@@ -113,7 +118,7 @@ def _maxima(board: Leaderboard) -> dict[str, float]:
 
 
 def _differences(board: Leaderboard) -> Table:
-    """Return a line for each pair of rows that differ in their prior, preset or network."""
+    """Return a line for each pair of rows that differ in prior, preset, network or play."""
     most = _maxima(board)
     means = {(mean.row, mean.against): mean for mean in board.mean_comparisons}
     pairs = {(c.row, c.against): c for c in board.comparisons if c.kind in _SUBJECTS}

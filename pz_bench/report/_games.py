@@ -21,6 +21,8 @@ from pz_bench.store import CellResult
 
 FRONTIER = "frontier"
 
+_KINDS: tuple[ComparisonKind, ...] = ("prior", "preset", "network", "player")
+
 
 def is_table_of_games(cells: Sequence[CellResult], environments: Sequence[Environment]) -> bool:
     """Return whether these cells make a table of games."""
@@ -64,11 +66,10 @@ def mark_too_few(rows: Sequence[Row]) -> list[Row]:
 def compare_rows(
     rows: Sequence[Row], lines: Mapping[str, Line], games: Sequence[Environment]
 ) -> tuple[list[Comparison], list[Comparison]]:
-    """Return what a prior, the preset ``frontier`` and the network change, by game and mean."""
-    by_game: dict[ComparisonKind, list[Comparison]] = {"prior": [], "preset": [], "network": []}
+    """Return what a prior, ``frontier``, the network and `players` change, by game and mean."""
+    by_game: dict[ComparisonKind, list[Comparison]] = {kind: [] for kind in _KINDS}
     means = []
-    order = list(by_game)
-    for kind, row, against in sorted(_pairs(rows, lines), key=lambda pair: order.index(pair[0])):
+    for kind, row, against in sorted(_pairs(rows, lines), key=lambda pair: _KINDS.index(pair[0])):
         left, right = lines[row.label], lines[against.label]
         both = finished(row).keys() & finished(against).keys()
         shared = []
@@ -93,7 +94,7 @@ def compare_rows(
 def _pairs(
     rows: Sequence[Row], lines: Mapping[str, Line]
 ) -> Iterator[tuple[ComparisonKind, Row, Row]]:
-    """Yield (kind, row, against) of the trained rows that differ in prior, preset or network."""
+    """Yield (kind, row, against) of trained rows that differ in prior, preset, network or play."""
     trained = [
         (row, next(iter(lines[row.label].values()))[0].spec)
         for row in rows
@@ -102,7 +103,10 @@ def _pairs(
     for (row, spec), (against, other) in itertools.permutations(trained, 2):
         ours, theirs = _presets(spec), _presets(other)
         same_method = (FRONTIER in ours) == (FRONTIER in theirs)
-        if _has_prior(spec) and other.algorithm == "unizero" and spec.best == other.best:
+        if spec.plays_otherwise or other.plays_otherwise:
+            if not spec.plays_otherwise and _training(spec) == _training(other.source):
+                yield "player", row, against
+        elif _has_prior(spec) and other.algorithm == "unizero" and spec.best == other.best:
             # PriorZero has further presets for its language model, such as `lora`.
             if ours == theirs or (theirs and theirs < ours and same_method):
                 yield "prior", row, against
@@ -110,6 +114,10 @@ def _pairs(
             yield "preset", row, against
         elif FRONTIER in ours and (spec.player, other.player) == ("unizero", "graph"):
             yield "network", row, against
+
+
+def _training(spec: CellSpec) -> tuple[object, ...]:
+    return _player(spec), spec.train, spec.agent_kwargs
 
 
 def _presets(spec: CellSpec) -> set[str]:

@@ -47,12 +47,16 @@ def _warnings(cell: CellResult) -> Sequence[str]:
 def find_same_weights(
     rows: Sequence[Row], lines: Mapping[str, Line], environments: Sequence[Environment]
 ) -> Iterator[SameWeights]:
-    """Yield the trained rows that have the same weights in every seed that they share."""
+    """Yield the trained rows that have the same weights in every seed that they share.
+
+    A row of `players` is meant to have them, and is left out.
+    """
     for column in environments:
         groups: list[tuple[dict[int, str], list[str]]] = []
         for row in rows:
             cells = lines[row.label].get(column.name, []) if row.trained else []
-            weights = {cell.spec.seed: cell.weights for cell in cells if cell.weights}
+            own = (cell for cell in cells if not cell.spec.plays_otherwise)
+            weights = {cell.spec.seed: cell.weights for cell in own if cell.weights}
             for known, labels in groups:
                 seeds = weights.keys() & known.keys()
                 if seeds and all(weights[seed] == known[seed] for seed in seeds):

@@ -8,7 +8,7 @@ import pytest
 import scipy.stats
 
 from pz_bench import plan, report
-from pz_bench.cell import CellSpec
+from pz_bench.cell import CellSpec, Tasks
 from pz_bench.report import _game_tables, _sentences, plots
 from pz_bench.report._headline import headline
 
@@ -173,6 +173,19 @@ def test_the_page_says_what_the_network_adds_and_where_the_lists_come_from(play)
     assert lead.startswith("unizero leads with 45.0 game points (12.9 % of the maximum) on Zork1")
     assert network.startswith("The network makes no clear difference: +0.5")
     assert "The lists of commands draw on each game's walkthrough." in report.to_markdown(board)
+
+
+def test_another_player_is_compared_with_its_own_training_alone(play):
+    searched = play("unizero", FRONTIER, {ZORK: (40, 45, 50)})
+    source = Tasks(env=ZORK, episodes=5, agent_kwargs={})
+    changes = {"agent_kwargs": {"simulations": 1}, "trained_on": source}
+    plain = [
+        replace(cell, id=f"{cell.id} plain", spec=cell.spec.model_copy(update=changes))
+        for cell in play("unizero", FRONTIER, {ZORK: (35, 45, 50)})
+    ]
+    board = report.build([*searched, *plain, *play("priorzero", FRONTIER, {ZORK: (1, 2, 3)})], "s")
+    assert [mean.kind for mean in board.mean_comparisons] == ["prior", "player"]
+    assert _sentences.findings(board)[-1].startswith("The way of playing makes no clear difference")
 
 
 def test_published_scores_have_their_budgets_and_handicaps(play):

@@ -215,4 +215,5 @@ def test_other_players_share_the_weights_and_have_rows_of_their_own():
     usual, greedy = map(measure, plan("grpo", players=players))
     assert (usual.play["temperature"], greedy.play["temperature"]) == (1, 0)
     assert usual.weights == greedy.weights
-    assert len(report.build([usual, greedy], "m").rows) == 2
+    board = report.build([usual, greedy], "m")
+    assert (len(board.rows), board.same_weights) == (2, ())
