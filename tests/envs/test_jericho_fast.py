@@ -12,7 +12,7 @@ from pz_envs.jericho.objects import PARENT, ObjectTable
 
 jericho = pytest.importorskip("jericho")
 
-from pz_envs.jericho import admissible, engine  # noqa: E402
+from pz_envs.jericho import _survey, admissible, engine  # noqa: E402
 from pz_envs.jericho.probe import Probe, load_loop  # noqa: E402
 
 
@@ -105,6 +105,20 @@ def test_a_fixed_seed_gives_every_episode_jerichos_own():
 @pytest.mark.parametrize("game", [game.name for game in GAMES])
 def test_every_story_starts(game, mode):
     assert make(game, mode).reset(seed=0)[1]["admissible_commands"]
+
+
+@pytest.mark.data
+@pytest.mark.sweep
+@pytest.mark.parametrize("game", [game.name for game in GAMES])
+def test_every_story_starts_after_a_short_survey(game, monkeypatch, tmp_path):
+    begin = _survey._Survey.__init__
+    load_loop()
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path))
+    monkeypatch.setattr(_survey, "_SIDE_TRIES", 2000)
+    monkeypatch.setattr(
+        _survey._Survey, "__init__", lambda self, lister, states: begin(self, lister, states[:5])
+    )
+    assert make(game, "survey").reset(seed=0)[1]["admissible_commands"]
 
 
 @pytest.mark.data

@@ -162,10 +162,11 @@ def test_a_path_that_took_luck_loses_to_a_sure_one_also_after_a_checkpoint():
 
 def test_evaluation_does_not_stop_before_a_win_that_adds_no_points():
     graph = StateGraph()
-    record(graph, ("north", FIGHT), ("hit", WON))
+    moves = ("north", FIGHT), ("hit", WON), ("east", BEYOND)
+    record(graph, *moves)
     graph.commit()
-    assert graph.best_scores == {HALL.place: WON.score}
-    record(graph, ("north", FIGHT), ("hit", WON), ("east", WON), ending="end")
+    assert graph.best_scores == {HALL.place: BEYOND.score}
+    record(graph, *moves, ("wait", BEYOND), ending="end")
     graph.commit()
     assert graph.best_scores == {}
 
@@ -210,6 +211,34 @@ def test_with_a_fixed_seed_evaluation_stops_at_the_best_score_of_training(tmp_pa
     (played,) = play_held_out(player, "pz/Zork1-v0", 1, env_kwargs=game, limits=limits, seed=0)
     assert played.steps[-1].action == "quit"
     assert played.score == (best if algorithm == "graph" else 0)
+
+
+@pytest.mark.data
+@pytest.mark.sweep
+def test_a_run_is_the_same_without_the_walkthrough(tmp_path, monkeypatch):
+    if datasets.find_file("jericho", "zork1.z5") is None:
+        pytest.skip("no zork1.z5; set PZ_DATA")
+    from jericho.defines import BINDINGS_DICT
+
+    from pz_envs.jericho import admissible, engine
+    from pz_envs.jericho.games import find_game
+
+    def run(name):
+        monkeypatch.setenv("PZ_CACHE", str(tmp_path / f"{name}-cache"))
+        for cache in (admissible._screening, admissible._story, engine._read_bindings):
+            cache.cache_clear()
+        game = {"env": "pz/Zork1-v0", "env_kwargs": {"admissible_mode": "fast", "isolated": False}}
+        sizes = {"turns_per_step": 250, "max_turns": 50, "replay_ratio": 0.02, "eval_episodes": 1}
+        policy = train(settings("unizero", **game, **sizes), tmp_path / name)
+        return read_metrics(tmp_path / name / "metrics.jsonl"), (policy / "model.pt").read_bytes()
+
+    usual = run("usual")
+    monkeypatch.delitem(BINDINGS_DICT[find_game("zork1").md5], "walkthrough")
+    try:
+        assert run("without") == usual
+    finally:
+        engine._read_bindings.cache_clear()
+    assert usual[0][-1]["frontier/best_score"] > 0
 
 
 def test_the_first_entry_is_played_by_its_agent():
