@@ -35,6 +35,11 @@ from pz_agents.models.network.candidates import candidate_log_probs, lay_out, ta
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.models.weights.adapters import without_adapter
 from pz_agents.priorzero.advantages import normalised
+from pz_agents.priorzero.conversations import (
+    conversation_log_probs,
+    shares_rows,
+    split_conversations,
+)
 from pz_agents.priorzero.losses import Totals, TrainingExample, imitation, reinforcement, sequences
 from pz_agents.priorzero.prior import Decision
 from pz_agents.priorzero.settings import (
@@ -119,7 +124,8 @@ class LanguageLearner(Updater):
         """Go through ``decisions`` once, ``microbatch * accumulate`` an optimizer step.
 
         Advantages of ``critic`` ``world_model`` are normalised over the whole call: give a phase's
-        decisions together. ``model.version`` grows by one where anything was learned.
+        decisions together. Neighbours of one conversation stay together when the order is drawn.
+        ``model.version`` grows by one where anything was learned.
 
         Returns:
             Means over the updates: ``llm_total_loss``, ``llm_sft_loss``, ``llm_sft_kl`` (KL(visits
@@ -133,7 +139,8 @@ class LanguageLearner(Updater):
         began = self.updates
         random = generator(self._seed, "language", self.updates + self.skipped)
         examples = self._examples(decisions)
-        order = random.permutation(len(examples))
+        runs = split_conversations([decision.prefix_ids for decision in decisions])
+        order = np.concatenate([runs[index] for index in random.permutation(len(runs))])
         size = self.settings.microbatch * self.settings.accumulate
         parts = [order[first : first + size] for first in range(0, len(order), size)]
         metrics = self.step_metrics(self.take(self._step(examples, parts)))
@@ -258,9 +265,13 @@ class LanguageLearner(Updater):
         self, network: Any, examples: Sequence[TrainingExample], groups: Sequence[Sequence[Ids]]
     ) -> tuple[Tensor, Tensor]:
         """Return the log-probs [T] of the groups' tokens, and the number [T] of their sequence."""
+        prefixes = [example.decision.prefix_ids for example in examples]
+        if self.shards is None and shares_rows(network, prefixes):
+            with torch.autocast("cpu", self.autocast, enabled=self.autocast is not None):
+                return conversation_log_probs(network, prefixes, groups)
 
         def compute() -> tuple[Tensor, Tensor]:
-            layout = lay_out(network, [example.decision.prefix_ids for example in examples], groups)
+            layout = lay_out(network, prefixes, groups)
             return candidate_log_probs(network, layout, self.autocast), layout.sequences
 
         return self.run(network, compute)

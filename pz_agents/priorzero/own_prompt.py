@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from functools import lru_cache
 from pathlib import Path
 from typing import cast
 
@@ -14,7 +15,7 @@ from pz_agents.models._specs import TAUGHT_PRIORS
 from pz_agents.models.files.folders import read_config
 from pz_agents.models.protocol import Completion, LanguageModel, begin_reply, close_reply
 from pz_agents.play_record import read_play_record
-from pz_agents.prompting.conversation import Conversation, find_template, write_reply
+from pz_agents.prompting.conversation import Conversation, Template, find_template, write_reply
 from pz_agents.types import Episode, Ids, Turn
 from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.textenv import TextEnv
@@ -40,7 +41,7 @@ class OwnPrompt:
 
     def replies(self, moment: PriorInput) -> tuple[str, ...]:
         """Return the text of the reply that plays each command."""
-        return tuple(self._reply(moment, command, moment.commands) for command in moment.commands)
+        return _write_replies(self.template, moment.game.reply_tag, moment.commands)
 
     def encode(self, reply: str) -> Ids:
         """Return the ids of a whole reply."""
@@ -68,7 +69,8 @@ class OwnPrompt:
         episode = Episode("", "", 0, env=cast(TextEnv, moment.game))
         for turn in range(first, last + 1):
             if turn:
-                reply = self._reply(moment, played[turn - 1], lists[turn - 1])
+                tag = moment.game.reply_tag
+                reply = _write_reply(self.template, tag, played[turn - 1], lists[turn - 1])
                 sampled = self.encode(reply)
                 log_probs = np.zeros(len(sampled), np.float32)
                 conversation.add_reply(Completion(sampled, log_probs, reply, "stop", 0))
@@ -84,10 +86,15 @@ class OwnPrompt:
         usual = min(512 if self.template.system else 48, self._model.max_context // 4)
         return Conversation(self._model, self.template, self.record.max_new_tokens or usual)
 
-    def _reply(self, moment: PriorInput, command: str, listed: tuple[str, ...]) -> str:
-        tag = moment.game.reply_tag
-        reply = f"<{tag}>{command}</{tag}>" if "\n" in command else command
-        return write_reply(self.template, reply, tag, listed)
+
+@lru_cache(_LIVE_CONVERSATIONS)
+def _write_replies(template: Template, tag: str, commands: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(_write_reply(template, tag, command, commands) for command in commands)
+
+
+def _write_reply(template: Template, tag: str, command: str, listed: tuple[str, ...]) -> str:
+    reply = f"<{tag}>{command}</{tag}>" if "\n" in command else command
+    return write_reply(template, reply, tag, listed)
 
 
 def reads_transcripts(spec: str) -> bool:

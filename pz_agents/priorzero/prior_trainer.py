@@ -87,9 +87,10 @@ class SearchPriorTrainer(PriorTrainer):
         world: WorldModelLearner,
         random: np.random.Generator,
     ) -> list[Decision]:
-        """Draw the decisions of ``updates`` optimizer steps."""
+        """Draw the decisions of ``updates`` optimizer steps; for new tasks, by episodes."""
         settings = self._learner.settings
-        drawn = memory.draw(updates * settings.microbatch * settings.accumulate, random)
+        draw = memory.draw_episodes if self._settings.tasks else memory.draw
+        drawn = draw(updates * settings.microbatch * settings.accumulate, random)
         estimates = world if settings.critic == "world_model" else None
         return memory.decisions(drawn, self.prior, estimates)
 

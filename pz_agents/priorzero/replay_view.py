@@ -7,6 +7,7 @@ texts, unless the model reasoned before the turn; then the sampled ids are used.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import cycle, islice
 
 import numpy as np
 
@@ -42,6 +43,16 @@ class ReplayView:
         pool = min(self._newest or total, total)
         chosen = total - pool + random.choice(pool, size=count, replace=count > pool)
         return [(segments[owner], turn) for owner, turn in self._replay.locate(chosen)]
+
+    def draw_episodes(self, count: int, random: np.random.Generator) -> list[tuple[Segment, int]]:
+        """Return ``count`` turns of drawn episodes, in their order; the last episode is cut."""
+        total, segments = len(self._replay), self._replay.segments
+        if not total:
+            return []
+        [(first, _)] = self._replay.locate(np.array([total - min(self._newest or total, total)]))
+        order = first + random.permutation(len(segments) - first)
+        turns = ((segments[n], turn) for n in order for turn in range(len(segments[n].actions)))
+        return list(islice(cycle(turns), count))
 
     def decisions(
         self,

@@ -72,7 +72,9 @@ class PriorZeroTrainer(UniZeroTrainer):
         settings, trainer = self.settings, self.prior_trainer
         due = self.schedule.due(step)
         # With `tasks` the language model waits until the search has something to teach.
-        learns = due.language > 0 and (settings.tasks is None or self.trust.can_teach)
+        learns = due.language > 0 and (
+            settings.tasks is None or self.trust.can_teach(has_begun=self._ruin_check.has_begun)
+        )
         if trainer is None or not learns:
             metrics = self._learn_world(step, due.world)
         else:
@@ -102,8 +104,9 @@ class PriorZeroTrainer(UniZeroTrainer):
         waited = settings.tasks and settings.trains_language and not self._ruin_check.has_begun
         if waited and step == settings.steps:
             _logger.warning(
-                "the language model was not trained: it waits until the search plays clearly "
-                "better than in its first episodes. Train for more steps"
+                "the language model was not trained: it learns every %d steps (`llm_every`), once "
+                "the search plays clearly better than in its first episodes. Train for more steps",
+                settings.llm_every,
             )
 
     def _play_language_alone(self, episodes: int) -> list[float]:

@@ -7,10 +7,12 @@ import shutil
 
 import numpy as np
 import pytest
+import torch
 
 from pz_agents.algorithms import load_trainer
 from pz_agents.models import load_model, model_folder
 from pz_agents.play_record import PlayRecord, read_play_record, write_play_record
+from pz_agents.priorzero import conversations
 from pz_agents.priorzero.prior import LanguageSettings, TranscriptPrior, make_prior
 from pz_agents.priorzero.replay_view import ReplayView
 from pz_agents.priorzero.ruin_check import RuinCheck
@@ -34,6 +36,7 @@ def settings(model, algorithm="priorzero", **changes):
         "steps": 5,
         "max_turns": 4,
         "replay_ratio": 0.3,
+        "llm_every": 1,
         "eval_episodes": 0,
         "language": {"model": str(model)},
         "network": {"embed": 32, "buckets": 512},
@@ -197,3 +200,37 @@ def test_a_clearly_worse_language_model_is_reported(caplog, before, after, warns
         check.after_step(learned=True, is_last=False)
     assert asked == [len(before)] * 2
     assert ("has made the language model worse" in caplog.text) == warns
+
+
+def test_turns_of_an_episode_share_a_row_and_give_the_gradient_of_separate_rows(
+    tmp_path, monkeypatch
+):
+    households = {"env": "pz/ALFWorld-v0", "env_kwargs": {"source": "generated"}}
+    given = settings("mini", episodes_per_step=3, max_turns=3, **households)
+    trainer = load_trainer("priorzero")(given, tmp_path, None)
+    trainer.collect(1)
+    trainer.learn(1)
+    trainer.close()
+    view = ReplayView(trainer.replay, trainer.texts, read_instruction=False, newest=6)
+    drawn = view.draw_episodes(5, np.random.default_rng(0))
+    assert [turn for _, turn in drawn] == [0, 1, 2, 0, 1]
+    assert {segment for segment, _ in drawn} == set(list(trainer.replay.segments)[1:])
+
+    learner = trainer.prior_trainer._learner
+    examples = learner._examples(view.decisions(drawn, trainer.prior, None))
+    rows, tree_states = [], conversations.tree_states
+    monkeypatch.setattr(
+        conversations, "tree_states", lambda *given: rows.extend(given[1]) or tree_states(*given)
+    )
+
+    def gradient():
+        learner.module.zero_grad()
+        learner.accumulate(learner._step(examples, [np.arange(5)]))
+        return torch.cat([weight.grad.flatten() for weight in learner.module.parameters()])
+
+    shared = gradient()
+    assert [len(row.trees) for row in rows] == [3, 2]
+    monkeypatch.setenv("PZ_SAMPLER", "transformers")
+    separate = gradient()
+    assert len(rows) == 2
+    assert (shared - separate).norm() < 1e-3 * separate.norm()
