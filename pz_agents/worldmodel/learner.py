@@ -133,6 +133,7 @@ class WorldModelLearner(Updater):
         )
         self.model = model
         self.target = copy.deepcopy(model).eval().requires_grad_(False)
+        self._followed = list(self.target.parameters()), list(model.parameters())
 
     @property
     def player(self) -> WorldModel:
@@ -154,7 +155,8 @@ class WorldModelLearner(Updater):
             What to log (``skipped`` 1 where nothing was changed, ``alarms`` how many numbers are
             beyond ``ALARMS``), and the windows' priorities.
         """
-        self.model.train()
+        if not self.model.training:
+            self.model.train()
         skipped = self.skipped
         step = Step(
             rows=[batch.to(self.device)], minibatches=[np.arange(1)], sums=[Totals(1.0, 1.0)]
@@ -216,8 +218,7 @@ class WorldModelLearner(Updater):
 
     @torch.no_grad()
     def _follow(self) -> None:
-        pairs = zip(self.target.parameters(), self.model.parameters(), strict=True)
-        for followed, leading in pairs:
+        for followed, leading in zip(*self._followed, strict=True):
             followed.lerp_(leading, self.settings.target_rate)
 
 

@@ -185,14 +185,14 @@ class WorldModel(nn.Module):
             if isinstance(texts, torch.Tensor)
             else self.observation_features(texts.ids, texts.offsets)
         )
-        return self.normalise(self.observation_mlp(self._scaled(read)))
+        latents = self.normalise(self.observation_mlp(self._scaled(read)))
+        return latents if isinstance(texts, torch.Tensor) else texts.spread(latents)
 
     def encode_actions(self, texts: Bags) -> torch.Tensor:
         """Return tokens [N, E] of commands."""
         texts = texts.to(self.device)
         read = self.action_features(texts.ids, texts.offsets)
-        out: torch.Tensor = self.action_mlp(self._scaled(read))
-        return out
+        return texts.spread(self.action_mlp(self._scaled(read)))
 
     def _scaled(self, read: torch.Tensor) -> torch.Tensor:
         return functional.layer_norm(read, read.shape[-1:]) if self.settings.unit_scale else read

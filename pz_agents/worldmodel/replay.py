@@ -9,7 +9,7 @@ how much it weighs (Schaul et al. 2016): P(i) ~ p_i^alpha, w_i ~ (N P(i))^-beta 
 from __future__ import annotations
 
 import itertools
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any, NamedTuple
@@ -283,8 +283,8 @@ class Replay:
         length = horizon + td_steps
         shape = (len(places), length)
         # Distinct texts and their places, in the order in which they come.
-        seen: dict[int, int] = {}
-        played: dict[int, int] = {}
+        seen: defaultdict[int, int] = defaultdict(itertools.count().__next__)
+        played: defaultdict[int, int] = defaultdict(itertools.count().__next__)
         observation_at, action_at = np.zeros(shape, np.int64), np.zeros(shape, np.int64)
         rewards, alive = np.zeros(shape, np.float32), np.zeros(shape, np.float32)
         nothing = self._texts.intern("")
@@ -296,19 +296,17 @@ class Replay:
             for step in range(length):
                 at = start + step
                 last = min(at, len(segment.actions))
-                observation_at[number, step] = seen.setdefault(
-                    segment.observations[last], len(seen)
-                )
+                observation_at[number, step] = seen[segment.observations[last]]
                 if at >= len(segment.actions):
-                    action_at[number, step] = played.setdefault(nothing, len(played))
+                    action_at[number, step] = played[nothing]
                     continue
-                action_at[number, step] = played.setdefault(segment.actions[at], len(played))
+                action_at[number, step] = played[segment.actions[at]]
                 rewards[number, step] = segment.rewards[at]
                 alive[number, step] = 1.0
                 if step < horizon:
                     listed = segment.lists[at]
                     rows += [number * horizon + step] * len(listed)
-                    commands += [played.setdefault(command, len(played)) for command in listed]
+                    commands += map(played.__getitem__, listed)
                     shares.append(segment.visits[at])
                     if segment.log_priors:
                         log_priors.append(segment.log_priors[at])

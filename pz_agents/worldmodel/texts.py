@@ -29,14 +29,23 @@ _MOST_TOKENS = 512
 
 
 class Bags(NamedTuple):
-    """Texts as ``torch.nn.EmbeddingBag`` takes them: flat bucket ids and where each text begins."""
+    """Texts as ``torch.nn.EmbeddingBag`` takes them: flat bucket ids and where each text begins.
+
+    With ``places`` [N], texts that have the same buckets share a bag, and this is each text's bag.
+    """
 
     ids: torch.Tensor
     offsets: torch.Tensor
+    places: torch.Tensor | None = None
 
     def to(self, device: torch.device) -> Bags:
         """Return the same bags on ``device``."""
-        return Bags(self.ids.to(device), self.offsets.to(device))
+        places = None if self.places is None else self.places.to(device)
+        return Bags(self.ids.to(device), self.offsets.to(device), places)
+
+    def spread(self, rows: torch.Tensor) -> torch.Tensor:
+        """Return a row for each text, given one for each bag."""
+        return rows if self.places is None else rows.index_select(0, self.places)
 
 
 def features(text: str, buckets: int = BUCKETS) -> NDArray[np.int64]:
@@ -91,6 +100,9 @@ class Texts:
         self._ids: dict[tuple[str, tuple[int, ...]], int] = {}
         self._strings: list[str] = []
         self._features: list[NDArray[np.int64]] = []
+        # Of each text, the first that was given the same buckets.
+        self._alike: list[int] = []
+        self._first_with: dict[tuple[int, ...], int] = {}
 
     def __len__(self) -> int:
         """Return how many distinct strings there are."""
@@ -106,9 +118,13 @@ class Texts:
         if known is None:
             known = self._ids[text, buckets] = len(self._strings)
             self._strings.append(text)
-            self._features.append(
-                np.array(buckets, np.int64) if buckets else features(text, self._buckets)
-            )
+            first = self._first_with.setdefault(buckets, known) if buckets else known
+            self._alike.append(first)
+            if first != known:
+                self._features.append(self._features[first])
+            else:
+                given = np.array(buckets, np.int64)
+                self._features.append(given if buckets else features(text, self._buckets))
         return known
 
     def hash(self, names: tuple[str, ...]) -> tuple[int, ...]:
@@ -152,7 +168,12 @@ class Texts:
 
     def bags(self, numbers: Sequence[int] | NDArray[np.int64]) -> Bags:
         """Return the features of texts, one after another."""
-        return make_bags([self._features[number] for number in numbers])
+        if not self._first_with:
+            return make_bags([self._features[number] for number in numbers])
+        alike = np.fromiter(map(self._alike.__getitem__, numbers), np.int64, len(numbers))
+        distinct, places = np.unique(alike, return_inverse=True)
+        bags = make_bags([self._features[number] for number in distinct.tolist()])
+        return bags._replace(places=torch.from_numpy(places))
 
 
 class FrozenEncoder:
