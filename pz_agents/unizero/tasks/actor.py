@@ -82,7 +82,7 @@ class TaskActor(PriorActor):
             episode.actions.append(before)
         described = describe_commands(moment.instruction, observation, commands, episode.past)
         episode.options = {
-            texts.intern(command, texts.hash(features)): PastTurn(command, features[0], commands)
+            texts.intern(command, texts.hash(features)): PastTurn(command, features, commands)
             for command, features in zip(commands, described, strict=True)
         }
         features = describe_state(observation, described, episode.past)
@@ -155,6 +155,7 @@ class TaskActor(PriorActor):
                 torch.split(latents, list(map(len, states))),
                 torch.split(tokens, list(map(len, actions))),
                 map(self._log_prior, positions, opinions),
+                map(self._number_shapes, positions),
                 (partial(self._read_commands, position) for position in positions),
             )
         )
@@ -163,6 +164,12 @@ class TaskActor(PriorActor):
         uniform = np.full(len(position.commands), 1 / len(position.commands))
         prior = mix_prior(uniform, opinion.scores, self._settings.root)
         return np.log(np.maximum(prior, _MIN_PROBABILITY))
+
+    def _number_shapes(self, position: Position) -> NDArray[np.int64]:
+        """Return a number [A] for each command's shape."""
+        options, numbers = self._episodes[position.slot].options, dict[str, int]()
+        shapes = (options[command].shape for command in position.commands)
+        return np.array([numbers.setdefault(shape, len(numbers)) for shape in shapes])
 
     def _read_commands(self, position: Position, path: tuple[int, ...]) -> list[NDArray[np.int64]]:
         """Return the buckets of a position's commands, as if those of ``path`` had been played."""

@@ -26,8 +26,8 @@ from pz_agents.unizero.tasks.settings import TaskSettings
 from pz_agents.worldmodel.network import expectation
 from pz_agents.worldmodel.texts import make_bags
 
-_CONSIDERED = 12
-"""Most commands of a state that are imagined."""
+_CONSIDERED = 8
+"""So many of a state's likeliest commands are imagined, whatever their shapes."""
 
 _LIKELY = 0.2
 """The least probability of a command behind which the search goes deeper."""
@@ -43,6 +43,7 @@ class Node:
     latents: [T, E] of the latest states, this one last.
     played: [T - 1, E] tokens of the commands between them.
     log_prior: [A] of the root's commands; the prior is not asked about imagined states.
+    shapes: [A] a number for the shape of each of those commands.
     read_commands: gives the buckets of each of those commands, after the commands of a path.
     path: the imagined commands, by index, that lead here from the root.
     """
@@ -50,6 +51,7 @@ class Node:
     latents: torch.Tensor
     played: torch.Tensor
     log_prior: Floats
+    shapes: NDArray[np.int64]
     read_commands: Callable[[tuple[int, ...]], Sequence[NDArray[np.int64]]]
     path: tuple[int, ...] = ()
 
@@ -121,7 +123,10 @@ class Lookahead:
             ]
 
         tried = np.concatenate(
-            [span[np.argsort(-logits[span], kind="stable")[:_CONSIDERED]] for span in spans]
+            [
+                span[_consider(logits[span], node.shapes)]
+                for span, node in zip(spans, nodes, strict=True)
+            ]
         )
         steps = self._imagine(latents[owners[tried]], played[owners[tried]], tokens[tried])
         q = np.full(len(logits), np.nan)
@@ -174,6 +179,13 @@ class Lookahead:
         q = np.where(tried, q, mean)
         gains = float(self._model.nats_per_value) * (q - mean)
         return softmax(logits + gains.clip(-self._settings.max_gain, self._settings.max_gain)), q
+
+
+def _consider(logits: Floats, shapes: NDArray[np.int64]) -> NDArray[np.int64]:
+    """Return the commands to imagine: the likeliest ones, and the likeliest of each shape."""
+    order = np.argsort(-logits, kind="stable")
+    leaders = np.unique(shapes[order], return_index=True)[1]
+    return order[np.union1d(np.arange(min(_CONSIDERED, len(order))), leaders)]
 
 
 def _floats(values: torch.Tensor) -> Floats:

@@ -90,7 +90,10 @@ class TaskLearner(WorldModelLearner):
         imagined, _ = model(torch.cat([seen[:, :1], predicted[:, :-1]], dim=1), tokens[at])
 
         value_logits = model.value_head(known)
-        advantages = wanted - expectation(value_logits).detach()
+        reward_logits, rewards = model.reward_head(acted), batch.rewards[:, :horizon]
+        # With the real reward, exp(advantage) would favour the command whose reward varies most.
+        surprises = rewards - expectation(reward_logits).detach()
+        advantages = wanted - surprises - expectation(value_logits).detach()
         spread = wanted[alive > 0].std(correction=0).clamp(min=_MIN_SPREAD)
         weights = (advantages / (_BETA * spread)).clamp(max=_MAX_LOG_WEIGHT).exp()
         played = batch.policy_action == at.flatten()[batch.policy_row]
@@ -103,7 +106,7 @@ class TaskLearner(WorldModelLearner):
             "latent": latent_distance(
                 predicted, latents[:, 1 : horizon + 1], model.settings.latent_norm
             ),
-            "reward": cross_entropy(model.reward_head(acted), two_hot(batch.rewards[:, :horizon])),
+            "reward": cross_entropy(reward_logits, two_hot(rewards)),
             "outcome": functional.binary_cross_entropy_with_logits(
                 model.outcome_head(acted).float(), outcomes, reduction="none"
             ).sum(-1),

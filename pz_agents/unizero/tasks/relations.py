@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 Features = tuple[str, ...]
 
-_WORD = re.compile(r"\w+(?:[.']\w+)*")
+_WORD = re.compile(r"\w+(?:[-.']\w+)*")
 
 _MAX_ARGUMENTS = 8
 """Words after the verb that are described one by one."""
@@ -29,12 +29,40 @@ _AFTER = "Goal after "
 """Begins the feature that has the word before a command's first word of the instruction."""
 
 
+_MAX_LOOPS = 12
+"""A feature stands once for each time that a command was played from the same list, up to so many.
+Sampled episodes seldom loop for long, so what is learned from one repeat must grow with more."""
+
+_REMEMBERED = 3
+"""So many of a command's first features stay part of the state after it was played."""
+
+
 class PastTurn(NamedTuple):
-    """A command that was played, its shape, and the list that it was chosen from."""
+    """A command that was played, its features, and the list that it was chosen from."""
 
     command: str
-    shape: str
+    features: Features
     listed: tuple[str, ...]
+
+    @property
+    def shape(self) -> str:
+        """The command's shape."""
+        return self.features[0]
+
+
+class _Reading(NamedTuple):
+    """What a command is in every turn of an episode.
+
+    phrase: its arguments as one text. names: those of them that are no numbers, by place.
+    features: its relations to the instruction.
+    """
+
+    verb: str
+    shape: str
+    phrase: str
+    names: tuple[tuple[int, str], ...]
+    pairs: tuple[tuple[int, tuple[str, str]], ...]
+    features: Features
 
 
 @lru_cache(2**14)
@@ -43,49 +71,68 @@ def words(text: str) -> tuple[str, ...]:
     return tuple(_WORD.findall(text.lower())) or (text.strip(),)
 
 
+@lru_cache(2**12)
+def _read(instruction: str, command: str) -> _Reading:
+    word_before, goal_text = _read_instruction(instruction)
+    verb, *arguments = words(command)
+    phrase, arguments = _spaced(arguments), arguments[:_MAX_ARGUMENTS]
+    marks = " ".join("GOAL" if word in word_before else "_" for word in (verb, *arguments))
+    shape = f"{verb} QUOTE" if arguments and phrase in goal_text else f"{verb} {marks}"
+    names = tuple((place, word) for place, word in enumerate(arguments) if word.isalpha())
+    wanted = [(n, word_before[word]) for n, word in enumerate(arguments) if word in word_before]
+    features = [f"{verb} {place} goal {before}" for place, before in wanted]
+    features += [f"{_AFTER}{before}" for _, before in wanted[:1]]
+    if len(names) == len(arguments):  # a button or a direction, not a numbered object
+        features.append(f"{verb} names{phrase}")
+    return _Reading(verb, shape, phrase, names, (*enumerate(pairwise(arguments)),), (*features,))
+
+
+@lru_cache(2**8)
+def _read_instruction(instruction: str) -> tuple[dict[str, str], str]:
+    """Return the word before each word of an instruction, and its words as one text."""
+    parts = words(instruction)
+    return {word: before for before, word in pairwise(("", *parts))}, _spaced(parts)
+
+
 def describe_commands(
     instruction: str, observation: str, commands: tuple[str, ...], past: Sequence[PastTurn]
 ) -> list[Features]:
-    """Return the features of each command. The first is its shape, such as ``take GOAL _ _``."""
-    word_before = {word: before for before, word in pairwise(("", *words(instruction)))}
-    goal_text, seen_text = _spaced(words(instruction)), _spaced(words(observation))
+    """Return the features of each command. The first is its shape, such as ``take GOAL _ _``.
+
+    Where its arguments stand in the instruction as one phrase, the shape is like ``click QUOTE``.
+    """
+    goal, seen_text = _read_instruction(instruction)[0].keys(), _spaced(words(observation))
     played = Counter(turn.command for turn in past)
-    played_here = {turn.command for turn in past if turn.listed == commands}
+    played_here = Counter(turn.command for turn in past if turn.listed == commands)
     uses = Counter(word for turn in past for word in words(turn.command))
     last_verb = {
         pair: words(turn.command)[0] for turn in past for pair in pairwise(words(turn.command))
     }
-    ranks: Counter[tuple[str, bool]] = Counter()
+    ranks: dict[tuple[str, bool], int] = {}
     described = []
     for command in commands:
-        verb, *arguments = words(command)
-        phrase, arguments = _spaced(arguments), arguments[:_MAX_ARGUMENTS]
-        shape = " ".join("GOAL" if word in word_before else "_" for word in (verb, *arguments))
-        names = [(place, word) for place, word in enumerate(arguments) if word.isalpha()]
-        wanted = [(place, word) for place, word in enumerate(arguments) if word in word_before]
-        repeats = (f"played {min(played[command], 2)}", f"here {command in played_here}")
-        kind = (f"{verb} {shape}", command in played)
-        tags = [
-            shape,
-            *repeats,
-            # Relations to the instruction.
-            f"phrase {phrase in goal_text}",
-            *(f"{n} goal {word_before[word]}" for n, word in wanted),
-            # Relations to the episode.
-            *(f"{n} used {min(uses[word].bit_length(), 3)}" for n, word in names),
-            *(f"{n} last {last_verb.get(pair)}" for n, pair in enumerate(pairwise(arguments))),
-            # Relations to the observation and to the list.
-            f"rank {min(ranks[kind], 3)}",
-        ]
-        ranks[kind] += 1
+        verb, shape, phrase, names, pairs, features = _read(instruction, command)
+        count, context = played.get(command, 0), None
+        rank = ranks[shape, count > 0] = ranks.get((shape, count > 0), -1) + 1
         if phrase in seen_text:
-            context = seen_text.rpartition(phrase)[2].split(maxsplit=_CONTEXT_WORDS)
-            shared = word_before.keys() & context[:_CONTEXT_WORDS]
-            tags.append(f"context {min(len(shared), 6)}")
-        if len(names) == len(arguments):  # a button or a direction, not a numbered object
-            tags.append(f"names{phrase}")
-        after = [f"{_AFTER}{word_before[word]}" for _, word in wanted[:1]]
-        described.append((*(f"{verb} {tag}" for tag in tags), *repeats, *after))
+            following = seen_text.rpartition(phrase)[2].split(maxsplit=_CONTEXT_WORDS)
+            context = min(len(goal & following[:_CONTEXT_WORDS]), 6)
+        repeats = f"played {min(count, 2)}", f"here {command in played_here}"
+        described.append(
+            (
+                shape,
+                # Relations to the list and to the observation.
+                f"{shape} rank {min(rank, 3)}",
+                f"{shape} context {context}",
+                # Relations to the episode.
+                *repeats,
+                *[f"{verb} {tag}" for tag in repeats],
+                *[f"{verb} {n} used {min(uses.get(w, 0).bit_length(), 3)}" for n, w in names],
+                *[f"{verb} {n} last {last_verb.get(pair)}" for n, pair in pairs],
+                *["loop"] * min(played_here.get(command, 0), _MAX_LOOPS),
+                *features,
+            )
+        )
     return described
 
 
@@ -100,9 +147,10 @@ def describe_state(
     """
     done = Counter(turn.shape for turn in past)
     tags = {f"can {features[0]}" for features in commands}
-    tags |= {f"did {shape} {min(count, 2)}" for shape, count in done.items()}
+    tags |= {f"did {shape} {min(count, 3)}" for shape, count in done.items()}
+    tags |= {f"did {tag}" for turn in past for tag in turn.features[1:_REMEMBERED]}
     tags |= {tag for features in commands for tag in features if tag.startswith(_AFTER)}
-    if all(len(features[0].split()) <= 2 for features in commands):
+    if all(features[0].split()[1:] in (["_"], ["GOAL"]) for features in commands):
         tags |= {f"line {n} {line}" for n, line in enumerate(observation.splitlines())}
     return tuple(sorted(tags))
 

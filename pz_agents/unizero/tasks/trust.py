@@ -1,7 +1,7 @@
 """Measures the world model on episodes that it has not learned from, and the player's progress.
 
 The search counts in proportion to the correlation of its predictions with the real returns. A
-language model learns only while the player is clearly ahead of its start, which was the prior.
+language model begins to learn once the player is clearly ahead of its start, which was the prior.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ _RECENT_EPISODES = 64
 
 _MIN_EPISODES = 16
 """Fewer episodes than these are no evidence."""
+
+_Z = 1.645
 
 _MIN_SPREAD = 1e-4
 """Numbers with a smaller standard deviation count as constant."""
@@ -79,14 +81,16 @@ class Trust:
         """Return the factor from advantages to logits; ``value_per_nat`` is in ``spread``."""
         return self.level / (value_per_nat * self.spread) if self.level else 0.0
 
-    @property
-    def can_teach(self) -> bool:
-        """Whether values predict returns, and returns are two standard errors above the start."""
+    def can_teach(self, *, has_begun: bool = False) -> bool:
+        """Return whether values predict returns, and returns are above those of the start.
+
+        To begin, they must be above them by a one-sided test at 5 %.
+        """
         start, latest = np.array(self._start), np.array(self._since_start)
         if len(latest) < _MIN_EPISODES or not self.level:
             return False
         error = math.sqrt(start.var(ddof=1) / len(start) + latest.var(ddof=1) / len(latest))
-        return bool(latest.mean() - start.mean() > 2 * error)
+        return bool(latest.mean() - start.mean() > (0.0 if has_begun else _Z * error))
 
     def state(self) -> dict[str, Any]:
         """Return everything that is kept, as plain values."""

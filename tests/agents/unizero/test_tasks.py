@@ -87,17 +87,27 @@ def test_the_episode_and_the_observation_change_a_description():
         "[b1] a red hat\n" + "- x " * 30 + "[b2] a cap",
     )
     fresh = describe_commands("Buy red hat", page, commands, [])
-    assert "click context 2" in fresh[0]
-    assert "click context 0" in fresh[1]
+    assert "click _ _ context 2" in fresh[0]
+    assert "click _ _ context 0" in fresh[1]
     assert fresh[2][0] == "+ _"
-    past = [PastTurn(commands[0], fresh[0][0], commands)]
+    past = [PastTurn(commands[0], fresh[0], commands)]
     again = describe_commands("Buy red hat", page, commands, past)
-    assert {"played 1", "here True"} <= set(again[0]) - set(again[1])
+    assert {"played 1", "here True", "loop"} <= set(again[0]) - set(again[1])
     assert describe_state("Any text", again, past) == (
         "can + _",
         "can click _ _",
         "did click _ _ 1",
+        "did click _ _ context 2",
+        "did click _ _ rank 0",
     )
+    assert describe_commands("Buy red hat", page, commands, past * 3)[0].count("loop") == 3
+
+
+def test_a_phrase_of_the_instruction_has_a_shape_of_its_own():
+    commands = ("click[x-large]", "click[large]", "click[dark red]", "click[red dark]")
+    described = describe_commands("Size: x-large, colour: dark red.", "", commands, [])
+    shapes = ["click QUOTE", "click _ _", "click QUOTE", "click _ GOAL GOAL"]
+    assert [features[0] for features in described] == shapes
 
 
 def test_a_state_tells_the_kind_of_task_and_reads_only_a_board_as_it_is():
@@ -186,9 +196,10 @@ def episodes(wins, losses, *, foresees):
 def test_trust_needs_good_predictions_and_teaching_needs_progress(wins, foresees, level, can_teach):
     trust = Trust(discount=0.5)
     trust.observe([*episodes(16, 16, foresees=0), Played(error="lost")])
-    assert (trust.nats_per_value(0.1), trust.can_teach) == (0.0, False)
+    assert (trust.nats_per_value(0.1), trust.can_teach()) == (0.0, False)
     trust.observe(episodes(wins, 64 - wins, foresees=foresees))
-    assert (trust.level, trust.can_teach) == (pytest.approx(level), can_teach)
+    assert (trust.level, trust.can_teach()) == (pytest.approx(level), can_teach)
+    assert trust.can_teach(has_begun=True) == bool(level)
 
 
 def test_settings_of_the_tree_search_are_refused(run):
