@@ -120,16 +120,18 @@ class Network:
         lengths, starts, pages = _locate_pages(texts)
         positions = lengths[forest.owners] + forest.depths - 1
         nodes, extra = np.arange(len(hidden)), -self._width % LANES
+        longest = int(positions.max()) + 1
 
         def attend_part(states: Singles, layer: int, part: slice) -> Singles:
-            places = forest, lengths, starts, pages, layer
+            scores = np.zeros((4, longest + 2 * LANES), np.float32)
+            places = forest, lengths, starts, pages, layer, scores
             return attend_nodes(states, self._key_heads, self._width, nodes[part], *places)
 
         for index, layer in enumerate(self._layers):
             states = self._project(layer, hidden, positions)
             if extra:
                 states = np.pad(states, ((0, 0), (0, 0), (0, extra)))
-            work = int(positions.max()) * states.size
+            work = longest * states.size
             mixed = _share_work(partial(attend_part, states, index), len(nodes), work, 0)
             self._add_outputs(layer, hidden, mixed)
         return hidden

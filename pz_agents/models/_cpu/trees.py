@@ -88,6 +88,7 @@ def attend_nodes(
     tables: Integers,
     pages: Integers,
     layer: int,
+    scores: Singles,
 ) -> Singles:
     """Return what some nodes see: [T, heads, padded width].
 
@@ -101,15 +102,15 @@ def attend_nodes(
         tables: [R] where in ``pages`` each text begins.
         pages: addresses.
         layer: its index.
+        scores: [4, longest path + 2 ``LANES``] room to work in. The caller owns it, because numba
+            frees an array of the kernel's own as soon as only its address is used.
     """
     _, parts, padded = states.shape
     heads = parts - 2 * key_heads
     group, scale, zero = heads // key_heads, width**-0.5, v.repeat(0.0)
     zeros = zero, zero, zero, zero
     out = np.empty((len(nodes), heads, padded), np.float32)
-    room = lengths.max() + forest.depths.max() + 2 * LANES
-    scores = np.zeros((4, room), np.float32)
-    base = _address(scores, 0)
+    base, room = _address(scores, 0), scores.shape[1]
     weights = base, base + 4 * room, base + 8 * room, base + 12 * room
     paths = np.empty((4, forest.depths.max()), np.int64)  # offsets of the ancestors' keys
     tile = np.empty((3, 4), np.int64)  # of each query: address, depth, offset in `out`
