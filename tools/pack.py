@@ -5,7 +5,8 @@
     tar xzf leaderboards/SUITE.tar.gz -C FOLDER
     pz-bench report --suite SUITE --runs FOLDER --check
 
-The same store gives the same bytes. Logs and checkpoints stay behind.
+The same store gives the same bytes. Logs and checkpoints stay behind, and paths beside the store
+become relative.
 """
 
 from __future__ import annotations
@@ -29,13 +30,14 @@ def pack(suite: str, runs: Path) -> bytes:
     )
     paths = [runs / "suites" / f"{suite}.json"]
     paths += [path for folder in folders for name in KEPT if (path := folder / name).is_file()]
+    beside = f'"{runs.resolve().parent}/'.encode()
     packed = io.BytesIO()
     with (
         gzip.GzipFile(fileobj=packed, mode="wb", filename="", mtime=0) as stream,
         tarfile.open(fileobj=stream, mode="w", format=tarfile.PAX_FORMAT) as archive,
     ):
         for path in paths:
-            content = path.read_bytes()
+            content = path.read_bytes().replace(beside, b'"./')
             entry = tarfile.TarInfo(str(path.relative_to(runs)))
             entry.size = len(content)
             archive.addfile(entry, io.BytesIO(content))

@@ -1,6 +1,9 @@
-# What the prior, the relations, the search and fine-tuning each add on tasks that are new in every
+# What the prior, the features, the search and fine-tuning each add on tasks that are new in every
 # episode. Every learner plays 960 episodes. Nothing was tuned on evaluated tasks.
-# It needs ALFWorld's games and WebShop's 1,000 products (pz-envs data get), and for BabyAI a prior:
+# The generated households are played by the runs that learned on ALFWorld, and BabyAI's 18 fixed
+# layouts by those that learned on other seeds.
+# It needs ALFWorld's games and WebShop's 1,000 products (pz-envs data get), and two priors:
+#   pz-agents pretrain --recipe shop --out runs/shop-prior
 #   pz-agents pretrain --recipe babyai --out runs/babyai-prior
 name: new-tasks
 title: PriorZero and its parts on new tasks
@@ -9,38 +12,44 @@ defaults:
   episodes: all
   max_turns: 30
   max_repeats: 30
+controls: [prior and hand rule]
 rows:
-  # ALFWorld's seen and unseen games.
+  # ALFWorld.
   - &prior
     label: prior alone
     algorithms: [zeroshot]
     models: [mini]
     environments: [pz/ALFWorld-v0]
     seeds: [0]
-    agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 16}
+    agent_kwargs: &greedy {choose: whole, temperature: 0.0, max_new_tokens: 16}
   - {<<: *prior, env_kwargs: {split: valid_unseen}}
+  - {<<: *prior, env_kwargs: {source: generated}}
   # The prior plays alone here, so the one training episode changes nothing.
   - &rule
     label: prior and hand rule
     algorithms: [priorzero]
+    models: [mini]
     environments: [pz/ALFWorld-v0]
     seeds: [0]
     agent_kwargs: {mode: llm}
     train: {preset: "tasks,hand-rule", language_learner: null, steps: 1, episodes_per_step: 1,
             eval_episodes: 0}
-    tests: &unseen [{environments: [pz/ALFWorld-v0], env_kwargs: {split: valid_unseen}}]
+    tests: &households
+      - {environments: [pz/ALFWorld-v0], env_kwargs: {split: valid_unseen}}
+      - {environments: [pz/ALFWorld-v0], env_kwargs: {source: generated}}
   - &unizero
     label: unizero
     algorithms: [unizero]
     environments: [pz/ALFWorld-v0]
-    train: &tasks {preset: tasks, eval_episodes: 0}
-    tests: *unseen
+    train: &tasks {preset: tasks, eval_episodes: 0, save_every: 100}
+    tests: *households
   - &frozen
     label: priorzero, frozen
     algorithms: [priorzero]
+    models: [mini]
     environments: [pz/ALFWorld-v0]
     train: {<<: *tasks, language_learner: null}
-    tests: *unseen
+    tests: *households
   - &no_search
     <<: *frozen
     label: priorzero, frozen, no search
@@ -49,72 +58,72 @@ rows:
     <<: *frozen
     label: priorzero, fine-tuned
     train: *tasks
+    players: [{agent_kwargs: {mode: llm}, label: its language model alone}]
   - &ppo
-    <<: *tuned
+    <<: *frozen
     label: priorzero-ppo
     algorithms: [priorzero-ppo]
+    train: *tasks
   - &grpo
+    <<: *frozen
     label: grpo
     algorithms: [grpo]
-    models: [mini]
-    environments: [pz/ALFWorld-v0]
-    agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 16}
-    train: {choose: whole, steps: 24, groups_per_step: 10, group_size: 4, max_turns: 30,
+    agent_kwargs: *greedy
+    train: {choose: true, steps: 24, groups_per_step: 10, group_size: 4, max_turns: 24,
             learning_rate: 1.5e-4, schedule: linear, warmup_updates: 2, save_every: 100}
-    tests: *unseen
-
-  # Generated households.
-  - <<: [&households {env_kwargs: {source: generated}, tests: []}, *prior]
-  - <<: [*households, *rule]
-  - <<: [*households, *unizero]
-  - <<: [*households, *frozen]
-  - <<: [*households, *no_search]
-  - <<: [*households, *tuned]
-  - <<: [*households, *ppo]
-  - <<: [*households, *grpo]
 
   # The real shop.
   - <<:
       - &shop
         environments: [pz/WebShop-v0]
         env_kwargs: {source: products_1000, goals: synthetic}
+        models: [./runs/shop-prior]
         episodes: 500
         tests: []
       - *prior
   - <<: [*shop, *rule]
-  - <<: [*shop, *unizero]
+  - <<: [{models: []}, *shop, *unizero]
   - <<: [*shop, *frozen]
   - <<: [*shop, *no_search]
   - <<: [*shop, *tuned]
   - <<: [*shop, *ppo]
   - <<: [*shop, *grpo]
 
-  # BabyAI's 18 fixed layouts, which are also the training tasks.
+  # BabyAI.
+  - <<:
+      - &babyai
+        environments: [pz/BabyAI-v0]
+        models: [./runs/babyai-prior]
+        episodes: 180
+      - *prior
+  - {<<: [*babyai, *prior], env_kwargs: {split: fixed}, episodes: all}
   - <<:
       - &fixed
-        environments: [pz/BabyAI-v0]
-        env_kwargs: {split: fixed}
-        models: [./runs/babyai-prior]
-        optional: true
-        tests: []
-      - *prior
-  - <<: [*fixed, *rule]
-  - <<: [*fixed, *unizero]
+        <<: *babyai
+        tests: [{environments: [pz/BabyAI-v0], env_kwargs: {split: fixed}}]
+      - *rule
+  - <<: [{models: []}, *fixed, *unizero]
   - <<: [*fixed, *frozen]
   - <<: [*fixed, *no_search]
   - <<: [*fixed, *tuned]
   - <<: [*fixed, *ppo]
   - <<: [*fixed, *grpo]
-
-  # BabyAI with new seeds.
-  - <<: [&new {<<: *fixed, env_kwargs: {}, episodes: 180}, *prior]
-  - <<: [*new, *rule]
-  - <<: [*new, *unizero]
-  - <<: [*new, *frozen]
-  - <<: [*new, *no_search]
-  - <<: [*new, *tuned]
-  - <<: [*new, *ppo]
-  - <<: [*new, *grpo]
 adjust:
   - {env: pz/WebShop-v0, max_turns: 8, train: {max_turns: 8}}
+  # Choosing an option costs a turn, and adds little to the score.
+  - {env: pz/WebShop-v0, algorithm: unizero, train: &patient {learner: {discount: 0.98}}}
+  - {env: pz/WebShop-v0, algorithm: "priorzero*", train: *patient}
   - {env: pz/BabyAI-v0, max_turns: 20, train: {max_turns: 20}}
+  # Fewer seeds for what is far behind, and for the two baselines.
+  - {env: pz/ALFWorld-v0, algorithm: unizero, seeds: [0, 1, 2]}
+  - {algorithm: grpo, seeds: [0, 1]}
+  - {algorithm: priorzero-ppo, seeds: [0]}
+claims:
+  - {row: "priorzero, frozen", against: unizero, source: What the prior adds}
+  - {row: "priorzero, frozen, no search", against: prior alone, source: What the features add}
+  - {row: "priorzero, frozen", against: "priorzero, frozen, no search", source: What the search adds}
+  - {row: "priorzero, fine-tuned", against: "priorzero, frozen", source: What fine-tuning adds}
+  - {row: its language model alone, against: prior alone}
+  - {row: "priorzero, frozen", against: prior alone}
+  - {row: "priorzero, frozen", against: prior and hand rule}
+  - {row: "priorzero, frozen", against: grpo}
