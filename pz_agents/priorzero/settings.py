@@ -46,7 +46,7 @@ class GuidedSettings(RankSettings, UniZeroSettings):
         if self.phase == "alternating" and self.llm_every != 1:
             raise ConfigError(
                 f"`llm_every` is {self.llm_every}, but in phase `alternating` the language model "
-                "learns after `phase_updates`. Leave it out, or set `phase` to parallel or "
+                "learns after `phase_updates`. Set it to 1, or `phase` to parallel or "
                 "sequential"
             )
         return self

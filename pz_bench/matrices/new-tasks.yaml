@@ -116,7 +116,7 @@ adjust:
   - {env: pz/BabyAI-v0, max_turns: 20, train: {max_turns: 20}}
   # Fewer seeds for what is far behind, and for the two baselines.
   - {env: pz/ALFWorld-v0, algorithm: unizero, seeds: [0, 1, 2]}
-  - {algorithm: grpo, seeds: [0, 1]}
+  - {algorithm: grpo, seeds: [0]}
   - {algorithm: priorzero-ppo, seeds: [0]}
 claims:
   - {row: "priorzero, frozen", against: unizero, source: What the prior adds}
