@@ -151,9 +151,16 @@ def test_shared_and_kept_tokens_are_read_once(model, monkeypatch):
     assert counts == [50, 10]
     model.generate([replace(requests[2], prompt_ids=IDS[:67])])
     assert counts[2:] == [7]
+    nodes, read_forest = [], Network.read_forest
+
+    def count_nodes(self, texts, forest):
+        nodes.append(len(forest.ids))
+        return read_forest(self, texts, forest)
+
+    monkeypatch.setattr(Network, "read_forest", count_nodes)
     model.score(IDS[:100], [IDS[:1]])
     model.score(IDS[:104], [IDS[:3], IDS[:4]])
-    assert counts[3:] == [100, 4, 2, 1]
+    assert (counts[3:], nodes) == ([100, 4], [0, 3])
 
 
 def test_integer_products_stay_close_and_threads_change_no_bit(model, monkeypatch):
