@@ -56,8 +56,12 @@ class CommandChoices:
         if not self.whole:
             return self._model.generate(requests)
         choosing = [request for request in requests if request.choices]
-        scored = [(request.prompt_ids, _as_arrays(request.choices)) for request in choosing]
-        chosen = map(self._choose_whole, choosing, score_batch(self._model, scored))
+        # The rollouts of a task ask the same until they part.
+        keys = [(np.asarray(request.prompt_ids).tobytes(), request.choices) for request in choosing]
+        distinct = dict(zip(keys, choosing, strict=True))
+        asked = [(each.prompt_ids, _as_arrays(each.choices)) for each in distinct.values()]
+        scores = dict(zip(distinct, score_batch(self._model, asked), strict=True))
+        chosen = map(self._choose_whole, choosing, (scores[key] for key in keys))
         others = [request for request in requests if not request.choices]
         free = iter(self._model.generate(others) if others else ())
         return [next(chosen if request.choices else free) for request in requests]

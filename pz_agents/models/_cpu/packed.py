@@ -28,7 +28,7 @@ from transformers import AttentionInterface, PreTrainedModel
 from pz_agents.models import _cpu
 from pz_agents.models.network.candidates import keeps_conversations
 from pz_agents.models.network.conversations import Prefix, shared_length
-from pz_agents.models.network.reply_trees import TreeRow
+from pz_agents.models.network.reply_trees import Integers, ReplyTree, TreeRow
 from pz_agents.types import Ids
 
 ARCHITECTURES = ("llama", "qwen2", "qwen3")
@@ -216,32 +216,51 @@ def tree_states(network: Any, rows: Sequence[TreeRow], where: NDArray[np.int64])
     """Return the last hidden states [M, H] at ``where`` [M, 2], rows and columns, with gradient.
 
     For the kernel, a trunk is one row, and each tree is another with the trunk up to its turn.
+    What several trunks begin with is computed once, and so are the trees within that part.
     """
     from pz_agents.models._cpu.learning import Packing, compute_states
 
-    firsts, slots, seen, parents, count = [], [], [], [], 0
-    for row in rows:
-        firsts.append(count)
-        trunk = np.arange(len(row.trunk))
-        slots.append(trunk)
-        seen.append(count + trunk)
-        parents.append(np.full(len(trunk), -1))
-        for (start, tree), columns in zip(row.trees, row.node_columns(), strict=True):
-            slots.append(start + np.arange(len(tree.ids)))
-            seen.append(count + np.append(trunk[:start], columns[1:]))
-            parents.append(count + columns[tree.parents])
-        count += len(trunk) + sum(len(tree.ids) for _, tree in row.trees)
+    parts: list[tuple[Any, ...]] = []  # ids, positions, slots, seen and parents of each kernel row
+    count = 0
+
+    def add(ids: Any, before: Integers, tree: ReplyTree | None = None) -> Integers:
+        """Append a chain or a tree behind the tokens ``before``; return where its tokens are."""
+        nonlocal count
+        places, slots = count + np.arange(len(ids)), len(before) + np.arange(len(ids))
+        count += len(ids)
+        seen, root = np.append(before, places), len(before) - 1
+        if tree is None:
+            parts.append((ids, slots, slots, seen, np.full(len(ids), -1)))
+        else:
+            parts.append((ids, root + tree.depths, slots, seen, seen[root + tree.parents]))
+        return places
+
+    columns: dict[int, Integers] = {}
+    last, trunk = np.empty(0, np.int32), np.empty(0, np.int64)
+    trees: dict[tuple[int, bytes, bytes], Integers] = {}
+    for index in sorted(range(len(rows)), key=lambda index: rows[index].trunk.tobytes()):
+        row = rows[index]
+        shared = shared_length(last, row.trunk)
+        new, last = row.trunk[shared:], row.trunk
+        trunk = np.append(trunk[:shared], add(new, trunk[:shared]))
+        columns[index] = trunk
+        for start, tree in row.trees:
+            key = (int(trunk[start - 1]), tree.ids.tobytes(), tree.parents.tobytes())
+            if key not in trees:
+                trees[key] = add(tree.ids, trunk[:start], tree)
+            columns[index] = np.append(columns[index], trees[key])
+    ids, positions, slots, seen, parents = zip(*parts, strict=True)
     packing = Packing(
-        positions=np.concatenate([row.positions for row in rows]),
+        positions=np.concatenate(positions),
         slots=np.concatenate(slots),
         rows=np.repeat(np.arange(len(slots)), [*map(len, slots)]),
         seen=np.concatenate(seen),
         starts=np.cumsum([0, *map(len, seen)]),
         parents=np.concatenate(parents),
     )
-    ids = torch.from_numpy(np.concatenate([row.ids for row in rows]))
-    wanted = np.array(firsts)[where[:, 0]] + where[:, 1]
-    return compute_states(network, ids, packing, torch.from_numpy(wanted))
+    wanted = torch.tensor([columns[row][column] for row, column in where.tolist()])
+    sequence = torch.from_numpy(np.concatenate(ids, dtype=np.int64))
+    return compute_states(network, sequence, packing, wanted)
 
 
 def _call(
