@@ -13,6 +13,7 @@ from pz_agents.errors import ModelError
 from pz_agents.learner import policy, whole_choice
 from pz_agents.models import load_model
 from pz_agents.models._choices import allowed_along
+from pz_agents.models._cpu import learning
 from pz_agents.models.protocol import GenerateRequest
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting import ZeroShot
@@ -203,6 +204,24 @@ def test_the_learner_has_the_log_probs_and_gradients_of_the_softmax_over_whole_c
         atol=2e-4,
         rtol=1e-3,
     )
+
+
+def test_rollouts_that_are_alike_are_read_once_with_the_same_gradient(mini, monkeypatch):
+    played = play(mini, 3.0, count=2, choose="whole")
+    rows = [row for item in [*played, played[0]] for row in rows_of(item, 1.0)]
+    sizes, compute = [], learning.compute_states
+    monkeypatch.setattr(
+        learning, "compute_states", lambda *a: sizes.append(len(a[1])) or compute(*a)
+    )
+
+    def gradient(rows, packed):
+        batch = policy.micro_batch(rows, np.arange(len(rows)), [0] * len(rows))
+        own, _ = policy.log_probs_of(mini.network, batch, 3.0, packed=packed)
+        return torch.autograd.grad(own.sum(), list(mini.network.parameters()))
+
+    torch.testing.assert_close(gradient(rows, True), gradient(rows, False), atol=2e-4, rtol=1e-3)
+    gradient(rows[:-1], True)
+    assert len(set(sizes)) == 1
 
 
 def test_a_row_is_cut_to_fit_with_the_commands_it_chose_among(mini):
