@@ -15,6 +15,8 @@ from pz_agents.prompting.conversation import Conversation
 from pz_agents.rollout.episode import Resume
 from pz_agents.types import Action, Ids, Sample, Step, Trajectory, Turn
 
+Place = Literal["pivot", "system", "observation", "none"]
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Moment:
@@ -65,14 +67,14 @@ class Plan:
     """A retry: of which episode, what was met there, what is told, and from which step.
 
     place: where the guidance stands: in a message before the pivot's turn, in the first system
-        message, or as advice after the pivot's observation.
+        message, as advice after the pivot's observation, or nowhere.
     """
 
     base: Trajectory
     moments: Sequence[Moment]
     guidance: str
     pivot: int
-    place: Literal["pivot", "system", "observation"] = "pivot"
+    place: Place = "pivot"
 
     @property
     def resume(self) -> Resume | None:

@@ -26,7 +26,7 @@ import pydantic
 from pz_agents.config import Settings
 from pz_agents.models.protocol import GenerateRequest, training_sample
 from pz_agents.prompting._rescoring import mark_unscored, rescore
-from pz_agents.prompting._retry_agents import GuidedAgent, Moment, Plan, Recorder, replay
+from pz_agents.prompting._retry_agents import GuidedAgent, Moment, Place, Plan, Recorder, replay
 from pz_agents.prompting._short_reflection import REPORT_TOKENS, parse_short_report, report_prompt
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Conversation, reply_tag, write_reply
@@ -64,9 +64,10 @@ class RetryOptions(Settings):
     fill_groups: bool = False
     """Play a plain attempt when there is no retry, so that a group keeps its size."""
 
-    guidance: Literal["pivot", "system"] = "pivot"
+    guidance: Literal["pivot", "system", "none"] = "pivot"
     """Where a retry reads the report: in a message at the pivot (at pivot 0, in the first system
-    message), or always in the first system message. Short reports do not use it."""
+    message), or always in the first system message. A short report follows the pivot's
+    observation in both cases. `none` is a control: the report gives only the pivot."""
 
     report: Literal["auto", "json", "short"] = "auto"
     """The form of a report. `json` has five fields. `short` quotes the first wrong command and a
@@ -128,6 +129,7 @@ def reflect_retry(
     prefix = "" if reflector is None else SCRIPTED
     retries = context.group_size - attempts
     again = [item for item in reflections if item.base.attempt < retries]
+    place: Place = "observation" if is_short and options.guidance != "none" else options.guidance
     plans = {
         _key(item.base, "retry"): Plan(
             item.base,
@@ -136,7 +138,7 @@ def reflect_retry(
             if is_short
             else _guidance_for(agent, item.report),
             item.report.retry_from_step,
-            "observation" if is_short else options.guidance,
+            place,
         )
         for item in again
         if item.report is not None and item.report.retry_from_step is not None

@@ -104,6 +104,14 @@ def test_short_advice_follows_the_pivots_observation_alone(reflector):
     assert "Advice" not in model.decode(found[RETRY].steps[-1].sample.prompt_ids)
 
 
+def test_without_guidance_a_retry_begins_at_the_pivot_and_reads_no_report():
+    model, none = small_mind(), {"guidance": "none"}
+    retry = play(model, options=none)[RETRY]
+    assert (pivot_of(retry), retry.success) == (2, False)
+    retry = play(mind(reflection=report(2)), options=none)[RETRY]
+    assert (pivot_of(retry), retry.success) == (2, False)
+
+
 def test_the_request_for_a_short_report_continues_the_episode():
     model = small_mind()
     found = play(model)
