@@ -52,6 +52,8 @@ _STEPS = "steps.json"
 _ALONE = {"engines": 1, "colocate_all": False}
 _MODEL_CONCURRENCY = 32
 _CONCURRENCY = 8
+_YOUNG_OBJECTS = 50_000
+"""New objects between garbage collections. Python's default often walks through all of torch."""
 _LOCK_SECONDS = 3.0
 _SPENDING_SECONDS = 1.0
 _LAST_ANSWERS_SECONDS = 20.0
@@ -404,6 +406,8 @@ def run(connection: object, folder: str, stays: bool = False) -> int:
     atexit.register(gc.freeze)  # else Python takes seconds to take torch's modules apart
     if gpus := os.environ.get(CUDA):
         _logger.info("starts on GPUs %s", gpus)
+    else:
+        gc.set_threshold(_YOUNG_OBJECTS)
     try:
         while (code := measure(Path(folder))) == DONE and stays:
             folder, stays = _take_next_cell(connection)

@@ -1,26 +1,32 @@
 """Starts the processes of cells on this machine.
 
-Importing torch and transformers takes longer than a small evaluation. So a process on the CPU that
-has finished a cell goes on with a further evaluation of the same weights, if one is pending.
+Importing torch and transformers takes longer than a small cell. So a process on the CPU that has
+finished a cell goes on with a pending one. Cells that run only pz's own code share their processes.
+Any other cell shares one only with further evaluations of its weights.
 """
 
 from __future__ import annotations
 
 import contextlib
 import select
-from collections import Counter
-from collections.abc import Iterable
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from pz_bench import store
 from pz_bench.cell_process import DONE
+from pz_bench.contents import texts_in
 from pz_bench.job import Job
 from pz_bench.node import CUDA
 from pz_envs.errors import LostError
 from pz_envs.process import Child
 
 _MESSAGE_SECONDS = 30.0
+_OWN_CODE = "pz"
+_MOST_CELLS = 32
+"""Cells that one process measures, which bounds what its caches hold."""
 
 
 def start_cell(folder: Path, *, stays: bool = False, **options: Any) -> Child:
@@ -39,19 +45,31 @@ def visible_gpus(job: Job) -> dict[str, str]:
     return {CUDA: ",".join(job.devices)} if known else {}
 
 
+def _group_of(job: Job) -> str:
+    """Return a name that cells have in common if they may share a process."""
+    spec = job.spec
+    settings = [dict(part) for part in (spec.train, spec.agent_kwargs, spec.env_kwargs)]
+    # Functions, programs and servers of a user are all named with a colon.
+    is_plain = not any(":" in text for text in texts_in([spec.algorithm, spec.model, *settings]))
+    is_own = spec.env.startswith("pz/") and job.parts["agent"] is None and is_plain
+    is_local = not job.need.gpus and not spec.train.keys() & {"runtime", "workers"}
+    uses_torch = spec.model is not None or spec.is_trained
+    return _OWN_CODE if is_own and is_local and uses_torch else job.source or job.id
+
+
 class Launcher:
     """Starts a process for each of ``jobs``, or gives it one that waits."""
 
     def __init__(self, jobs: Iterable[Job]) -> None:
-        self._pending = Counter(job.source for job in jobs if job.state == "owed" and job.source)
-        self._idle: dict[str, Child] = {}
+        self._pending = Counter(_group_of(job) for job in jobs if job.state == "owed")
+        self._idle: dict[str, list[tuple[Child, int]]] = defaultdict(list)
 
     def __call__(self, folder: Path, job: Job) -> Child | _StayingProcess:
         """Return the process that measures ``job`` in ``folder``."""
-        weights = job.source or job.id
-        self._pending[weights] -= bool(job.source)
-        stays = self._pending[weights] > 0 and not job.need.gpus
-        child = self._idle.pop(job.source, None)
+        group = _group_of(job)
+        self._pending[group] -= 1
+        child, cells = self._idle[group].pop() if self._idle[group] else (None, 0)
+        stays = self._pending[group] > 0 and not job.need.gpus and cells + 1 < _MOST_CELLS
         if child is not None:
             try:
                 child.send([str(folder.absolute()), stays], _MESSAGE_SECONDS)
@@ -59,26 +77,27 @@ class Launcher:
                 child.kill()
                 child = None
         child = child or start_cell(folder, stays=stays, environment=visible_gpus(job))
-        return _StayingProcess(child, self, weights) if stays else child
+        return _StayingProcess(child, partial(self._keep, group, cells + 1)) if stays else child
 
-    def keep(self, child: Child, weights: str) -> None:
-        """Let ``child`` wait for an evaluation of ``weights``; end it if none needs it."""
-        if self._pending[weights] > 0 and weights not in self._idle:
-            self._idle[weights] = child
+    def _keep(self, group: str, cells: int, child: Child) -> None:
+        """Let ``child``, which has measured ``cells``, wait for one of ``group``, or end it."""
+        if self._pending[group] > len(self._idle[group]):
+            self._idle[group].append((child, cells))
         else:
             child.kill()
 
     def end_idle(self) -> None:
         """End the processes that wait."""
         while self._idle:
-            self._idle.popitem()[1].kill()
+            for child, _ in self._idle.popitem()[1]:
+                child.kill()
 
 
 class _StayingProcess:
     """A process that sends a message when its cell is done, and then waits for another."""
 
-    def __init__(self, child: Child, launcher: Launcher, weights: str) -> None:
-        self._child, self._launcher, self._weights = child, launcher, weights
+    def __init__(self, child: Child, keep: Callable[[Child], None]) -> None:
+        self._child, self._keep = child, keep
         self._is_done = self._is_over = False
 
     def poll(self) -> int | None:
@@ -99,7 +118,7 @@ class _StayingProcess:
     def kill(self) -> None:
         """End it; if its cell is done, return it to the launcher instead."""
         if self._is_done and not self._is_over:
-            self._launcher.keep(self._child, self._weights)
+            self._keep(self._child)
         elif not self._is_done:
             self._child.kill()
         self._is_over = True

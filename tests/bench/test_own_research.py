@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from pz_bench import cell_process, cli, launcher, report, runner, store
-from pz_bench.cell import training_settings
+from pz_bench.cell import CellSpec, training_settings
 from pz_bench.commands import notes
 from pz_bench.commands.changes import explain_changes
 from pz_bench.matrix import expand, load_matrix
@@ -50,6 +50,7 @@ def loss(tokens, options):
 
 MINE = GRPO._replace(loss=loss)
 """
+LINE = "pz/NumberLine-v0"
 TRAIN = {"steps": 1, "groups_per_step": 3, "group_size": 8, "choose": True, "learning_rate": 1e-3}
 
 
@@ -194,6 +195,30 @@ def test_further_evaluations_take_no_new_process_and_play_the_same(monkeypatch):
         assert Path("runs", job.id, store.LOG).is_file()
         Path("runs", job.id, store.EPISODES).unlink()
         assert [e.steps for e in measure(job).episodes] == [e.steps for e in shared.episodes]
+
+
+@pytest.mark.slow
+def test_trainings_by_pzs_own_code_share_a_process_and_end_with_the_same_weights(monkeypatch):
+    specs = [
+        CellSpec(algorithm="grpo", model="tiny", env=LINE, seed=seed, episodes=2, train=TRAIN)
+        for seed in (0, 1)
+    ]
+    started, start_cell = [], launcher.start_cell
+    monkeypatch.setattr(
+        launcher, "start_cell", lambda *a, **k: started.append(start_cell(*a, **k)) or started[-1]
+    )
+    jobs = runner.run_jobs(Path("shared"), runner.plan(Path("shared"), specs), workers=1).jobs
+    assert ([job.state for job in jobs], len(started)) == (["done", "done"], 1)
+    (alone,) = runner.plan(Path("runs"), specs[1:])
+    assert measure(alone).weights == store.read_cell(Path("shared", alone.id)).weights
+    assert measure(alone).weights != store.read_cell(Path("shared", jobs[0].id)).weights
+
+
+def test_a_cell_with_code_of_the_user_shares_no_process():
+    line = {"algorithm": "grpo", "model": "tiny", "env": LINE, "train": TRAIN}
+    others = [{"algorithm": "./mine.py:MINE"}, {"env": "./doors.py:Split"}, {}]
+    jobs = runner.plan(Path("runs"), [CellSpec(**line | other) for other in others])
+    assert [launcher._group_of(job) == job.id for job in jobs] == [True, True, False]
 
 
 @pytest.mark.parametrize("word", ["grpo", "smoke", "cosine", "brief", "mini", "token_mean"])
