@@ -656,6 +656,7 @@ def models(context: typer.Context) -> None:
     rows = {
         "tiny": "a model of under 1 M parameters that comes with pz-agents; for trying things",
         "mini": "a model of 1 M parameters that comes with pz-agents; it learns by RL on a CPU",
+        "mini-shop": "a smaller one that comes with pz-agents, for WebShop's 1,000 products",
         "smollm2": "a chat model of 135 M parameters: `pz-agents models get smollm2` fetches it",
         "mini-prior": "a prior for priorzero of 1 M parameters that comes with pz-agents",
         "smollm2-prior": "smollm2 with an adapter that makes it such a prior; it needs smollm2",

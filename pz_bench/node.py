@@ -29,7 +29,7 @@ USUAL = Machine.parse("8x80")
 """What is planned for where this machine has no GPU and no other is described."""
 
 _SMALL = 5e7
-_PARAMETERS = {"tiny": 2.7e5, "mini": 1.15e6, "smollm2": 1.35e8}
+_PARAMETERS = {"tiny": 2.7e5, "mini": 1.15e6, "mini-shop": 7.7e5, "smollm2": 1.35e8}
 _PARAMETERS |= {"mini-prior": 1.09e6, "smollm2-prior": 1.35e8}
 
 

@@ -26,6 +26,7 @@ import pydantic
 from pz_agents.algorithms import load_algorithm
 from pz_agents.config import Settings
 from pz_agents.learner.memory import OBSERVATION_TOKENS, size_text
+from pz_agents.models._specs import PRETRAINED
 from pz_agents.sdk.loading import BUILT_IN, load_object
 from pz_agents.training.settings import TrainSettings
 from pz_bench import store
@@ -219,12 +220,12 @@ def _trained(spec: CellSpec, settings: Any) -> tuple[float, float, float]:
 
 
 def _play(model: str | None, episodes: float, turns: float, reply: float) -> tuple[float, float]:
-    written = min(reply, _BRIEF_REPLY) if model == "mini" else USED_REPLY * reply
+    written = min(reply, _BRIEF_REPLY) if model in PRETRAINED else USED_REPLY * reply
     return episodes * turns * _observation_tokens(model), episodes * turns * written
 
 
 def _observation_tokens(model: str | None) -> int:
-    return _BRIEF_TOKENS if model in ("mini", "mini-prior") else OBSERVATION_TOKENS
+    return _BRIEF_TOKENS if model in (*PRETRAINED, "mini-prior") else OBSERVATION_TOKENS
 
 
 def _collected_turns(settings: Any) -> float:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -21,6 +21,9 @@ from pz_envs.catalog import find, make_env
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.seeding import derive_seed, generator
 from pz_envs.textenv import TextEnv
+
+Teacher = Callable[[str, Mapping[str, Any]], str | None]
+"""From an observation and its info to a command; None ends the episode."""
 
 
 def write_demos(
@@ -84,7 +87,9 @@ def write_demos(
         )
 
 
-def play_demo(env: TextEnv, seed: int, max_turns: int, mistakes: float = 0.0) -> dict[str, Any]:
+def play_demo(
+    env: TextEnv, seed: int, max_turns: int, mistakes: float = 0.0, teacher: Teacher | None = None
+) -> dict[str, Any]:
     """Let the environment's expert play an episode, and return it as a row of demonstrations.
 
     An expert that no longer knows how to go on ends the episode.
@@ -95,6 +100,7 @@ def play_demo(env: TextEnv, seed: int, max_turns: int, mistakes: float = 0.0) ->
         max_turns: most turns of the episode.
         mistakes: chance of a wrong command at each turn. Half of them are admissible commands,
             where the environment lists any. The others were right earlier or in another task.
+        teacher: plays in place of the expert.
     """
     random = generator(seed, "mistakes")
     wrong_turns = random.random(max_turns) < mistakes
@@ -106,7 +112,7 @@ def play_demo(env: TextEnv, seed: int, max_turns: int, mistakes: float = 0.0) ->
         messages.append({"role": "system", "content": instruction})
     corrections = []
     for turn, is_wrong in enumerate(wrong_turns):
-        command = right = env.teacher_action()
+        command = right = env.teacher_action() if teacher is None else teacher(observation, info)
         if command is None:
             break
         if is_wrong:

@@ -1,7 +1,7 @@
 """Language models behind one protocol: from a short text to a model, and what its weights are.
 
-A spec is ``tiny``, ``mini``, ``smollm2``, ``mini-prior``, ``smollm2-prior``, a ``save_pretrained``
-folder, a training run's folder, a ``.gguf`` file, ``ORGANISATION/NAME`` on the Hugging Face hub,
+A spec is ``tiny``, ``mini`` or another name of ``NAMED``, a ``save_pretrained`` folder, a training
+run's folder, a ``.gguf`` file, ``ORGANISATION/NAME`` on the Hugging Face hub,
 ``openai:MODEL@URL``, ``vllm:`` or ``supervised:`` before one of these, or ``scripted:REPLY|REPLY``.
 Arguments of the chat template follow a question mark: ``Qwen/Qwen3-8B?enable_thinking=false``.
 Importing this package imports neither torch nor transformers; loading a model does.

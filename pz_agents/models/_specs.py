@@ -65,14 +65,18 @@ KINDS: Mapping[str, Kind] = {
 
 _ALLOWED = (
     "Allowed: `tiny`, `mini`, `smollm2`, a folder that save_pretrained wrote, a run's folder, "
-    "a .gguf file, `Organisation/Name` of the Hugging Face hub, `mini-prior`, `smollm2-prior`, "
+    "a .gguf file, `Organisation/Name` of the Hugging Face hub, `mini-shop`, `mini-prior`, "
+    "`smollm2-prior`, "
     f"{', '.join(f'`{kind.form}`' for kind in KINDS.values())}"
 )
+
+PRETRAINED = ("mini", "mini-shop")
+"""The policies that come with pz; ``pz-agents pretrain`` made them."""
 
 TAUGHT_PRIORS = ("mini-prior", "smollm2-prior")
 """The priors that come with pz; ``pz-agents teach-prior`` made them."""
 
-NAMED = ("tiny", "mini", "smollm2", *TAUGHT_PRIORS)
+NAMED = ("tiny", *PRETRAINED, "smollm2", *TAUGHT_PRIORS)
 """Models that go by a name of their own."""
 
 
@@ -134,7 +138,7 @@ def model_folder(spec: str, *, weights: bool = True) -> Path:
         spec = name
     if spec == "tiny":
         return tiny_folder()
-    if spec == "mini" or spec in TAUGHT_PRIORS:
+    if spec in (*PRETRAINED, *TAUGHT_PRIORS):
         return Path(__file__).with_name(f"{spec.replace('-', '_')}_model")
     if spec == "smollm2" or spec.endswith(".gguf"):
         from pz_agents.models.files import gguf

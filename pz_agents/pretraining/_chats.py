@@ -6,6 +6,7 @@ observations and bare commands.
 
 from __future__ import annotations
 
+import inspect
 import re
 from collections.abc import Mapping
 from contextlib import closing
@@ -15,10 +16,11 @@ import numpy as np
 
 from pz_agents.pretraining._recipe import Demonstrations
 from pz_agents.prompting import _short_report
+from pz_agents.sdk.loading import _is_plain, load_object
 from pz_agents.trained_tasks import task_key
 from pz_envs.catalog import make_env
-from pz_envs.demos import play_demo
-from pz_envs.errors import DataError
+from pz_envs.demos import Teacher, play_demo
+from pz_envs.errors import ConfigError, DataError
 
 Chat = list[dict[str, Any]]
 """Messages with ``role`` and ``content``; a reply with ``loss: False`` is context only."""
@@ -42,13 +44,15 @@ def play_chats(
         tasks: gets the key of each task that is played; see ``trained_tasks``.
 
     Raises:
+        ConfigError: the teacher is no function of the observation and info.
         DataError: the environment has no expert.
     """
     chats = []
+    teacher = _load_teacher(source.teacher) if source.teacher else None
     with closing(make_env(source.env, purpose="train", **source.env_kwargs)) as env:
         for seed in range(source.episodes):
-            demo = play_demo(env, seed, source.max_turns, source.mistakes)
-            chats.append(_to_chat(demo, source.rewrite, advice, random))
+            demo = play_demo(env, seed, source.max_turns, source.mistakes, teacher)
+            chats.append(_to_chat(demo, source, advice, random))
             seen = [message["content"] for message in demo["messages"] if message["role"] == "user"]
             if tasks is not None and seen:
                 tasks.add(task_key(source.env, demo["task_id"], seen[0]))
@@ -58,11 +62,24 @@ def play_chats(
     return chats
 
 
+def _load_teacher(name: str) -> Teacher:
+    teacher: Teacher = load_object(name)
+    if not (inspect.isroutine(teacher) and _is_plain(teacher)):
+        raise ConfigError(f"teacher={name}: a teacher is a function of the observation and info")
+    return teacher
+
+
 def _to_chat(
-    demo: Mapping[str, Any], rewrite: Mapping[str, str], advice: float, random: np.random.Generator
+    demo: Mapping[str, Any], source: Demonstrations, advice: float, random: np.random.Generator
 ) -> Chat:
     def taught(command: str) -> str:
-        return next((new for old, new in rewrite.items() if re.fullmatch(old, command)), command)
+        rewrites = source.rewrite.items()
+        return next((new for old, new in rewrites if re.fullmatch(old, command)), command)
+
+    def shorten(observation: str) -> str:
+        for pattern in source.omit:
+            observation = re.sub(pattern, "", observation)
+        return observation
 
     chat: Chat = [
         {**message, "content": message["content"].strip()} for message in demo["messages"]
@@ -70,6 +87,7 @@ def _to_chat(
     turns = [index for index, message in enumerate(chat) if message["role"] == "assistant"]
     for index in turns:
         observation, reply = chat[index - 1], chat[index]
+        observation["content"] = shorten(observation["content"])
         reply["content"] = taught(reply["content"])
         if reply.get("loss", True) and random.random() < advice:
             observation["content"] = _short_report.add_advice(
@@ -84,5 +102,5 @@ def _to_chat(
         report = _short_report.NOTHING_WRONG
     else:
         return chat
-    request = _short_report.request_report(demo["last_observation"])
+    request = _short_report.request_report(shorten(demo["last_observation"]))
     return [*chat, {"role": "user", "content": request}, {"role": "assistant", "content": report}]

@@ -23,6 +23,7 @@ from pz_agents.models._cpu import uses_bfloat16
 from pz_agents.models._cpu.packed import compiles, packed_states
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.pretraining._chats import Chat
+from pz_agents.pretraining._induction import add_induction_circuit
 from pz_agents.pretraining._recipe import Recipe
 from pz_agents.pretraining._tokenizer import END, PAD, ROLES, save_tokenizer, train_tokenizer
 from pz_agents.pretraining.muon import make_muon
@@ -77,6 +78,8 @@ def fit_model(
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(recipe.seed)
         network = LlamaForCausalLM(_config(tokenizer, recipe))
+        if recipe.induction:
+            add_induction_circuit(network)
     tokens = sum(len(row.ids) for row in rows)
     say(f"{network.num_parameters():,} weights, {len(rows):,} chats, {tokens:,} tokens an epoch")
     _train(network, batches, recipe, say)
@@ -148,6 +151,8 @@ def _config(tokenizer: Tokenizer, recipe: Recipe) -> Any:
         num_attention_heads=recipe.heads,
         num_key_value_heads=recipe.heads,
         max_position_embeddings=recipe.context,
+        rope_parameters={"rope_type": "default", "rope_theta": 1e6 if recipe.induction else 1e4},
+        attention_bias=recipe.induction,
         tie_word_embeddings=True,
         bos_token_id=None,
         eos_token_id=tokenizer.token_to_id(END),

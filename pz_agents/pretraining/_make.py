@@ -80,7 +80,8 @@ def _try_model(
 ) -> None:
     model, count = load_model(str(folder.resolve()), device="cpu"), recipe.trial_episodes
     trials = []
-    for source in recipe.demonstrations:
+    distinct = {repr((each.env, each.env_kwargs)): each for each in recipe.demonstrations}
+    for source in distinct.values():
         trials.append(try_env(model, record, source, count, tasks))
         say(trials[-1].text)
     for path in recipe.data:

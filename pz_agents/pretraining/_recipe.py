@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
-from typing import Any, Literal, Self
+from typing import Annotated, Any, Literal, Self
 
 import pydantic
 
 from pz_agents.config import Settings
+
+# The byte-level decoder would take some letters beyond ASCII for stand-ins of bytes.
+_Phrase = Annotated[str, pydantic.Field(pattern=r"^[\x00-\x7f]+$")]
 
 
 class Demonstrations(Settings):
@@ -25,8 +29,23 @@ class Demonstrations(Settings):
     """Most turns of an episode."""
     mistakes: float = pydantic.Field(default=0.05, ge=0, lt=1)
     """Chance of a wrong command at each turn. Wrong commands are not learned; the way back is."""
+    teacher: str = ""
+    """Who plays in place of the expert: `webshop-rule`, or a function `file.py:name` of the
+    observation and info."""
     rewrite: dict[str, str] = pydantic.Field(default_factory=dict)
     """Regular expression -> the command to teach in place of the expert's commands that match."""
+    omit: tuple[str, ...] = ()
+    """Regular expressions whose matches are cut from observations, for shorter chats."""
+
+    @pydantic.field_validator("rewrite", "omit")
+    @classmethod
+    def _check_patterns(cls, patterns: Any) -> Any:
+        for pattern in patterns:
+            try:
+                re.compile(pattern)
+            except re.error as error:
+                raise ValueError(f"`{pattern}` is no regular expression: {error}") from None
+        return patterns
 
 
 class Recipe(Settings):
@@ -48,14 +67,16 @@ class Recipe(Settings):
     """Chance that a turn comes with advice, so that the model learns to follow R3L's guidance."""
     vocabulary: int = pydantic.Field(default=1024, ge=300)
     """Vocabulary size, not counting phrases."""
-    phrases: int = pydantic.Field(default=200, ge=0)
-    """Most fixed phrases, such as "You arrive at", that get a token of their own."""
+    phrases: pydantic.NonNegativeInt | tuple[_Phrase, ...] = 200
+    """Phrases with a token of their own, such as "You arrive at": a list, or how many to find."""
     layers: int = pydantic.Field(default=5, ge=1)
     """Transformer layers."""
     width: int = pydantic.Field(default=128, ge=16)
     """Size of the hidden state."""
     heads: int = pydantic.Field(default=4, ge=1)
     """Attention heads."""
+    induction: bool = False
+    """Begin with an induction circuit, so that copying from the prompt is learned at once."""
     context: int = pydantic.Field(default=2048, ge=64)
     """Most tokens of a conversation."""
     batch_tokens: int = pydantic.Field(default=3072, ge=64)
@@ -76,4 +97,6 @@ class Recipe(Settings):
     def _check_heads(self) -> Self:
         if self.width % (2 * self.heads):
             raise ValueError(f"width={self.width} must be a multiple of twice heads={self.heads}")
+        if self.induction and (self.layers < 2 or self.heads % 2):
+            raise ValueError("induction needs two or more layers and an even number of heads")
         return self

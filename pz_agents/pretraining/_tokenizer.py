@@ -7,6 +7,7 @@ can copy them into a command. Any text can be encoded, and decodes to itself.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 from itertools import pairwise
@@ -31,8 +32,13 @@ _ALWAYS = 0.97
 """Two neighbours are a phrase if one of them has the other beside it this often."""
 
 
-def train_tokenizer(texts: Sequence[str], vocabulary: int, phrases: int) -> Tokenizer:
-    """Return a tokenizer for ``texts`` with at most ``vocabulary`` tokens and ``phrases`` more."""
+def train_tokenizer(
+    texts: Sequence[str], vocabulary: int, phrases: int | Sequence[str]
+) -> Tokenizer:
+    """Return a tokenizer for ``texts`` with at most ``vocabulary`` tokens, and one a phrase.
+
+    ``phrases`` lists them, or says how many to look for.
+    """
     words = pre_tokenizers.Split(Regex(_WORDS), "isolated")
     as_bytes = pre_tokenizers.ByteLevel(add_prefix_space=False, use_regex=False)
     tokenizer = Tokenizer(models.BPE())
@@ -44,11 +50,15 @@ def train_tokenizer(texts: Sequence[str], vocabulary: int, phrases: int) -> Toke
         initial_alphabet=pre_tokenizers.ByteLevel.alphabet(),
         show_progress=False,
     )
+    if isinstance(phrases, int):
+        sample = texts[:: len(texts) // _SAMPLED_TEXTS + 1]
+        split = [[word for word, _ in words.pre_tokenize_str(text)] for text in sample]
+        phrases = _fixed_phrases(split)[:phrases]
+    elif phrases:  # a phrase may end in a space, which changes the word after it
+        listed = re.compile("|".join(map(re.escape, sorted(phrases, key=len, reverse=True))))
+        texts = [part for text in texts for part in listed.split(text)]
     tokenizer.train_from_iterator(texts, trainer)
-    sample = texts[:: len(texts) // _SAMPLED_TEXTS + 1]
-    split = [[word for word, _ in words.pre_tokenize_str(text)] for text in sample]
-    fixed = _fixed_phrases(split)[:phrases]
-    tokenizer.add_tokens([AddedToken(phrase, normalized=False) for phrase in fixed])
+    tokenizer.add_tokens([AddedToken(phrase, normalized=False) for phrase in phrases])
     return tokenizer
 
 

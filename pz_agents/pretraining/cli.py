@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-_RECIPES = ("mini", "babyai", "shop")
+_RECIPES = ("mini", "mini-shop", "babyai", "shop")
 _BUILT_IN = {name: Path(__file__).with_name(f"{name}.toml") for name in _RECIPES}
 
 
@@ -25,7 +25,8 @@ def pretrain(
     recipe: Annotated[
         str | None,
         typer.Option(
-            metavar="FILE", help="`mini`, `babyai`, `shop`, or a YAML, TOML or JSON file."
+            metavar="FILE",
+            help="`mini`, `mini-shop`, `babyai`, `shop`, or a YAML, TOML or JSON file.",
         ),
     ] = None,
     assignments: Annotated[

@@ -24,7 +24,7 @@ FORMAT_FILE = "pz_format.json"
 MERGE_FILE = "pz_merge.json"
 """Marks an adapter that is merged into its base when it is loaded; holds a format version."""
 
-_BUNDLED_FOLDER = re.compile(r"[/\\]pz_agents[/\\]models[/\\](tiny|mini|mini_prior)_model[/\\]?$")
+_BUNDLED_FOLDER = re.compile(r"[/\\]pz_agents[/\\]models[/\\](tiny|mini(?:_\w+)?)_model[/\\]?$")
 _VOCABULARIES = ("tokenizer.json", "vocab.*", "*.model", "*.tiktoken", "tekken.json")
 _POLICIES = ("policy", "policy/language")  # the second is PriorZero's language model
 

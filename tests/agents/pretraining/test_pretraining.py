@@ -1,18 +1,22 @@
 """`pz-agents pretrain`: demonstrations with mistakes, the tokenizer, and a model that plays."""
 
 import json
+import tomllib
+from pathlib import Path
 
 import numpy as np
 import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
+from transformers import LlamaForCausalLM
 
 from pz_agents.data import QUESTIONS_ENV, Questions
-from pz_agents.models import GenerateRequest, load_model
+from pz_agents.models import GenerateRequest, load_model, model_folder
 from pz_agents.play_record import read_play_record
 from pz_agents.pretraining import _fit
 from pz_agents.pretraining._chats import play_chats
+from pz_agents.pretraining._induction import add_induction_circuit
 from pz_agents.pretraining._make import make_model
 from pz_agents.pretraining._recipe import Demonstrations, Recipe
 from pz_agents.pretraining._tokenizer import train_tokenizer
@@ -65,6 +69,60 @@ def test_an_episode_with_a_mistake_ends_with_a_report_and_advice_is_followed():
 def test_a_fixed_phrase_is_one_token_and_things_and_digits_keep_their_own():
     pieces = [TOKENIZER.decode([token]) for token in TOKENIZER.encode("You arrive at sofa 12.").ids]
     assert pieces == ["You arrive at", " sofa", " 1", "2", "."]
+
+
+def test_a_listed_phrase_that_ends_in_a_space_gives_a_word_one_token_everywhere():
+    tokenizer = train_tokenizer(["color: sofa", "click[sofa]"] * 30, 300, ["color: "])
+    assert tokenizer.encode("color: sofa").tokens == ["color: ", "sofa"]
+    assert "sofa" in tokenizer.encode("click[sofa]").tokens
+
+
+def test_a_teacher_plays_in_place_of_the_expert_and_omitted_text_is_cut(tmp_path):
+    (tmp_path / "up.py").write_text("def up(observation, info):\n    return '+'\n")
+    source = Demonstrations(
+        env=LINE, episodes=9, mistakes=0, teacher=f"{tmp_path}/up.py:up", omit=[r"\d"]
+    )
+    messages = [m for chat in play_chats(source, 0, np.random.default_rng(0)) for m in chat]
+    assert {m["content"] for m in messages if m["role"] == "assistant"} == {"+"}
+    seen = "".join(m["content"] for m in messages if m["role"] == "user")
+    assert seen
+    assert not any(map(str.isdigit, seen))
+    with pytest.raises(ConfigError, match="a teacher is a function"):
+        play_chats(Demonstrations(env=LINE, teacher="random"), 0, np.random.default_rng(0))
+
+
+@pytest.mark.parametrize(
+    ("values", "words"),
+    [
+        ({"demonstrations": [{"env": LINE, "omit": ["("]}]}, "no regular expression"),
+        ({"induction": True, "layers": 1}, "two or more layers"),
+        ({"phrases": ["é"]}, "phrases"),
+    ],
+)
+def test_a_recipe_that_cannot_work_is_refused(values, words):
+    with pytest.raises((ConfigError, ValueError), match=words):
+        Recipe(**values)
+
+
+def test_an_induction_circuit_predicts_repeated_tokens_before_any_training():
+    torch.manual_seed(0)
+    network = LlamaForCausalLM(_fit._config(TOKENIZER, Recipe(layers=2, induction=True)))
+    ids = torch.stack([torch.randperm(250)[:20] for _ in range(8)]).repeat(1, 2)
+
+    def mean_rank():
+        logits = network(ids).logits[:, 20:-1]
+        return (logits > logits.gather(-1, ids[:, 21:, None])).float().mean().item()
+
+    assert mean_rank() > 0.4
+    add_induction_circuit(network)
+    assert mean_rank() < 0.3
+
+
+def test_the_bundled_shop_model_is_small_and_has_the_recipe_that_pz_ships():
+    folder = model_folder("mini-shop")
+    shipped = tomllib.loads(Path(_fit.__file__).with_name("mini-shop.toml").read_text())
+    assert Recipe(**json.loads((folder / "recipe.json").read_text())) == Recipe(**shipped)
+    assert sum(path.stat().st_size for path in folder.iterdir()) < 8e6
 
 
 @given(st.text())
