@@ -36,7 +36,7 @@ def settle_labels(cells: Iterable[tuple[CellSpec, Labels]], where: str) -> dict[
     for spec, labels in cells:
         first = given.get(key := spec.model_dump_json(), (spec, labels))[1]
         given[key] = spec, Labels(first.row or labels.row, first.column or labels.column)
-        if labels.column:
+        if labels.column and not spec.plays_otherwise:
             columns.setdefault(tasks_of(spec), labels.column)
     settled: dict[str, Labels] = {}
     places: dict[tuple[object, ...], CellSpec] = {}

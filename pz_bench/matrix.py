@@ -68,6 +68,15 @@ class FurtherTests(Settings):
     label: str = ""
     """The heading of this column."""
 
+    agent_kwargs: Mapping[str, Any] = {}
+    """Arguments for the agent in this column, over those of the cell; they need a `label`."""
+
+    @pydantic.model_validator(mode="after")
+    def _check_label(self) -> FurtherTests:
+        if self.agent_kwargs and not self.label:
+            raise ValueError("a test with `agent_kwargs` needs a `label` for its column")
+        return self
+
 
 class FurtherPlayer(Settings):
     """Another way to play with what a cell has trained."""
@@ -478,15 +487,15 @@ def _evaluations(
 ) -> Iterator[tuple[CellSpec, Labels]]:
     """Yield the further evaluations of what ``spec`` trains."""
     tasks = Tasks(env=spec.env, env_kwargs=spec.env_kwargs, episodes=spec.episodes)
-    columns: list[tuple[dict[str, Any], str]] = [({}, labels.column)]
+    columns: list[tuple[dict[str, Any], Mapping[str, Any], str]] = [({}, {}, labels.column)]
     for test in tests:
         for env in _environments(test.environments, f"{where}: tests"):
             episodes = test.episodes
             if episodes == "all":
                 episodes = _count_tasks(env, canonical(test.env_kwargs))
-            if (env, test.env_kwargs) != (spec.env, spec.env_kwargs):
+            if test.agent_kwargs or (env, test.env_kwargs) != (spec.env, spec.env_kwargs):
                 change = {"env": env, "env_kwargs": test.env_kwargs, "episodes": episodes}
-                columns.append((change, test.label))
+                columns.append((change, test.agent_kwargs, test.label))
     rows: list[tuple[dict[str, Any], str]] = [({}, labels.row)]
     rows += [({"best": True}, labels.row)] if best else []
     source = tasks.model_copy(update={"agent_kwargs": spec.agent_kwargs})
@@ -494,9 +503,12 @@ def _evaluations(
         if (kwargs := {**spec.agent_kwargs, **player.agent_kwargs}) != spec.agent_kwargs:
             change = {"agent_kwargs": kwargs, "trained_on": source}
             rows.append((change, fill_label(player.label, spec)))
-    for (player_change, row), (task_change, column) in itertools.product(rows, columns):
+    for (player_change, row), (task_change, arguments, column) in itertools.product(rows, columns):
         if player_change or task_change:
             values = {**dict(spec), "trained_on": tasks, **player_change, **task_change}
+            if arguments:
+                values["agent_kwargs"] = {**values["agent_kwargs"], **arguments}
+                values["trained_on"] = source
             yield parse_settings(CellSpec, values, where), Labels(row, column)
 
 

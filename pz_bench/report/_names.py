@@ -295,11 +295,14 @@ def _choose_mark(row: Sequence[CellResult], footnoted: Container[str]) -> str:
 
 
 def _chooses(cell: CellResult) -> bool:
-    """Return whether ``choose`` was on in the cell's training or in its evaluation."""
+    """Return whether ``choose`` was on in the cell's training or in its evaluation.
+
+    In a column that has agent arguments of its own, only the evaluation counts.
+    """
     resolved = cell.identity.get("spec", {}).get("train", {})  # with presets applied
     trained = any(train.get("choose") for train in (cell.spec.train, resolved))
     played = cell.spec.agent_kwargs.get("choose") or how_played(cell).choose in ("tokens", "whole")
-    return trained or bool(played)
+    return bool(played) or (trained and not (cell.column_label and cell.spec.plays_otherwise))
 
 
 def _expert_reflects(cell: CellResult) -> bool:

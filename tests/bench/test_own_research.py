@@ -242,3 +242,15 @@ def test_other_players_share_the_weights_and_have_rows_of_their_own():
     assert usual.weights == greedy.weights
     board = report.build([usual, greedy], "m")
     assert (len(board.rows), board.same_weights) == (2, ())
+
+
+def test_a_test_with_agent_arguments_is_a_column_of_the_same_row():
+    free = {"environments": "./doors.py:Doors", "agent_kwargs": {"choose": False}}
+    with pytest.raises(ConfigError, match="needs a `label`"):
+        plan("grpo", tests=[free])
+    usual, other = plan("grpo", tests=[free | {"label": "Free"}])
+    assert other.source == usual.id
+    cells = [measure(usual), replace(measure(other), column_label="Free")]
+    (line,) = report.build(cells, "s").rows
+    assert sorted(score.choose for score in line.scores) == ["no", "tokens"]
+    assert "[choose" not in line.label
