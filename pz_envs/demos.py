@@ -23,7 +23,10 @@ from pz_envs.seeding import derive_seed, generator
 from pz_envs.textenv import TextEnv
 
 Teacher = Callable[[str, Mapping[str, Any]], str | None]
-"""From an observation and its info to a command; None ends the episode."""
+"""From an observation and its info to a command; None ends the episode.
+
+The info also has ``expert_action``, which may know more than a player does.
+"""
 
 
 def write_demos(
@@ -112,7 +115,10 @@ def play_demo(
         messages.append({"role": "system", "content": instruction})
     corrections = []
     for turn, is_wrong in enumerate(wrong_turns):
-        command = right = env.teacher_action() if teacher is None else teacher(observation, info)
+        if teacher is None:
+            command = right = env.teacher_action()
+        else:
+            command = right = teacher(observation, {**info, "expert_action": env.expert_action()})
         if command is None:
             break
         if is_wrong:

@@ -31,7 +31,7 @@ class Demonstrations(Settings):
     """Chance of a wrong command at each turn. Wrong commands are not learned; the way back is."""
     teacher: str = ""
     """Who plays in place of the expert: `webshop-rule`, or a function `file.py:name` of the
-    observation and info."""
+    observation and info. Its info also has `expert_action`."""
     rewrite: dict[str, str] = pydantic.Field(default_factory=dict)
     """Regular expression -> the command to teach in place of the expert's commands that match."""
     omit: tuple[str, ...] = ()

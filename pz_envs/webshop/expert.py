@@ -160,6 +160,16 @@ def rule_agent(observation: str, info: Mapping[str, Any]) -> str:
     return "click[< prev]"
 
 
+def informed_agent(observation: str, info: Mapping[str, Any]) -> str:
+    """Return the action of ``rule_agent``, unless the oracle would click a result or an option.
+
+    It needs ``expert_action`` in ``info``, so it can teach but not compete.
+    """
+    oracle = str(info["expert_action"])
+    is_click = oracle.startswith("click[") and oracle != f"click[{NEXT.lower()}]"
+    return oracle if is_click else rule_agent(observation, info)
+
+
 def _literal_option(page: str, goal: str) -> str | None:
     """Return the longest value that ``goal`` names, of an option where none is chosen yet."""
     groups: list[list[re.Match[str]]] = [[]]
