@@ -438,7 +438,7 @@ def command_of(pid: int) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("runtime", ["local", "ray"])
+@pytest.mark.parametrize("runtime", ["local", pytest.param("ray", marks=pytest.mark.sweep)])
 def test_a_driver_killed_with_sigkill_takes_all_its_processes_along_and_the_run_goes_on(
     micro, tmp_path, runtime, monkeypatch
 ):

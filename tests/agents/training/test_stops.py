@@ -35,8 +35,6 @@ from tests.support.house import HOUSE, House
 
 pytestmark = pytest.mark.timeout(600)
 
-POINTS = 20
-
 
 def settings(model: Path | str, **changes: Any) -> dict[str, Any]:
     given = {
@@ -207,16 +205,15 @@ def killed(how: str, chosen: TrainSettings, folder: Path, points: int) -> list[l
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_a_run_killed_with_sigkill_at_any_of_twenty_points_resumes_to_the_same_bytes(
-    micro, tmp_path
-):
-    lines = killed("everywhere", TrainSettings(**settings(micro)), tmp_path, POINTS)
-    assert [(line[0], line[2]) for line in lines] == [("-9", "0")] * POINTS, lines
+@pytest.mark.parametrize("points", [8, pytest.param(20, marks=pytest.mark.sweep)])
+def test_a_run_killed_with_sigkill_at_any_point_resumes_to_the_same_bytes(micro, tmp_path, points):
+    lines = killed("everywhere", TrainSettings(**settings(micro)), tmp_path, points)
+    assert [(line[0], line[2]) for line in lines] == [("-9", "0")] * points, lines
     assert {line[1] for line in lines} == {"0", "2", "4"}, "before, between and after checkpoints"
     expected = contents(tmp_path / "straight-0")
     assert len(expected) >= 10
     assert contents(tmp_path / "straight-1") == expected
-    for point in range(POINTS):
+    for point in range(points):
         assert contents(tmp_path / f"point-{point}") == expected, lines[point]
 
 
