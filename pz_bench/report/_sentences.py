@@ -30,7 +30,7 @@ def findings(board: Leaderboard) -> list[str]:
     has_gain = any(c.kind == "trained" and c.stands_out and c.is_ahead for c in board.comparisons)
     is_open = all((lead.low or 0.0) <= 0 for lead in board.leads)
     sentences.insert(0 if has_gain and is_open else len(sentences), _training(board))
-    sentences += (*unequal_starts(board), *_own_algorithms(board))
+    sentences += (_without_gain(board), *unequal_starts(board), *_own_algorithms(board))
     sentences += (_controls(board), *_against_random(board), replication.summary(board))
     sentences = list(filter(None, (*sentences, _missing(board))))
     return sentences or ["This table has only reference rows, which have no rank."]
@@ -120,6 +120,17 @@ def _training(board: Leaderboard) -> str:
         f"Training clearly helped in {len(gains)} of {len(trained)} comparisons with the starting "
         f"model{lowered}. {'Largest gain' if gains else 'Best case'}: {change}."
     )
+
+
+def _without_gain(board: Leaderboard) -> str:
+    """Return the environments where training helped no row clearly, if it did elsewhere."""
+    trained = [comparison for comparison in board.comparisons if comparison.kind == "trained"]
+    helped = {c.environment for c in trained if c.stands_out and c.difference > 0}
+    unhelped = {c.environment for c in trained} - helped
+    if not helped or not unhelped:
+        return ""
+    names = [column.short for column in board.environments if column.name in unhelped]
+    return f"Training helped no row clearly on {listed(names, 'environments', 8)}."
 
 
 def unequal_starts(board: Leaderboard) -> list[str]:

@@ -156,6 +156,13 @@ def test_a_learner_below_random_is_said_also_where_another_is_above(cell):
     assert "Below random play: grpo · mini on Countdown (55.0 against 65.0)." in said
 
 
+def test_a_column_in_which_training_did_not_help_is_named(cell):
+    made = [cell("zeroshot", 5), cell("grpo", 30), cell("zeroshot", 5, LINE), cell("grpo", 6, LINE)]
+    said = _sentences.findings(report.build(made, "s"))
+    assert "Training helped no row clearly on NumberLine." in said
+    assert "helped no row" not in " ".join(_sentences.findings(report.build(made[:2], "s")))
+
+
 def test_warnings_stand_once_under_the_table_in_every_form(cell):
     made = [
         cell(name, 20, seed=seed, known={"warnings": (f"{seed + 8} of 12 steps had no group",)})
