@@ -73,12 +73,13 @@ def test_every_row_has_a_rank_whatever_its_environments_and_seeds(ragged):
 
 
 def test_the_findings_say_who_leads_by_how_much_and_how_surely(ragged):
-    search, model, training, floor, *_ = _sentences.findings(ragged)
+    search, model, training, flat, floor, *_ = _sentences.findings(ragged)
     assert search.startswith("priorzero leads with 60.0 % on average over Sokoban and NumberLine")
     assert "2.5 points ahead of unizero. The lead could be chance" in search
     assert "32.5 points ahead of zeroshot · tiny. The lead is clear" in model
     assert "helped in 1 of 2 comparisons" in training
     assert "grpo · tiny on Countdown, +55.0 points" in training
+    assert flat == "Training helped no row clearly on Math."
     assert floor == "No learner is clearly ahead of random play on Zork1."
     page = report.to_markdown(ragged)
     assert page.index(search) < page.index("| priorzero") < page.index("<details>")
