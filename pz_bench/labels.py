@@ -25,16 +25,22 @@ def fill_label(label: str, spec: CellSpec) -> str:
 def settle_labels(cells: Iterable[tuple[CellSpec, Labels]], where: str) -> dict[str, Labels]:
     """Return the labels of each cell, by its JSON text.
 
-    Of a cell that is given twice, the first label counts. A cell without a column's label takes
-    that of the cells with the same tasks.
+    Of a cell that is given twice, the first column's label counts. A cell without one takes that of
+    the cells with the same tasks.
 
     Raises:
-        ConfigError: a label would put two cells in one place of the table.
+        ConfigError: a label would put two cells in one place of the table, or a cell in two rows.
     """
     given: dict[str, tuple[CellSpec, Labels]] = {}
     columns: dict[str, str] = {}
     for spec, labels in cells:
         first = given.get(key := spec.model_dump_json(), (spec, labels))[1]
+        if first.row and labels.row and first.row != labels.row:
+            raise ConfigError(
+                f"{where}: the rows `{first.row}` and `{labels.row}` have the same settings, so "
+                "they would be one row. `adjust` and --set win over a row, and a nested mapping "
+                "such as `train.options` is replaced whole"
+            )
         given[key] = spec, Labels(first.row or labels.row, first.column or labels.column)
         if labels.column and not spec.plays_otherwise:
             columns.setdefault(tasks_of(spec), labels.column)

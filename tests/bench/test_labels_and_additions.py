@@ -56,6 +56,15 @@ def test_a_label_that_would_hide_a_cell_is_refused(row):
         labels_of(row)
 
 
+def test_two_rows_that_an_adjustment_makes_the_same_are_refused():
+    ablation = TRAINED | {"label": "no clip", "train": {"steps": 1, "options": {"clip_low": 1.0}}}
+    rows = [TRAINED | {"label": "plain"}, ablation]
+    assert labels_of(*rows, TRAINED) == [("plain", ""), ("no clip", "")]
+    adjust = {"algorithm": "grpo", "train": {"steps": 1, "options": {"clip_high": 0.3}}}
+    with pytest.raises(ConfigError, match="`plain` and `no clip` have the same settings"):
+        labels_of(*rows, adjust=adjust)
+
+
 def test_a_part_of_a_matrix_gives_all_its_stored_cells_their_new_labels(tmp_path):
     row = RANDOM | {"environments": [LINE, CARDS]}
     matrix = load_matrix({"rows": row | {"label": "Old"}})
