@@ -1,19 +1,21 @@
-# What `make bench` runs: every kind of player on four games of several turns, in minutes on two
-# cores. It needs no data. Zork I joins where its free release can be fetched.
+# What `make bench` runs: every kind of player on three games of several turns, in about two
+# minutes on two cores. It needs no data. Zork I joins where its free release can be fetched.
 name: starter
 title: Starter
 seeds: [0]
 defaults: {episodes: 40}
 rows:
-  - algorithms: [grpo, zeroshot]
+  - &language
+    algorithms: [grpo, zeroshot]
     models: [mini]
-    environments: &games [pz/ALFWorld-v0, pz/WebShop-v0, pz/NumberLine-v0, pz/Sokoban-v0]
-    agent_kwargs: {max_new_tokens: 16, temperature: 0.4, choose: whole}
-    train: {choose: whole, steps: 10, groups_per_step: 6, group_size: 4, learning_rate: 3.0e-4,
-            warmup_updates: 2, save_every: 100}
+    environments: &games [pz/ALFWorld-v0, pz/WebShop-v0, pz/NumberLine-v0]
+    agent_kwargs: {max_new_tokens: 16, temperature: 0.0, choose: whole}
+    train: {choose: whole, steps: 8, groups_per_step: 6, group_size: 4, learning_rate: 3.0e-4,
+            schedule: linear, warmup_updates: 2, save_every: 100}
+  - {<<: *language, algorithms: [grpo-shuffled], environments: [pz/ALFWorld-v0]}
   - algorithms: [unizero, priorzero]
     environments: *games
-    train: {preset: tasks, steps: 6, episodes_per_step: 16, learner: {target_rate: 0.1},
+    train: {preset: tasks, steps: 4, episodes_per_step: 16, learner: {target_rate: 0.1},
             eval_episodes: 0, save_every: 100}
   - {algorithms: [random, expert], environments: *games}
   - algorithms: [random, expert, unizero]
@@ -22,7 +24,7 @@ rows:
     env_kwargs: {admissible_mode: fast}
     episodes: 3
     max_turns: 60
-    train: {preset: frontier, steps: 4, max_turns: 60, eval_episodes: 0}
+    train: {preset: frontier, steps: 3, max_turns: 60, eval_episodes: 0}
 adjust:
   - env: pz/ALFWorld-v0
     env_kwargs: {source: generated, task_types: pick_and_place_simple}
@@ -31,14 +33,8 @@ adjust:
     train: {max_turns: 12}
   - {env: pz/WebShop-v0, max_turns: 6, train: {max_turns: 6}}
   - {env: pz/NumberLine-v0, max_turns: 6, train: {max_turns: 6}}
-  - env: pz/Sokoban-v0
-    env_kwargs: {size: 5, boxes: 1, min_pushes: 1}
-    max_turns: 8
-    train: {max_turns: 8}
-  # A household has many commands; learning token by token reads only the chosen one.
-  - {algorithm: grpo, env: pz/ALFWorld-v0, train: {steps: 24, groups_per_step: 8, choose: true}}
-  - {algorithm: grpo, env: pz/NumberLine-v0, train: {steps: 30, groups_per_step: 12}}
-  - {algorithm: grpo, env: pz/Sokoban-v0, train: {steps: 40, groups_per_step: 10}}
+  - {model: mini, env: pz/ALFWorld-v0, train: {steps: 16}}
+  - {model: mini, env: pz/NumberLine-v0, train: {steps: 30, groups_per_step: 12}}
   # By their summed log-probabilities, the products' long ids would never be clicked.
   - {model: mini, env: pz/WebShop-v0, agent_kwargs: {choose: true}, train: {choose: true}}
-  - {algorithm: priorzero, train: {steps: 4, replay_ratio: 0.2, language_learner: null}}
+  - {algorithm: priorzero, train: {replay_ratio: 0.2, language_learner: null}}

@@ -1,28 +1,40 @@
-# The search for the learning rates of the matrix `study`. Every algorithm tries the same two rates,
-# on half of the study's budget, and is scored on training tasks, which the study never scores.
-# ALFWorld decides the rate for games of several turns, Countdown for tasks of one turn.
+# Chooses the settings of the matrix `study`, on ALFWorld's training games, which it never scores.
+# Every algorithm tries the same two learning rates on the study's budget. GRPO also trains with
+# `choose: true`, on as many episodes and on three times as many.
 name: study-rates
 title: Learning rates for the study
 seeds: [99]
 defaults:
-  agent_kwargs: {max_new_tokens: 16, temperature: 0.4}
-  train: {schedule: linear, warmup_updates: 2, save_every: 100}
+  episodes: 140
+  max_turns: 30
+  max_repeats: 30
+  env_kwargs: {split: train}
+  agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 16}
+  train: {choose: whole, steps: 16, groups_per_step: 5, group_size: 4, max_turns: 20,
+          schedule: linear, warmup_updates: 2, save_every: 100}
 rows:
-  - &alfworld
-    algorithms: &five [grpo, opmd, raft, opmd-reweight, r3l]
+  - &slow
+    label: "{algorithm}, 2.5e-4"
+    algorithms: [grpo, gigpo, graphgpo, dapo, rloo, ppo, opmd, opmd-reweight, raft, r3l, dagger,
+                 more-sft]
     models: [mini]
     environments: [pz/ALFWorld-v0]
-    env_kwargs: {split: train}
-    episodes: 100
-    max_turns: 30
-    train: &games {steps: 12, groups_per_step: 10, group_size: 4, max_turns: 20, learning_rate: 1.5e-4}
-  - {<<: *alfworld, train: {<<: *games, learning_rate: 5.0e-4}}
-  - &countdown
-    algorithms: *five
-    models: [mini]
-    environments: [pz/Countdown-v0]
-    env_kwargs: {split: train, numbers: 3, max_number: 20, operators: "+-*"}
-    episodes: 500
-    max_turns: 1
-    train: &puzzles {steps: 8, groups_per_step: 32, group_size: 4, max_turns: 1, learning_rate: 5.0e-5}
-  - {<<: *countdown, train: {<<: *puzzles, learning_rate: 1.5e-4}}
+    train: {learning_rate: 2.5e-4}
+  - {<<: *slow, label: "{algorithm}, 7e-4", train: {learning_rate: 7.0e-4}}
+  - {<<: *slow, label: mini, algorithms: [zeroshot]}
+  - <<: *slow
+    label: grpo by token, 2.5e-4
+    algorithms: [grpo]
+    train: {choose: true, learning_rate: 2.5e-4}
+  - <<: *slow
+    label: grpo by token, 2.5e-4, 960 episodes
+    algorithms: [grpo]
+    train: {choose: true, learning_rate: 2.5e-4, groups_per_step: 15}
+adjust:
+  - {algorithm: dapo, train: {groups_per_step: 3, options: {max_rounds: 2}}}
+  - algorithm: ppo
+    train:
+      options: {lam: 1.0, bootstrap: false, critic_learning_rate: 1.0e-3, critic_update_steps: 2}
+  - {algorithm: r3l, train: {options: {fill_groups: true}}}
+  - {algorithm: dagger, train: &alone {group_size: 1, groups_per_step: 20}}
+  - {algorithm: more-sft, train: *alone}

@@ -1,57 +1,127 @@
-# Five RL algorithms and two controls on five families, all starting from the model `mini`.
-# In a family every algorithm plays the same number of episodes. The learning rates come from the
-# matrix `study-rates`; both controls take GRPO's. In the shop all take the search's highest rate.
-# It needs ALFWorld's games (pz-envs data get alfworld) and ScienceWorld.
+# Eleven algorithms and their controls, from a model that first imitated an expert. In a column,
+# every row trains on as many episodes. The matrix `study-rates` chose the learning rates.
+# It needs ALFWorld's games, WebShop's 1,000 products (pz-envs data get), and ScienceWorld.
 name: study
-title: RL algorithms on a model of one million weights
-seeds: [0, 1, 2]
+title: RL algorithms on models of one million weights
+seeds: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]
 defaults:
-  agent_kwargs: {max_new_tokens: 16, temperature: 0.4}
-  train: {schedule: linear, warmup_updates: 2, save_every: 100, group_size: 4}
+  episodes: all
+  max_turns: 30
+  max_repeats: 30
+  train: {choose: whole, steps: 16, groups_per_step: 5, group_size: 4, max_turns: 20,
+          learning_rate: 2.5e-4, schedule: linear, warmup_updates: 2, save_every: 100}
+controls: [r3l without advice]
 rows:
-  - algorithms: [zeroshot, grpo, opmd, raft, opmd-reweight, r3l, grpo-shuffled, more-sft]
+  # The starting model plays greedily, so one seed says all.
+  - &start
+    label: "{algorithm}"
+    column_label: ALFWorld seen
+    algorithms: [zeroshot]
     models: [mini]
-    environments:
-      - pz/ALFWorld-v0
-      - pz/WebShop-v0
-      - pz/ScienceWorld-FindNonLivingThing-v0
-      - pz/Math-v0
-      - pz/Countdown-v0
-adjust:
-  - train: {learning_rate: 1.5e-4}
-  - {algorithm: raft, train: {learning_rate: 5.0e-4}}
-  - {algorithm: opmd-reweight, train: {learning_rate: 5.0e-4}}
+    environments: [pz/ALFWorld-v0]
+    agent_kwargs: &whole {choose: whole, temperature: 0.0, max_new_tokens: 16}
+    seeds: [0]
+  - {<<: *start, column_label: ALFWorld unseen, env_kwargs: &unseen {split: valid_unseen}}
+  - <<: *start
+    column_label: &writing Seen, free replies
+    agent_kwargs: &free {choose: false, temperature: 0.4, max_new_tokens: 16}
+    seeds: [0, 1, 2]
+  - &alfworld
+    label: "{algorithm}"
+    column_label: ALFWorld seen
+    algorithms: [grpo, gigpo, graphgpo, dapo, rloo, ppo, opmd, opmd-reweight, raft, dagger, more-sft,
+                 grpo-shuffled]
+    models: [mini]
+    environments: [pz/ALFWorld-v0]
+    agent_kwargs: *whole
+    tests: [{environments: [pz/ALFWorld-v0], env_kwargs: *unseen}]
   # A plain attempt takes the place of a retry that no report asks for.
-  - {algorithm: r3l, train: {options: {fill_groups: true}}}
-
-  - env: pz/ALFWorld-v0
-    episodes: 140
-    max_turns: 30
-    train: {steps: 24, groups_per_step: 10, max_turns: 20, eval_every: 8, eval_episodes: 30}
-  # `mini` cannot copy a product's id, so it chooses among the page's commands.
-  - env: pz/WebShop-v0
-    episodes: 200
-    max_turns: 6
-    agent_kwargs: {choose: true}
-    train: {steps: 24, groups_per_step: 8, max_turns: 6, choose: true, learning_rate: 5.0e-4,
-            eval_every: 8, eval_episodes: 20}
-  - env: pz/ScienceWorld-FindNonLivingThing-v0
-    episodes: 50
-    max_turns: 10
-    train: {steps: 10, groups_per_step: 4, max_turns: 10, eval_every: 5, eval_episodes: 10}
-  - env: pz/Math-v0
+  - &advised {<<: *alfworld, algorithms: [r3l], train: {options: {fill_groups: true}}}
+  - &unadvised
+    <<: *advised
+    label: r3l without advice
+    train: {options: {fill_groups: true, guidance: none}}
+  # With one update a step the importance ratio is 1, so clipping is tested with four.
+  - &updates
+    <<: *alfworld
+    label: grpo, 4 updates
+    algorithms: [grpo]
+    seeds: &five [0, 1, 2, 3, 4]
+    train: {policy_update_steps: 4}
+  - <<: *updates
+    label: grpo, 4 updates, no clip
+    train: {policy_update_steps: 4, options: {clip_low: 1.0, clip_high: 1000.0}}
+  # The runs of three seeds also write their replies freely.
+  - <<:
+      - &written
+        seeds: [0, 1, 2]
+        tests: [{environments: [pz/ALFWorld-v0], agent_kwargs: *free, label: *writing}]
+      - *alfworld
+  - <<: [*written, *advised]
+  - <<: [*written, *unadvised]
+  # The other columns start from `mini-shop`, with fewer rows and seeds.
+  - &shop
+    label: "{algorithm}"
+    column_label: WebShop-1000
+    algorithms: [zeroshot, grpo, gigpo, raft, grpo-shuffled]
+    models: [mini-shop]
+    environments: [pz/WebShop-v0]
+    env_kwargs: {source: products_1000, goals: synthetic}
+    seeds: *five
+    episodes: 500
+    max_turns: 15
+    agent_kwargs: {choose: true, temperature: 0.4, max_new_tokens: 32}
+    train: {choose: true, steps: 30, groups_per_step: 8, group_size: 8, max_turns: 8,
+            max_new_tokens: 32, learning_rate: 3.0e-4}
+  - {<<: *shop, algorithms: [webshop-rule], models: [], agent_kwargs: {}, train: {}, seeds: [0]}
+  - &free_replies
+    label: "{algorithm}"
+    column_label: Math, level 1
+    algorithms: [zeroshot, grpo, grpo-shuffled]
+    models: [mini-shop]
+    environments: [pz/Math-v0]
     env_kwargs: {level: 1}
-    <<: &one_turn
-      episodes: 600
-      max_turns: 1
-      train: {steps: 16, groups_per_step: 32, max_turns: 1, learning_rate: 5.0e-5,
-              eval_every: 4, eval_episodes: 100}
-  - env: pz/Countdown-v0
-    env_kwargs: {numbers: 3, max_number: 20, operators: "+-*"}
-    <<: *one_turn
-
+    seeds: *five
+    episodes: 600
+    max_turns: 1
+    agent_kwargs: *free
+    train: {choose: false, steps: 120, groups_per_step: 32, group_size: 8, max_turns: 1,
+            max_new_tokens: 16, learning_rate: 1.0e-4, save_every: 200}
+  - <<: *free_replies
+    column_label: ScienceWorld, one task
+    environments: [pz/ScienceWorld-FindNonLivingThing-v0]
+    env_kwargs: {}
+    seeds: [0, 1, 2]
+    episodes: 75
+    max_turns: 12
+    train: {choose: false, steps: 30, groups_per_step: 4, group_size: 4, max_turns: 12,
+            max_new_tokens: 16, learning_rate: 2.0e-4}
+# The published gaps are ALFWorld's success rates at 1.5B weights.
+claims:
+  - &gigpo
+    row: gigpo
+    against: grpo
+    columns: [ALFWorld seen, ALFWorld unseen]
+    published: 13.9
+    source: arXiv 2505.10978, second-hand
+  - {<<: *gigpo, against: rloo, published: 17.0}
+  - {<<: *gigpo, against: ppo, published: 32.3}
+  - {<<: *gigpo, row: rloo, relation: near, published: -3.1}
+  - {<<: *gigpo, row: graphgpo, relation: at least, against: gigpo, published: 6.0,
+     source: "arXiv 2605.26684, second-hand"}
+  - {<<: *gigpo, row: dapo, published: 15.2, source: "arXiv 2509.09265, second-hand"}
+  - &r3l {<<: *gigpo, row: r3l, against: opmd, published: 9.3, source: arXiv 2601.03715}
+  - {<<: *r3l, against: raft, published: 10.2}
+  - {<<: *r3l, against: r3l without advice, published: null, source: ""}
+  - {<<: *r3l, row: opmd-reweight, published: 5.9}
+  - {<<: *gigpo, row: "grpo, 4 updates", relation: differs from,
+     against: "grpo, 4 updates, no clip", published: null, source: ""}
+adjust:
+  # DAPO replaces tasks whose rollouts all earn the same; two rounds of 3 come to about 5 tasks.
+  - {algorithm: dapo, train: {groups_per_step: 3, options: {max_rounds: 2}}}
+  - algorithm: ppo
+    train:
+      options: {lam: 1.0, bootstrap: false, critic_learning_rate: 1.0e-3, critic_update_steps: 2}
   # The expert plays each task once, so imitation gets four times as many tasks.
-  - {algorithm: more-sft, train: {group_size: 1, groups_per_step: 128}}
-  - {algorithm: more-sft, env: pz/ALFWorld-v0, train: {groups_per_step: 40}}
-  - {algorithm: more-sft, env: pz/WebShop-v0, train: {groups_per_step: 32}}
-  - {algorithm: more-sft, env: "pz/ScienceWorld*", train: {groups_per_step: 16}}
+  - {algorithm: dagger, train: &alone {group_size: 1, groups_per_step: 20}}
+  - {algorithm: more-sft, train: {<<: *alone, learning_rate: 7.0e-4}}

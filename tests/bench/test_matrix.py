@@ -196,13 +196,14 @@ def test_every_built_in_matrix_is_named_like_its_file_and_expands(name):
     assert expand(loaded)
 
 
-def test_in_the_starter_every_row_plays_four_games_that_need_no_data():
+def test_in_the_starter_every_row_plays_three_games_that_need_no_data():
     found = expand(load_matrix("starter"))
-    games = ("pz/ALFWorld-v0", "pz/WebShop-v0", "pz/NumberLine-v0", "pz/Sokoban-v0")
+    games = ("pz/ALFWorld-v0", "pz/WebShop-v0", "pz/NumberLine-v0")
     rows = ("grpo", "zeroshot", "unizero", "priorzero", "random", "expert")
     required = [cell for cell in found if cell.env != "pz/Zork1-v0"]
     assert {(cell.algorithm, cell.env) for cell in required} == {
-        (row, game) for row in rows for game in games
+        ("grpo-shuffled", "pz/ALFWorld-v0"),
+        *((row, game) for row in rows for game in games),
     }
     assert all(cell.max_turns > 1 for cell in required)
     assert [row.environments for row in load_matrix("starter").rows if row.optional] == [
@@ -213,12 +214,14 @@ def test_in_the_starter_every_row_plays_four_games_that_need_no_data():
 def test_the_study_gives_every_algorithm_of_a_family_the_same_number_of_episodes():
     budgets = {}
     for cell in expand(load_matrix("study")):
-        if cell.algorithm != "zeroshot":
+        # DAPO plays more tasks than `groups_per_step`, as many as its filter asks for.
+        if cell.algorithm not in ("zeroshot", "webshop-rule", "dapo"):
             episodes = (
                 cell.train["steps"] * cell.train["groups_per_step"] * cell.train["group_size"]
             )
-            budgets.setdefault(cell.env, []).append(episodes)
-    assert [(len(each), len(set(each))) for each in budgets.values()] == [(7 * 3, 1)] * 5
+            budgets.setdefault(cell.env, set()).add(episodes)
+    assert [len(each) for each in budgets.values()] == [1] * 4
+    assert max(budgets["pz/ALFWorld-v0"]) <= 960
 
 
 def test_all_episodes_are_one_for_each_task_of_a_finite_set(tmp_path):

@@ -156,7 +156,7 @@ def test_the_time_of_players_without_a_model_follows_from_what_they_do():
     assert hours("somebody:Agent") is None
 
 
-@pytest.mark.parametrize(("env", "seconds"), [("pz/ALFWorld-v0", 75), ("pz/Countdown-v0", 10)])
+@pytest.mark.parametrize(("env", "seconds"), [("pz/ALFWorld-v0", 60), ("pz/WebShop-v0", 110)])
 def test_a_cell_of_mini_is_estimated_near_what_the_study_took(env, seconds):
     cells = expand(load_matrix("study"))
     spec = next(cell for cell in cells if (cell.algorithm, cell.env) == ("grpo", env))
