@@ -1,4 +1,4 @@
-"""Writes the leaderboards of the repository from their stores, leaderboards/SUITE.tar.gz.
+"""Writes the leaderboards of the repository from their stores, leaderboards/SUITE.tar.xz.
 
     python tools/leaderboards.py [SUITE...]             what is committed, into leaderboards/
     python tools/leaderboards.py --all DIR [SUITE...]   also HTML, LaTeX and every plot
@@ -24,12 +24,12 @@ LEADERBOARDS = Path(__file__).resolve().parents[1] / "leaderboards"
 
 def suites() -> list[str]:
     """Return the names of the suites whose stores are committed."""
-    return sorted(path.name.removesuffix(".tar.gz") for path in LEADERBOARDS.glob("*.tar.gz"))
+    return sorted(path.name.removesuffix(".tar.xz") for path in LEADERBOARDS.glob("*.tar.xz"))
 
 
 def unpack(suite: str, runs: Path) -> None:
     """Write a committed store's files into ``runs``."""
-    with tarfile.open(LEADERBOARDS / f"{suite}.tar.gz") as archive:
+    with tarfile.open(LEADERBOARDS / f"{suite}.tar.xz") as archive:
         for member in archive:
             content, target = archive.extractfile(member), (runs / member.name).resolve()
             if content is not None and target.is_relative_to(runs.resolve()):

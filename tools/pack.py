@@ -1,8 +1,8 @@
-"""Packs what a suite's table is made of into leaderboards/SUITE.tar.gz, for those who rebuild it.
+"""Packs what a suite's table is made of into leaderboards/SUITE.tar.xz, for those who rebuild it.
 
     python tools/pack.py SUITE [RUNS] [OUT]
     python tools/leaderboards.py SUITE      (writes the table's committed files from it)
-    tar xzf leaderboards/SUITE.tar.gz -C FOLDER
+    tar xf leaderboards/SUITE.tar.xz -C FOLDER
     pz-bench report --suite SUITE --runs FOLDER --check
 
 The same store gives the same bytes. Logs and checkpoints stay behind, and paths beside the store
@@ -12,8 +12,8 @@ become relative.
 from __future__ import annotations
 
 import argparse
-import gzip
 import io
+import lzma
 import tarfile
 from pathlib import Path
 
@@ -21,6 +21,8 @@ from pz_bench import store
 from pz_envs.files import write_atomic
 
 KEPT = ("cell.json", "episodes.jsonl", "train/metrics.jsonl", "train/timings.jsonl")
+# Cells play the same tasks, so a dictionary that spans several cells packs three times as tight.
+FILTERS = [{"id": lzma.FILTER_LZMA2, "preset": 3, "dict_size": 64 << 20, "nice_len": 273}]
 
 
 def pack(suite: str, runs: Path) -> bytes:
@@ -33,7 +35,7 @@ def pack(suite: str, runs: Path) -> bytes:
     beside = f'"{runs.resolve().parent}/'.encode()
     packed = io.BytesIO()
     with (
-        gzip.GzipFile(fileobj=packed, mode="wb", filename="", mtime=0) as stream,
+        lzma.LZMAFile(packed, "wb", filters=FILTERS) as stream,
         tarfile.open(fileobj=stream, mode="w", format=tarfile.PAX_FORMAT) as archive,
     ):
         for path in paths:
@@ -50,6 +52,6 @@ if __name__ == "__main__":
     parser.add_argument("runs", type=Path, nargs="?", default=Path("runs"))
     parser.add_argument("out", type=Path, nargs="?", default=Path("leaderboards"))
     given = parser.parse_args()
-    target = given.out / f"{given.suite}.tar.gz"
+    target = given.out / f"{given.suite}.tar.xz"
     write_atomic(target, pack(given.suite, given.runs))
     print(f"{target}: {target.stat().st_size / 1024:.0f} KiB")

@@ -82,7 +82,8 @@ def _describe_done(cells: Sequence[Job]) -> str:
 
 def default_out(runs: Path, suite: str) -> Path:
     """Return the folder of a suite's tables; a published table is not overwritten."""
-    return runs / OUT if (OUT / f"{suite}.tar.gz").exists() else OUT
+    published = any((OUT / f"{suite}.tar.{kind}").exists() for kind in ("xz", "gz"))
+    return runs / OUT if published else OUT
 
 
 @contextlib.contextmanager

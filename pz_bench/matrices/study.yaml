@@ -23,7 +23,7 @@ rows:
     seeds: [0]
   - {<<: *start, column_label: ALFWorld unseen, env_kwargs: &unseen {split: valid_unseen}}
   - <<: *start
-    column_label: &writing Seen, free replies
+    column_label: &writing Seen (free replies)
     agent_kwargs: &free {choose: false, temperature: 0.4, max_new_tokens: 16}
     seeds: [0, 1, 2]
   - &alfworld
@@ -76,7 +76,7 @@ rows:
   - {<<: *shop, algorithms: [webshop-rule], models: [], agent_kwargs: {}, train: {}, seeds: [0]}
   - &free_replies
     label: "{algorithm}"
-    column_label: Math, level 1
+    column_label: Math (level 1)
     algorithms: [zeroshot, grpo, grpo-shuffled]
     models: [mini-shop]
     environments: [pz/Math-v0]
@@ -88,7 +88,7 @@ rows:
     train: {choose: false, steps: 120, groups_per_step: 32, group_size: 8, max_turns: 1,
             max_new_tokens: 16, learning_rate: 1.0e-4, save_every: 200}
   - <<: *free_replies
-    column_label: ScienceWorld, one task
+    column_label: ScienceWorld (one task)
     environments: [pz/ScienceWorld-FindNonLivingThing-v0]
     env_kwargs: {}
     seeds: [0, 1, 2]

@@ -51,9 +51,10 @@ def no_pages(monkeypatch):
     monkeypatch.setattr(report, "write", lambda board, out: [])  # plots take seconds
 
 
-def test_a_first_run_in_a_checkout_keeps_the_published_table_and_says_what_is_next(capsys):
+@pytest.mark.parametrize("packed", ["first.tar.xz", "first.tar.gz"])
+def test_a_first_run_in_a_checkout_keeps_the_published_table_and_says_what_is_next(packed, capsys):
     Path("leaderboards").mkdir()
-    for name in ("first.tar.gz", "first.md"):
+    for name in (packed, "first.md"):
         Path("leaderboards", name).write_text("published")
     assert main(["run", "--matrix", "first.yaml"]) == 0
     out, err = capsys.readouterr()

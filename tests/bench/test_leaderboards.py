@@ -26,7 +26,7 @@ SUITES = TOOL["suites"]()
 
 
 def test_the_repository_keeps_stores_tables_and_the_pictures_they_show():
-    kept = {f"{suite}.{kind}" for suite in SUITES for kind in ("tar.gz", "md", "csv", "json")}
+    kept = {f"{suite}.{kind}" for suite in SUITES for kind in ("tar.xz", "md", "csv", "json")}
     for suite in SUITES:
         kept.update(
             re.findall(r"!\[.*?\]\((.*?)\)", (LEADERBOARDS / f"{suite}.md").read_text("utf-8"))

@@ -66,7 +66,7 @@ def test_too_many_episodes_are_refused():
 
 
 def test_the_laptop_matrix_is_the_cells_of_its_published_table():
-    with tarfile.open(Path(__file__).parents[2] / "leaderboards" / "laptop.tar.gz") as archive:
+    with tarfile.open(Path(__file__).parents[2] / "leaderboards" / "laptop.tar.xz") as archive:
         (member,) = (item for item in archive if item.name.endswith("suites/laptop.json"))
         published = [
             CellSpec(**cell["spec"]) for cell in json.load(archive.extractfile(member))["cells"]
