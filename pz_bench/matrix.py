@@ -164,8 +164,8 @@ class Matrix(Settings):
     """Products of algorithms, environments and models; each combination is a cell."""
 
     adjust: tuple[Adjust, ...] = ()
-    """Overrides for matching models, algorithms or environments; later ones win. A mapping inside
-    `train`, such as `options`, is replaced whole."""
+    """Overrides for matching models, algorithms or environments; later ones win, and replace
+    `train.options` whole."""
 
     exclude: tuple[Exclude, ...] = ()
     """Cells to leave out."""
