@@ -364,9 +364,14 @@ def _absent_environments(matrix: Matrix) -> dict[str, str]:
     return {env: lack for env, lack in lacks.items() if lack is not None}
 
 
-def has_models(matrix: Matrix, patterns: Sequence[str]) -> bool:
-    """Return whether each of ``patterns`` names a model of the matrix, or is a glob."""
-    models = {model for row in matrix.rows for model in row.models}
+def has_models(matrix: Matrix, patterns: Sequence[str], environments: Sequence[str] = ()) -> bool:
+    """Return whether each of ``patterns`` is a glob, or a model of the rows on ``environments``.
+
+    Where no row is on them, the models of all rows count.
+    """
+    chosen = _environments(environments, "--environments").keys()
+    rows = [row for row in matrix.rows if chosen & _environments(row.environments, matrix.name)]
+    models = {model for row in rows or matrix.rows for model in row.models}
     return all(pattern in models or "*" in pattern for pattern in patterns)
 
 

@@ -101,7 +101,13 @@ def _make_row(matrix: Matrix, algorithm: str, env: str) -> dict[str, Any]:
     if all(catalog.find(name).family != family for name in played):
         values.pop("env_kwargs", None)
     parts: list[tuple[Row, Sequence[str]]] = [(player, _PLAYER_KEYS)]
-    parts += [(max(on_env, key=likeness), _TASK_KEYS)] if on_env else []
+    if on_env:
+        peer = max(on_env, key=likeness)
+        parts.append((peer, _TASK_KEYS))
+        if peer is not player and uses_model(algorithm) and likeness(peer)[1]:
+            # The column decides the model, the replies and the budget; options are an algorithm's.
+            budget = {key: value for key, value in peer.train.items() if key != "options"}
+            parts.append((peer.model_copy(update={"train": budget}), _PLAYER_KEYS))
     for row, keys in parts:
         for key, value in row.model_dump(exclude_unset=True, include=set(keys)).items():
             values[key] = {**values.get(key, {}), **value} if isinstance(value, dict) else value

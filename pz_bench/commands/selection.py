@@ -121,7 +121,7 @@ def read_options(
         )
     if matrix is not None:
         loaded = load_matrix(matrix, changes)
-        if not has_models(loaded, models):
+        if models and not has_models(loaded, models, envs):
             changes, models = [*changes, f"models=[{','.join(models)}]"], []
             loaded = load_matrix(matrix, changes)
         loaded = loaded.model_copy(update={"name": suite or loaded.name})

@@ -8,7 +8,7 @@ from rich.console import Console
 
 from pz_bench import runner, store
 from pz_bench.commands import status
-from pz_bench.commands.selection import Selection
+from pz_bench.commands.selection import Selection, read_options
 from pz_bench.commands.suites import update_suite
 from pz_bench.matrix import expand, label_cells, load_matrix
 from pz_envs.errors import ConfigError
@@ -101,6 +101,22 @@ def test_a_new_environment_is_played_by_the_algorithms_that_can():
     assert [(spec.algorithm, spec.env) for spec in select(["grpo"], [CARDS])] == [("grpo", CARDS)]
     with pytest.raises(ConfigError, match="Did you mean `grpo`"):
         select(["grop"])
+
+
+def test_an_algorithm_in_another_column_takes_its_model_and_budget_and_keeps_its_options():
+    raft = TRAINED | {"algorithms": "raft", "train": {"steps": 7, "options": {"top_frac": 0.5}}}
+    grpo = TRAINED | {"environments": SUMS, "models": "mini"}
+    grpo["train"] = {"steps": 3, "options": {"beta": 0.1}}
+    (added,) = Selection(load_matrix({"rows": [raft, grpo]}), ["raft"], [SUMS]).added
+    assert (added.model, added.train) == ("mini", {"steps": 3, "options": {"top_frac": 0.5}})
+
+
+@pytest.mark.parametrize("env", [LINE, SUMS])
+def test_a_model_of_the_matrix_plays_any_of_its_columns(env):
+    rows = [TRAINED, TRAINED | {"environments": SUMS, "models": "mini"}]
+    unset = dict.fromkeys(("agents", "data", "episodes", "seeds", "overrides", "suite", "prices"))
+    selection = read_options(matrix={"rows": rows}, envs=[env], models=["tiny"], **unset)
+    assert [(spec.env, spec.model) for spec in selection.split_cells()[0]] == [(env, "tiny")]
 
 
 def test_a_pipe_gets_progress_at_growing_intervals(tmp_path):
