@@ -1,4 +1,4 @@
-# What `make bench` runs: every kind of player on three games of several turns, in about two
+# What `make bench` runs: every kind of player on four games of several turns, in about three
 # minutes on two cores. It needs no data. Zork I joins where its free release can be fetched.
 name: starter
 title: Starter
@@ -8,7 +8,7 @@ rows:
   - &language
     algorithms: [grpo, zeroshot]
     models: [mini]
-    environments: &games [pz/ALFWorld-v0, pz/WebShop-v0, pz/NumberLine-v0]
+    environments: &games [pz/ALFWorld-v0, pz/WebShop-v0, pz/NumberLine-v0, pz/Sokoban-v0]
     agent_kwargs: {max_new_tokens: 16, temperature: 0.0, choose: whole}
     train: {choose: whole, steps: 8, groups_per_step: 6, group_size: 4, learning_rate: 3.0e-4,
             schedule: linear, warmup_updates: 2, save_every: 100}
@@ -33,8 +33,13 @@ adjust:
     train: {max_turns: 12}
   - {env: pz/WebShop-v0, max_turns: 6, train: {max_turns: 6}}
   - {env: pz/NumberLine-v0, max_turns: 6, train: {max_turns: 6}}
+  - env: pz/Sokoban-v0
+    env_kwargs: {size: 5, boxes: 1, min_pushes: 1}
+    max_turns: 8
+    train: {max_turns: 8}
   - {model: mini, env: pz/ALFWorld-v0, train: {steps: 16}}
   - {model: mini, env: pz/NumberLine-v0, train: {steps: 30, groups_per_step: 12}}
+  - {model: mini, env: pz/Sokoban-v0, train: {steps: 30, groups_per_step: 8}}
   # By their summed log-probabilities, the products' long ids would never be clicked.
   - {model: mini, env: pz/WebShop-v0, agent_kwargs: {choose: true}, train: {choose: true}}
   - {algorithm: priorzero, train: {replay_ratio: 0.2, language_learner: null}}

@@ -1,6 +1,6 @@
-# Chooses the settings of the matrix `study`, on ALFWorld's training games, which it never scores.
-# Every algorithm tries the same two learning rates on the study's budget. GRPO also trains with
-# `choose: true`, on as many episodes and on three times as many.
+# Chooses the settings of the matrix `study`, on training tasks, which it never scores.
+# Every algorithm tries the same two learning rates on the study's budget. In ALFWorld, GRPO also
+# trains with `choose: true`, on as many episodes and on three times as many.
 name: study-rates
 title: Learning rates for the study
 seeds: [99]
@@ -30,6 +30,19 @@ rows:
     label: grpo by token, 2.5e-4, 960 episodes
     algorithms: [grpo]
     train: {choose: true, learning_rate: 2.5e-4, groups_per_step: 15}
+  - &countdown
+    label: "{algorithm}, 5e-5"
+    algorithms: [grpo, opmd, opmd-reweight, raft, r3l]
+    models: [mini]
+    environments: [pz/Countdown-v0]
+    env_kwargs: {split: train, numbers: 3, max_number: 20, operators: "+-*"}
+    episodes: 500
+    max_turns: 1
+    agent_kwargs: {choose: false, temperature: 0.4}
+    train: &puzzles {choose: false, steps: 40, groups_per_step: 32, group_size: 8, max_turns: 1,
+                     max_new_tokens: 16, learning_rate: 5.0e-5}
+  - {<<: *countdown, label: "{algorithm}, 1.5e-4", train: {<<: *puzzles, learning_rate: 1.5e-4}}
+  - {<<: *countdown, label: mini, algorithms: [zeroshot]}
 adjust:
   - {algorithm: dapo, train: {groups_per_step: 3, options: {max_rounds: 2}}}
   - algorithm: ppo

@@ -59,11 +59,12 @@ rows:
       - *alfworld
   - <<: [*written, *advised]
   - <<: [*written, *unadvised]
-  # The other columns start from `mini-shop`, with fewer rows and seeds.
+  # The next three columns start from `mini-shop`, with fewer rows and seeds. In each, all
+  # rows take the rate that was tuned for GRPO.
   - &shop
     label: "{algorithm}"
     column_label: WebShop-1000
-    algorithms: [zeroshot, grpo, gigpo, raft, grpo-shuffled]
+    algorithms: [zeroshot, grpo, gigpo, opmd, opmd-reweight, raft, r3l, more-sft, grpo-shuffled]
     models: [mini-shop]
     environments: [pz/WebShop-v0]
     env_kwargs: {source: products_1000, goals: synthetic}
@@ -77,7 +78,7 @@ rows:
   - &free_replies
     label: "{algorithm}"
     column_label: Math (level 1)
-    algorithms: [zeroshot, grpo, grpo-shuffled]
+    algorithms: [zeroshot, grpo, opmd, opmd-reweight, raft, r3l, more-sft, grpo-shuffled]
     models: [mini-shop]
     environments: [pz/Math-v0]
     env_kwargs: {level: 1}
@@ -96,6 +97,13 @@ rows:
     max_turns: 12
     train: {choose: false, steps: 30, groups_per_step: 4, group_size: 4, max_turns: 12,
             max_new_tokens: 16, learning_rate: 2.0e-4}
+  - <<: *free_replies
+    column_label: Countdown (3 numbers)
+    models: [mini]
+    environments: [pz/Countdown-v0]
+    env_kwargs: {numbers: 3, max_number: 20, operators: "+-*"}
+    train: {choose: false, steps: 40, groups_per_step: 32, group_size: 8, max_turns: 1,
+            max_new_tokens: 16, learning_rate: 5.0e-5}
 # The published gaps are ALFWorld's success rates at 1.5B weights.
 claims:
   - &gigpo
@@ -118,10 +126,16 @@ claims:
      against: "grpo, 4 updates, no clip", published: null, source: ""}
 adjust:
   # DAPO replaces tasks whose rollouts all earn the same; two rounds of 3 come to about 5 tasks.
-  - {algorithm: dapo, train: {groups_per_step: 3, options: {max_rounds: 2}}}
+  - {algorithm: dapo, env: pz/ALFWorld-v0, train: {groups_per_step: 3, options: {max_rounds: 2}}}
   - algorithm: ppo
     train:
       options: {lam: 1.0, bootstrap: false, critic_learning_rate: 1.0e-3, critic_update_steps: 2}
-  # The expert plays each task once, so imitation gets four times as many tasks.
-  - {algorithm: dagger, train: &alone {group_size: 1, groups_per_step: 20}}
-  - {algorithm: more-sft, train: {<<: *alone, learning_rate: 7.0e-4}}
+  - {algorithm: r3l, model: mini-shop, train: &filled {options: {fill_groups: true}}}
+  - {algorithm: r3l, env: pz/Countdown-v0, train: *filled}
+  # The expert plays each task once, so imitation gets a task for each episode.
+  - {algorithm: dagger, env: pz/ALFWorld-v0, train: &alone {group_size: 1, groups_per_step: 20}}
+  - {algorithm: more-sft, env: pz/ALFWorld-v0, train: {<<: *alone, learning_rate: 7.0e-4}}
+  - {algorithm: more-sft, env: pz/WebShop-v0, train: {group_size: 1, groups_per_step: 64}}
+  - {algorithm: more-sft, env: "pz/ScienceWorld*", train: {group_size: 1, groups_per_step: 16}}
+  - {algorithm: more-sft, env: pz/Math-v0, train: &singly {group_size: 1, groups_per_step: 256}}
+  - {algorithm: more-sft, env: pz/Countdown-v0, train: *singly}

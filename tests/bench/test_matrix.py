@@ -196,9 +196,9 @@ def test_every_built_in_matrix_is_named_like_its_file_and_expands(name):
     assert expand(loaded)
 
 
-def test_in_the_starter_every_row_plays_three_games_that_need_no_data():
+def test_in_the_starter_every_row_plays_four_games_that_need_no_data():
     found = expand(load_matrix("starter"))
-    games = ("pz/ALFWorld-v0", "pz/WebShop-v0", "pz/NumberLine-v0")
+    games = ("pz/ALFWorld-v0", "pz/WebShop-v0", "pz/NumberLine-v0", "pz/Sokoban-v0")
     rows = ("grpo", "zeroshot", "unizero", "priorzero", "random", "expert")
     required = [cell for cell in found if cell.env != "pz/Zork1-v0"]
     assert {(cell.algorithm, cell.env) for cell in required} == {
@@ -220,7 +220,7 @@ def test_the_study_gives_every_algorithm_of_a_family_the_same_number_of_episodes
                 cell.train["steps"] * cell.train["groups_per_step"] * cell.train["group_size"]
             )
             budgets.setdefault(cell.env, set()).add(episodes)
-    assert [len(each) for each in budgets.values()] == [1] * 4
+    assert [len(each) for each in budgets.values()] == [1] * 5
     assert max(budgets["pz/ALFWorld-v0"]) <= 960
 
 

@@ -24,7 +24,7 @@ from pz_agents.algorithms import ALGORITHMS, TRAINERS, load_algorithm, load_trai
 from pz_agents.sdk.loading import load_object
 from pz_agents.training.presets import preset_names
 from pz_agents.training.run import settings_of
-from pz_bench.matrix import Matrix, matrix_names
+from pz_bench.matrix import Matrix, load_matrix, matrix_names
 
 ROOT = Path(__file__).parents[2]
 RELEASES = ("85e0d64", "bd5dc47", "707f390")
@@ -193,6 +193,15 @@ def test_every_preset_matrix_agent_and_kind_of_model_is_known(release):
         assert refused_calls(json.loads(detail.partition(" ")[2]), load_object(name)) == [], name
     listed = CliRunner().invoke(import_module("pz_agents.cli").app, ["models"]).stdout
     assert [name for name in offered(release, "model") if name not in listed] == []
+
+
+def test_no_built_in_matrix_has_lost_an_algorithm_or_an_environment():
+    now = set()
+    for name in matrix_names():
+        for row in load_matrix(name).rows:
+            now |= {f"{name} -a {algorithm}" for algorithm in row.algorithms}
+            now |= {f"{name} -e {env}" for env in row.environments}
+    assert offered("707f390", "matrix-row").keys() - now == set()
 
 
 @pytest.mark.parametrize("release", RELEASES)
