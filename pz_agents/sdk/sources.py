@@ -14,7 +14,9 @@ import importlib.util
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
 from pathlib import Path
+from typing import NamedTuple
 
 from pz_agents._user_code import is_pz_module
 from pz_agents.sdk.computed_paths import matching_files, path_patterns
@@ -22,6 +24,16 @@ from pz_envs.datasets import hash_file
 from pz_envs.user_modules import library_folders
 
 _FILE_NAME = re.compile(r"[^\n]{0,200}\w\.\w{1,12}")
+
+_CACHED_SOURCES = 4096
+"""What is found in a source is kept by its bytes, so a package is parsed once and edits count."""
+
+
+class Mentions(NamedTuple):
+    """The files that a source names: as texts, and as the glob patterns of computed names."""
+
+    names: tuple[str, ...]
+    patterns: tuple[str, ...]
 
 
 def source_hash(place: str, is_written: Callable[[str], bool] | None = None) -> str | None:
@@ -58,7 +70,7 @@ def named_paths(place: str) -> list[str]:
     patterns = (
         os.path.normpath(os.path.join(glob.escape(str(folder)), os.path.expanduser(pattern)))
         for file in _users_files(root, files)
-        for pattern in path_patterns(_parsed(file), file.name)
+        for pattern in find_mentions(file.read_bytes(), file.name).patterns
         for folder in (file.parent, Path.cwd())
     )
     return [*_named(root, files), *(pattern for pattern in patterns if "*" in pattern)]
@@ -72,6 +84,14 @@ def source_files(place: str) -> list[Path]:
 def file_names(values: Iterable[object]) -> list[str]:
     """Return the texts among ``values`` that look like the name of a file."""
     return [text for text in values if isinstance(text, str) and _FILE_NAME.fullmatch(text)]
+
+
+@lru_cache(_CACHED_SOURCES)
+def find_mentions(source: bytes, file_name: str) -> Mentions:
+    """Return the files that ``source`` names; ``file_name`` is what its ``__file__`` ends in."""
+    tree = _parse(source)
+    texts = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))
+    return Mentions(tuple(file_names(texts)), tuple(path_patterns(tree, file_name)))
 
 
 def _files(place: str) -> tuple[Path, list[Path]]:
@@ -103,13 +123,12 @@ def _named(root: Path, files: list[Path]) -> dict[str, str]:
     written: dict[str, str] = {}
     computed: dict[str, str] = {}
     for file in _users_files(root, files):
-        tree = _parsed(file)
-        texts = [node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)]
+        mentions = find_mentions(file.read_bytes(), file.name)
         folders = dict.fromkeys((file.parent, Path.cwd()))
-        for text in file_names(texts):
+        for text in mentions.names:
             for folder in folders:
                 written.setdefault(os.path.normpath(folder / text), text)
-        for pattern in path_patterns(tree, file.name):
+        for pattern in mentions.patterns:
             for folder in folders:
                 for name in matching_files(pattern, folder):
                     computed.setdefault(os.path.normpath(folder / name), name)
@@ -137,29 +156,33 @@ def _with_imports(files: list[Path], root: Path) -> list[Path]:
     return list(found)
 
 
-def _parsed(file: Path) -> ast.Module:
+def _imported(file: Path, root: Path) -> Iterator[Path]:
+    for level, name in _imports(file.read_bytes()):
+        base, parts = file.parents[level - 1] if level else root, name.split(".")
+        if base == root and is_pz_module(parts[0]):
+            continue
+        for count in range(1, len(parts) + 1):
+            place = base.joinpath(*parts[:count])
+            for path in (place.with_suffix(".py"), place / "__init__.py"):
+                if path.is_file():
+                    yield path
+
+
+@lru_cache(_CACHED_SOURCES)
+def _imports(source: bytes) -> tuple[tuple[int, str], ...]:
+    """Return the level and the dotted name of each import."""
+    found: list[tuple[int, str]] = []
+    for node in ast.walk(_parse(source)):
+        if isinstance(node, ast.Import):
+            found += [(0, alias.name) for alias in node.names]
+        elif isinstance(node, ast.ImportFrom):
+            prefix = f"{node.module}." if node.module else ""
+            found += [(node.level, prefix + alias.name) for alias in node.names]
+    return tuple(found)
+
+
+def _parse(source: bytes) -> ast.Module:
     try:
-        return ast.parse(file.read_bytes())
+        return ast.parse(source)
     except (SyntaxError, ValueError):
         return ast.Module([], [])  # whoever runs it is told
-
-
-def _imported(file: Path, root: Path) -> Iterator[Path]:
-    for node in ast.walk(_parsed(file)):
-        if isinstance(node, ast.Import):
-            base, names = root, [alias.name for alias in node.names]
-        elif isinstance(node, ast.ImportFrom):
-            base = file.parents[node.level - 1] if node.level else root
-            module = [node.module] if node.module else []
-            names = [".".join((*module, alias.name)) for alias in node.names]
-        else:
-            continue
-        for name in names:
-            parts = name.split(".")
-            if base == root and is_pz_module(parts[0]):
-                continue
-            for count in range(1, len(parts) + 1):
-                place = base.joinpath(*parts[:count])
-                for path in (place.with_suffix(".py"), place / "__init__.py"):
-                    if path.is_file():
-                        yield path

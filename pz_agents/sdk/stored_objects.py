@@ -8,7 +8,6 @@ table never loads it. Modules are pickled by name, with the values that were set
 
 from __future__ import annotations
 
-import ast
 import contextlib
 import hashlib
 import inspect
@@ -22,10 +21,9 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any
 
-from pz_agents.sdk.computed_paths import path_patterns
 from pz_agents.sdk.live_modules import find_changes, is_users, locate_module, source_place
 from pz_agents.sdk.pickling import Fingerprint, Pickler
-from pz_agents.sdk.sources import file_names, source_files, source_hash
+from pz_agents.sdk.sources import file_names, find_mentions, source_files, source_hash
 from pz_envs.errors import ConfigError
 from pz_envs.files import write_atomic
 from pz_envs.user_modules import import_beside
@@ -123,13 +121,11 @@ class LiveObject:
 
     def _loader(self) -> str:
         """Return the source of the ``.py`` file."""
-        trees = [tree for function in self.fingerprint.functions for tree in _parse(function)]
-        for file in sorted({file for place in self._places for file in source_files(place)}):
-            with contextlib.suppress(SyntaxError):
-                trees.append(ast.parse(file.read_bytes()))
-        nodes = (node for tree in trees for node in ast.walk(tree))
-        texts = self.fingerprint.texts | {n.value for n in nodes if isinstance(n, ast.Constant)}
-        patterns = {pattern for tree in trees for pattern in path_patterns(tree, "")}
+        files = {file for place in self._places for file in source_files(place)}
+        sources = [*map(_source_of, self.fingerprint.functions), *map(Path.read_bytes, files)]
+        mentions = [find_mentions(source, "") for source in sources]
+        texts = self.fingerprint.texts.union(*(found.names for found in mentions))
+        patterns = {pattern for found in mentions for pattern in found.patterns}
         script = getattr(sys.modules["__main__"], "__file__", None)
         return _LOADER.format(
             name=self._name,
@@ -156,14 +152,15 @@ class LiveObject:
             ) from error
 
 
-def _parse(function: FunctionType) -> Iterator[ast.Module]:
-    """Yield a function's source after its global texts; that tells which files it may read."""
+def _source_of(function: FunctionType) -> bytes:
+    """Return a function's source after its global texts; that tells which files it may read."""
     with contextlib.suppress(OSError, TypeError, SyntaxError):
         source = textwrap.dedent(inspect.getsource(function.__code__))
         for name in function.__code__.co_names:
             if isinstance(value := function.__globals__.get(name), str | os.PathLike):
                 source = f"{name} = {os.fspath(value)!r}\n{source}"
-        yield ast.parse(source)
+        return source.encode()
+    return b""
 
 
 def restore(namespace: dict[str, Any]) -> Any:

@@ -1,5 +1,6 @@
 """Names for classes, functions and values: the object that was given is the one that loads."""
 
+import ast
 import linecache
 import os
 import pickle
@@ -12,7 +13,7 @@ import pytest
 
 from pz_agents.sdk.loading import RandomAgent, load_agent
 from pz_agents.sdk.object_names import name_of
-from pz_agents.sdk.sources import source_hash
+from pz_agents.sdk.sources import source_files, source_hash
 from pz_envs.catalog import load_object, make_env
 from pz_envs.errors import ConfigError
 
@@ -256,3 +257,18 @@ def test_a_file_that_an_earlier_release_wrote_stays_the_name_of_its_object(noteb
     main = notebook("R = 4\nclass Disc:\n    def area(self):\n        return m.sqrt(\n R)")
     assert name_of(main.Disc, tmp_path) == f"{file}:Disc"
     assert name_of(notebook("R = 9").Disc, tmp_path) != f"{file}:Disc"
+
+
+def test_a_source_is_parsed_again_only_after_an_edit(tmp_path, monkeypatch):
+    main, parse, parsed = tmp_path / "main.py", ast.parse, []
+    main.write_text(f"import one  # {tmp_path}")
+    first = source_hash(str(main), lambda path: False)
+    monkeypatch.setattr(ast, "parse", lambda *args: parsed.append(args) or parse(*args))
+    assert (source_hash(str(main), lambda path: False), parsed) == (first, [])
+
+    stamp = main.stat()
+    main.write_text(f"import two  # {tmp_path}")
+    os.utime(main, ns=(stamp.st_atime_ns, stamp.st_mtime_ns))
+    assert source_files(str(main)) == [main]
+    (tmp_path / "two.py").write_text("")
+    assert source_files(str(main)) == [main, tmp_path / "two.py"]
