@@ -308,9 +308,14 @@ def _explore(settings: Any, folder: Path) -> None:
 
 
 def _train_with_progress(settings: Any, out: Path, mode: Mode, resume: str) -> None:
+    import torch
+
     from pz_agents.commands.train_console import StepConsole, show_result
     from pz_agents.llm_rl.modes import train_both, train_only
+    from pz_envs.imports import collect_rarely
 
+    if not torch.cuda.device_count():  # garbage may hold a GPU's scarce memory
+        collect_rarely()
     run = train_only if mode is Mode.train else train_both
     asked = resume == "auto" and sys.stdin.isatty() and sys.stderr.isatty()
     if asked and _begins_anew(out, settings.steps):

@@ -39,6 +39,16 @@ def find_maxima(places: Ints, best: Floats, values: Floats, groups: Ints) -> Non
 
 
 @compile_kernel()
+def take_maxima(best: Floats, values: Floats, groups: Ints) -> None:
+    """Do what ``find_maxima`` does to ``best``, without the places that only a gradient needs."""
+    for row in range(len(groups)):
+        if groups[row] >= 0:
+            highest, value = best[groups[row]], values[row]
+            for feature in range(len(value)):
+                highest[feature] = max(highest[feature], value[feature])
+
+
+@compile_kernel()
 def trace_paths(
     words: Ints,
     units: Ints,

@@ -43,7 +43,8 @@ class Layer(nn.Module):
             for group, matrix in zip(groups, self.groups.unbind(), strict=True)
             if len(group)
         ]
-        return tokens + (batch.near @ near + batch.spread @ torch.cat(messages) + self.bias).relu()
+        heard = (batch.near @ near).add_(batch.spread @ torch.cat(messages))
+        return tokens + heard.add_(self.bias).relu_()
 
 
 class Reader(nn.Module):

@@ -10,7 +10,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from pz_agents.planner.kernels import Floats, Ints, add_product, find_maxima
+from pz_agents.planner.kernels import Floats, Ints, add_product, find_maxima, take_maxima
 
 Entries = tuple[NDArray[Any], NDArray[Any] | int, NDArray[Any] | float]
 """Rows, columns and weights of some entries of a matrix; one column or weight may stand for all."""
@@ -39,6 +39,8 @@ class Sparse(NamedTuple):
 
     def __matmul__(self, dense: Tensor) -> Tensor:
         """Return [height, D] of ``dense`` [columns, D]."""
+        if not dense.requires_grad:
+            return _multiply(self, dense)
         product: Tensor = _Product.apply(dense, self)  # type: ignore[no-untyped-call]
         return product
 
@@ -62,7 +64,10 @@ def _multiply(matrix: Sparse, dense: Tensor) -> Tensor:
 
 def group_maxima(values: Tensor, groups: Ints, count: int) -> Tensor:
     """Return [count, D]: the maximum of ``values`` [T, D] in each group; 0 in an empty one."""
-    shape = (count, values.shape[1])
-    places, best = np.zeros(shape, np.int64), np.full(shape, -np.inf, np.float32)
+    best = np.full((count, values.shape[1]), -np.inf, np.float32)
+    if not values.requires_grad:
+        take_maxima(best, values.numpy(), groups)
+        return torch.from_numpy(np.where(best > -np.inf, best, np.float32(0)))
+    places = np.zeros(best.shape, np.int64)
     find_maxima(places, best, values.detach().numpy(), groups)
     return values.gather(0, torch.from_numpy(places)) * torch.from_numpy(best > -np.inf)

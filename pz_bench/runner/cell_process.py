@@ -44,6 +44,7 @@ from pz_bench.runner.play_settings import (
 )
 from pz_envs.errors import ConfigError, DataError, PzError
 from pz_envs.files import Locked, write_atomic
+from pz_envs.imports import collect_rarely
 from pz_envs.process_child import encode, receive
 
 if TYPE_CHECKING:
@@ -57,8 +58,6 @@ _STEPS = "steps.json"
 _ALONE = {"engines": 1, "colocate_all": False}
 _MODEL_CONCURRENCY = 32
 _CONCURRENCY = 8
-_YOUNG_OBJECTS = 50_000
-"""New objects between garbage collections. Python's default often walks through all of torch."""
 _LOCK_SECONDS = 3.0
 _SPENDING_SECONDS = 1.0
 _LAST_ANSWERS_SECONDS = 20.0
@@ -425,7 +424,7 @@ def run(connection: object, folder: str, stays: bool = False) -> int:
     if gpus := os.environ.get(CUDA):
         _logger.info("starts on GPUs %s", gpus)
     else:
-        gc.set_threshold(_YOUNG_OBJECTS)
+        collect_rarely()
     try:
         while (code := measure(Path(folder))) == DONE and stays:
             folder, stays = _take_next_cell(connection)

@@ -136,6 +136,7 @@ def test_sparse_products_and_maxima_have_the_gradients_of_dense_ones():
     assert product.tolist() == [[10, 10], [8, 0]]
     assert maxima.tolist() == [[3, 5], [0, 0]]
     assert values.grad.tolist() == [[2, 12], [10, 0], [4, 4]]
+    assert group_maxima(-values.detach(), np.array([0, 0, -1]), 2).tolist() == [[-1, -2], [0, 0]]
 
 
 def test_values_are_backed_up_past_a_loop_and_the_search_stops_at_a_known_win():
