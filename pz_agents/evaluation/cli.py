@@ -193,12 +193,23 @@ def _report(played: Sequence[Trajectory], policy: str, as_json: bool) -> None:
     from pz_agents.rollout.evaluate import summarize
 
     figures = summarize(played)
+    if "success" in figures and not as_json:
+        say(_headline(figures), err=True)
     _print_figures(figures, as_json)
     _say_overlap(policy, map(episode_key, played))
     if figures["failed"]:
         errors = {item.error for item in played if item.error}
         say(f"error: {figures['failed']} failed: {'; '.join(sorted(errors))}", err=True)
         raise typer.Exit(1)
+
+
+def _headline(figures: Mapping[str, float]) -> str:
+    """Return the success rate as a sentence, with the score where there is partial credit."""
+    won, low, high, score = (
+        100 * figures[name] for name in ("success", "low", "high", "score_norm")
+    )
+    credit = f"; the mean score is {score:.1f} %" if abs(score - won) >= 0.05 else ""
+    return f"Won {won:.1f} % of episodes (95 % interval: {low:.0f} to {high:.0f}){credit}."
 
 
 def _say_overlap(policy: str, keys: Iterable[str]) -> None:
