@@ -3,7 +3,7 @@
 A command's score is the logit of its backed-up value, less a penalty for each fruitless repeat.
 An optional prior adds its log-probabilities. While exploring, the command is drawn from a softmax
 of the scores, or now and then uniformly. Where wins are rare, half of the episodes also seek
-commands that lead to rare sentences.
+commands that lead to rare sentences, and the other half do not shun losses.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ class Play:
     arrival: the state after the last command, until it is added to the graph.
     repeats: how often each command was played without a reward, by observation.
     turns, epsilon, seeks_novelty: the turn limit and the exploration of a training episode.
+    value_floor: lower values count as this one.
     """
 
     episode: Episode
@@ -61,6 +62,7 @@ class Play:
     turns: int = 0
     epsilon: float = 0.0
     seeks_novelty: bool = False
+    value_floor: float = -math.inf
 
     def follow_last_command(self) -> None:
         """Add the last step to the graph. Only now is it known whether the episode has ended."""
@@ -135,6 +137,9 @@ class PlannerActor(PriorActor):
         play.turns = turns
         play.epsilon = stream.uniform(0, 2) * min(0.15, 0.7 / profile.turns)
         play.seeks_novelty = profile.is_sparse and stream.random() < 0.5
+        if profile.is_sparse and not play.seeks_novelty:
+            # Where failed attempts are punished, the critic learns to make none before one wins.
+            play.value_floor = -profile.low
 
     def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
         """Keep a training episode that has ended."""
@@ -177,7 +182,8 @@ class PlannerActor(PriorActor):
         penalty = _REPEAT_PENALTY_WITH_MEMORY if profile.remembers else _REPEAT_PENALTY
         scores = []
         for command in commands:
-            share = profile.normalize(node.backed_up(command, profile.discount))
+            value = max(node.backed_up(command, profile.discount), play.value_floor)
+            share = profile.normalize(value)
             score = math.log((share + 0.01) / (1.01 - share))
             if play.seeks_novelty:
                 score += math.log(node.novelty[command] + 0.01)

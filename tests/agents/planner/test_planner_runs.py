@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 from pz_agents import cli
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import draws_plots, settings_of, train
+from pz_agents.unizero.replay_files import read_episodes
 from pz_envs.errors import ConfigError
 
 GAMES = Path(__file__).parents[3] / "benchmarks" / "games"
@@ -46,6 +47,9 @@ def test_auto_learns_a_small_game_and_eval_needs_only_the_run(game, steps, tmp_p
     assert lines[-1]["train/memory"] == game.startswith("memory")
     assert success(tmp_path) >= 0.8  # random play wins a third, and one in sixteen
     assert ("no search" in step_line(lines[-1])) == game.startswith("memory")
+    played = CliRunner().invoke(cli.app, ["eval", "--model", str(tmp_path), "-n", "40"])
+    assert f"Won {100 * success(tmp_path):.1f} % of episodes" in played.stderr
+    assert played.stdout.startswith("episodes 40 ")
     printed = CliRunner().invoke(cli.app, ["episodes", str(tmp_path), "--last", "1"])
     episode = json.loads(printed.stdout)
     assert len(episode["states"]) == len(episode["actions"]) + 1
@@ -142,3 +146,25 @@ def test_eval_runs_no_game_that_came_in_the_run_s_folder_unless_it_is_named(tmp_
     result = CliRunner().invoke(cli.app, ["eval", "--model", str(tmp_path)])
     assert result.exit_code != 0
     assert "--env" in f"{result.output}{result.exception}"
+
+
+PUNISHING = """
+from pz_envs.textenv import Outcome, TextEnv
+
+class Game(TextEnv):
+    def _start(self, seed, options):
+        return self._advance("wait")
+
+    def _advance(self, command):
+        tried = command == "try"
+        return Outcome("A lock.", 0.0, -float(tried), tried, admissible_commands=("try", "wait"))
+"""
+
+
+def test_punished_attempts_go_on_while_nothing_is_won(tmp_path):
+    (tmp_path / "game.py").write_text(PUNISHING)
+    values = {"steps": 3, "episodes_per_step": 128, "max_turns": 2, "updates": 16}
+    run(tmp_path / "run", env=f"{tmp_path}/game.py:Game", **values)
+    last = list(read_episodes(tmp_path / "run"))[-128:]
+    # Half of the episodes play at random. Epsilon alone would try in one of seven.
+    assert 0.3 < sum("try" in episode["actions"] for episode in last) / 128 < 0.6
