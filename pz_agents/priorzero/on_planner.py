@@ -44,6 +44,8 @@ class GuidedPlannerSettings(PlannerSettings):
 
     own_algorithm: ClassVar[str] = "priorzero-planner"
 
+    trains_language: ClassVar[bool] = False
+
     algorithm: str = "priorzero-planner"
     """The training algorithm."""
 

@@ -216,8 +216,7 @@ def _trained(spec: CellSpec, settings: Any) -> tuple[float, float, float]:
         reads = turns * (1 + min(guide.history, used / 2)) * _observation_tokens(str(guide.model))
         speaks = guide.reasoning or guide.kind == "generate"
         writes = turns * USED_REPLY * guide.max_new_tokens if speaks else 0.0
-        is_tuned = getattr(settings, "trains_language", False)
-        return reads, writes, (reads + writes) if is_tuned else 0.0
+        return reads, writes, (reads + writes) if settings.trains_language else 0.0
     from pz_agents.prompting.reflect_retry import RetryOptions  # with it come all agents
 
     attempts = settings.steps * settings.groups_per_step * settings.group_size
