@@ -16,12 +16,13 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from pz_agents.cpu.heap import keep_freed_memory
 from pz_agents.planner import vocabulary
-from pz_agents.planner.encoding import Batch, encode
+from pz_agents.planner.encoding import encode
 from pz_agents.planner.kernels import Ints
 from pz_agents.planner.memory import History, State
 from pz_agents.planner.reader import Reader
-from pz_agents.worldmodel.network import NetworkSettings, WorldModel, mlp
+from pz_agents.worldmodel.network import LIMIT, NetworkSettings, WorldModel, mlp
 from pz_agents.worldmodel.texts import Texts
 
 _WIDTH, _LAYERS, _WORD_SCALE = 32, 3, 0.3
@@ -39,7 +40,7 @@ class _HashedWords(vocabulary.Vocabulary):
 class _Tokens:
     """States as the reader takes them. They stay on the CPU."""
 
-    batch: Batch
+    states: Sequence[State]
 
     def to(self, device: torch.device) -> _Tokens:
         return self
@@ -48,16 +49,15 @@ class _Tokens:
 class TokenTexts(Texts):
     """Texts whose states are read token by token."""
 
-    _words = _HashedWords()
-
     def states(self, numbers: Sequence[int]) -> Any:
         """Return what ``ReadingWorldModel`` reads of states."""
-        states = [_state_of(self.string(number)) for number in numbers]
-        return _Tokens(encode(states, [_QUERY] * len(states), self._words))
+        return _Tokens([_state_of(self.string(number)) for number in numbers])
 
 
 class ReadingWorldModel(WorldModel):
     """UniZero's network with the reader in front."""
+
+    _words = _HashedWords()
 
     def __init__(self, settings: NetworkSettings) -> None:
         super().__init__(settings)
@@ -65,16 +65,31 @@ class ReadingWorldModel(WorldModel):
         self.observation_mlp = torch.nn.Sequential(
             torch.nn.Linear(2 * _WIDTH, settings.embed), *mlp(settings.embed, settings.embed)
         )
+        # For short runs: a command's token reads its state from the first update on, and no
+        # updates go into ruling out the far atoms.
+        for layer in (*self.blocks.modules(), *self.latent_head):
+            if isinstance(layer, torch.nn.Linear):
+                torch.nn.init.normal_(layer.weight, std=layer.in_features**-0.5)
+        distances = torch.arange(-LIMIT, LIMIT + 1).abs().clamp(max=4)
+        for head in (self.reward_head, self.value_head):
+            head[-1].bias = torch.nn.Parameter(-3.0 * distances)
 
     def encode_observations(self, texts: Any) -> torch.Tensor:
         """Return the latents [N, E] of what ``TokenTexts.states`` returned."""
+        batch = encode(texts.states, [_QUERY] * len(texts.states), self._words)
         with torch.autocast("cpu", enabled=False):  # the reader's kernels take float32
-            read = self.observation_features(texts.batch).commands
+            read = self.observation_features(batch).commands
         return self.normalise(self.observation_mlp(self._scaled(read)))
+
+    def encode_observations_at(self, texts: Any, at: torch.Tensor) -> torch.Tensor:
+        """Return latents [..., E] of the states at ``at`` [...]; the others are not read."""
+        needed, places = at.unique(return_inverse=True)
+        return self.encode_observations(_Tokens([texts.states[n] for n in needed.tolist()]))[places]
 
 
 def make_world_model(settings: NetworkSettings) -> tuple[WorldModel, Texts]:
     """Return a fresh world model with the reader, and what numbers the texts that it reads."""
+    keep_freed_memory()
     return ReadingWorldModel(settings), TokenTexts(settings.buckets)
 
 

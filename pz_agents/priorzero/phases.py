@@ -59,7 +59,8 @@ class Phases(Schedule):
             return Updates(world, 0)
         if self._at_once:
             return Updates(world, self._whole_rollouts(self.llm_owed + self._odds * world))
-        return Updates(world, round_updates(self.llm_turns * settings.replay_ratio * self._odds))
+        language = self._world_updates(self.llm_turns, settings.llm_every) * self._odds
+        return Updates(world, round_updates(language))
 
     def record(self, done: Updates) -> None:
         """Count updates that were taken."""

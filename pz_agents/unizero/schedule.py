@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -43,8 +44,14 @@ class Schedule:
 
     def due(self, step: int) -> Updates:
         """Return the updates of ``step``, whose turns are counted already."""
-        turns = 0 if step % self._settings.wm_every else self.wm_turns
-        return Updates(round_updates(turns * self._settings.replay_ratio), 0)
+        every = self._settings.wm_every
+        turns = 0 if step % every else self.wm_turns
+        return Updates(round_updates(self._world_updates(turns, every)), 0)
+
+    def _world_updates(self, turns: int, steps: int) -> float:
+        """Return the world model's updates for the ``turns`` of so many ``steps``."""
+        settings = self._settings
+        return min(turns * settings.replay_ratio, steps * (settings.max_updates or math.inf))
 
     def record(self, done: Updates) -> None:
         """Count updates that were taken."""

@@ -58,6 +58,9 @@ class UniZeroSettings(PlaySettings):
     replay_ratio: float = pydantic.Field(default=0.25, gt=0)
     """World-model updates per collected turn."""
 
+    max_updates: int = pydantic.Field(default=0, ge=0)
+    """Most world-model updates a step, whatever `replay_ratio` asks for; 0: no limit."""
+
     wm_every: int = pydantic.Field(default=1, ge=1)
     """The world model learns every N steps, with the updates of all N."""
 

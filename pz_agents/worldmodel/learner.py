@@ -241,7 +241,7 @@ def loss(model: WorldModel, target: WorldModel, batch: Batch, settings: LearnerS
     latents, wanted = value_targets(target, batch, settings)
     horizon = wanted.shape[1]
     alive, rewards = batch.alive[:, :horizon], batch.rewards[:, :horizon]
-    seen = model.encode_observations(batch.observations)[batch.observation_at[:, :horizon]]
+    seen = model.encode_observations_at(batch.observations, batch.observation_at[:, :horizon])
     tokens = model.encode_actions(batch.actions)
     needed = alive.bool()[..., None].expand(-1, -1, 2)
     known, imagined = model(seen, tokens[batch.action_at[:, :horizon]], needed)

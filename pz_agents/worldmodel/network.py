@@ -188,6 +188,10 @@ class WorldModel(nn.Module):
         latents = self.normalise(self.observation_mlp(self._scaled(read)))
         return latents if isinstance(texts, torch.Tensor) else texts.spread(latents)
 
+    def encode_observations_at(self, texts: Bags | torch.Tensor, at: torch.Tensor) -> torch.Tensor:
+        """Return latents [..., E] of the observations at the places ``at`` [...]."""
+        return self.encode_observations(texts)[at]
+
     def encode_actions(self, texts: Bags) -> torch.Tensor:
         """Return tokens [N, E] of commands."""
         texts = texts.to(self.device)

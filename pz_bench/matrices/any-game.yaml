@@ -17,7 +17,6 @@ rows:
     algorithms: [random]
     environments:
       - ./benchmarks/games/rule.py:Rule
-      - ./benchmarks/games/chain.py:Chain
       - ./benchmarks/games/memory.py:Memory
       - ./benchmarks/games/prose.py:Prose
       - ./benchmarks/games/planning.py:Planning
@@ -45,12 +44,21 @@ rows:
   - &latent
     <<: *tasks
     label: latent search
-    train: {preset: reader, read_instruction: true, eval_episodes: 0, save_every: 100}
+    train: {preset: reader, eval_episodes: 0, save_every: 100}
   - &reference
     <<: *planner
     label: search in the true game
     environments: [pz/NumberLine-v0, pz/EZPoints-v0]
     train: {save_every: 100, search: environment}
+
+  # Here and in ALFWorld, only the instruction has the goal.
+  - <<: [&chain {environments: ["./benchmarks/games/chain.py:Chain"]}, *random]
+  - <<: [*chain, *planner]
+  - <<: [*chain, *control]
+  - <<: [*chain, *tasks]
+  - &instructed
+    <<: [*chain, *latent]
+    train: {preset: reader, read_instruction: true, eval_episodes: 0, save_every: 100}
 
   - <<:
       - &small
@@ -103,7 +111,7 @@ rows:
   - <<: [&guided {algorithms: [priorzero-planner], models: [mini]}, *house, *planner]
   - <<: [*guided, *house, *control]
   - <<: [&prior {algorithms: [priorzero], models: [mini]}, *house, *tasks]
-  - <<: [*prior, *house, *latent]
+  - <<: [*prior, *house, *instructed]
 adjust:
   - {algorithm: priorzero, train: {language_learner: null}}
   - {env: pz/NumberLine-v0, max_turns: 6}

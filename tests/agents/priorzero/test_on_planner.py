@@ -5,6 +5,7 @@ import pytest
 import torch
 
 from pz_agents.algorithms import load_trainer
+from pz_agents.priorzero.phases import Phases
 from pz_agents.priorzero.prior_weights import PriorWeights
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
@@ -60,7 +61,7 @@ def test_the_weight_with_the_best_returns_is_found(best):
 
 @pytest.mark.parametrize(
     "given",
-    [{"preset": "auto", "updates": 2}, {"preset": "reader", "search": {"simulations": 4}}],
+    [{"preset": "auto", "updates": 2}, {"preset": "reader", "max_updates": 3}],
     ids=["planner", "reader"],
 )
 def test_a_stopped_run_resumes_to_the_same_bytes(tmp_path, given):
@@ -91,5 +92,21 @@ def test_the_reader_tells_apart_boards_with_the_same_n_grams():
         boards = [texts.intern(f"#####\n#{row}#\n#####") for row in ("@$ ", " @$")]
         first, second = model.encode_observations(texts.states(boards))
         assert torch.allclose(first, second, atol=1e-5) != differ
+        chosen = model.encode_observations_at(texts.states(boards), torch.tensor([[1, 1]]))
+        assert torch.allclose(chosen, second.expand(1, 2, -1), atol=1e-4)
     with pytest.raises(ConfigError, match="cannot go with `tasks`"):
         settings_of(values | {"preset": "tasks", "reader": "tokens"})
+
+
+@pytest.mark.parametrize(("turns", "most", "due"), [(100, 0, 100), (100, 8, 16), (10, 8, 10)])
+def test_max_updates_limits_each_step_and_keeps_the_share_of_the_models(turns, most, due):
+    values = {"preset": "reader", "phase": "sequential", "wm_llm_ratio": 0.5, "max_updates": most}
+    phases = Phases(settings_of(SMALL | values | {"wm_every": 2, "llm_every": 2}))
+    phases.add_turns(turns)
+    assert (phases.due(1), phases.due(2)) == ((0, 0), (due, due))
+
+
+def test_the_latent_search_with_the_reader_learns_a_small_game(tmp_path):
+    values = {"algorithm": "unizero", "preset": "reader", "env": "pz/NumberLine-v0", "steps": 7}
+    values |= {"max_turns": 6, "eval_episodes": 0, "verdict_episodes": 100}
+    assert train(settings_of(values), tmp_path).verdict.comparisons[0].learned
