@@ -27,7 +27,7 @@ from pz_agents.training.advice import Advice
 from pz_agents.training.metrics import STEPS, read_metrics
 from pz_agents.training.progress import Progress
 from pz_agents.training.trainer import HeldOutGame, Trainer
-from pz_agents.training.verdict import VERDICT, Verdict, build_verdict, paired_sign
+from pz_agents.training.verdict import VERDICT, Verdict, build_verdict, paired_sign, solves
 from pz_agents.training.warning_signs import Warnings
 from pz_agents.types import Action, Trajectory, Turn
 from pz_envs._formats import NewerFormatError
@@ -113,7 +113,7 @@ class Judge:
         if "lists_commands" in self._stored:
             advice.lists_commands = self._stored["lists_commands"]
         self._keys: list[str] = []
-        self._failed = 0
+        self._failed = self._clipped = 0
 
     def begin(self, done: int) -> None:
         """Measure a new run's start. A run that goes on loses the verdict of its earlier end."""
@@ -171,6 +171,7 @@ class Judge:
         _check_some_whole(played)
         self._keys = list(map(episode_key, played))
         self._failed = sum(episode.status == "failed" for episode in played)
+        self._clipped = sum(0 < e.max_score < e.score - 1e-6 for e in played)
         if played:
             return self._tabulate(played)
         rows = self._trainer.held_out_losses(self._count)
@@ -226,14 +227,19 @@ class Judge:
             )
         if self._failed:
             yield f"{self._failed:,} episodes of the trained player failed and count as lost."
+        if self._clipped:
+            yield (
+                f"{self._clipped:,} episodes scored above the game's maximum and count as 100 %. "
+                "In your own game, set `self._max_score` in `_start`."
+            )
         if not all(comparison.random for comparison in verdict.comparisons):
             cause = "with a reward function" if self._has_own_rewards else "without listed commands"
             yield f"Random play is not defined {cause}."
 
     def _hint(self, verdict: Verdict) -> str:
-        """Return what to try after a run that has not learned; empty if nothing measured says."""
+        """Return what to try if there is more to learn; empty if nothing measured says."""
         failed = [c for c in verdict.comparisons if c.before and not (c.learned or c.was_solved)]
-        if not failed:
+        if not failed and all(solves(c.after) for c in verdict.comparisons):
             return ""
         lines = read_metrics(self._folder / "metrics.jsonl")
         rewards = [line["reward"] for line in lines if line.get("reward") is not None]

@@ -68,8 +68,7 @@ class Comparison:
     @property
     def was_solved(self) -> bool:
         """Whether nearly every episode is won, before and after."""
-        shares = [player.get("success") for player in (self.before, self.after)]
-        return all(share is not None and share.mean >= _SOLVED for share in shares)
+        return solves(self.before) and solves(self.after)
 
     def headline(self) -> str:
         """Return in a sentence or two whether the run learned."""
@@ -83,9 +82,9 @@ class Comparison:
         if not self.before:
             return "the start was not measured." + (f" {name} is {random}." if random else "")
         if self.learned:
-            return f"it learned. {name} is clearly better than before" + (
-                " and than random play." if random else "."
-            )
+            rest = " and than random play" if random else ""
+            rest += "; success has not clearly risen" if self.measure == "score" else ""
+            return f"it learned. {name} is clearly better than before{rest}."
         if self.was_solved and not self.over_start:
             return "there was nothing to learn. The start already wins nearly every episode."
         opening = {1: "it improved, but not enough", 0: "no clear gain", -1: "it got worse"}
@@ -212,6 +211,11 @@ def compare(env: str, before: Columns, after: Columns, random: Columns) -> Compa
     return Comparison(
         env, start, end, chance, measure, lead(before, measure), lead(random, measure)
     )
+
+
+def solves(player: Mapping[str, Estimate]) -> bool:
+    """Return whether a player wins nearly every episode."""
+    return "success" in player and player["success"].mean >= _SOLVED
 
 
 def paired_sign(first: Sequence[float], second: Sequence[float]) -> int:

@@ -1,14 +1,15 @@
 """The verdict of a run: its statistics, its words, and that it leaves the training alone."""
 
 import json
+from unittest.mock import Mock
 
 import pytest
 from scipy import stats
 
 from pz_agents.commands.train_console import show_result
-from pz_agents.training.judge import count_episodes, gives_verdict
+from pz_agents.training.judge import Judge, count_episodes, gives_verdict
 from pz_agents.training.run import settings_of, train
-from pz_agents.training.verdict import compare, estimate, paired_sign, read_verdict
+from pz_agents.training.verdict import Verdict, compare, estimate, paired_sign, read_verdict
 from tests.support.errands import ERRANDS
 
 LINE = "pz/NumberLine-v0"
@@ -59,6 +60,7 @@ def test_success_is_shown_beside_partial_credit():
     before, after = ({"success": [0] * 20, "score": [score] * 20} for score in (0.1, 0.6))
     comparison = compare(LINE, before, after, before)
     assert comparison.headline().startswith("it learned. Score")
+    assert comparison.headline().endswith("success has not clearly risen.")
     assert all("success   0.0 %" in line and "score" in line for line in comparison.table())
 
 
@@ -161,3 +163,15 @@ def test_chats_are_judged_by_their_held_out_loss_if_any_are_held_out(
         assert "Random play is not defined" in printed.out
     else:
         assert "No verdict: no data set has `split: eval`" in printed.err
+
+
+@pytest.mark.parametrize(
+    ("won", "slope", "is_given"), [(25, 0.02, True), (25, 0.0, False), (40, 0.02, False)]
+)
+def test_more_steps_are_advised_while_an_unsolved_game_improves(won, slope, is_given, tmp_path):
+    lines = (json.dumps({"step": step, "reward": slope * step}) + "\n" for step in range(1, 31))
+    (tmp_path / "metrics.jsonl").write_text("".join(lines))
+    settings = settings_of({"env": LINE, "preset": "auto"})
+    judge = Judge(settings, tmp_path, Mock(), 30, Mock(), Mock(), Mock())
+    hint = judge._hint(Verdict(30, (compare(LINE, wins(2), wins(won), wins(2)),)))
+    assert ("Raise `steps`" in hint) == is_given
