@@ -3,7 +3,7 @@
 A command's score is the logit of its backed-up value, less a penalty for each fruitless repeat.
 An optional prior adds its log-probabilities. While exploring, the command is drawn from a softmax
 of the scores, or now and then uniformly. Where wins are rare, half of the episodes also seek
-commands that lead to rare sentences, and the other half do not shun losses.
+commands that lead to rare sentences. Where gains are rare too, the others do not shun losses.
 """
 
 from __future__ import annotations
@@ -137,7 +137,7 @@ class PlannerActor(PriorActor):
         play.turns = turns
         play.epsilon = stream.uniform(0, 2) * min(0.15, 0.7 / profile.turns)
         play.seeks_novelty = profile.is_sparse and stream.random() < 0.5
-        if profile.is_sparse and not play.seeks_novelty:
+        if profile.is_sparse and profile.lacks_gains and not play.seeks_novelty:
             # Where failed attempts are punished, the critic learns to make none before one wins.
             play.value_floor = -profile.low
 

@@ -49,6 +49,7 @@ class Example(NamedTuple):
     is_real: whether ``commands`` were listed by the environment.
     error: the largest difference to the critic's opinion; for values, as a share of their range.
     weight: the importance weight of its episode.
+    rewards: immediate ones, squashed to 0..1.
     """
 
     state: State
@@ -58,6 +59,7 @@ class Example(NamedTuple):
     is_real: bool
     error: float
     weight: float = 1.0
+    rewards: Mapping[str, float] = {}
 
 
 def lambda_returns(
@@ -162,7 +164,7 @@ class CriticLearner(AveragingUpdater):
         return {"train/critic_loss": sum(losses) / len(losses), "train/critic_error": surprise}
 
     def microbatch_loss(self, step: Step, indices: NDArray[np.intp]) -> Loss:
-        """Return the weighted cross-entropy of values, novelties and lists."""
+        """Return the weighted cross-entropy of values, novelties, lists and rewards."""
         examples, weights, random = step.rows[0]
         policy, profile = self._policy, self._policy.profile
         lists = [policy.widen(example.commands) for example in examples]
@@ -174,21 +176,26 @@ class CriticLearner(AveragingUpdater):
                 example.novelties.get(command, math.nan),
                 place < len(example.commands),
                 example.is_real and bool(profile.candidates),
+                example.rewards.get(command, math.nan),
             )
             for example, commands in zip(examples, lists, strict=True)
             for place, command in enumerate(commands)
         ]
         table = np.array(rows)
         batch = encode([example.state for example in examples], lists, policy.words, dropout=random)
-        logits = torch.stack(self.module(batch, table[:, 2]), 1)
+        *logits, read = self.module(batch, table[:, 2])
         counts = np.column_stack([~np.isnan(table[:, :2]), table[:, 3]])
         shares = counts * weights[batch.owners, None] / np.maximum(counts.sum(0), 1) * [1, 0.5, 0.5]
         loss = functional.binary_cross_entropy_with_logits(
-            logits,
+            torch.stack(logits, 1),
             torch.from_numpy(np.nan_to_num(table[:, :3])).float(),
             torch.from_numpy(shares).float(),
             reduction="sum",
         )
+        if len(known := np.flatnonzero(~np.isnan(table[:, 4]))):
+            guesses = self.module.rewards(read, batch)[known]
+            rewards = torch.from_numpy(table[known, 4]).float()
+            loss = loss + functional.binary_cross_entropy_with_logits(guesses, rewards)
         return Loss(loss, {})
 
     def plain_examples(self) -> list[Any]:
@@ -272,10 +279,22 @@ class CriticLearner(AveragingUpdater):
             graph.back_up(profile.discount, profile.low)
             values = {node: self._backed_up(node) for node in nodes}
         return [
-            self._example(node, known, novelties[node])._replace(weight=weight)
+            self._example(node, known, novelties[node])._replace(
+                weight=weight, rewards=self._squash_rewards(node)
+            )
             for node, known in values.items()
             if known
         ]
+
+    def _squash_rewards(self, node: Node) -> dict[str, float]:
+        """Return the targets of the auxiliary reward loss, where returns add up noisy rewards."""
+        profile = self._policy.profile
+        if not (profile.remembers and profile.reward_scale):
+            return {}
+        return {
+            command: (1 + math.tanh(2 * edge.reward / profile.reward_scale)) / 2
+            for command, edge in node.edges.items()
+        }
 
     def _backed_up(self, node: Node) -> dict[str, float]:
         discount = self._policy.profile.discount

@@ -67,7 +67,7 @@ class Policy(nn.Module):
                 else:
                     listed += [math.nan] * len(commands)
             batch = encode([node.state for node in part], lists, self.words)
-            judgement = torch.stack(self.critic(batch, np.array(listed, float)), 1).sigmoid()
+            judgement = torch.stack(self.critic(batch, np.array(listed, float))[:3], 1).sigmoid()
             rows = zip(judgement.tolist(), listed, strict=True)
             for node, commands in zip(part, lists, strict=True):
                 probability = 1.0

@@ -30,6 +30,8 @@ class Profile:
     knows_lists: whether either way covers nearly all lists.
     turns: the mean length of an episode.
     is_sparse: whether wins are rare, so that exploration seeks new sentences.
+    lacks_gains: whether positive rewards are rare.
+    reward_scale: the mean size of the rewards before an episode's last step; 0: there are none.
     """
 
     common: tuple[Tokens, ...] = ()
@@ -41,6 +43,8 @@ class Profile:
     knows_lists: bool = False
     turns: float = 1.0
     is_sparse: bool = False
+    lacks_gains: bool = False
+    reward_scale: float = 0.0
 
     def normalize(self, value: float) -> float:
         """Return a return as a share of the range, from 0 to 1."""
@@ -200,6 +204,8 @@ def measure_profile(
     low, high = min(lows), max(highs)
     margin = 0.05 * (high - low)
     recent = episodes[-_RECENT_EPISODES:]
+    early = [abs(reward) for episode in episodes for reward in episode.rewards[:-1] if reward]
+    few = 0.1 * len(recent)
     turns = statistics.fmean(len(episode.commands) for episode in recent)
     candidates, knows_lists = ((), False) if remembers else _find_candidates(episodes)
     return Profile(
@@ -211,7 +217,9 @@ def measure_profile(
         candidates=candidates,
         knows_lists=knows_lists,
         turns=turns,
-        is_sparse=turns > 1 and sum(episode.won for episode in recent) < 0.1 * len(recent),
+        is_sparse=turns > 1 and sum(episode.won for episode in recent) < few,
+        lacks_gains=sum(max(episode.rewards) > 0 for episode in recent) < few,
+        reward_scale=statistics.fmean(early or [0]),
     )
 
 

@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 from pz_agents import cli
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import draws_plots, settings_of, train
+from pz_agents.training.verdict import read_verdict
 from pz_agents.unizero.replay_files import read_episodes
 from pz_envs.errors import ConfigError
 
@@ -168,3 +169,32 @@ def test_punished_attempts_go_on_while_nothing_is_won(tmp_path):
     last = list(read_episodes(tmp_path / "run"))[-128:]
     # Half of the episodes play at random. Epsilon alone would try in one of seven.
     assert 0.3 < sum("try" in episode["actions"] for episode in last) / 128 < 0.6
+
+
+BERRIES = """
+from pz_envs.seeding import generator
+from pz_envs.textenv import Outcome, TextEnv
+
+class Game(TextEnv):
+    def _start(self, seed, options):
+        self.random, self.points = generator(seed), 0.0
+        return self.show(0.0)
+
+    def _advance(self, command):
+        return self.show(1.0 if (command == "eat") == (self.kind < 2) else -1.0)
+
+    def show(self, reward):
+        self.kind, self.points = self.random.integers(4), self.points + reward
+        text = f"A {('red', 'blue', 'white', 'black')[self.kind]} berry."
+        won, commands = self.points == 8, ("eat", "skip")
+        return Outcome(text, self.points, reward, won, success=won, admissible_commands=commands)
+"""
+
+
+def test_a_reward_at_every_turn_is_learned_and_a_clipped_score_is_named(tmp_path):
+    (tmp_path / "game.py").write_text(BERRIES)
+    game = f"{tmp_path}/game.py:Game"
+    run(tmp_path / "run", env=game, steps=6, max_turns=8, verdict_episodes=20)
+    verdict = read_verdict(tmp_path / "run")
+    assert verdict.comparisons[0].after["success"].mean >= 0.9  # random play wins 1 of 256
+    assert "20 episodes scored above the game's maximum" in str(verdict)
