@@ -83,7 +83,7 @@ class ReadingWorldModel(WorldModel):
 
     def encode_observations_at(self, texts: Any, at: torch.Tensor) -> torch.Tensor:
         """Return latents [..., E] of the states at ``at`` [...]; the others are not read."""
-        needed, places = at.unique(return_inverse=True)
+        needed, places = torch.unique(at, return_inverse=True)
         return self.encode_observations(_Tokens([texts.states[n] for n in needed.tolist()]))[places]
 
 
