@@ -22,13 +22,17 @@ _OPTIMISM = 0.1
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Root:
-    """Where one episode's search begins; ``is_short``: it takes only a third of its batches."""
+    """Where one episode's search begins.
+
+    is_short: it takes only a third of its batches. is_training: the episode will be learned from.
+    """
 
     graph: Graph
     node: Node
     history: History
     env: TextEnv | None
     is_short: bool = False
+    is_training: bool = False
 
 
 Expansion = tuple[Root, Node, str]
@@ -62,13 +66,18 @@ def search(policy: Policy, roots: Sequence[Root], expand: Expand, expansions: in
 
 
 def expand_in_model(policy: Policy, tried: Sequence[Expansion]) -> list[Edge | None]:
-    """Return the edges that the world model is sure of."""
+    """Return the edges that the world model is sure of.
+
+    Training withholds predicted defeats: the player would avoid them, so a win that the model takes
+    for a defeat would never be corrected.
+    """
     steps = list(dict.fromkeys((node.state, command) for _, node, command in tried))
     predictions = dict(zip(steps, policy.predict(steps), strict=True))
     edges: list[Edge | None] = []
     for root, node, command in tried:
         prediction = predictions[node.state, command]
-        if policy.is_sure(prediction):
+        is_defeat = prediction.after is None and prediction.reward <= 0
+        if policy.is_sure(prediction) and not (is_defeat and root.is_training):
             candidates = policy.profile.candidates or node.commands
             child = prediction.after and root.graph.imagine(prediction.after, candidates)
             edges.append(Edge(prediction.reward, child))

@@ -23,10 +23,12 @@ from pz_agents.planner.numbers import describe_numbers
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.reader import Reader
 from pz_agents.planner.replay import Episode, find_common_sentences, find_steps, measure_profile
+from pz_agents.planner.search import Root, expand_in_model
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.planner.sparse import Sparse, group_maxima
 from pz_agents.planner.tokens import split_sentences, tokenize
 from pz_agents.planner.vocabulary import Vocabulary
+from pz_agents.planner.world_model import Prediction
 
 
 def state_of(text):
@@ -149,6 +151,19 @@ def test_values_are_backed_up_past_a_loop_and_the_search_stops_at_a_known_win():
     graph.back_up(0.5, -1.0)
     assert [start.backed_up(command, 0.5) for command in "ab"] == pytest.approx([0.2, 0.4])
     assert find_frontier(start, 1, 0.5, 0.1) == []
+
+
+@pytest.mark.parametrize(
+    ("reward", "is_training", "is_used"),
+    [(-1, True, False), (0, True, False), (1, True, True), (-1, False, True)],
+)
+def test_a_predicted_defeat_is_withheld_in_training(reward, is_training, is_used):
+    policy, graph = Policy(PlannerSettings(env="pz/NumberLine-v0")), Graph()
+    policy.predict = lambda steps: [Prediction((reward, 0, True), reward, None, 1.0)]
+    node = graph.visit(state_of("A lock."), ("try",))
+    root = Root(graph, node, None, None, is_training=is_training)
+    (edge,) = expand_in_model(policy, [(root, node, "try")])
+    assert edge == (Edge(reward, None) if is_used else None)
 
 
 def test_a_choice_made_once_weighs_as_much_as_a_routine_of_many_turns():
