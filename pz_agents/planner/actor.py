@@ -164,7 +164,6 @@ class PlannerActor(PriorActor):
                 play.node,
                 play.history,
                 self._steps[position.slot][0],
-                is_short=self._explore and len(play.graph.nodes) > settings.expansions,
                 is_training=self._explore,
             )
             for play, position in zip(plays, positions, strict=True)

@@ -15,6 +15,7 @@ _WAVES = 6
 """Batches of a search. Each goes at most one step deeper."""
 
 _SHORT_WAVES = 2
+"""Batches in a training episode whose graph is large already."""
 
 _OPTIMISM = 0.1
 """Added to untried commands, as a share of the range of returns. A blank critic goes by depth."""
@@ -22,16 +23,12 @@ _OPTIMISM = 0.1
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Root:
-    """Where one episode's search begins.
-
-    is_short: it takes only a third of its batches. is_training: the episode will be learned from.
-    """
+    """Where one episode's search begins; ``is_training``: the episode will be learned from."""
 
     graph: Graph
     node: Node
     history: History
     env: TextEnv | None
-    is_short: bool = False
     is_training: bool = False
 
 
@@ -45,9 +42,10 @@ def search(policy: Policy, roots: Sequence[Root], expand: Expand, expansions: in
     """Try up to about ``expansions`` new edges from each root, the most promising first."""
     profile, waves = policy.profile, min(_WAVES, expansions)
     count, optimism = math.ceil(expansions / waves), _OPTIMISM * (profile.high - profile.low)
+    short = {root for root in roots if root.is_training and len(root.graph.nodes) > expansions}
     for wave in range(waves):
         if wave == _SHORT_WAVES:
-            roots = [root for root in roots if not root.is_short]
+            roots = [root for root in roots if root not in short]
         tried = [
             (root, node, command)
             for root in roots
