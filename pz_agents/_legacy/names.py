@@ -14,6 +14,7 @@ MODULES = {
     "pz_agents.training.mixture": "pz_agents.data.mixture",
     "pz_agents.priorzero.play": "pz_agents.unizero.collector",
     "pz_agents.priorzero.ppo": "pz_agents.priorzero.ppo_settings",
+    "pz_agents.search.planner": "pz_agents.search.mcts",
     "pz_agents.training.critic": "pz_agents.learner.critic",
     "pz_agents.training.episode_trainer": "pz_agents.llm_rl.episode_trainer",
     "pz_agents.training.fleet": "pz_agents.cluster.fleet",

@@ -22,7 +22,7 @@ from pz_agents.algorithms.losses import Loss, Totals
 from pz_agents.baselines.trainer import BaselineTrainer
 from pz_agents.learner.batching import Step
 from pz_agents.learner.updater import Updater
-from pz_agents.search.planner import softmax
+from pz_agents.search.mcts import softmax
 from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.unizero.actor import ActorAgent, BaseActor, Choice, Position
 from pz_agents.unizero.collector import mean

@@ -12,7 +12,7 @@ from pz_agents.models.transformers import TransformersModel
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.prior import Decision, LanguagePrior, LanguageSettings
 from pz_agents.priorzero.settings import LanguageLearnerSettings
-from pz_agents.search.planner import softmax
+from pz_agents.search.mcts import softmax
 from pz_agents.unizero.root_prior import PriorInput
 
 _BATCH = 8

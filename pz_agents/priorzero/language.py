@@ -44,7 +44,7 @@ from pz_agents.priorzero.prior import Decision
 from pz_agents.priorzero.settings import (
     LanguageLearnerSettings,
 )
-from pz_agents.search.planner import visit_policy
+from pz_agents.search.mcts import visit_policy
 from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.settings import RankSettings
 from pz_agents.training.weights_once import omit_saved, restore_saved

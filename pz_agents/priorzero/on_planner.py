@@ -24,7 +24,7 @@ from pz_agents.planner.settings import PlannerSettings
 from pz_agents.planner.trainer import PlannerTrainer
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, make_prior
 from pz_agents.priorzero.prior_weights import PriorWeights
-from pz_agents.search.planner import softmax
+from pz_agents.search.mcts import softmax
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.unizero.actor import Position
 from pz_agents.unizero.policy_files import policy_folder, read_settings

@@ -49,7 +49,7 @@ from pz_agents.priorzero._prompts import prompt_ids as prompt_ids
 from pz_agents.priorzero._prompts import shorten as shorten
 from pz_agents.priorzero._ranked_lists import read_ranking as read_ranking
 from pz_agents.priorzero.own_prompt import OwnPrompt, reads_transcripts
-from pz_agents.search.planner import entropy, softmax
+from pz_agents.search.mcts import entropy, softmax
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids, LogProbs
 from pz_agents.unizero.root_prior import ActionScores, PriorInput

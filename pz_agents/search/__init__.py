@@ -5,7 +5,7 @@ this compiles nothing; the first search does, once, and numba keeps the result o
 """
 
 from pz_agents.search.agent import MctsAgent, SimulatorModel, State
-from pz_agents.search.planner import (
+from pz_agents.search.mcts import (
     Expansion,
     Leaves,
     Planner,

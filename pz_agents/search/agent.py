@@ -22,7 +22,7 @@ import numpy as np
 
 from pz_agents.config import parse_settings
 from pz_agents.errors import AgentError
-from pz_agents.search.planner import (
+from pz_agents.search.mcts import (
     Expansion,
     Leaves,
     Planner,

@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 
 from pz_agents.errors import AgentError
-from pz_agents.search.planner import (
+from pz_agents.search.mcts import (
     Planner,
     Roots,
     add_noise,

@@ -50,7 +50,7 @@ class ActionScores:
     """A prior's scores for the commands of one state.
 
     scores: [A] log-probs, or log weights of a ranking; None where it failed. Made for
-        ``search.planner.mix_prior``.
+        ``search.mcts.mix_prior``.
     prefix_ids: what the commands were scored behind: the prompt, and the reasoning where there is
         one; keep it for ``LanguagePrior.decision``. Empty where no model was asked.
     statistics: ``ok`` (0 or 1), ``latency`` (seconds), ``retries``, and where it is ok ``entropy``

@@ -11,7 +11,7 @@ from pz_agents._legacy.run_settings import (
     LOSS_SETTINGS,
     flatten_loss_section,
 )
-from pz_agents.search.planner import PriorSettings, SearchSettings
+from pz_agents.search.mcts import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
 from pz_agents.unizero.frontier.settings import FrontierSettings
 from pz_agents.unizero.tasks.settings import TaskSettings

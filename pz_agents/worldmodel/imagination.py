@@ -21,7 +21,7 @@ import torch
 from torch.nn import functional
 
 from pz_agents.cpu.features import has_fast_integers
-from pz_agents.search.planner import Expansion, Leaves, Roots
+from pz_agents.search.mcts import Expansion, Leaves, Roots
 from pz_agents.search.tree import Floats
 from pz_agents.worldmodel import kernels
 from pz_agents.worldmodel.network import Block, WorldModel, expectation, product_dtype

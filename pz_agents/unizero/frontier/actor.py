@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from pz_agents.search.planner import softmax
+from pz_agents.search.mcts import softmax
 from pz_agents.unizero.actor import Actor, BaseActor, Choice, Position, prior_metrics
 from pz_agents.unizero.frontier.explorer import Explorer, has_rooms
 from pz_agents.unizero.frontier.graph import StateGraph

@@ -17,7 +17,7 @@ import torch
 from numpy.typing import NDArray
 
 from pz_agents.errors import ModelError
-from pz_agents.search.planner import entropy, mix_prior, visit_policy
+from pz_agents.search.mcts import entropy, mix_prior, visit_policy
 from pz_agents.search.tree import Floats
 from pz_agents.unizero.actor import Choice, Position, PriorActor, prior_metrics
 from pz_agents.unizero.root_prior import ActionScores, RootPrior

@@ -19,7 +19,7 @@ import torch
 from numpy.typing import NDArray
 from torch.nn import functional
 
-from pz_agents.search.planner import softmax
+from pz_agents.search.mcts import softmax
 from pz_agents.search.tree import Floats
 from pz_agents.unizero.tasks.model import TaskWorldModel
 from pz_agents.unizero.tasks.settings import TaskSettings

@@ -20,7 +20,7 @@ from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
 from pz_agents.sdk.loading import load_agent
-from pz_agents.search.planner import Planner, mix_prior
+from pz_agents.search.mcts import Planner, mix_prior
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import last_evaluation, read_metrics
 from pz_agents.training.run import train

@@ -26,7 +26,7 @@ from pz_agents.priorzero.advantages import normalised
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.prior import Decision, LanguagePrior, LanguageSettings, make_prior
 from pz_agents.priorzero.settings import LanguageLearnerSettings
-from pz_agents.search.planner import softmax
+from pz_agents.search.mcts import softmax
 from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.datasets import find_file
 

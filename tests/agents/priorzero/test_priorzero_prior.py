@@ -19,7 +19,7 @@ from pz_agents.priorzero.prior import (
     prompt_ids,
     read_ranking,
 )
-from pz_agents.search.planner import PriorSettings, mix_prior, softmax
+from pz_agents.search.mcts import PriorSettings, mix_prior, softmax
 from pz_agents.unizero.root_prior import PriorInput
 
 pytestmark = pytest.mark.timeout(120)

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from pz_agents.search.planner import (
+from pz_agents.search.mcts import (
     Expansion,
     Planner,
     PriorSettings,

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 import torch
 
-from pz_agents.search.planner import Leaves, Planner, SearchSettings
+from pz_agents.search.mcts import Leaves, Planner, SearchSettings
 from pz_agents.worldmodel import kernels
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.learner import (
