@@ -19,7 +19,6 @@ import numpy as np
 from pz_agents.errors import AgentError
 from pz_agents.planner.checks import check_searchable
 from pz_agents.planner.graph import Edge, Graph, Node
-from pz_agents.planner.memory import History, State
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.search import (
@@ -30,6 +29,7 @@ from pz_agents.planner.search import (
     search,
 )
 from pz_agents.planner.settings import PlannerSettings
+from pz_agents.reader.memory import History, State
 from pz_agents.search.tree import Floats
 from pz_agents.unizero.actor import Choice, Position, PriorActor, prior_metrics
 from pz_agents.unizero.root_prior import ActionScores, RootPrior

@@ -8,9 +8,9 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from pz_agents.planner.encoding import Batch
-from pz_agents.planner.reader import Reader
-from pz_agents.planner.sparse import Sparse
+from pz_agents.reader.encoding import Batch
+from pz_agents.reader.network import Reader
+from pz_agents.reader.sparse import Sparse
 
 
 class Judgement(NamedTuple):

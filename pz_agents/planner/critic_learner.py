@@ -22,14 +22,14 @@ from torch.nn import functional
 
 from pz_agents.algorithms.losses import Loss
 from pz_agents.learner.batching import Step
-from pz_agents.planner.encoding import encode
 from pz_agents.planner.fitting import AveragingUpdater, draw_batch
 from pz_agents.planner.graph import Edge, Graph, Node, discount_for
-from pz_agents.planner.memory import State
 from pz_agents.planner.policy import BATCH_TOKENS, Policy
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.planner.tokens import Tokens
+from pz_agents.reader.encoding import encode
+from pz_agents.reader.memory import State
+from pz_agents.reader.tokens import Tokens
 
 _TRACE = 0.85
 """Lambda to the power of the mean episode length, for values: a late reward reaches turn 1."""

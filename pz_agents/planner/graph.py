@@ -11,7 +11,7 @@ import math
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from pz_agents.planner.memory import State
+from pz_agents.reader.memory import State
 
 _MAX_SWEEPS = 40
 _LOSS_DISCOUNT = 0.99

@@ -13,13 +13,13 @@ import torch
 from torch import nn
 
 from pz_agents.planner.critic import Critic
-from pz_agents.planner.encoding import encode
 from pz_agents.planner.graph import Node
-from pz_agents.planner.memory import State
 from pz_agents.planner.replay import Profile
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.planner.vocabulary import Vocabulary
 from pz_agents.planner.world_model import SURE, Classes, Prediction, WorldModel
+from pz_agents.reader.encoding import encode
+from pz_agents.reader.memory import State
+from pz_agents.reader.vocabulary import Vocabulary
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.unizero.policy_files import load_weights
 from pz_envs.errors import DataError

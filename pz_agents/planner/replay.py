@@ -11,9 +11,9 @@ from itertools import chain
 from typing import Any
 
 from pz_agents.planner.graph import discount_for
-from pz_agents.planner.memory import History, State
-from pz_agents.planner.tokens import Tokens, split_sentences, tokenize, tokenize_line
 from pz_agents.planner.world_model import Transition
+from pz_agents.reader.memory import History, State
+from pz_agents.reader.tokens import Tokens, split_sentences, tokenize, tokenize_line
 
 _MAX_CANDIDATES = 48
 _RECENT_EPISODES = 128

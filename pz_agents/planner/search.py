@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from pz_agents.planner.graph import Edge, Graph, Node, find_frontier
-from pz_agents.planner.memory import History
 from pz_agents.planner.policy import Policy
+from pz_agents.reader.memory import History
 from pz_envs.textenv import TextEnv
 
 _WAVES = 6

@@ -17,11 +17,11 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from pz_agents.planner.edits import Edit, apply_edits, find_edits
-from pz_agents.planner.encoding import Batch, encode
-from pz_agents.planner.layout import Zone
-from pz_agents.planner.memory import State
-from pz_agents.planner.reader import Reader
-from pz_agents.planner.vocabulary import Vocabulary
+from pz_agents.reader.encoding import Batch, encode
+from pz_agents.reader.layout import Zone
+from pz_agents.reader.memory import State
+from pz_agents.reader.network import Reader
+from pz_agents.reader.vocabulary import Vocabulary
 
 SURE = 0.9
 """The least probability of a prediction that the search uses."""

@@ -21,7 +21,7 @@ from pz_envs._formats import NewerFormatError
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError, DataError
 
-_READERS = {"tokens": "pz_agents.planner.latent_reader:make_world_model"}
+_READERS = {"tokens": "pz_agents.worldmodel.latent_reader:make_world_model"}
 """What builds the world model for a `reader` from a folder that builds on this one."""
 
 

@@ -6,7 +6,6 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pz_agents.planner import memory
 from pz_agents.planner.critic_learner import (
     CriticLearner,
     Example,
@@ -14,21 +13,22 @@ from pz_agents.planner.critic_learner import (
     lambda_returns,
 )
 from pz_agents.planner.edits import apply_edits, find_edits
-from pz_agents.planner.encoding import PATHS, encode
 from pz_agents.planner.graph import Edge, Graph, find_frontier
-from pz_agents.planner.layout import Layout
-from pz_agents.planner.memory import History, State
 from pz_agents.planner.model_learner import Record
-from pz_agents.planner.numbers import describe_numbers
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.reader import Reader
 from pz_agents.planner.replay import Episode, find_common_sentences, find_steps, measure_profile
 from pz_agents.planner.search import Root, expand_in_model
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.planner.sparse import Sparse, group_maxima
-from pz_agents.planner.tokens import split_sentences, tokenize
-from pz_agents.planner.vocabulary import Vocabulary
 from pz_agents.planner.world_model import Prediction
+from pz_agents.reader import memory
+from pz_agents.reader.encoding import PATHS, encode
+from pz_agents.reader.layout import Layout
+from pz_agents.reader.memory import History, State
+from pz_agents.reader.network import Reader
+from pz_agents.reader.numbers import describe_numbers
+from pz_agents.reader.sparse import Sparse, group_maxima
+from pz_agents.reader.tokens import split_sentences, tokenize
+from pz_agents.reader.vocabulary import Vocabulary
 
 
 def state_of(text):

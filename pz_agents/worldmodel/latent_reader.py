@@ -17,11 +17,11 @@ import torch
 from numpy.typing import NDArray
 
 from pz_agents.cpu.heap import keep_freed_memory
-from pz_agents.planner import vocabulary
-from pz_agents.planner.encoding import encode
-from pz_agents.planner.kernels import Ints
-from pz_agents.planner.memory import History, State
-from pz_agents.planner.reader import Reader
+from pz_agents.reader import vocabulary
+from pz_agents.reader.encoding import encode
+from pz_agents.reader.kernels import Ints
+from pz_agents.reader.memory import History, State
+from pz_agents.reader.network import Reader
 from pz_agents.worldmodel.network import LIMIT, NetworkSettings, WorldModel, mlp
 from pz_agents.worldmodel.texts import Texts
 

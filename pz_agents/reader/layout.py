@@ -9,9 +9,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from pz_agents.planner.kernels import Ints
-from pz_agents.planner.memory import State
-from pz_agents.planner.tokens import RECORD, Kind, Tokens, pack, tokenize_line
+from pz_agents.reader.kernels import Ints
+from pz_agents.reader.memory import State
+from pz_agents.reader.tokens import RECORD, Kind, Tokens, pack, tokenize_line
 
 Mask = NDArray[np.bool_]
 

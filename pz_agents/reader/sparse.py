@@ -10,7 +10,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from pz_agents.planner.kernels import Floats, Ints, add_product, find_maxima, take_maxima
+from pz_agents.reader.kernels import Floats, Ints, add_product, find_maxima, take_maxima
 
 Entries = tuple[NDArray[Any], NDArray[Any] | int, NDArray[Any] | float]
 """Rows, columns and weights of some entries of a matrix; one column or weight may stand for all."""

@@ -8,8 +8,8 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from pz_agents.planner.encoding import FEATURE_ROWS, FEATURES, GROUPS, NEIGHBOURS, PATHS, Batch
-from pz_agents.planner.sparse import group_maxima
+from pz_agents.reader.encoding import FEATURE_ROWS, FEATURES, GROUPS, NEIGHBOURS, PATHS, Batch
+from pz_agents.reader.sparse import group_maxima
 
 
 class Reading(NamedTuple):

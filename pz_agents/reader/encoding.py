@@ -12,12 +12,12 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from pz_agents.planner import numbers, vocabulary
-from pz_agents.planner.kernels import Ints, trace_paths
-from pz_agents.planner.layout import AGE_BITS, Layout, Mask, Units, Zone, expand_ranges
-from pz_agents.planner.memory import State
-from pz_agents.planner.sparse import Entries, Sparse
-from pz_agents.planner.tokens import Kind
+from pz_agents.reader import numbers, vocabulary
+from pz_agents.reader.kernels import Ints, trace_paths
+from pz_agents.reader.layout import AGE_BITS, Layout, Mask, Units, Zone, expand_ranges
+from pz_agents.reader.memory import State
+from pz_agents.reader.sparse import Entries, Sparse
+from pz_agents.reader.tokens import Kind
 
 NEIGHBOURS = 5
 """The token itself, and those to its left and right, above and below."""

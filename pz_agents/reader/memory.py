@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-from pz_agents.planner.tokens import (
+from pz_agents.reader.tokens import (
     LINE_END,
     ROW_END,
     Kind,

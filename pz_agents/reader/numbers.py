@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from pz_agents.planner.kernels import Floats, Ints, mark_arithmetic
-from pz_agents.planner.layout import Layout, expand_ranges
+from pz_agents.reader.kernels import Floats, Ints, mark_arithmetic
+from pz_agents.reader.layout import Layout, expand_ranges
 
 _MAX_COMPARED = 24
 """A number is compared with at most so many others, the nearest in the text."""

@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from pz_agents.planner.kernels import Ints
-from pz_agents.planner.tokens import hash_word
+from pz_agents.reader.kernels import Ints
+from pz_agents.reader.tokens import hash_word
 
 SIZE = 2048
 """Rows of the embedding table. Row 0 is the unknown word."""
