@@ -18,17 +18,17 @@ from numpy.typing import NDArray
 from pydantic import Field
 from torch import nn
 
+from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
+from pz_agents.acting.collector import mean
+from pz_agents.acting.policy_files import load_weights, policy_folder, read_settings
+from pz_agents.acting.settings import PlaySettings
+from pz_agents.acting.trainer import ActingTrainer
 from pz_agents.algorithms.losses import Loss, Totals
-from pz_agents.baselines.trainer import BaselineTrainer
 from pz_agents.learner.batching import Step
 from pz_agents.learner.updater import Updater
 from pz_agents.search.mcts import softmax
 from pz_agents.training._run_files import read_tensors, write_tensors
-from pz_agents.unizero.actor import ActorAgent, BaseActor, Choice, Position
-from pz_agents.unizero.collector import mean
-from pz_agents.unizero.policy_files import load_weights, policy_folder, read_settings
 from pz_agents.unizero.schedule import round_updates
-from pz_agents.unizero.settings import PlaySettings
 from pz_agents.worldmodel.replay import Batch, Replay, ReplaySettings, Segment
 from pz_agents.worldmodel.texts import Bags, Texts
 from pz_envs.seeding import derive_seed, generator
@@ -131,7 +131,7 @@ class DrrnActor(BaseActor):
         return choices
 
 
-class DrrnTrainer(BaselineTrainer):
+class DrrnTrainer(ActingTrainer):
     """Trains DRRN, on the CPU."""
 
     Settings: ClassVar[Any] = DrrnSettings

@@ -13,9 +13,11 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from pz_agents.baselines.trainer import BaselineTrainer
+from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
+from pz_agents.acting.policy_files import policy_folder, read_settings
+from pz_agents.acting.settings import PlaySettings
+from pz_agents.acting.trainer import ActingTrainer
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.unizero.actor import ActorAgent, BaseActor, Choice, Position
 from pz_agents.unizero.frontier.actor import GraphActor
 from pz_agents.unizero.frontier.explorer import has_rooms, state_of
 from pz_agents.unizero.frontier.graph import StateGraph, load_graphs, save_graphs
@@ -24,8 +26,6 @@ from pz_agents.unizero.frontier.paths import Follower, Move, moves_of
 from pz_agents.unizero.frontier.settings import ExploreSettings
 from pz_agents.unizero.frontier.states import State
 from pz_agents.unizero.frontier.stopping import STOP, can_stop
-from pz_agents.unizero.policy_files import policy_folder, read_settings
-from pz_agents.unizero.settings import PlaySettings
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 
@@ -71,7 +71,7 @@ class PathActor(BaseActor):
         return choices
 
 
-class GraphTrainer(BaselineTrainer):
+class GraphTrainer(ActingTrainer):
     """Explores a game and remembers its best episodes."""
 
     Settings: ClassVar[Any] = GraphSettings

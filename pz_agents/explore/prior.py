@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import AgentError
 from pz_agents.models import load_model
 from pz_agents.models.transformers import TransformersModel
@@ -13,7 +14,6 @@ from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.prior import Decision, LanguagePrior, LanguageSettings
 from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_agents.search.mcts import softmax
-from pz_agents.unizero.root_prior import PriorInput
 
 _BATCH = 8
 """Finds for one update."""

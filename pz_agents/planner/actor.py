@@ -16,6 +16,8 @@ from typing import Any
 
 import numpy as np
 
+from pz_agents.acting.actor import Choice, Position, PriorActor, prior_metrics
+from pz_agents.acting.root_prior import ActionScores, RootPrior
 from pz_agents.errors import AgentError
 from pz_agents.planner.checks import check_searchable
 from pz_agents.planner.graph import Edge, Graph, Node
@@ -31,8 +33,6 @@ from pz_agents.planner.search import (
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.reader.memory import History, State
 from pz_agents.search.tree import Floats
-from pz_agents.unizero.actor import Choice, Position, PriorActor, prior_metrics
-from pz_agents.unizero.root_prior import ActionScores, RootPrior
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.textenv import TextEnv
 

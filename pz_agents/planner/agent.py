@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from pz_agents.acting.actor import ActorAgent
+from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.config import parse_settings
 from pz_agents.planner.actor import PlannerActor
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.unizero.actor import ActorAgent
-from pz_agents.unizero.policy_files import policy_folder, read_settings
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
 

@@ -12,6 +12,7 @@ import numpy as np
 import torch
 from torch import nn
 
+from pz_agents.acting.policy_files import load_weights
 from pz_agents.planner.critic import Critic
 from pz_agents.planner.graph import Node
 from pz_agents.planner.replay import Profile
@@ -21,7 +22,6 @@ from pz_agents.reader.encoding import encode
 from pz_agents.reader.memory import State
 from pz_agents.reader.vocabulary import Vocabulary
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.unizero.policy_files import load_weights
 from pz_envs.errors import DataError
 from pz_envs.seeding import derive_seed
 

@@ -6,7 +6,7 @@ from typing import Any, ClassVar, Literal
 
 from pydantic import Field
 
-from pz_agents.unizero.settings import PlaySettings
+from pz_agents.acting.settings import PlaySettings
 from pz_envs.catalog import find
 
 Search = Literal["model", "none", "environment"]

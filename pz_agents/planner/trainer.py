@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 
 import torch
 
-from pz_agents.baselines.trainer import BaselineTrainer
+from pz_agents.acting.trainer import ActingTrainer
 from pz_agents.cpu.heap import keep_freed_memory
 from pz_agents.planner.actor import PlannerActor
 from pz_agents.planner.agent import PlannerAgent
@@ -40,7 +40,7 @@ _MIN_CONTRADICTIONS = 3
 _logger = logging.getLogger(__name__)
 
 
-class PlannerTrainer(BaselineTrainer):
+class PlannerTrainer(ActingTrainer):
     """Trains the planner, on the CPU."""
 
     Settings: ClassVar[Any] = PlannerSettings
@@ -63,7 +63,7 @@ class PlannerTrainer(BaselineTrainer):
     @staticmethod
     def check(settings: Any, *, plays: bool = True) -> None:
         """Also raise where the environment lists no commands, or may not be searched."""
-        BaselineTrainer.check(settings, plays=plays)
+        ActingTrainer.check(settings, plays=plays)
         if plays:
             check_environment(settings)
 

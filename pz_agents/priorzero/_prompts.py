@@ -8,10 +8,10 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.models.protocol import LanguageModel, Message, encode_after
 from pz_agents.types import Ids
-from pz_agents.unizero.root_prior import PriorInput
 
 LABEL = "Action:"
 """Stands before a scored command; it belongs to the prefix and is never scored."""

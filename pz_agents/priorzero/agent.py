@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from pz_agents.acting.root_prior import RootPrior
 from pz_agents.models import load_model
 from pz_agents.priorzero.model_files import trained_model
 from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.unizero.agent import TrainedAgent
-from pz_agents.unizero.root_prior import RootPrior
 from pz_agents.unizero.settings import UniZeroSettings
 
 

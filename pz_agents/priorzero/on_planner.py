@@ -16,6 +16,9 @@ from typing import Any, ClassVar
 import numpy as np
 from pydantic import Field, NonNegativeFloat
 
+from pz_agents.acting.actor import Position
+from pz_agents.acting.policy_files import policy_folder, read_settings
+from pz_agents.acting.root_prior import ActionScores
 from pz_agents.models import load_model
 from pz_agents.planner.actor import PlannerActor
 from pz_agents.planner.agent import PlannerAgent
@@ -26,9 +29,6 @@ from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, make_prio
 from pz_agents.priorzero.prior_weights import PriorWeights
 from pz_agents.search.mcts import softmax
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.unizero.actor import Position
-from pz_agents.unizero.policy_files import policy_folder, read_settings
-from pz_agents.unizero.root_prior import ActionScores
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError

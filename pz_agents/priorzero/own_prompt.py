@@ -9,6 +9,7 @@ from typing import cast
 
 import numpy as np
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.models import model_folder
 from pz_agents.models._specs import TAUGHT_PRIORS
@@ -17,7 +18,6 @@ from pz_agents.models.protocol import Completion, LanguageModel, begin_reply, cl
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.prompting.conversation import Conversation, Template, find_template, write_command
 from pz_agents.types import Episode, Ids, Turn
-from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.textenv import TextEnv
 
 _LIVE_CONVERSATIONS = 512

@@ -29,6 +29,7 @@ from pydantic import Field, field_validator, model_validator
 
 from pz_agents._legacy.priorzero import use_old_judge
 from pz_agents._legacy.run_settings import merge_reasoning_into_kind
+from pz_agents.acting.root_prior import ActionScores, PriorInput
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError
 from pz_agents.models._scoring import score_batch
@@ -52,7 +53,6 @@ from pz_agents.priorzero.own_prompt import OwnPrompt, reads_transcripts
 from pz_agents.search.mcts import entropy, softmax
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids, LogProbs
-from pz_agents.unizero.root_prior import ActionScores, PriorInput
 from pz_envs.catalog import load_object
 from pz_envs.seeding import derive_seed
 

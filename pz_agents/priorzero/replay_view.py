@@ -12,11 +12,11 @@ from itertools import cycle, islice
 import numpy as np
 
 from pz_agents._legacy.priorzero import observation_of_state
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.priorzero.advantages import estimate_advantages
 from pz_agents.priorzero.prior import Decision, LanguagePrior
 from pz_agents.search.tree import Floats
-from pz_agents.unizero.root_prior import PriorInput
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.replay import Replay, Segment
 from pz_agents.worldmodel.texts import Texts

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
+from pz_agents.acting.actor import PriorActor
 from pz_agents.learner.ranks import Team
 from pz_agents.models import load_model, starting_model
 from pz_agents.policy_records.play import write_play_record
@@ -26,7 +27,6 @@ from pz_agents.training.settings import RankSettings, TrainSettings
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.weights_once import link_tree
 from pz_agents.types import Trajectory
-from pz_agents.unizero.actor import PriorActor
 from pz_agents.unizero.trainer import UniZeroTrainer
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.seeding import generator

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.config import Settings
 from pz_agents.errors import ModelError
 from pz_agents.models._choices import Choices
@@ -43,7 +44,6 @@ from pz_agents.priorzero.prior import (
 )
 from pz_agents.prompting.conversation import spell_command
 from pz_agents.types import Ids, Step, Trajectory
-from pz_agents.unizero.root_prior import PriorInput
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, EnvError, PzError
 from pz_envs.replies import parse_reply

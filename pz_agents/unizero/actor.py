@@ -8,210 +8,29 @@ plays alone, nothing is searched.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from typing import Any, ClassVar, Literal
+from collections.abc import Sequence
 
 import numpy as np
 
-from pz_agents.errors import AgentError
+from pz_agents.acting.actor import (
+    Choice,
+    Position,
+    PriorActor,
+    prior_metrics,
+)
+from pz_agents.acting.root_prior import RootPrior
 from pz_agents.search.mcts import (
     Planner,
     Roots,
     add_noise,
     mix_prior,
-    root_notes,
     root_statistics,
     visit_policy,
 )
-from pz_agents.search.tree import Floats
-from pz_agents.types import Action, Episode, Ids, Trajectory, Turn
-from pz_agents.unizero._rooms import Rooms
-from pz_agents.unizero.root_prior import ActionScores, GameKind, PriorInput, RootPrior
-from pz_agents.unizero.settings import PlaySettings, UniZeroSettings
+from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel
-from pz_agents.worldmodel.texts import Texts, state_text
-from pz_envs.seeding import generator
-from pz_envs.textenv import TextEnv
-
-Mode = Literal["wm", "both", "llm"]
-"""Who plays: the search by the world model, with the prior, or the language model alone."""
-
-
-_NO_COMMANDS = ("look",)
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Position:
-    """Where a slot is: the state's text and its commands, by number, and the one played before.
-
-    ``before`` is None at the start of an episode; ``moment`` is the same place as a language model
-    sees it, with the turns before it. ``room`` is what the last heading named, in a text adventure.
-    """
-
-    slot: int
-    state: int
-    commands: tuple[int, ...]
-    before: int | None
-    moment: PriorInput
-    room: str = ""
-    score: float = 0.0
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Choice:
-    """The command to play, by number, and what the search said.
-
-    policy: [A] what the world model's policy should become: shares of visits; nothing where
-        nothing was searched.
-    visits, prior: [A] of the search, the prior as it was searched with; empty likewise.
-    thoughts: what the language model thought before it was asked, behind its prompt; None where it
-        did not think, or failed.
-    log_prior: [A] what the policy head's logits were added to; None: nothing.
-    """
-
-    command: int
-    policy: Floats
-    value: float
-    visits: Floats = field(default_factory=lambda: np.zeros(0))
-    prior: Floats = field(default_factory=lambda: np.zeros(0))
-    statistics: Mapping[str, float] = field(default_factory=dict)
-    thoughts: Ids | None = None
-    log_prior: Floats | None = None
-
-
-class BaseActor:
-    """Reads the positions of many episodes, each in a slot. A subclass chooses their commands.
-
-    Args:
-        slots: episodes alive at once.
-        history: past turns that a position's ``moment`` shows.
-
-    Attributes:
-        game: the kind of the environment; whoever steps that sets it.
-    """
-
-    def __init__(self, texts: Texts, settings: PlaySettings, slots: int, history: int = 0) -> None:
-        self._texts, self._play, self._history = texts, settings, history
-        # What each slot's episode was like so far, and its last observation with its score.
-        self._past: list[list[tuple[str, str, float]]] = [[] for _ in range(slots)]
-        self._last: list[tuple[str, float]] = [("", 0.0)] * slots
-        self._lists: list[list[tuple[str, ...]]] = [[] for _ in range(slots)]
-        self._rooms = [Rooms() for _ in range(slots)]
-        self.game = GameKind()
-
-    @property
-    def texts(self) -> Texts:
-        """What numbers its states and commands."""
-        return self._texts
-
-    @property
-    def commands(self) -> tuple[int, ...]:
-        """The commands that a checkpoint must keep for this actor, by number."""
-        return ()
-
-    def note_step(self, slot: int, env: TextEnv | None, reward: float) -> None:
-        """Note a slot's environment and its last reward, before ``position`` is called."""
-
-    def position(
-        self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
-    ) -> Position:
-        """Return where a slot is, after the command ``before``.
-
-        Raises:
-            AgentError: the environment does not list its admissible commands.
-        """
-        moment = self._moment(slot, observation, info, before)
-        commands, score = moment.commands, float(info["score"])
-        if before is None:
-            self._rooms[slot] = Rooms()
-        rooms = self._rooms[slot]
-        rooms.read(observation, commands, "" if before is None else self._texts.string(before))
-        if self._play.read_room:
-            observation = f"{rooms.current}\nScore {score:g}\n{observation}"
-        if self._play.read_instruction:
-            observation = f"{info['instruction']}\n{observation}"
-        state = self._texts.intern(state_text(observation, commands))
-        numbers = tuple(map(self._texts.intern, commands))
-        return Position(slot, state, numbers, before, moment, rooms.place, score)
-
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
-        """Note that a training episode of at most ``turns`` turns begins."""
-
-    def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
-        """Note where the last command of a training episode led; return whether it goes on."""
-        return True
-
-    def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
-    ) -> list[Choice]:
-        """Return a command for each position; each has a slot and a random stream of its own."""
-        raise NotImplementedError
-
-    def _moment(
-        self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
-    ) -> PriorInput:
-        """Add a turn to a slot's episode, and return it as a language model sees it."""
-        listed = info["admissible_commands"]
-        if listed is None:
-            raise AgentError(
-                f"{self._play.algorithm} chooses from a list of commands, and this environment "
-                "names none in `admissible_commands`; play a family that does"
-            )
-        commands = tuple(dict.fromkeys(listed)) or _NO_COMMANDS
-        past, lists, score = self._past[slot], self._lists[slot], float(info["score"])
-        if before is None:
-            past.clear()
-            lists.clear()
-        else:
-            seen, earlier = self._last[slot]
-            past.append((seen, self._texts.string(before), score - earlier))
-        self._last[slot] = (observation, score)
-        lists.append(commands)
-        first = max(len(past) - self._history, 0)
-        return PriorInput(
-            observation,
-            info["instruction"],
-            commands,
-            tuple(past[first:]),
-            turn=len(past),
-            past_lists=tuple(lists[first:-1]),
-            game=self.game,
-        )
-
-
-class PriorActor(BaseActor):
-    """Plays the command that the prior scores highest. Subclasses search from its scores."""
-
-    def __init__(
-        self, texts: Texts, settings: PlaySettings, slots: int, prior: RootPrior | None
-    ) -> None:
-        super().__init__(texts, settings, slots, prior.settings.history if prior else 0)
-        self._prior = prior
-
-    def ask_prior(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
-    ) -> list[ActionScores]:
-        """Return the prior's scores of each position's commands, asked in one batch."""
-        if self._prior is None or not positions:
-            return [ActionScores()] * len(positions)
-        moments = [
-            replace(position.moment, seed=int(stream.integers(2**31)))
-            for position, stream in zip(positions, streams, strict=True)
-        ]
-        return self._prior.score_actions(moments)
-
-    def choose(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
-    ) -> list[Choice]:
-        """Return the prior's favourite in each position."""
-        return list(map(_choose_alone, positions, self.ask_prior(positions, streams), streams))
-
-    def _thoughts(self, opinion: ActionScores) -> Ids | None:
-        """Return the ids that the commands were scored behind, if the prior has reasoned."""
-        reasons = self._prior is not None and self._prior.settings.reasoning
-        return opinion.prefix_ids if reasons and opinion.scores is not None else None
+from pz_agents.worldmodel.texts import Texts
 
 
 class Actor(PriorActor):
@@ -314,97 +133,3 @@ class Actor(PriorActor):
                 )
             )
         return choices
-
-
-def _choose_alone(position: Position, opinion: ActionScores, stream: np.random.Generator) -> Choice:
-    """Return the language model's favourite; where it failed, any command."""
-    count = len(position.commands)
-    scores = opinion.scores
-    place = int(stream.integers(count)) if scores is None else int(np.argmax(scores))
-    metrics = prior_metrics(opinion, None)
-    return Choice(position.commands[place], np.zeros(0), 0.0, statistics=metrics)
-
-
-def prior_metrics(opinion: ActionScores, visits: Floats | None) -> dict[str, float]:
-    """Return what a log wants to know of an opinion; nothing where none was asked for.
-
-    ``llm_agreement`` is 1 where the language model's favourite is among the most visited.
-    """
-    metrics = {
-        f"llm_{'success' if name == 'ok' else name}": value
-        for name, value in opinion.statistics.items()
-    }
-    if opinion.scores is not None and visits is not None:
-        metrics["llm_agreement"] = float(visits[int(np.argmax(opinion.scores))] == visits.max())
-    return metrics
-
-
-class ActorAgent:
-    """Plays with actors: all turns of a game are answered with one search.
-
-    Args:
-        make_actor: makes the actor of the environment of that id.
-        slots: most episodes alive at once.
-    """
-
-    needs_admissible_commands: ClassVar[bool] = True
-
-    def __init__(self, texts: Texts, make_actor: Callable[[str], BaseActor], *, slots: int) -> None:
-        self._texts, self._make_actor = texts, make_actor
-        self._actors: dict[str, BaseActor] = {}
-        self._free = list(reversed(range(slots)))
-        self._slots: dict[str, int] = {}
-        self._before: dict[str, int] = {}
-
-    def start(self, episodes: Sequence[Episode]) -> None:
-        """Give each episode a slot; AgentError where all are taken."""
-        for episode in episodes:
-            self._slot_of(episode.key)
-
-    def act(self, turns: Sequence[Turn]) -> list[Action]:
-        """Return the searched command of each turn."""
-        answers: dict[str, Action] = {}
-        for env in dict.fromkeys(turn.episode.env_id for turn in turns):
-            if env not in self._actors:
-                self._actors[env] = self._make_actor(env)
-            actor = self._actors[env]
-            asked = [turn for turn in turns if turn.episode.env_id == env]
-            if (live := asked[0].episode.env) is not None:
-                actor.game = GameKind(live.family, live.reply_tag)
-            for turn in asked:
-                actor.note_step(self._slot_of(turn.episode.key), turn.episode.env, turn.reward)
-            positions = [
-                actor.position(
-                    self._slot_of(turn.episode.key),
-                    turn.observation,
-                    turn.info,
-                    self._before.get(turn.episode.key),
-                )
-                for turn in asked
-            ]
-            choices = actor.choose(positions, [generator(turn.seed, "search") for turn in asked])
-            for turn, position, choice in zip(asked, positions, choices, strict=True):
-                self._before[turn.episode.key] = choice.command
-                commands = position.moment.commands
-                notes: dict[str, Any] = {"value": choice.value, **choice.statistics}
-                if len(choice.visits):
-                    notes |= root_notes(commands, choice.visits, choice.prior)
-                answers[turn.episode.key] = Action(self._texts.string(choice.command), notes=notes)
-        return [answers[turn.episode.key] for turn in turns]
-
-    def end(self, trajectory: Trajectory) -> None:
-        """Free the episode's slot."""
-        self._before.pop(trajectory.key, None)
-        slot = self._slots.pop(trajectory.key, None)
-        if slot is not None:
-            self._free.append(slot)
-
-    def _slot_of(self, key: str) -> int:
-        if key not in self._slots:
-            if not self._free:
-                raise AgentError(
-                    f"unizero has {len(self._slots)} slots and all are taken; give it more with "
-                    "the argument `slots`, or play fewer episodes at once"
-                )
-            self._slots[key] = self._free.pop()
-        return self._slots[key]

@@ -5,17 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import get_args
 
+from pz_agents.acting.actor import ActorAgent, BaseActor, Mode
+from pz_agents.acting.policy_files import load_weights, policy_folder
+from pz_agents.acting.root_prior import RootPrior
 from pz_agents.config import parse_settings
-from pz_agents.unizero.actor import ActorAgent, BaseActor, Mode
 from pz_agents.unizero.frontier.stopping import read_stop_scores
 from pz_agents.unizero.players import make_actor
-from pz_agents.unizero.policy_files import (
-    load_weights,
-    make_world_model,
-    policy_folder,
-    read_policy,
-)
-from pz_agents.unizero.root_prior import RootPrior
+from pz_agents.unizero.policy_files import make_world_model, read_policy
 from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.worldmodel.network import device_names
 from pz_envs.errors import ConfigError

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pz_agents.unizero.origin import Origin
+from pz_agents.acting.origin import Origin
 from pz_agents.worldmodel.replay import Replay, ReplaySettings, Segment
 from pz_agents.worldmodel.texts import Texts
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pz_agents.unizero.actor import Actor, BaseActor
+from pz_agents.acting.actor import BaseActor
+from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.frontier.stopping import StoppingActor
 from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.unizero.tasks.actor import TaskActor

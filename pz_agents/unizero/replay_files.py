@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from pz_agents.acting.origin import Origin
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_tensors
-from pz_agents.unizero.origin import Origin
 from pz_agents.worldmodel.replay import Replay, ReplaySettings
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError

@@ -11,6 +11,7 @@ from pz_agents._legacy.run_settings import (
     LOSS_SETTINGS,
     flatten_loss_section,
 )
+from pz_agents.acting.settings import PlaySettings
 from pz_agents.search.mcts import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
 from pz_agents.unizero.frontier.settings import FrontierSettings
@@ -19,27 +20,6 @@ from pz_agents.worldmodel.learner import LearnerSettings
 from pz_agents.worldmodel.network import NetworkSettings
 from pz_agents.worldmodel.replay import ReplaySettings
 from pz_envs.errors import ConfigError
-
-
-class PlaySettings(RunSettings):
-    """How a trainer that chooses from lists of commands collects its episodes."""
-
-    episodes_per_step: int = pydantic.Field(default=8, ge=1)
-    """Episodes collected a step, of each game."""
-
-    turns_per_step: int = pydantic.Field(default=0, ge=0)
-    """Environment steps collected a step, of each game, in place of `episodes_per_step`. A run then
-    takes exactly `steps` times as many. 0: whole episodes are counted."""
-
-    slots: int = pydantic.Field(default=8, ge=1)
-    """Episodes of a game alive at once; their searches are one batch."""
-
-    read_instruction: bool = False
-    """Whether a state's text begins with the task's instruction; for families whose goal stands
-    nowhere else."""
-
-    read_room: bool = False
-    """Whether a state's text begins with the score and the heading of the player's room."""
 
 
 class UniZeroSettings(PlaySettings):

@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from pz_agents.acting.origin import Origin
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.priorzero.replay_view import ReplayView
-from pz_agents.unizero.origin import Origin
 from pz_agents.worldmodel.texts import Texts, state_text
 
 

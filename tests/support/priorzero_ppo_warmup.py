@@ -12,6 +12,7 @@ from pathlib import Path
 
 import numpy as np
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.algorithms import load_algorithm
 from pz_agents.errors import ModelError
 from pz_agents.learner.policy import PolicyUpdater
@@ -23,7 +24,6 @@ from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.priorzero.trials import AnswerPrior
 from pz_agents.training import checkpoint
 from pz_agents.types import Sample, Step, Trajectory
-from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.seeding import generator
 
 _LETTERS = "aabcdeeefghiiklmnoooprstuvwy"

@@ -17,13 +17,13 @@ from typing import Any, NamedTuple
 import numpy as np
 import torch
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.models._cpu import uses_bfloat16
 from pz_agents.models._trie_scores import Arithmetic, candidate_log_probs
 from pz_agents.pretraining._prior.lessons import Lesson
 from pz_agents.pretraining._prior.recipe import PriorRecipe
 from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.types import Ids
-from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.seeding import generator
 
 _WRITING_WEIGHT = 0.2

@@ -17,8 +17,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.explore import Explorer
-from pz_agents.unizero.root_prior import PriorInput
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs.errors import DataError
 from pz_envs.files import write_atomic

@@ -8,8 +8,9 @@ from typing import Any
 
 import numpy as np
 
+from pz_agents.acting.actor import BaseActor, Choice, Position, prior_metrics
 from pz_agents.search.mcts import softmax
-from pz_agents.unizero.actor import Actor, BaseActor, Choice, Position, prior_metrics
+from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.frontier.explorer import Explorer, has_rooms
 from pz_agents.unizero.frontier.graph import StateGraph
 from pz_agents.unizero.frontier.settings import ExploreSettings

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from pz_agents.unizero.actor import Position
+from pz_agents.acting.actor import Position
 from pz_agents.unizero.frontier.goal_selection import choose_return
 from pz_agents.unizero.frontier.graph import StateGraph
 from pz_agents.unizero.frontier.novelty import NOVEL

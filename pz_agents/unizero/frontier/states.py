@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from pz_agents.unizero._rooms import DARKNESS
+from pz_agents.acting._rooms import DARKNESS
 
 _ALL = "all"
 _THING = r"(?:the |an? |my )?(.+?)"

@@ -16,11 +16,11 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from pz_agents.acting.actor import Choice, Position, PriorActor, prior_metrics
+from pz_agents.acting.root_prior import ActionScores, RootPrior
 from pz_agents.errors import ModelError
 from pz_agents.search.mcts import entropy, mix_prior, visit_policy
 from pz_agents.search.tree import Floats
-from pz_agents.unizero.actor import Choice, Position, PriorActor, prior_metrics
-from pz_agents.unizero.root_prior import ActionScores, RootPrior
 from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.unizero.tasks.lookahead import Lookahead, Node, Searched
 from pz_agents.unizero.tasks.model import TaskWorldModel

@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from pz_agents.unizero.collector import Played
+from pz_agents.acting.collector import Played
 
 _FULL_TRUST = 0.4
 """The correlation from which the search counts in full."""

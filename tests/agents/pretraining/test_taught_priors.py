@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import torch
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.models import load_model, model_folder, starting_model
 from pz_agents.models._cpu import network as cpu_network
@@ -31,7 +32,6 @@ from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.priorzero.prior import LanguageSettings, make_prior
 from pz_agents.priorzero.settings import LanguageLearnerSettings, PriorZeroSettings
 from pz_agents.priorzero.trials import State, Trials
-from pz_agents.unizero.root_prior import PriorInput
 from pz_bench._legacy.ids import drop_new_defaults
 from pz_envs import make_env
 from pz_envs.datasets import find_story

@@ -10,6 +10,8 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
+from pz_agents.acting.policy_files import policy_folder
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.models import load_model
 from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.language import LanguageLearner
@@ -26,8 +28,6 @@ from pz_agents.training.metrics import last_evaluation, read_metrics
 from pz_agents.training.run import train
 from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.agent import UniZeroAgent
-from pz_agents.unizero.policy_files import policy_folder
-from pz_agents.unizero.root_prior import PriorInput
 from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel

@@ -14,6 +14,7 @@ from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 from walkthrough_prior import Lesson, WarmupRecipe, lessons_of, ranks, warm_up
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.algorithms.losses import soft_cross_entropy
 from pz_agents.errors import ModelError
 from pz_agents.models import load_model
@@ -27,7 +28,6 @@ from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.prior import Decision, LanguagePrior, LanguageSettings, make_prior
 from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_agents.search.mcts import softmax
-from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.datasets import find_file
 
 pytestmark = pytest.mark.timeout(240)

@@ -8,6 +8,7 @@ import json
 import numpy as np
 import pytest
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.config import parse_settings
 from pz_agents.errors import EngineMissing, ModelError
 from pz_agents.models import load_model
@@ -26,7 +27,6 @@ from pz_agents.priorzero.trials import (
     reward_terms,
 )
 from pz_agents.runtime import open_runtime
-from pz_agents.unizero.root_prior import PriorInput
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError, DataError
 from tests.support.house import DOORS, HOUSE

@@ -8,6 +8,7 @@ import torch
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
+from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.transformers import TransformersModel
@@ -20,7 +21,6 @@ from pz_agents.priorzero.prior import (
     read_ranking,
 )
 from pz_agents.search.mcts import PriorSettings, mix_prior, softmax
-from pz_agents.unizero.root_prior import PriorInput
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import torch
 
+from pz_agents.acting.actor import ActorAgent
 from pz_agents.algorithms import load_trainer
 from pz_agents.models import _trie_scores, load_model, model_folder
 from pz_agents.policy_records.play import PlayRecord, read_play_record, write_play_record
@@ -20,7 +21,6 @@ from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import _with_stored_defaults, train
-from pz_agents.unizero.actor import ActorAgent
 from pz_agents.unizero.players import make_actor
 from tests.support.errands import ERRANDS
 

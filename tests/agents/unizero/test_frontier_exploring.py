@@ -5,8 +5,8 @@ import json
 import numpy as np
 import pytest
 
+from pz_agents.acting._rooms import Rooms
 from pz_agents.algorithms import load_trainer
-from pz_agents.unizero._rooms import Rooms
 from pz_agents.unizero.frontier.edits import Editor
 from pz_agents.unizero.frontier.goal_selection import choose_return
 from pz_agents.unizero.frontier.graph import StateGraph

@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 import torch
 
+from pz_agents.acting.collector import MAX_EMPTY_COLLECTIONS
 from pz_agents.errors import AgentError
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
@@ -22,7 +23,6 @@ from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import train
 from pz_agents.types import Episode
 from pz_agents.unizero.agent import UniZeroAgent
-from pz_agents.unizero.collector import MAX_EMPTY_COLLECTIONS
 from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.unizero.trainer import UniZeroTrainer
 from pz_envs.errors import ConfigError, InfraError

@@ -1,4 +1,4 @@
-"""Collects UniZero's episodes, many at once.
+"""Collects episodes with an actor, many at once.
 
 All slots step, all are waited for, and one search answers them all. So the results do not depend on
 how fast an environment is. An episode whose environment breaks or hangs is reported as failed. Its
@@ -18,6 +18,10 @@ from itertools import pairwise
 from queue import Empty
 from typing import Any
 
+from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
+from pz_agents.acting.origin import Origin
+from pz_agents.acting.root_prior import GameKind
+from pz_agents.acting.settings import PlaySettings
 from pz_agents.config import EpisodeCount
 from pz_agents.policy_records.trained_tasks import episode_key, task_key
 from pz_agents.rollout import Limits
@@ -25,10 +29,6 @@ from pz_agents.rollout.activity import count_episode, count_turn
 from pz_agents.rollout.episode import EnvSlot, Finished, KeptSlots
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.types import Trajectory
-from pz_agents.unizero.actor import ActorAgent, BaseActor, Choice, Position
-from pz_agents.unizero.origin import Origin
-from pz_agents.unizero.root_prior import GameKind
-from pz_agents.unizero.settings import PlaySettings
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs import catalog

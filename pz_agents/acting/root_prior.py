@@ -1,4 +1,4 @@
-"""What UniZero's search needs of an optional prior at its root. PriorZero supplies one."""
+"""What a search needs of an optional prior at its root. PriorZero supplies one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the baselines share: they collect and evaluate as UniZero does, in one game."""
+"""The base of the trainers that choose from lists of commands in one game."""
 
 from __future__ import annotations
 
@@ -6,26 +6,26 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
-from pz_agents.training._run_files import read_json, write_json
-from pz_agents.training.trainer import Trainer
-from pz_agents.training.user_functions import load_function
-from pz_agents.types import Trajectory
-from pz_agents.unizero.actor import BaseActor
-from pz_agents.unizero.collector import (
+from pz_agents.acting.actor import BaseActor
+from pz_agents.acting.collector import (
     COUNTERS,
     Collector,
     Played,
     collection_metrics,
     count_episodes,
 )
-from pz_agents.unizero.evaluation import evaluate
-from pz_agents.unizero.settings import PlaySettings
+from pz_agents.acting.evaluation import evaluate
+from pz_agents.acting.settings import PlaySettings
+from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training.trainer import Trainer
+from pz_agents.training.user_functions import load_function
+from pz_agents.types import Trajectory
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import find
 
 
-class BaselineTrainer(Trainer):
+class ActingTrainer(Trainer):
     """Plays the episodes and keeps the counters; a subclass has the actors and learns."""
 
     def __init__(

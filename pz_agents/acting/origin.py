@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 import torch
 
+from pz_agents.acting.root_prior import GameKind
 from pz_agents.types import Ids
-from pz_agents.unizero.root_prior import GameKind
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from pz_agents.acting.actor import Mode
+from pz_agents.acting.collector import Collector, MakeActor, mean
+from pz_agents.acting.root_prior import RootPrior
 from pz_agents.training.user_functions import call_metrics
 from pz_agents.types import Trajectory, drop_untold
-from pz_agents.unizero.actor import Mode
-from pz_agents.unizero.collector import Collector, MakeActor, mean
-from pz_agents.unizero.root_prior import RootPrior
 
 _PREFIX = "evaluator_step/"
 
