@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from pz_agents.baselines.graph import GraphSettings, GraphTrainer
+from pz_agents.go_explore.trainer import GraphSettings, GraphTrainer
 from pz_envs.jericho import find_game
 from pz_envs.jericho.admissible import AdmissibleCommands
 from pz_envs.jericho.env import JerichoEnv

@@ -64,7 +64,7 @@ TRAINERS: Mapping[str, str] = {
     "planner": "pz_agents.planner.trainer:PlannerTrainer",
     "priorzero-planner": "pz_agents.priorzero.on_planner:GuidedPlannerTrainer",
     "drrn": "pz_agents.baselines.drrn:DrrnTrainer",
-    "graph": "pz_agents.baselines.graph:GraphTrainer",
+    "graph": "pz_agents.go_explore.trainer:GraphTrainer",
 }
 """Name of each algorithm that chooses from lists of commands, and where its ``Trainer`` is.
 

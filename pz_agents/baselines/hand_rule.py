@@ -15,12 +15,12 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.errors import AgentError
+from pz_agents.lookahead.relations import hand_rule
 from pz_agents.models._scoring import score_batch
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template
 from pz_agents.types import Action, Trajectory, Turn
-from pz_agents.unizero.tasks.relations import hand_rule
 
 _REPLY_TOKENS = 16
 """Room that a prompt leaves for the reply; a longer command gets more."""

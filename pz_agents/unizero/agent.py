@@ -9,7 +9,7 @@ from pz_agents.acting.actor import ActorAgent, BaseActor, Mode
 from pz_agents.acting.policy_files import load_weights, policy_folder
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.config import parse_settings
-from pz_agents.unizero.frontier.stopping import read_stop_scores
+from pz_agents.go_explore.stopping import read_stop_scores
 from pz_agents.unizero.players import make_actor
 from pz_agents.unizero.policy_files import make_world_model, read_policy
 from pz_agents.unizero.settings import UniZeroSettings

@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pz_agents.acting.actor import BaseActor
+from pz_agents.go_explore.stopping import StoppingActor
+from pz_agents.lookahead.actor import TaskActor
+from pz_agents.lookahead.model import TaskWorldModel
 from pz_agents.unizero.actor import Actor
-from pz_agents.unizero.frontier.stopping import StoppingActor
 from pz_agents.unizero.settings import UniZeroSettings
-from pz_agents.unizero.tasks.actor import TaskActor
-from pz_agents.unizero.tasks.model import TaskWorldModel
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.texts import Texts
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import torch
 
 from pz_agents.acting.policy_files import read_part, read_settings
+from pz_agents.lookahead.model import TaskWorldModel
 from pz_agents.unizero.settings import UniZeroSettings
-from pz_agents.unizero.tasks.model import TaskWorldModel
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.texts import FrozenEncoder, Texts
 from pz_envs.catalog import load_object

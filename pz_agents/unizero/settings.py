@@ -12,10 +12,10 @@ from pz_agents._legacy.run_settings import (
     flatten_loss_section,
 )
 from pz_agents.acting.settings import PlaySettings
+from pz_agents.go_explore.settings import FrontierSettings
+from pz_agents.lookahead.settings import TaskSettings
 from pz_agents.search.mcts import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
-from pz_agents.unizero.frontier.settings import FrontierSettings
-from pz_agents.unizero.tasks.settings import TaskSettings
 from pz_agents.worldmodel.learner import LearnerSettings
 from pz_agents.worldmodel.network import NetworkSettings
 from pz_agents.worldmodel.replay import ReplaySettings

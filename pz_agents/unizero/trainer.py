@@ -30,6 +30,12 @@ from pz_agents.acting.collector import (
 from pz_agents.acting.evaluation import evaluate
 from pz_agents.acting.policy_files import load_weights, policy_folder
 from pz_agents.acting.root_prior import RootPrior
+from pz_agents.go_explore.actor import FrontierActor
+from pz_agents.go_explore.graph import StateGraph, load_graphs, save_graphs
+from pz_agents.go_explore.imitation import best_segments
+from pz_agents.go_explore.stopping import find_stop_scores, save_stop_scores
+from pz_agents.lookahead.model import TaskLearner
+from pz_agents.lookahead.trust import Trust
 from pz_agents.training._run_files import read_json, read_tensors, write_json, write_tensors
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import load_function
@@ -37,17 +43,11 @@ from pz_agents.types import Trajectory
 from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.agent import TrainedAgent
 from pz_agents.unizero.delay import DelayedBatches
-from pz_agents.unizero.frontier.actor import FrontierActor
-from pz_agents.unizero.frontier.graph import StateGraph, load_graphs, save_graphs
-from pz_agents.unizero.frontier.imitation import best_segments
-from pz_agents.unizero.frontier.stopping import find_stop_scores, save_stop_scores
 from pz_agents.unizero.players import make_actor
 from pz_agents.unizero.policy_files import make_world_model
 from pz_agents.unizero.replay_files import load_replay
 from pz_agents.unizero.schedule import Schedule
 from pz_agents.unizero.settings import UniZeroSettings
-from pz_agents.unizero.tasks.model import TaskLearner
-from pz_agents.unizero.tasks.trust import Trust
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.network import device_names
 from pz_agents.worldmodel.replay import Replay, Segment

@@ -8,18 +8,18 @@ from pz_agents.acting._rooms import Rooms
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.algorithms import load_trainer
 from pz_agents.baselines.first_entry import FirstEntryAgent
+from pz_agents.go_explore.graph import StateGraph
+from pz_agents.go_explore.imitation import best_segments, shown_path
+from pz_agents.go_explore.paths import Follower
+from pz_agents.go_explore.states import State
+from pz_agents.go_explore.stopping import read_stop_scores
+from pz_agents.go_explore.visits import Visit
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import write_json
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
-from pz_agents.unizero.frontier.graph import StateGraph
-from pz_agents.unizero.frontier.imitation import best_segments, shown_path
-from pz_agents.unizero.frontier.paths import Follower
-from pz_agents.unizero.frontier.states import State
-from pz_agents.unizero.frontier.stopping import read_stop_scores
-from pz_agents.unizero.frontier.visits import Visit
 from pz_agents.worldmodel.replay import Replay, Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs import datasets

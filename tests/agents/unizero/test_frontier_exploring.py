@@ -7,14 +7,14 @@ import pytest
 
 from pz_agents.acting._rooms import Rooms
 from pz_agents.algorithms import load_trainer
-from pz_agents.unizero.frontier.edits import Editor
-from pz_agents.unizero.frontier.goal_selection import choose_return
-from pz_agents.unizero.frontier.graph import StateGraph
-from pz_agents.unizero.frontier.paths import Follower
-from pz_agents.unizero.frontier.settings import ExploreSettings
-from pz_agents.unizero.frontier.states import News, State
-from pz_agents.unizero.frontier.values import ActionValues
-from pz_agents.unizero.frontier.visits import Visit
+from pz_agents.go_explore.edits import Editor
+from pz_agents.go_explore.goal_selection import choose_return
+from pz_agents.go_explore.graph import StateGraph
+from pz_agents.go_explore.paths import Follower
+from pz_agents.go_explore.settings import ExploreSettings
+from pz_agents.go_explore.states import News, State
+from pz_agents.go_explore.values import ActionValues
+from pz_agents.go_explore.visits import Visit
 from pz_envs.textenv import Outcome, TextEnv
 
 EXITS = {

@@ -10,6 +10,8 @@ import pytest
 from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import load_weights
 from pz_agents.acting.root_prior import ActionScores
+from pz_agents.lookahead.relations import PastTurn, describe_commands, describe_state
+from pz_agents.lookahead.trust import Trust
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.unizero.agent import UniZeroAgent
@@ -17,8 +19,6 @@ from pz_agents.unizero.players import make_actor
 from pz_agents.unizero.policy_files import make_world_model
 from pz_agents.unizero.replay_files import read_episodes
 from pz_agents.unizero.settings import UniZeroSettings
-from pz_agents.unizero.tasks.relations import PastTurn, describe_commands, describe_state
-from pz_agents.unizero.tasks.trust import Trust
 from pz_envs.errors import ConfigError
 from tests.support.errands import ERRANDS, Errands
 

@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from pz_agents.unizero.frontier.edits import Editor
-from pz_agents.unizero.frontier.graph import StateGraph
-from pz_agents.unizero.frontier.novelty import NOVEL
-from pz_agents.unizero.frontier.paths import Move, moves_of
-from pz_agents.unizero.frontier.settings import ExploreSettings
-from pz_agents.unizero.frontier.states import State
-from pz_agents.unizero.frontier.values import draw
-from pz_agents.unizero.frontier.visits import Visit
+from pz_agents.go_explore.edits import Editor
+from pz_agents.go_explore.graph import StateGraph
+from pz_agents.go_explore.novelty import NOVEL
+from pz_agents.go_explore.paths import Move, moves_of
+from pz_agents.go_explore.settings import ExploreSettings
+from pz_agents.go_explore.states import State
+from pz_agents.go_explore.values import draw
+from pz_agents.go_explore.visits import Visit
 
 _FEWEST_TURNS = 10
 """Turns to explore that a return must leave, or a third of a short episode."""

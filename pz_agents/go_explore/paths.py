@@ -6,8 +6,8 @@ import itertools
 import re
 from collections.abc import Sequence
 
-from pz_agents.unizero.frontier.states import State, is_dark
-from pz_agents.unizero.frontier.visits import Visit
+from pz_agents.go_explore.states import State, is_dark
+from pz_agents.go_explore.visits import Visit
 
 Move = tuple[State, str]
 """A state, and the command that was played in it."""

@@ -12,12 +12,12 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from pz_agents.go_explore.experience import Experience
+from pz_agents.go_explore.novelty import NOVEL
+from pz_agents.go_explore.places import Outcomes
+from pz_agents.go_explore.states import State, is_dark
+from pz_agents.go_explore.visits import Edge, Replays, Visit
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.unizero.frontier.experience import Experience
-from pz_agents.unizero.frontier.novelty import NOVEL
-from pz_agents.unizero.frontier.places import Outcomes
-from pz_agents.unizero.frontier.states import State, is_dark
-from pz_agents.unizero.frontier.visits import Edge, Replays, Visit
 
 FILE = "graphs.json"
 

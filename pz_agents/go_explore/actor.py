@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 
 from pz_agents.acting.actor import BaseActor, Choice, Position, prior_metrics
+from pz_agents.go_explore.explorer import Explorer, has_rooms
+from pz_agents.go_explore.graph import StateGraph
+from pz_agents.go_explore.settings import ExploreSettings
 from pz_agents.search.mcts import softmax
 from pz_agents.unizero.actor import Actor
-from pz_agents.unizero.frontier.explorer import Explorer, has_rooms
-from pz_agents.unizero.frontier.graph import StateGraph
-from pz_agents.unizero.frontier.settings import ExploreSettings
 from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.texts import Texts

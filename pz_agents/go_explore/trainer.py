@@ -17,15 +17,15 @@ from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
 from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.trainer import ActingTrainer
+from pz_agents.go_explore.actor import GraphActor
+from pz_agents.go_explore.explorer import has_rooms, state_of
+from pz_agents.go_explore.graph import StateGraph, load_graphs, save_graphs
+from pz_agents.go_explore.imitation import shown_path
+from pz_agents.go_explore.paths import Follower, Move, moves_of
+from pz_agents.go_explore.settings import ExploreSettings
+from pz_agents.go_explore.states import State
+from pz_agents.go_explore.stopping import STOP, can_stop
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.unizero.frontier.actor import GraphActor
-from pz_agents.unizero.frontier.explorer import has_rooms, state_of
-from pz_agents.unizero.frontier.graph import StateGraph, load_graphs, save_graphs
-from pz_agents.unizero.frontier.imitation import shown_path
-from pz_agents.unizero.frontier.paths import Follower, Move, moves_of
-from pz_agents.unizero.frontier.settings import ExploreSettings
-from pz_agents.unizero.frontier.states import State
-from pz_agents.unizero.frontier.stopping import STOP, can_stop
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 

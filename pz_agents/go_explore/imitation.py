@@ -8,10 +8,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from pz_agents.unizero.frontier.graph import StateGraph
-from pz_agents.unizero.frontier.paths import moves_of
-from pz_agents.unizero.frontier.states import State
-from pz_agents.unizero.frontier.visits import Visit
+from pz_agents.go_explore.graph import StateGraph
+from pz_agents.go_explore.paths import moves_of
+from pz_agents.go_explore.states import State
+from pz_agents.go_explore.visits import Visit
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 

@@ -11,9 +11,9 @@ from collections import Counter, deque
 
 import numpy as np
 
+from pz_agents.go_explore.experience import Experience
+from pz_agents.go_explore.states import State, is_dark
 from pz_agents.search.tree import Floats
-from pz_agents.unizero.frontier.experience import Experience
-from pz_agents.unizero.frontier.states import State, is_dark
 
 _REWARD = 1.0
 """Value of a known reward that the episode has not taken; an untried command has at most 1."""

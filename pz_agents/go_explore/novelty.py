@@ -13,8 +13,8 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Container
 
-from pz_agents.unizero.frontier.places import Outcomes
-from pz_agents.unizero.frontier.states import State, is_dark
+from pz_agents.go_explore.places import Outcomes
+from pz_agents.go_explore.states import State, is_dark
 
 NOVEL = 0.1
 """From this novelty on, a command justifies a return or a longer episode."""

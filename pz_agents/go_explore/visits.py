@@ -6,8 +6,8 @@ import math
 from dataclasses import dataclass, field
 from typing import Literal
 
-from pz_agents.unizero.frontier.places import Outcomes
-from pz_agents.unizero.frontier.states import State
+from pz_agents.go_explore.places import Outcomes
+from pz_agents.go_explore.states import State
 
 Ending = Literal["", "end", "death"]
 """A death ends the episode without a win or a reward."""

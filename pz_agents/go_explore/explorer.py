@@ -8,14 +8,14 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.acting.actor import Position
-from pz_agents.unizero.frontier.goal_selection import choose_return
-from pz_agents.unizero.frontier.graph import StateGraph
-from pz_agents.unizero.frontier.novelty import NOVEL
-from pz_agents.unizero.frontier.paths import Follower
-from pz_agents.unizero.frontier.settings import ExploreSettings
-from pz_agents.unizero.frontier.states import News, State
-from pz_agents.unizero.frontier.values import ActionValues
-from pz_agents.unizero.frontier.visits import Ending, Visit
+from pz_agents.go_explore.goal_selection import choose_return
+from pz_agents.go_explore.graph import StateGraph
+from pz_agents.go_explore.novelty import NOVEL
+from pz_agents.go_explore.paths import Follower
+from pz_agents.go_explore.settings import ExploreSettings
+from pz_agents.go_explore.states import News, State
+from pz_agents.go_explore.values import ActionValues
+from pz_agents.go_explore.visits import Ending, Visit
 from pz_envs.catalog import find
 
 _FAMILIES_WITH_ROOMS = ("jericho", "textworld")

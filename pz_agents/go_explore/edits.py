@@ -15,11 +15,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from pz_agents.unizero.frontier.experience import Experience
-from pz_agents.unizero.frontier.paths import Move
-from pz_agents.unizero.frontier.places import Place
-from pz_agents.unizero.frontier.states import State, is_dark, words_of
-from pz_agents.unizero.frontier.visits import Visit
+from pz_agents.go_explore.experience import Experience
+from pz_agents.go_explore.paths import Move
+from pz_agents.go_explore.places import Place
+from pz_agents.go_explore.states import State, is_dark, words_of
+from pz_agents.go_explore.visits import Visit
 
 _DETOURS = (0, 0, 2, 6)
 """An edit allows one of these numbers of turns of walking for an opening that is not needed."""

@@ -14,10 +14,10 @@ from typing import Any
 import numpy as np
 
 from pz_agents.acting.actor import Choice, Position
+from pz_agents.go_explore.explorer import state_of
+from pz_agents.go_explore.graph import StateGraph
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.unizero.actor import Actor
-from pz_agents.unizero.frontier.explorer import state_of
-from pz_agents.unizero.frontier.graph import StateGraph
 from pz_envs.catalog import find
 
 STOP = "quit"

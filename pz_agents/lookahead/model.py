@@ -13,7 +13,7 @@ from dataclasses import replace
 import torch
 from torch.nn import functional
 
-from pz_agents.unizero.tasks.trust import Trust
+from pz_agents.lookahead.trust import Trust
 from pz_agents.worldmodel.learner import (
     Learned,
     WorldModelLearner,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from pz_agents.unizero.frontier.novelty import Novelty, kinds_of
-from pz_agents.unizero.frontier.places import Outcomes, Place
-from pz_agents.unizero.frontier.states import News, State, is_dark
-from pz_agents.unizero.frontier.visits import Visit
+from pz_agents.go_explore.novelty import Novelty, kinds_of
+from pz_agents.go_explore.places import Outcomes, Place
+from pz_agents.go_explore.states import News, State, is_dark
+from pz_agents.go_explore.visits import Visit
 
 
 class Experience:

@@ -19,10 +19,10 @@ import torch
 from numpy.typing import NDArray
 from torch.nn import functional
 
+from pz_agents.lookahead.model import TaskWorldModel
+from pz_agents.lookahead.settings import TaskSettings
 from pz_agents.search.mcts import softmax
 from pz_agents.search.tree import Floats
-from pz_agents.unizero.tasks.model import TaskWorldModel
-from pz_agents.unizero.tasks.settings import TaskSettings
 from pz_agents.worldmodel.network import expectation
 from pz_agents.worldmodel.texts import make_bags
 
