@@ -205,8 +205,8 @@ def train(
         gives_no_settings,
     )
     from pz_agents.llm_rl.default_engine import add_default_engine
+    from pz_agents.training.configure.loading import list_remarks
     from pz_agents.training.inputs import find_working_folder
-    from pz_agents.training.loading import list_remarks
     from pz_envs.errors import ConfigError
 
     if context.args:
@@ -417,7 +417,12 @@ def tune(
     """
     from pz_agents.commands.train_options import parse_assignments
     from pz_agents.runtime import ray_runtime
-    from pz_agents.training.presets import merge_settings, names_auto, read_config, resolve
+    from pz_agents.training.configure.presets import (
+        merge_settings,
+        names_auto,
+        read_config,
+        resolve,
+    )
     from pz_agents.tune import TABLE, parse_draw, table
     from pz_agents.tune import tune as run_search
 

@@ -237,7 +237,7 @@ def trial_settings(base: Mapping[str, Any], drawn: Mapping[str, Any]) -> Any:
     Raises:
         ConfigError: a setting does not exist or has a wrong value.
     """
-    from pz_agents.training.loading import build_settings
+    from pz_agents.training.configure.loading import build_settings
     from pz_agents.training.settings import TrainSettings, algorithm_options
 
     values: dict[str, Any] = json.loads(json.dumps(base))

@@ -28,8 +28,8 @@ from pz_agents.models import load_model
 from pz_agents.prompting import ZeroShot
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
-from pz_agents.training.judge import gives_verdict
 from pz_agents.training.run import draws_plots
+from pz_agents.training.verdict.judge import gives_verdict
 from pz_envs.alfworld.games import published
 
 SEEDS = 10

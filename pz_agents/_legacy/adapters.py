@@ -152,14 +152,14 @@ plateau_patience = property(lambda settings: settings.identity()["plateau_patien
 
 
 def _read_known_presets(settings: Any) -> dict[str, Any]:
-    from pz_agents.training.presets import layers
+    from pz_agents.training.configure.presets import layers
 
     groups = layers(_algorithm(settings)).values()
     return {name: preset for group in groups for name, preset in group.items()}
 
 
 def _read_foundation(settings: Any) -> Any:
-    from pz_agents.training.presets import merge_presets
+    from pz_agents.training.configure.presets import merge_presets
 
     return merge_presets((), _algorithm(settings))
 

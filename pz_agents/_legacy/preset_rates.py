@@ -11,7 +11,7 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
-from pz_agents.training.presets import layers, merge_presets, preset_names
+from pz_agents.training.configure.presets import layers, merge_presets, preset_names
 
 _ADAPTER_PRESETS = frozenset({"gpu-lora", "gpu-8gb", "gpu-16gb"})
 

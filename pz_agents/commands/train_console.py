@@ -18,11 +18,11 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from pz_agents.algorithms import imitates
 from pz_agents.commands.shared import say
-from pz_agents.training.judge import explain_no_verdict
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import format_seconds, show_status
 from pz_agents.training.run_notes import WARNINGS, read_warnings
 from pz_agents.training.verdict import VERDICT, read_verdict
+from pz_agents.training.verdict.judge import explain_no_verdict
 
 PIPED_SECONDS = 20.0
 """In a pipe, a status line comes after so long without any line."""

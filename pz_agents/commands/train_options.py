@@ -51,7 +51,7 @@ def choose_settings(
         ConfigError: a setting does not exist or has a wrong value.
     """
     from pz_agents.policy_records.play import PlayRecord
-    from pz_agents.training.loading import build_settings, read_settings
+    from pz_agents.training.configure.loading import build_settings, read_settings
 
     if out is not None and gives_no_settings(options) and (saved := read_settings(out)):
         return saved, out
@@ -82,7 +82,7 @@ def gives_no_settings(options: Mapping[str, Any]) -> bool:
 
 def _read_options(options: Mapping[str, Any], data_split: str) -> dict[str, Any]:
     """Return all that the user set, in ``--config`` and on the command line."""
-    from pz_agents.training.presets import merge_settings, read_config
+    from pz_agents.training.configure.presets import merge_settings, read_config
 
     flags = {name: options[name] for name in _OPTIONS if options.get(name) is not None}
     named = options.get("env") or ()
@@ -102,7 +102,7 @@ def _read_options(options: Mapping[str, Any], data_split: str) -> dict[str, Any]
 
 def _mix_environments(given: Mapping[str, Any], further: Sequence[str]) -> dict[str, Any]:
     """Return ``given`` with the ``further`` values of ``--env`` in `envs`, unless it lists them."""
-    from pz_agents.training.loading import fill_auto_algorithm
+    from pz_agents.training.configure.loading import fill_auto_algorithm
 
     algorithm = str(fill_auto_algorithm(given).get("algorithm", ""))
     if not has_place(load_trainer(algorithm).Settings, "envs"):
@@ -144,7 +144,7 @@ def _assign_to_datasets(values: Mapping[str, Any], assignment: str) -> dict[str,
 
 def _default_folder(settings: Any) -> str:
     """Return a folder that names the run: its algorithm, environment or files, model and seed."""
-    from pz_agents.training.loading import read_settings
+    from pz_agents.training.configure.loading import read_settings
 
     algorithm = short_name(settings.algorithm).replace(".py:", "-").replace(":", "-")
     model = f"-{Path(settings.model).name}" if hasattr(settings, "model") else ""
@@ -179,7 +179,7 @@ def explain_unknown_word(word: str, algorithm: str | None, options: Sequence[str
 
 def _option_for(word: str) -> str:
     """Return the option of ``train`` that most likely takes ``word``."""
-    from pz_agents.training.presets import all_preset_names
+    from pz_agents.training.configure.presets import all_preset_names
 
     suffix = Path(word).suffix.lower()
     if word in ALGORITHMS or word in TRAINERS or is_algorithm(word):

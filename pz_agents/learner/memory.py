@@ -28,7 +28,7 @@ from pz_agents.models import find_recipe_model, model_folder
 from pz_agents.models._choices import CANNOT_CHOOSE
 from pz_agents.models._scoring import LOGITS
 from pz_agents.runtime._gpus import find_cards
-from pz_agents.training.presets import layers, merge_presets
+from pz_agents.training.configure.presets import layers, merge_presets
 from pz_agents.training.settings import TrainSettings, adapter_rank, algorithm_options, count_ranks
 from pz_envs.errors import ConfigError
 from pz_envs.platforms import free_shared_memory, host_memory

@@ -35,7 +35,7 @@ from pz_agents.llm_rl.models import load_models
 from pz_agents.llm_rl.modes import BENCH_EPISODES, train_both
 from pz_agents.llm_rl.trl_arguments import TRACKING, adapter_setting, settings_from_arguments
 from pz_agents.training.checkpoint import write_folder
-from pz_agents.training.loading import parse_run_settings
+from pz_agents.training.configure.loading import parse_run_settings
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.trainer import AfterStep, Collect, Learn
 from pz_envs.errors import ConfigError

@@ -14,9 +14,9 @@ from typing import Any
 
 from pz_agents.cluster.placement import local_devices
 from pz_agents.llm_rl.modes import train_both
-from pz_agents.training import warning_signs
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.settings import TrainSettings
+from pz_agents.training.verdict import warning_signs
 from pz_envs.errors import InfraError
 
 _MOST_GAP = 1.0

@@ -39,7 +39,7 @@ from pz_agents.rollout.store import Role, check_free
 from pz_agents.runtime import open_runtime
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_tensors, write_tensors
-from pz_agents.training.default_rate import warn_of_high_rate
+from pz_agents.training.configure.default_rate import warn_of_high_rate
 from pz_agents.training.moves import check_stored
 from pz_agents.training.run_notes import RolloutSample
 from pz_agents.training.settings import TrainSettings

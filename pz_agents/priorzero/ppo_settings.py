@@ -18,7 +18,7 @@ from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.priorzero.trials import RewardSettings, make_answer_prior
 from pz_agents.rollout.programs import single
-from pz_agents.training.presets import preset_names
+from pz_agents.training.configure.presets import preset_names
 from pz_agents.training.settings import (
     FleetSettings,
     PolicySettings,

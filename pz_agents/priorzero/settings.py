@@ -1,4 +1,4 @@
-"""Settings of PriorZero. The values of its paper are in ``training/presets.toml``."""
+"""Settings of PriorZero. The values of its paper are in ``training/configure/presets.toml``."""
 
 from __future__ import annotations
 

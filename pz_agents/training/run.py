@@ -37,11 +37,10 @@ from pz_agents.training._run_files import (
     read_versioned_json,
     write_json,
 )
+from pz_agents.training.configure.loading import keep_auto_choices
+from pz_agents.training.configure.loading import settings_of as settings_of
 from pz_agents.training.full_disk import explain_full_disk
 from pz_agents.training.inputs import Inputs, write_working_folder
-from pz_agents.training.judge import is_verdict_due
-from pz_agents.training.loading import keep_auto_choices
-from pz_agents.training.loading import settings_of as settings_of
 from pz_agents.training.metrics import log_to, plot_metrics, read_metrics
 from pz_agents.training.moves import check_stored
 from pz_agents.training.progress import Progress
@@ -50,6 +49,7 @@ from pz_agents.training.steps import OnProgress as OnProgress
 from pz_agents.training.steps import Steps
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.verdict import PolicyPath
+from pz_agents.training.verdict.judge import is_verdict_due
 from pz_envs.errors import InfraError, PzError
 from pz_envs.files import take_lock
 

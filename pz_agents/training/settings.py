@@ -44,8 +44,8 @@ from pz_agents.data.mixture import run_mixture
 from pz_agents.data.settings import DATA_ENV, DataSource, hold_out_for_evaluation
 from pz_agents.policy_records.play import Choose
 from pz_agents.rollout.store import Policy
+from pz_agents.training.configure.presets import fill_from_presets
 from pz_agents.training.metrics import MonitorName
-from pz_agents.training.presets import fill_from_presets
 from pz_agents.training.schedules import EarlyStopping
 from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import ConfigError

@@ -23,15 +23,15 @@ from pz_agents.algorithms import imitates
 from pz_agents.interrupt import Interrupt
 from pz_agents.policy_records.trained_tasks import count_trained, read_trained, write_trained
 from pz_agents.training import checkpoint
-from pz_agents.training.advice import Advice
 from pz_agents.training.inputs import Inputs, starting_models
-from pz_agents.training.judge import Judge, episodes_per_step
 from pz_agents.training.metrics import STEPS, MetricsLog, metrics_text, read_metrics
 from pz_agents.training.progress import Progress
 from pz_agents.training.run_notes import WarningLog
 from pz_agents.training.schedules import Stopper
 from pz_agents.training.trainer import Trainer
-from pz_agents.training.warning_signs import Warnings
+from pz_agents.training.verdict.advice import Advice
+from pz_agents.training.verdict.judge import Judge, episodes_per_step
+from pz_agents.training.verdict.warning_signs import Warnings
 
 OnProgress = Callable[[int, int, Mapping[str, float]], None]
 

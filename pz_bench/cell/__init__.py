@@ -34,7 +34,7 @@ from pz_agents.models.files.folders import folder_label
 from pz_agents.policy_records.play import EnvPlay, PlayRecord, read_play_record, record_of_settings
 from pz_agents.rollout.evaluate import MAX_EPISODES
 from pz_agents.sdk.loading import PREFIX, agent_names, installed_agent, needs_model
-from pz_agents.training.loading import build_settings
+from pz_agents.training.configure.loading import build_settings
 from pz_bench._legacy.ids import ID_VERSION, drop_new_defaults
 from pz_bench.cell.contents import (
     command_content,

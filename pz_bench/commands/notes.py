@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from pz_agents.training.loading import list_remarks
+from pz_agents.training.configure.loading import list_remarks
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.commands.options import RUNS

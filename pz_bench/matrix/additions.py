@@ -14,7 +14,7 @@ from typing import Any
 
 from pz_agents.algorithms import TRAINERS, is_algorithm
 from pz_agents.sdk.loading import complete_name, load_object
-from pz_agents.training.presets import merge_settings
+from pz_agents.training.configure.presets import merge_settings
 from pz_bench.cell import CellSpec, check_algorithm, uses_model
 from pz_bench.cell.contents import locate
 from pz_bench.matrix import Matrix, Row, expand, parse_matrix

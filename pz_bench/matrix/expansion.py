@@ -13,7 +13,7 @@ from typing import Any
 from pz_agents.algorithms import ALGORITHMS, is_algorithm, load_algorithm
 from pz_agents.config import parse_settings
 from pz_agents.sdk.loading import complete_name
-from pz_agents.training.presets import merge_settings, names_auto
+from pz_agents.training.configure.presets import merge_settings, names_auto
 from pz_bench.cell import (
     CellSettings,
     CellSpec,

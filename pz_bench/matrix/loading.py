@@ -11,7 +11,7 @@ from typing import Any
 
 from pz_agents.config import parse_settings
 from pz_agents.config.files import SUFFIXES, read_settings_file, read_settings_value
-from pz_agents.training.presets import merge_settings
+from pz_agents.training.configure.presets import merge_settings
 from pz_bench.matrix.schema import Matrix, Row
 from pz_envs.errors import ConfigError, did_you_mean
 

@@ -14,9 +14,9 @@ from transformers import Qwen2ForCausalLM
 
 from pz_agents.runtime import open_runtime
 from pz_agents.training import run
-from pz_agents.training.judge import gives_verdict
 from pz_agents.training.metrics import plot_metrics
 from pz_agents.training.steps import Steps
+from pz_agents.training.verdict.judge import gives_verdict
 
 
 @pytest.fixture(scope="module", autouse=True)

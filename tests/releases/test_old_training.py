@@ -11,8 +11,8 @@ from trl import GRPOConfig
 from pz_agents._legacy.preset_rates import keep_stored_rate
 from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
 from pz_agents.models import load_model, merge_adapter, model_folder, model_identity
-from pz_agents.training.loading import settings_of
-from pz_agents.training.presets import resolve
+from pz_agents.training.configure.loading import settings_of
+from pz_agents.training.configure.presets import resolve
 
 REWARD = "def pay(completions, **_): return [n % 2 for n in range(len(completions))]"
 SMALL = {"env": "pz/NumberLine-v0", "max_turns": 1, "reward_function": "reward.py:pay"}

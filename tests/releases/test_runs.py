@@ -17,9 +17,9 @@ from safetensors.torch import load_file
 
 from pz_agents.algorithms import load_trainer
 from pz_agents.training import checkpoint
-from pz_agents.training.loading import read_settings
+from pz_agents.training.configure.loading import read_settings
+from pz_agents.training.configure.presets import read_config
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.presets import read_config
 from pz_agents.training.run import train
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
 from pz_envs.errors import ConfigError, DataError

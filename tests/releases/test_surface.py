@@ -22,7 +22,7 @@ from typer.testing import CliRunner
 import pz_envs
 from pz_agents.algorithms import ALGORITHMS, TRAINERS, load_algorithm, load_trainer
 from pz_agents.sdk.loading import load_object
-from pz_agents.training.presets import preset_names
+from pz_agents.training.configure.presets import preset_names
 from pz_agents.training.run import settings_of
 from pz_bench.matrix import Matrix, load_matrix, matrix_names
 

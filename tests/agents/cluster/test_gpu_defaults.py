@@ -31,8 +31,8 @@ from pz_agents.priorzero.ppo_engines import start_engines
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.runtime import Resources
 from pz_agents.training import checkpoint
-from pz_agents.training.loading import settings_of
-from pz_agents.training.presets import resolve
+from pz_agents.training.configure.loading import settings_of
+from pz_agents.training.configure.presets import resolve
 from pz_agents.training.run import _with_stored_defaults, write_settings
 from pz_agents.unizero.policy_files import choose_device
 from pz_envs.errors import ConfigError

@@ -1,6 +1,6 @@
 """The warnings of a run whose actions are mostly invalid."""
 
-from pz_agents.training.warning_signs import Warnings
+from pz_agents.training.verdict.warning_signs import Warnings
 
 
 def test_invalid_actions_are_named_with_choose_and_not_the_turn_limit(caplog):

@@ -19,12 +19,12 @@ from pz_agents.commands.train_options import choose_settings
 from pz_agents.policy_records.trained_tasks import chat_key, count_trained, read_trained, task_key
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_tensors
+from pz_agents.training.configure.presets import resolve
 from pz_agents.training.inputs import Inputs
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.presets import resolve
 from pz_agents.training.run import settings_of, train
 from pz_agents.training.run_notes import RolloutSample, read_rollouts, read_warnings
-from pz_agents.training.warning_signs import Warnings
+from pz_agents.training.verdict.warning_signs import Warnings
 from pz_envs.textenv import Outcome, TextEnv
 from tests.agents.llm_rl.test_rewards import episode
 from tests.agents.training.test_stops import UNIZERO

@@ -9,8 +9,8 @@ from typer.testing import CliRunner
 from pz_agents.cli import app
 from pz_agents.commands.train_options import choose_settings, explain_unknown_word
 from pz_agents.runtime._gpus import Card
-from pz_agents.training import auto
-from pz_agents.training.loading import list_remarks, parse_run_settings
+from pz_agents.training.configure import auto
+from pz_agents.training.configure.loading import list_remarks, parse_run_settings
 from pz_agents.training.run import _with_stored_defaults, settings_of, write_settings
 from pz_agents.training.settings import check_resumable
 from pz_bench.cell import training_settings

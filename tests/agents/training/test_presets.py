@@ -4,7 +4,7 @@ import pytest
 
 from pz_agents.algorithms import load_algorithm
 from pz_agents.models import is_hub_id
-from pz_agents.training.presets import (
+from pz_agents.training.configure.presets import (
     layers,
     merge_presets,
     merge_settings,

@@ -8,10 +8,10 @@ import pytest
 from pz_agents.commands.train_console import StepConsole
 from pz_agents.rollout.activity import count_episode, count_turn
 from pz_agents.training import progress
-from pz_agents.training.advice import Advice
 from pz_agents.training.metrics import step_line
 from pz_agents.training.run import settings_of, train
-from pz_agents.training.warning_signs import Warnings
+from pz_agents.training.verdict.advice import Advice
+from pz_agents.training.verdict.warning_signs import Warnings
 
 LINE = "pz/NumberLine-v0"
 NO_SIGNAL = {"groups": 40, "usable_groups": 0}

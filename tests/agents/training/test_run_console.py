@@ -3,7 +3,7 @@
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
-from pz_agents.training.warning_signs import Warnings
+from pz_agents.training.verdict.warning_signs import Warnings
 
 
 def warnings_of(caplog, *steps):

@@ -35,7 +35,7 @@ from pz_agents.training.schedules import (
     check_metric,
 )
 from pz_agents.training.settings import TrainSettings
-from pz_agents.training.warning_signs import Warnings
+from pz_agents.training.verdict.warning_signs import Warnings
 from pz_envs.errors import ConfigError
 from pz_envs.textenv import Outcome, TextEnv
 

@@ -7,9 +7,9 @@ import pytest
 from scipy import stats
 
 from pz_agents.commands.train_console import show_result
-from pz_agents.training.judge import Judge, count_episodes, gives_verdict
 from pz_agents.training.run import settings_of, train
 from pz_agents.training.verdict import Verdict, compare, estimate, paired_sign, read_verdict
+from pz_agents.training.verdict.judge import Judge, count_episodes, gives_verdict
 from tests.support.errands import ERRANDS
 
 LINE = "pz/NumberLine-v0"

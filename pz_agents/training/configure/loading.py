@@ -18,11 +18,10 @@ from pz_agents.models import merge_adapter
 from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.sdk.object_names import name_of
 from pz_agents.training._run_files import read_json
-from pz_agents.training.auto import choose_automatically, describe_choices, stored_choices
-from pz_agents.training.default_rate import describe_low_rate
-from pz_agents.training.inheritance import inherit_play, warn_of_other_play
-from pz_agents.training.moves import find_moved
-from pz_agents.training.presets import (
+from pz_agents.training.configure.auto import choose_automatically, describe_choices, stored_choices
+from pz_agents.training.configure.default_rate import describe_low_rate
+from pz_agents.training.configure.inheritance import inherit_play, warn_of_other_play
+from pz_agents.training.configure.presets import (
     GUIDED_PLANNER,
     PLANNER,
     merge_presets,
@@ -31,6 +30,7 @@ from pz_agents.training.presets import (
     preset_names,
     resolve,
 )
+from pz_agents.training.moves import find_moved
 from pz_agents.training.settings import EnvShare, TrainSettings
 from pz_envs.errors import ConfigError
 

@@ -19,8 +19,8 @@ from typing import Any
 from pz_agents.algorithms import TRAINERS, Algorithm, base_name, name_algorithm
 from pz_agents.config import merge_settings as merge_settings
 from pz_agents.config.files import read_settings_file
-from pz_agents.training._trinity import explain_trinity_file
-from pz_agents.training.default_rate import imitation_rate
+from pz_agents.training.configure._trinity import explain_trinity_file
+from pz_agents.training.configure.default_rate import imitation_rate
 from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import ConfigError, did_you_mean
 

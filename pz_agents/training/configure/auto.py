@@ -19,8 +19,8 @@ from pz_agents.models import find_recipe_model
 from pz_agents.policy_records.play import spell_setting
 from pz_agents.prompting.conversation import Template, find_template, write_reply
 from pz_agents.runtime._gpus import find_cards
-from pz_agents.training.default_rate import count_parameters, reinforcement_rate
-from pz_agents.training.env_probe import Probe, probe_environment
+from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
+from pz_agents.training.configure.env_probe import Probe, probe_environment
 from pz_agents.training.settings import TrainSettings
 
 _SMALL = 5e7

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 
 from pz_agents.rollout.activity import Activity
 from pz_agents.rollout.evaluate import wilson
-from pz_agents.training.advice import Advice
 from pz_agents.training.metrics import share_of_cut_replies
+from pz_agents.training.verdict.advice import Advice
 
 _LOOK_BACK = 5
 _FEWEST_GROUPS = 32

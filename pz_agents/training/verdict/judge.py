@@ -23,12 +23,12 @@ from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.runtime import LostError
 from pz_agents.sdk.loading import RandomAgent
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.training.advice import Advice
 from pz_agents.training.metrics import STEPS, read_metrics
 from pz_agents.training.progress import Progress
 from pz_agents.training.trainer import HeldOutGame, Trainer
 from pz_agents.training.verdict import VERDICT, Verdict, build_verdict, paired_sign, solves
-from pz_agents.training.warning_signs import Warnings
+from pz_agents.training.verdict.advice import Advice
+from pz_agents.training.verdict.warning_signs import Warnings
 from pz_agents.types import Action, Trajectory, Turn
 from pz_envs._formats import NewerFormatError
 from pz_envs.errors import DataError, PzError
