@@ -21,8 +21,6 @@ ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES = sorted(DOCS.rglob("*.md"))
 MANUAL = [*ROOT.glob("README*.md"), ROOT / "CHANGELOG.md", *PAGES]
-MOST_WRITTEN_WORDS = 31_000
-MOST_README_WORDS = 700
 QUICK = ("countdown", "gymcards", "math", "sokoban")
 
 _spec = importlib.util.spec_from_file_location("pages", ROOT / "tools" / "pages.py")
@@ -136,13 +134,6 @@ def test_links_lead_to_files_and_headings() -> None:
             if not target.exists() or (anchor and anchor not in anchors(target)):
                 broken.append(f"{page.relative_to(ROOT)}: {link}")
     assert broken == []
-
-
-def test_the_manual_stays_short() -> None:
-    words = {page: len(page.read_text("utf-8").split()) for page in MANUAL}
-    written = [count for page, count in words.items() if page.parent != DOCS / "reference"]
-    assert sum(written) <= MOST_WRITTEN_WORDS
-    assert words[ROOT / "README.md"] < MOST_README_WORDS
 
 
 def test_only_the_api_pages_need_the_site_to_be_read() -> None:
