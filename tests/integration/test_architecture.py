@@ -1,6 +1,7 @@
 """The house rules that a parser can see: import direction, and who may import which library."""
 
 import ast
+import functools
 import graphlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,6 +18,7 @@ ONLY_IN = {
 SOURCES = sorted(path for floor in FLOORS for path in (ROOT / floor).rglob("*.py"))
 
 
+@functools.cache
 def imported_modules(path: Path) -> set[str]:
     names: set[str] = set()
     for node in ast.walk(ast.parse(path.read_text())):
@@ -71,10 +73,10 @@ def test_there_are_sources_to_look_at():
     assert len(SOURCES) > 20
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=relative)
-def test_a_lower_floor_never_imports_a_higher_one(path):
-    floor = FLOORS.index(relative(path).split("/")[0])
-    assert not imported_modules(path) & set(FLOORS[floor + 1 :])
+def test_a_lower_floor_never_imports_a_higher_one():
+    for path in SOURCES:
+        floor = FLOORS.index(relative(path).split("/")[0])
+        assert not imported_modules(path) & set(FLOORS[floor + 1 :]), path
 
 
 def test_folders_import_each_other_in_one_direction():
@@ -126,24 +128,24 @@ def test_a_shared_folder_imports_no_trainer_that_builds_on_it(folder, above):
     assert not imported & {f"pz_agents.{name}" for name in above}
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=relative)
-def test_a_library_is_imported_only_in_its_room(path):
-    name = relative(path)
-    for library in imported_modules(path) & set(ONLY_IN):
-        assert name.startswith(ONLY_IN[library]), f"{name} imports {library}"
+def test_a_library_is_imported_only_in_its_room():
+    for path in SOURCES:
+        name = relative(path)
+        for library in imported_modules(path) & set(ONLY_IN):
+            assert name.startswith(ONLY_IN[library]), f"{name} imports {library}"
 
 
-@pytest.mark.parametrize(
-    "path", [path for path in SOURCES if relative(path).startswith("pz_envs/")], ids=relative
-)
-def test_the_ground_floor_needs_no_torch(path):
-    assert not imported_modules(path) & {"torch", "transformers", "pydantic"}
+def test_the_ground_floor_needs_no_torch():
+    for path in (ROOT / "pz_envs").rglob("*.py"):
+        assert not imported_modules(path) & {"torch", "transformers", "pydantic"}, path
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=relative)
-def test_only_command_lines_print(path):
-    if path.name == "cli.py":
-        return
-    calls = [n for n in ast.walk(ast.parse(path.read_text())) if isinstance(n, ast.Call)]
-    printed = [c.lineno for c in calls if isinstance(c.func, ast.Name) and c.func.id == "print"]
+def test_only_command_lines_print():
+    printed = [
+        f"{relative(path)}:{node.lineno}"
+        for path in SOURCES
+        if path.name != "cli.py"
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "print"
+    ]
     assert printed == []
