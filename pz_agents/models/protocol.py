@@ -17,6 +17,7 @@ import numpy as np
 from pz_agents.errors import ModelError
 from pz_agents.models._choices import Choices, allowed_along
 from pz_agents.models.chat.message import Message as Message
+from pz_agents.models.chat.message import ToolCall as ToolCall
 from pz_agents.types import Finish, Ids, LogProbs, Sample
 
 if TYPE_CHECKING:
@@ -75,6 +76,7 @@ class Completion:
         are all there is.
     thought: what a server tells of the model's thoughts beside ``text``.
     cached_tokens: prompt tokens that an engine read from its prefix cache; None: it does not tell.
+    tool_calls: those that a server has parsed; they are not in ``text``.
 
     A server that does not tell ids or log-probs leaves ``log_probs`` (and ``token_ids``, where it
     does not tell those) empty; such a completion can be played but not trained on.
@@ -88,6 +90,7 @@ class Completion:
     usage: Usage | None = None
     thought: str = ""
     cached_tokens: int | None = None
+    tool_calls: tuple[ToolCall, ...] = ()
 
 
 def counted(notes: Mapping[str, Any], prompt_ids: Ids, *completions: Completion) -> dict[str, Any]:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 import numpy as np
 
 from pz_agents.errors import ModelError
-from pz_agents.models.chat.message import Message
+from pz_agents.models.chat.message import Message, Tools
 from pz_agents.types import Ids
 
 END = 256
@@ -34,14 +36,24 @@ class ByteTokenizer:
         """Return the text of the byte ids; marks are left out."""
         return bytes(int(i) for i in ids if 0 <= i < 256).decode("utf-8", "replace")
 
-    def render(self, messages: Sequence[Message], *, continuation: bool = False) -> Ids:
+    def render(
+        self, messages: Sequence[Message], *, continuation: bool = False, tools: Tools = None
+    ) -> Ids:
         """Return the ids of ``messages`` with the generation prompt; see ``LanguageModel``."""
-        ids: list[int] = []
+        ids = self._record({"tools": list(tools)}) if tools and not continuation else []
         for message in messages:
-            if message["role"] not in _ROLE_IDS:
-                raise ModelError(f"No role `{message['role']}`. Allowed: {', '.join(_ROLES)}")
-            ids += [_ROLE_IDS[message["role"]], *self.encode(message["content"]).tolist(), END]
+            role = message["role"]
+            if role == "tool" or message.get("tool_calls"):
+                ids += self._record(message)
+            elif role in _ROLE_IDS:
+                ids += [_ROLE_IDS[role], *self.encode(message["content"]).tolist(), END]
+            else:
+                raise ModelError(f"No role `{role}`. Allowed: {', '.join(_ROLES)}, tool")
         return np.asarray([*ids, _ROLE_IDS["assistant"]], np.int32)
+
+    def _record(self, value: Mapping[str, Any]) -> list[int]:
+        """Return the ids of JSON data. They begin with an end mark, which no message does."""
+        return [END, *self.encode(json.dumps(dict(value), ensure_ascii=False)).tolist(), END]
 
     def messages(self, ids: Ids) -> list[Message]:
         """Return the messages that ``render`` and appended replies made ``ids`` of.
@@ -49,18 +61,26 @@ class ByteTokenizer:
         Raises:
             ModelError: ``ids`` were not made by this tokenizer.
         """
-        messages: list[Message] = []
+        return [record for record in self._read(ids) if "role" in record]
+
+    def tools(self, ids: Ids) -> Tools:
+        """Return the tools that ``render`` was given for ``ids``; None if there were none."""
+        tools: Tools = next(self._read(ids), {}).get("tools")
+        return tools
+
+    def _read(self, ids: Ids) -> Iterator[Mapping[str, Any]]:
         rest = np.asarray(ids)
         while len(rest):
-            role = int(rest[0]) - 257
-            if not 0 <= role < len(_ROLES):
+            ends = np.flatnonzero(rest[1:] == END) + 1
+            end = int(ends[0]) if len(ends) else len(rest)
+            role, text = int(rest[0]) - 257, self.decode(rest[1:end])
+            if rest[0] == END and text.startswith("{"):
+                yield json.loads(text)
+            elif not 0 <= role < len(_ROLES):
                 raise ModelError(
                     f"A prompt must be made by this model's own render(); it has the id {rest[0]} "
                     "where a role mark should be"
                 )
-            ends = np.flatnonzero(rest == END)
-            end = int(ends[0]) if len(ends) else len(rest)
-            if len(ends) or end > 1:
-                messages.append({"role": _ROLES[role], "content": self.decode(rest[1:end])})
+            elif len(ends) or end > 1:
+                yield {"role": _ROLES[role], "content": text}
             rest = rest[end + 1 :]
-        return messages

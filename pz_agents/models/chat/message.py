@@ -1,8 +1,26 @@
-"""One message of a chat."""
+"""One message of a chat, and the tools that a chat offers; both have OpenAI's shapes."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Literal
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
 
-Message = Mapping[Literal["role", "content"], str]
+Message = Mapping[str, Any]
+"""``role`` and ``content``. A reply may have ``tool_calls``, and the role ``tool`` a
+``tool_call_id``."""
+
+Tools = Sequence[Mapping[str, Any]] | None
+"""The schema of each tool: ``{"type": "function", "function": {"name": ..., ...}}``."""
+
+
+class ToolCall(NamedTuple):
+    """A model's call of a tool. ``arguments`` is JSON text; a server's may be malformed."""
+
+    id: str
+    name: str
+    arguments: str
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the call as an entry of a message's ``tool_calls``."""
+        function = {"name": self.name, "arguments": self.arguments}
+        return {"id": self.id, "type": "function", "function": function}

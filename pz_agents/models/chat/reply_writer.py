@@ -15,12 +15,11 @@ from functools import cached_property
 from typing import Any, NamedTuple, Protocol
 
 from pz_agents.errors import ModelError
+from pz_agents.models.chat.message import Tools as Tools
 from pz_envs._thoughts import THOUGHT_TAGS, drop_thoughts, unify_thoughts
 
 ChatMessage = Mapping[str, Any]
 """``role``, ``content``, and perhaps ``tool_calls``, ``reasoning_content``, ``name`` and more."""
-
-Tools = Sequence[Mapping[str, Any]] | None
 
 _MOST_SHAPES = 4096
 """Most sequences of roles for which the result of ``check_shown`` is kept."""
