@@ -7,6 +7,9 @@ a typical result, far below bfloat16's. Sums of integers are exact and every row
 scale: the result of a row does not depend on the other rows, bit for bit. A row that is not finite
 gives a result that is not finite. Everything runs on one thread.
 
+Entries below 1.5e-5 of their vector's length round to 0. That is a bias where very many such
+entries have one sign, as in the gradient of a softmax over a vocabulary: see ``VocabularyHead``.
+
 Two neighbouring entries of a vector are kept in one int32, a pair. The right factor is kept in
 panels of 16 vectors, [panels, pairs, 16], which is the order in which the inner loop reads it.
 """
@@ -90,6 +93,20 @@ class LinearWithGradient(torch.autograd.Function):
             columns = _transpose(panels).reshape(len(scales), -1)[:outputs], scales
             of_weight = _multiply(columns, _round_columns(to_array(rows)), inputs)
         return of_rows, of_weight, gradient.sum(0) if context.needs_input_grad[2] else None
+
+
+class VocabularyHead(LinearWithGradient):
+    """A linear layer before a large softmax: an integer product with float32 gradients."""
+
+    @staticmethod
+    def backward(context: Any, gradient: torch.Tensor) -> tuple[torch.Tensor | None, ...]:
+        """Return the gradients of the rows, the weight and the bias."""
+        rows, weight = context.saved_tensors
+        return (
+            gradient @ weight if context.needs_input_grad[0] else None,
+            None if rows is None else gradient.T @ rows,
+            gradient.sum(0) if context.needs_input_grad[2] else None,
+        )
 
 
 def to_array(tensor: torch.Tensor) -> Singles:

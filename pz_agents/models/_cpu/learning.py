@@ -3,7 +3,7 @@
 Torch's own attention takes half of a small network's update on a CPU. This pass also leaves out
 the last layer's work for tokens whose states nobody asks for, and the gradients of frozen weights.
 The kernels run in float32, on one thread. Linear layers follow autocast, or multiply in 16-bit
-integers as the sampler does.
+integers as the sampler does; the head's gradients are float32 even then.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from torch import Tensor
 from torch.nn.functional import linear, silu
 
 from pz_agents.cpu.heap import keep_freed_memory
-from pz_agents.cpu.integer_products import LinearWithGradient, to_array
+from pz_agents.cpu.integer_products import LinearWithGradient, VocabularyHead, to_array
 from pz_agents.models._cpu import gradients, kernels, low_rank_factors, uses_integers
 from pz_agents.models._cpu.kernels import Integers
 from pz_agents.models._cpu.network import Linear, make_rotations
@@ -76,7 +76,8 @@ class CompiledPass:
         is_cast = torch.is_autocast_enabled("cpu")
         out: Tensor
         if self._integers and not is_cast:
-            out = LinearWithGradient.apply(rows, weight, bias)  # type: ignore[no-untyped-call]
+            product = VocabularyHead if layers[0] is self._network.lm_head else LinearWithGradient
+            out = product.apply(rows, weight, bias)  # type: ignore[no-untyped-call]
         elif is_cast or self._network.config.hidden_size >= _WIDE:
             out = linear(rows, weight, bias)
         else:

@@ -98,6 +98,17 @@ def test_integer_products_stay_close():
     assert_plain(network, rounded, tolerance=5e-3)
 
 
+def test_the_integer_gradient_keeps_the_many_small_probabilities():
+    network = make_network(hidden_size=_cpu.INTEGER_WIDTH, num_hidden_layers=1)
+    # Each of the added tokens has a probability near 1e-5, and their rows share a direction.
+    head = network.lm_head = torch.nn.Linear(_cpu.INTEGER_WIDTH, 12_000)
+    with torch.no_grad():
+        head.bias[500:] = -5
+        head.weight.mul_(0.1)[500:] += 0.02
+    rounded, _ = candidate_log_probs(network, PREFIXES, GROUPS, Arithmetic(integers=True))
+    assert_plain(network, rounded, tolerance=5e-3)
+
+
 @pytest.mark.parametrize(
     "kind",
     [
