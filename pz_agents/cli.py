@@ -557,7 +557,7 @@ def print_episodes(
             raise DataError(reason)
         say(f"{reason}. This is the sample in rollouts.jsonl", err=True)
     else:
-        from pz_agents.unizero.replay_files import read_episodes
+        from pz_agents.latent.replay_files import read_episodes
 
         episodes = read_episodes(run)
     for episode in episodes if last is None else collections.deque(episodes, last):

@@ -58,7 +58,7 @@ ALGORITHMS: Mapping[str, str] = {
 """Name of each algorithm and where its ``Algorithm`` is."""
 
 TRAINERS: Mapping[str, str] = {
-    "unizero": "pz_agents.unizero.trainer:UniZeroTrainer",
+    "unizero": "pz_agents.latent.trainer:LatentTrainer",
     "priorzero": "pz_agents.priorzero.trainer:PriorZeroTrainer",
     "priorzero-ppo": "pz_agents.priorzero.ppo_trainer:PpoTrainer",
     "planner": "pz_agents.planner.trainer:PlannerTrainer",
@@ -70,6 +70,13 @@ TRAINERS: Mapping[str, str] = {
 
 All others train a language model alone.
 """
+
+LATENT_METHODS: Mapping[str, str] = {
+    "unizero": "pz_agents.unizero.method:UniZero",
+    "lookahead": "pz_agents.lookahead.method:LookaheadMethod",
+    "frontier": "pz_agents.go_explore.frontier:Frontier",
+}
+"""Where the methods are that ``pz_agents.latent.trainer`` trains."""
 
 _LANGUAGE_MODELS = "pz_agents.llm_rl.trainer:LanguageModelTrainer"
 

@@ -1,1 +1,1 @@
-"""Baselines for games that list their commands: DRRN, and the graph of `frontier` alone."""
+"""Baselines for games that list their commands: DRRN, the first entry and a hand rule."""

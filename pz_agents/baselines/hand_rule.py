@@ -14,8 +14,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from pz_agents.acting.hand_rule import hand_rule
 from pz_agents.errors import AgentError
-from pz_agents.lookahead.relations import hand_rule
 from pz_agents.models._scoring import score_batch
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.prompting.agents import ZeroShot

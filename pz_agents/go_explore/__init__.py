@@ -1,1 +1,1 @@
-"""The preset `frontier`: return to promising states, explore, and imitate the best episodes."""
+"""Go-Explore: return to promising states, explore from there, and keep the best episodes."""

@@ -12,10 +12,10 @@ from pz_agents.go_explore.goal_selection import choose_return
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.novelty import NOVEL
 from pz_agents.go_explore.paths import Follower
-from pz_agents.go_explore.settings import ExploreSettings
 from pz_agents.go_explore.states import News, State
 from pz_agents.go_explore.values import ActionValues
 from pz_agents.go_explore.visits import Ending, Visit
+from pz_agents.latent.sections import ExploreSettings
 from pz_envs.catalog import find
 
 _FAMILIES_WITH_ROOMS = ("jericho", "textworld")

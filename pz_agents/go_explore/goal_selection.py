@@ -16,10 +16,10 @@ from pz_agents.go_explore.edits import Editor
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.novelty import NOVEL
 from pz_agents.go_explore.paths import Move, moves_of
-from pz_agents.go_explore.settings import ExploreSettings
 from pz_agents.go_explore.states import State
 from pz_agents.go_explore.values import draw
 from pz_agents.go_explore.visits import Visit
+from pz_agents.latent.sections import ExploreSettings
 
 _FEWEST_TURNS = 10
 """Turns to explore that a return must leave, or a third of a short episode."""

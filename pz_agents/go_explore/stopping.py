@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
-from pz_agents.acting.actor import Choice, Position
+from pz_agents.acting.actor import BaseActor, Choice, Position, PriorActor
+from pz_agents.acting.root_prior import RootPrior
+from pz_agents.acting.settings import PlaySettings
 from pz_agents.go_explore.explorer import state_of
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.unizero.actor import Actor
 from pz_envs.catalog import find
 
 STOP = "quit"
@@ -47,12 +47,19 @@ def read_stop_scores(policy: Path) -> dict[str, float]:
     return dict(read_json(policy / _FILE)["scores"]) if (policy / _FILE).exists() else {}
 
 
-class StoppingActor(Actor):
-    """Plays as ``Actor`` does, until an episode has the score that is given for its first place."""
+class StoppingActor(PriorActor):
+    """Lets ``search`` play until an episode has the score that is given for its first place."""
 
-    def __init__(self, *arguments: Any, stop_scores: Mapping[str, float], **kwargs: Any) -> None:
-        super().__init__(*arguments, **kwargs)
-        self._stop_scores = stop_scores
+    def __init__(
+        self,
+        search: BaseActor,
+        stop_scores: Mapping[str, float],
+        settings: PlaySettings,
+        slots: int,
+        prior: RootPrior | None,
+    ) -> None:
+        super().__init__(search.texts, settings, slots, prior)
+        self._search, self._stop_scores = search, stop_scores
         self._targets: dict[int, float] = {}
 
     def choose(
@@ -64,7 +71,9 @@ class StoppingActor(Actor):
                 place = state_of(position, by_room=True).place
                 self._targets[position.slot] = self._stop_scores.get(place, np.inf)
         playing = [n for n, p in enumerate(positions) if p.score < self._targets[p.slot]]
-        searched = super().choose([positions[n] for n in playing], [streams[n] for n in playing])
+        searched = self._search.choose(
+            [positions[n] for n in playing], [streams[n] for n in playing]
+        )
         choices = dict(zip(playing, searched, strict=True))
         stop = Choice(self._texts.intern(STOP), np.zeros(0), 0.0)
         return [choices.get(number, stop) for number in range(len(positions))]

@@ -22,9 +22,9 @@ from pz_agents.go_explore.explorer import has_rooms, state_of
 from pz_agents.go_explore.graph import StateGraph, load_graphs, save_graphs
 from pz_agents.go_explore.imitation import shown_path
 from pz_agents.go_explore.paths import Follower, Move, moves_of
-from pz_agents.go_explore.settings import ExploreSettings
 from pz_agents.go_explore.states import State
 from pz_agents.go_explore.stopping import STOP, can_stop
+from pz_agents.latent.sections import ExploreSettings
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts

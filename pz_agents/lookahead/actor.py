@@ -17,19 +17,19 @@ import torch
 from numpy.typing import NDArray
 
 from pz_agents.acting.actor import Choice, Position, PriorActor, prior_metrics
+from pz_agents.acting.hand_rule import hand_rule
 from pz_agents.acting.root_prior import ActionScores, RootPrior
 from pz_agents.errors import ModelError
+from pz_agents.latent.settings import LatentSettings
 from pz_agents.lookahead.lookahead import Lookahead, Node, Searched
 from pz_agents.lookahead.model import TaskWorldModel
 from pz_agents.lookahead.relations import (
     PastTurn,
     describe_commands,
     describe_state,
-    hand_rule,
 )
 from pz_agents.search.mcts import entropy, mix_prior, visit_policy
 from pz_agents.search.tree import Floats
-from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.worldmodel.texts import Texts, state_text
 
 _MIN_PROBABILITY = 1e-30
@@ -55,7 +55,7 @@ class TaskActor(PriorActor):
         self,
         model: TaskWorldModel,
         texts: Texts,
-        settings: UniZeroSettings,
+        settings: LatentSettings,
         *,
         slots: int,
         explore: bool,

@@ -19,8 +19,8 @@ import torch
 from numpy.typing import NDArray
 from torch.nn import functional
 
+from pz_agents.latent.sections import TaskSettings
 from pz_agents.lookahead.model import TaskWorldModel
-from pz_agents.lookahead.settings import TaskSettings
 from pz_agents.search.mcts import softmax
 from pz_agents.search.tree import Floats
 from pz_agents.worldmodel.network import expectation

@@ -8,16 +8,15 @@ a command is assumed to begin with its verb.
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Sequence
 from functools import lru_cache
 from itertools import pairwise
 from typing import NamedTuple
 
-Features = tuple[str, ...]
+from pz_agents.acting.hand_rule import words
 
-_WORD = re.compile(r"\w+(?:[-.']\w+)*")
+Features = tuple[str, ...]
 
 _MAX_ARGUMENTS = 8
 """Words after the verb that are described one by one."""
@@ -63,12 +62,6 @@ class _Reading(NamedTuple):
     names: tuple[tuple[int, str], ...]
     pairs: tuple[tuple[int, tuple[str, str]], ...]
     features: Features
-
-
-@lru_cache(2**14)
-def words(text: str) -> tuple[str, ...]:
-    """Return the words and numbers of a text in lower case; a text without any is one word."""
-    return tuple(_WORD.findall(text.lower())) or (text.strip(),)
 
 
 @lru_cache(2**12)
@@ -153,14 +146,6 @@ def describe_state(
     if all(features[0].split()[1:] in (["_"], ["GOAL"]) for features in commands):
         tags |= {f"line {n} {line}" for n, line in enumerate(observation.splitlines())}
     return tuple(sorted(tags))
-
-
-def hand_rule(
-    instruction: str, command: str, played: Sequence[str], bonus: float, penalty: float
-) -> float:
-    """Return ``bonus`` for each word shared with the instruction, less ``penalty`` a repeat."""
-    shared = {word for word in words(command) if len(word) > 2} & set(words(instruction))
-    return bonus * len(shared) - penalty * played.count(command)
 
 
 def _spaced(parts: Sequence[str]) -> str:

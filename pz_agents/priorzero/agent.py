@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 from pz_agents.acting.root_prior import RootPrior
+from pz_agents.latent.agent import TrainedAgent
+from pz_agents.latent.settings import LatentSettings
 from pz_agents.models import load_model
 from pz_agents.priorzero.model_files import trained_model
 from pz_agents.priorzero.settings import GuidedSettings
-from pz_agents.unizero.agent import TrainedAgent
-from pz_agents.unizero.settings import UniZeroSettings
 
 
 class PriorZeroAgent(TrainedAgent):
@@ -18,7 +18,7 @@ class PriorZeroAgent(TrainedAgent):
     The arguments are ``folder``, ``mode``, ``simulations`` and ``slots``; see ``TrainedAgent``.
     """
 
-    def _load_prior(self, settings: UniZeroSettings, policy: Path, mode: str) -> RootPrior | None:
+    def _load_prior(self, settings: LatentSettings, policy: Path, mode: str) -> RootPrior | None:
         if not isinstance(settings, GuidedSettings) or settings.language is None:
             return None
         if mode == "wm" or (mode == "both" and settings.root.mode == "off"):

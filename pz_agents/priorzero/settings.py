@@ -9,14 +9,14 @@ import pydantic
 from pz_agents._legacy.run_settings import (
     split_reasoning_from_kind,
 )
+from pz_agents.latent.settings import LatentSettings
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, make_prior
 from pz_agents.training.settings import RankSettings, WeightSettings
-from pz_agents.unizero.settings import UniZeroSettings
 from pz_envs.errors import ConfigError
 
 
-class GuidedSettings(RankSettings, UniZeroSettings):
+class GuidedSettings(RankSettings, LatentSettings):
     """UniZero's settings, a language model that guides the search, and when which half learns."""
 
     language: Annotated[

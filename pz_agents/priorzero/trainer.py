@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from pz_agents.acting.actor import PriorActor
+from pz_agents.latent.trainer import LatentTrainer
 from pz_agents.learner.ranks import Team
 from pz_agents.models import load_model, starting_model
 from pz_agents.policy_records.play import write_play_record
@@ -27,7 +28,6 @@ from pz_agents.training.settings import RankSettings, TrainSettings
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.weights_once import link_tree
 from pz_agents.types import Trajectory
-from pz_agents.unizero.trainer import UniZeroTrainer
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.seeding import generator
 
@@ -36,7 +36,7 @@ _RUIN_CHECK = "ruin_check.json"
 _logger = logging.getLogger(__name__)
 
 
-class PriorZeroTrainer(UniZeroTrainer):
+class PriorZeroTrainer(LatentTrainer):
     """Trains PriorZero: UniZero with a language model at the root of every search."""
 
     Settings: ClassVar[Any] = PriorZeroSettings
@@ -80,10 +80,7 @@ class PriorZeroTrainer(UniZeroTrainer):
         """Take both models' updates that are due in ``step`` and return their mean metrics."""
         settings, trainer = self.settings, self.prior_trainer
         due = self.schedule.due(step)
-        # With `tasks` the language model waits until the search has something to teach.
-        learns = due.language > 0 and (
-            settings.tasks is None or self.trust.can_teach(has_begun=self._ruin_check.has_begun)
-        )
+        learns = due.language > 0 and self.method.can_teach(has_begun=self._ruin_check.has_begun)
         if trainer is None or not learns:
             metrics = self._learn_world(step, due.world)
         else:

@@ -1,1 +1,1 @@
-"""UniZero: collects episodes with a tree search and trains a world model on them."""
+"""UniZero: MCTS in a latent world model. ``latent/`` has the trainer and the settings."""

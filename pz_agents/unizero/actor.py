@@ -15,10 +15,11 @@ import numpy as np
 from pz_agents.acting.actor import (
     Choice,
     Position,
-    PriorActor,
     prior_metrics,
 )
 from pz_agents.acting.root_prior import RootPrior
+from pz_agents.latent.method import SearchActor
+from pz_agents.latent.settings import LatentSettings
 from pz_agents.search.mcts import (
     Planner,
     Roots,
@@ -27,13 +28,12 @@ from pz_agents.search.mcts import (
     root_statistics,
     visit_policy,
 )
-from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.texts import Texts
 
 
-class Actor(PriorActor):
+class Actor(SearchActor):
     """Chooses the commands of many episodes, each in a slot, with one search over all of them.
 
     Args:
@@ -48,7 +48,7 @@ class Actor(PriorActor):
         self,
         model: WorldModel,
         texts: Texts,
-        settings: UniZeroSettings,
+        settings: LatentSettings,
         *,
         slots: int,
         explore: bool,

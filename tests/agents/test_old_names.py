@@ -14,11 +14,11 @@ from typer.testing import CliRunner
 from pz_agents.algorithms import ALGORITHMS, TRAINERS, load_algorithm, load_trainer
 from pz_agents.cli import app
 from pz_agents.config import has_place, old_names, parse_settings
+from pz_agents.latent.settings import LatentSettings
 from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.training.configure.presets import read_config
 from pz_agents.training.settings import TrainSettings
-from pz_agents.unizero.settings import UniZeroSettings
 from pz_envs.errors import ConfigError
 
 KINDS = (TrainSettings, *(load_trainer(name).Settings for name in TRAINERS))
@@ -65,7 +65,7 @@ def test_an_old_name_stands_in_the_table_once() -> None:
         (PpoSettings, "llm_micro_batch_size", "here it is `max_tokens_per_microbatch`"),
         (PriorZeroSettings, "llm_micro_batch_size", "here it is `language_learner.microbatch`"),
         (PriorZeroSettings, "replay_buffer_size", "here it is `replay.capacity`"),
-        (UniZeroSettings, "batch_size", "here it is `learner.batch_windows`"),
+        (LatentSettings, "batch_size", "here it is `learner.batch_windows`"),
         (TrainSettings, "BATCH_SIZE", "here it is `groups_per_step`"),
         (TrainSettings, "GROUP_EPOCHES", "here it is `iterations`"),
         (TrainSettings, "packing_max_len", "there is no such choice here"),

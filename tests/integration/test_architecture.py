@@ -3,6 +3,7 @@
 import ast
 import functools
 import graphlib
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,6 +16,7 @@ ONLY_IN = {
     "ray": "pz_agents/runtime/",
     "vllm": "pz_agents/models/vllm/",
 }
+METHODS = {"planner", "unizero", "priorzero", "go_explore", "lookahead", "baselines"}
 SOURCES = sorted(path for floor in FLOORS for path in (ROOT / floor).rglob("*.py"))
 
 
@@ -118,14 +120,25 @@ def test_a_package_has_few_files_at_its_top(package):
 @pytest.mark.parametrize(
     ("folder", "above"),
     [
-        ("training", {"cluster", "learner", "llm_rl", "unizero", "priorzero"}),
-        ("unizero", {"llm_rl", "priorzero"}),
+        ("training", {"cluster", "learner", "llm_rl", "latent", *METHODS}),
+        ("acting", {"llm_rl", "latent", *METHODS}),
+        ("latent", {"llm_rl", *METHODS}),
     ],
 )
 def test_a_shared_folder_imports_no_trainer_that_builds_on_it(folder, above):
     paths = (ROOT / "pz_agents" / folder).glob("*.py")
     imported = {name for path in paths for name in rooms_imported(path)}
     assert not imported & {f"pz_agents.{name}" for name in above}
+
+
+def test_no_method_imports_another_but_priorzero_what_it_guides():
+    for method in METHODS:
+        paths = list((ROOT / "pz_agents" / method).rglob("*.py"))
+        others = METHODS - {method} - ({"planner", "unizero"} if method == "priorzero" else set())
+        assert paths
+        for path in paths:
+            named = re.findall(r"pz_agents(?:\.| import )(\w+)", path.read_text())
+            assert not others.intersection(named), path
 
 
 def test_a_library_is_imported_only_in_its_room():

@@ -17,6 +17,7 @@ from transformers import Qwen2Config
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.cluster.engine import Engine, engine_model
 from pz_agents.errors import EngineFailureError, ModelError
+from pz_agents.latent.policy_files import choose_device
 from pz_agents.learner.memory import Machine, check_plan, plan_memory, shortened_context
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.default_engine import add_default_engine
@@ -34,7 +35,6 @@ from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import settings_of
 from pz_agents.training.configure.presets import resolve
 from pz_agents.training.run import _with_stored_defaults, write_settings
-from pz_agents.unizero.policy_files import choose_device
 from pz_envs.errors import ConfigError
 from tests.support.learner_cases import random_rows
 

@@ -6,12 +6,12 @@ import torch
 
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.algorithms import load_trainer
+from pz_agents.latent.policy_files import make_world_model
 from pz_agents.priorzero.phases import Phases
 from pz_agents.priorzero.prior_weights import PriorWeights
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.run import settings_of, train
-from pz_agents.unizero.policy_files import make_world_model
 from pz_envs.errors import ConfigError
 from tests.support.errands import ERRANDS
 

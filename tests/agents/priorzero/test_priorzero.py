@@ -12,6 +12,7 @@ from safetensors.torch import load_file
 
 from pz_agents.acting.policy_files import policy_folder
 from pz_agents.acting.root_prior import PriorInput
+from pz_agents.latent.settings import LatentSettings
 from pz_agents.models import load_model
 from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.language import LanguageLearner
@@ -28,7 +29,6 @@ from pz_agents.training.metrics import last_evaluation, read_metrics
 from pz_agents.training.run import train
 from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.agent import UniZeroAgent
-from pz_agents.unizero.settings import UniZeroSettings
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.texts import FrozenEncoder, Texts
@@ -403,7 +403,7 @@ def test_a_frozen_encoder_reads_every_state_once(tmp_path, encoder, monkeypatch)
     )
 
     def given(steps):
-        return UniZeroSettings.model_validate(common(steps=steps, text_encoder=str(encoder)))
+        return LatentSettings.model_validate(common(steps=steps, text_encoder=str(encoder)))
 
     train(given(3), whole)
     assert len(read) == len(set(read)) > 0
@@ -457,12 +457,12 @@ def test_each_half_learns_only_in_the_steps_that_are_its_own():
 
 def test_the_losss_settings_are_also_taken_from_their_earlier_section():
     given = {"env": HOUSE, "steps": 1}
-    old = UniZeroSettings.model_validate({**given, "learner": {"loss": {"discount": 0.9}}})
-    assert old == UniZeroSettings.model_validate({**given, "learner": {"discount": 0.9}})
+    old = LatentSettings.model_validate({**given, "learner": {"loss": {"discount": 0.9}}})
+    assert old == LatentSettings.model_validate({**given, "learner": {"discount": 0.9}})
     assert old.identity()["learner"]["loss"]["discount"] == 0.9
     both = {"discount": 0.8, "loss": {"discount": 0.9}}
     with pytest.raises(ConfigError, match=r"`learner\.loss\.discount` .* are one setting"):
-        UniZeroSettings.model_validate({**given, "learner": both})
+        LatentSettings.model_validate({**given, "learner": both})
 
 
 def test_a_stretch_is_as_long_as_the_ratio_says():
@@ -517,7 +517,7 @@ def test_presets_go_together_over_the_papers_method(monkeypatch):
 
 def test_without_a_language_model_it_is_unizero(tmp_path):
     values = common(steps=2, eval_episodes=1)
-    train(UniZeroSettings.model_validate(values), tmp_path / "unizero")
+    train(LatentSettings.model_validate(values), tmp_path / "unizero")
     pure = {"language": None, "learner": values["learner"] | {"max_grad_norm": 10.0}}
     pure["learner"]["loss"] = {"entropy_weight": 5e-3}
     pure["replay"] = values["replay"] | {"alpha": 0.6}
@@ -528,6 +528,6 @@ def test_without_a_language_model_it_is_unizero(tmp_path):
 
 
 def test_a_run_of_another_algorithm_is_not_gone_on_with(tmp_path, micro):
-    train(UniZeroSettings.model_validate(common(steps=1)), tmp_path)
+    train(LatentSettings.model_validate(common(steps=1)), tmp_path)
     with pytest.raises(ConfigError, match=r"`algorithm` was 'unizero'"):
         train(settings(micro), tmp_path)

@@ -21,7 +21,6 @@ from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import _with_stored_defaults, train
-from pz_agents.unizero.players import make_actor
 from tests.support.errands import ERRANDS
 
 pytestmark = pytest.mark.timeout(280)
@@ -82,8 +81,8 @@ def test_untrained_it_plays_as_its_model_plays_alone(
         episodes = play_held_out(agent, env, 2, env_kwargs=env_kwargs, **options)
         return [step for episode in episodes for step in episode.steps]
 
-    actor = make_actor(
-        trainer.learner.player, trainer.texts, given, slots=1, explore=False, prior=trainer.prior
+    actor = trainer.method.actor(
+        trainer.learner.player, trainer.texts, slots=1, explore=False, prior=trainer.prior
     )
     searched = play(ActorAgent(trainer.texts, lambda env: actor, slots=1))
     trainer.close()

@@ -10,15 +10,15 @@ import pytest
 from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import load_weights
 from pz_agents.acting.root_prior import ActionScores
+from pz_agents.latent.method import make_method
+from pz_agents.latent.policy_files import make_world_model
+from pz_agents.latent.replay_files import read_episodes
+from pz_agents.latent.settings import LatentSettings
 from pz_agents.lookahead.relations import PastTurn, describe_commands, describe_state
 from pz_agents.lookahead.trust import Trust
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.unizero.agent import UniZeroAgent
-from pz_agents.unizero.players import make_actor
-from pz_agents.unizero.policy_files import make_world_model
-from pz_agents.unizero.replay_files import read_episodes
-from pz_agents.unizero.settings import UniZeroSettings
 from pz_envs.errors import ConfigError
 from tests.support.errands import ERRANDS, Errands
 
@@ -35,7 +35,7 @@ def settings(preset="tasks", **changes):
         "learner": {"learning_rate": 5e-3, "target_rate": 0.1},
         "replay": {"horizon": 2},
     }
-    return UniZeroSettings.model_validate({"preset": preset, **values, **changes})
+    return LatentSettings.model_validate({"preset": preset, **values, **changes})
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +62,7 @@ def at_the_shelf(given, policy=None, **kwargs):
     model, texts = make_world_model(given)
     if policy:
         load_weights(model, policy)
-    actor = make_actor(model.eval(), texts, given, slots=1, explore=False, **kwargs)
+    actor = make_method(given).actor(model.eval(), texts, slots=1, explore=False, **kwargs)
     env = Errands()
     first = actor.position(0, *env.reset(seed=12345), None)
     observation, *_, info = env.step("open door")

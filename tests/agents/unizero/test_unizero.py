@@ -15,6 +15,8 @@ import torch
 
 from pz_agents.acting.collector import MAX_EMPTY_COLLECTIONS
 from pz_agents.errors import AgentError
+from pz_agents.latent.settings import LatentSettings
+from pz_agents.latent.trainer import LatentTrainer
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
 from pz_agents.sdk.loading import load_agent
@@ -23,8 +25,6 @@ from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import train
 from pz_agents.types import Episode
 from pz_agents.unizero.agent import UniZeroAgent
-from pz_agents.unizero.settings import UniZeroSettings
-from pz_agents.unizero.trainer import UniZeroTrainer
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.seeding import evaluation_seed
 from tests.support.house import HOUSE, House
@@ -51,7 +51,7 @@ def settings(**changes):
         "eval_episodes": 2,
         "save_every": 1,
     }
-    return UniZeroSettings.model_validate(values | changes)
+    return LatentSettings.model_validate(values | changes)
 
 
 LEARNING = {
@@ -77,7 +77,7 @@ def late_reward(folder):
 def greedy_score(folder):
     played = list(
         run_episodes(
-            UniZeroTrainer.player(folder),
+            LatentTrainer.player(folder),
             [EpisodeSpec(str(number), "toy", number) for number in range(3)],
             make_env=lambda env_id: House(),
             limits=Limits(turns=TURNS),
@@ -317,10 +317,10 @@ def test_an_agent_without_a_trained_folder_says_how_to_train(tmp_path):
 
 
 def test_presets_are_laid_under_what_is_given():
-    found = UniZeroSettings.model_validate(
+    found = LatentSettings.model_validate(
         {"preset": "quick", "env": "x", "network": {"layers": 1}, "steps": 3}
     )
     assert (found.network.embed, found.network.layers, found.steps) == (96, 1, 3)
     with pytest.raises(ConfigError, match="quick"):
-        UniZeroSettings.model_validate({"preset": "quik", "env": "x"})
+        LatentSettings.model_validate({"preset": "quik", "env": "x"})
     json.dumps(found.model_dump(mode="json"))

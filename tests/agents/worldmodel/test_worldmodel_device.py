@@ -10,12 +10,12 @@ import numpy as np
 import pytest
 import torch
 
+from pz_agents.latent.trainer import LatentTrainer
 from pz_agents.priorzero.advantages import estimate_advantages
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.run import train
 from pz_agents.unizero.agent import UniZeroAgent
-from pz_agents.unizero.trainer import UniZeroTrainer
 from pz_envs.errors import ConfigError
 from tests.agents.unizero.test_unizero import settings
 from tests.support.house import HOUSE
@@ -34,7 +34,7 @@ def compare_with_the_cpu(device, folder):
     """Take a step on both devices; then resume, learn and play on ``device``."""
     metrics, advantages = {}, {}
     for name in ("cpu", device):
-        trainer = UniZeroTrainer(settings(device=name, **SMALL), folder, None)
+        trainer = LatentTrainer(settings(device=name, **SMALL), folder, None)
         trainer.collect(1)
         metrics[name] = trainer.learn(1)
         segment = trainer.replay.segments[0]
@@ -45,7 +45,7 @@ def compare_with_the_cpu(device, folder):
     assert metrics["cpu"]["train/updates"] > 1
     assert metrics[device] == pytest.approx(metrics["cpu"], rel=1e-3, abs=1e-3)
     np.testing.assert_allclose(advantages[device], advantages["cpu"], atol=1e-3)
-    trainer = UniZeroTrainer(settings(device=device, **SMALL), folder, folder)
+    trainer = LatentTrainer(settings(device=device, **SMALL), folder, folder)
     trainer.collect(2)
     assert trainer.learn(2)["train/updates"] > metrics[device]["train/updates"]
     trainer.close()

@@ -6,7 +6,7 @@ import math
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from pz_agents.unizero.settings import UniZeroSettings
+from pz_agents.latent.settings import LatentSettings
 
 
 class Updates(NamedTuple):
@@ -28,7 +28,7 @@ class Schedule:
 
     _STORED: tuple[str, ...] = ("wm_turns", "llm_turns", "stretch")
 
-    def __init__(self, settings: UniZeroSettings) -> None:
+    def __init__(self, settings: LatentSettings) -> None:
         self._settings = settings
         self.wm_turns = self.llm_turns = self.stretch = 0
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import torch
 
 from pz_agents.acting.policy_files import read_part, read_settings
-from pz_agents.lookahead.model import TaskWorldModel
-from pz_agents.unizero.settings import UniZeroSettings
+from pz_agents.latent.method import make_method
+from pz_agents.latent.settings import LatentSettings
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.texts import FrozenEncoder, Texts
 from pz_envs.catalog import load_object
@@ -26,7 +26,7 @@ def choose_device(setting: str) -> str:
     return "cuda" if torch.cuda.is_available() else "cpu"
 
 
-def make_world_model(settings: UniZeroSettings) -> tuple[WorldModel, Texts]:
+def make_world_model(settings: LatentSettings) -> tuple[WorldModel, Texts]:
     """Return a fresh world model and what numbers the texts that it reads."""
     spec = settings.text_encoder
     if settings.network.text_width and not spec:
@@ -41,10 +41,10 @@ def make_world_model(settings: UniZeroSettings) -> tuple[WorldModel, Texts]:
     encoder = FrozenEncoder(spec, device) if spec else None
     width = encoder.width if encoder else 0
     # The first weights are drawn on the CPU, so that they are the same on every device.
-    model = (TaskWorldModel if settings.tasks else WorldModel)(settings.network, width).to(device)
+    model = make_method(settings).network(settings.network, width).to(device)
     return model, Texts(settings.network.buckets, encoder)
 
 
-def read_policy(folder: Path) -> tuple[UniZeroSettings, Mapping[str, Sequence[str]]]:
+def read_policy(folder: Path) -> tuple[LatentSettings, Mapping[str, Sequence[str]]]:
     """Return a policy's settings, and the commands of each game that was played."""
     return read_settings(folder), read_part(folder, "commands.json")

@@ -1,4 +1,4 @@
-"""UniZero's training step: collect episodes with the search, add them to the replay, update.
+"""A latent world model's training step: collect episodes, add them to the replay, update.
 
 A checkpoint holds the model, its target, the optimizer, the texts, the replay and the counters.
 Failed episodes are counted. The run ends only after several collections in a row without one whole
@@ -8,7 +8,6 @@ episode.
 from __future__ import annotations
 
 import contextlib
-import itertools
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
@@ -25,30 +24,21 @@ from pz_agents.acting.collector import (
     collection_metrics,
     count_episodes,
     mean,
-    merge_means,
 )
 from pz_agents.acting.evaluation import evaluate
 from pz_agents.acting.policy_files import load_weights, policy_folder
 from pz_agents.acting.root_prior import RootPrior
-from pz_agents.go_explore.actor import FrontierActor
-from pz_agents.go_explore.graph import StateGraph, load_graphs, save_graphs
-from pz_agents.go_explore.imitation import best_segments
-from pz_agents.go_explore.stopping import find_stop_scores, save_stop_scores
-from pz_agents.lookahead.model import TaskLearner
-from pz_agents.lookahead.trust import Trust
-from pz_agents.training._run_files import read_json, read_tensors, write_json, write_tensors
+from pz_agents.latent.agent import TrainedAgent
+from pz_agents.latent.delay import DelayedBatches
+from pz_agents.latent.method import make_method
+from pz_agents.latent.policy_files import make_world_model
+from pz_agents.latent.replay_files import load_replay
+from pz_agents.latent.schedule import Schedule
+from pz_agents.latent.settings import LatentSettings
+from pz_agents.training._run_files import read_json, write_json, write_tensors
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
-from pz_agents.unizero.actor import Actor
-from pz_agents.unizero.agent import TrainedAgent
-from pz_agents.unizero.delay import DelayedBatches
-from pz_agents.unizero.players import make_actor
-from pz_agents.unizero.policy_files import make_world_model
-from pz_agents.unizero.replay_files import load_replay
-from pz_agents.unizero.schedule import Schedule
-from pz_agents.unizero.settings import UniZeroSettings
-from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.network import device_names
 from pz_agents.worldmodel.replay import Replay, Segment
 from pz_agents.worldmodel.texts import Texts
@@ -63,18 +53,18 @@ Alter = Callable[[list[Segment]], list[Segment]]
 _LOSSES = ("total", "latent", "reward", "value", "policy", "outcome", "imagined_value")
 
 
-class UniZeroTrainer(Trainer):
-    """Trains a world model on episodes that its own search plays.
+class LatentTrainer(Trainer):
+    """Trains a world model on episodes that its own search plays; ``method`` says which search.
 
     ``alter`` changes a step's episodes before they enter the replay, for control experiments.
     PriorZero's trainers add a language model in ``_start_prior`` and ``_update``.
     """
 
-    Settings: ClassVar[Any] = UniZeroSettings
+    Settings: ClassVar[Any] = LatentSettings
 
     def __init__(
         self,
-        settings: UniZeroSettings,
+        settings: LatentSettings,
         folder: Path,
         resumed: Path | None,
         *,
@@ -88,23 +78,16 @@ class UniZeroTrainer(Trainer):
         start = policy_folder(Path(settings.start_from)) if settings.start_from else None
         if start and not resumed:
             load_weights(model, start)
-        kind = TaskLearner if settings.tasks else WorldModelLearner
-        self.learner: WorldModelLearner = kind(model, settings.learner)
-        self.trust = Trust(settings.learner.discount)
+        self.method = make_method(settings)
+        self.learner = self.method.learner(model, settings.learner)
         self.replay = Replay(self.texts, settings.replay)
         self.delayed = DelayedBatches(self.texts, settings.off_policy)
         self.played: list[tuple[Collector, list[Played]]] = []
         self.counters = dict.fromkeys(COUNTERS, 0)
-        self.graphs = {
-            find(env).id: StateGraph(settings.frontier.prior_power)
-            for env in settings.games
-            if settings.frontier
-        }
         self.schedule = Schedule(settings)
         self.prior: RootPrior | None = None
         self.lone_prior: RootPrior | None = None  # plays alone, where that is not `prior`
         self.searches_with_prior = False
-        self._searchers: list[Actor] = []
         self._is_unchanged = False
         with contextlib.ExitStack() as stack:
             self._start_prior(stack, start, resumed=resumed is not None)
@@ -204,22 +187,13 @@ class UniZeroTrainer(Trainer):
         """Set ``prior`` in a subclass that has one; ``start`` is the policy of `start_from`."""
 
     def _actor(self, texts: Texts | None = None, **kwargs: Any) -> BaseActor:
-        settings, texts = self.settings, self.texts if texts is None else texts
-        kwargs["stop_scores"] = find_stop_scores(self.graphs)
-        return make_actor(self.learner.player, texts, settings, slots=settings.slots, **kwargs)
+        texts = self.texts if texts is None else texts
+        return self.method.actor(self.learner.player, texts, slots=self.settings.slots, **kwargs)
 
     def _collecting_actor(self, env: str, **kwargs: Any) -> BaseActor:
-        """Return who plays the training episodes of a game."""
-        settings = self.settings
-        if settings.frontier is None:
-            actor = self._actor(**kwargs)
-        else:
-            actor = FrontierActor(
-                self.learner.model, self.texts, settings, env, self.graphs[env], **kwargs
-            )
-        if isinstance(actor, Actor):
-            self._searchers.append(actor)
-        return actor
+        return self.method.collecting_actor(
+            self.learner.player, self.texts, env, slots=self.settings.slots, **kwargs
+        )
 
     def _store(self, step: int) -> dict[str, float]:
         """Remember the whole episodes and return metrics of them all."""
@@ -232,25 +206,14 @@ class UniZeroTrainer(Trainer):
         for segment in self.delayed.push(self.alter(segments) if self.alter else segments):
             self.replay.add(segment)
             self.schedule.add_turns(len(segment.actions))
-        metrics = collection_metrics(episodes) | self._measure_trust(episodes)
-        for graph in self.graphs.values():
-            graph.commit()
-        if self.graphs:
-            metrics |= merge_means([graph.metrics() for graph in self.graphs.values()])
+        metrics = collection_metrics(episodes) | self.method.after_collection(
+            episodes, self.learner
+        )
         if len(self.games) > 1:
             for game, played in self.played:
                 rewards = [episode.reward for episode in played if episode.segment is not None]
                 metrics[f"collector_iter/{game.name}/reward_mean"] = mean(rewards)
         return metrics
-
-    def _measure_trust(self, episodes: Sequence[Played]) -> dict[str, float]:
-        """With `tasks`, set how much the search counts by how well it has predicted."""
-        tasks, learner = self.settings.tasks, self.learner
-        if tasks is None or not isinstance(learner, TaskLearner):
-            return {}
-        self.trust.observe(episodes)
-        learner.set_trust(self.trust, tasks.value_per_nat)
-        return {"collector_iter/trust": self.trust.level}
 
     def _update(self, step: int) -> dict[str, float]:
         """Take the updates that are due in ``step`` and return their mean metrics."""
@@ -264,14 +227,11 @@ class UniZeroTrainer(Trainer):
             return {}
         seed = self.settings.seed
         random = generator(seed, "learn", step)
-        if frontier := self.settings.frontier:
-            best = [best_segments(graph, self.texts) for graph in self.graphs.values()]
-            self.replay.favour(list(itertools.chain(*best)), frontier.best_share)
+        self.method.before_updates(self.replay, self.texts)
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(derive_seed(seed, "dropout", step))
             rows = [self.learner.learn(self.replay, random) for _ in range(count)]
-        for actor in self._searchers:
-            actor.imagination.refresh()
+        self.method.after_updates()
         metrics = {"train/updates": float(self.learner.updates)}
         for name in rows[0]:
             shown = f"wm_{name}_loss" if name in _LOSSES else name
@@ -297,13 +257,8 @@ class UniZeroTrainer(Trainer):
             "texts": self.texts.strings()[:count],
             "commands": commands,
         }
-        if self.settings.tasks:
-            state["trust"] = self.trust.state()
-            write_tensors(folder / "features.pt", self.texts.given_buckets(count))
-        write_json(folder / "run.json", state)
-        save_graphs(self.graphs, folder)
+        write_json(folder / "run.json", state | self.method.save(folder, self.texts, count))
         policy = folder / "policy"
-        save_stop_scores(self.graphs, policy)
         write_json(policy / "config.json", self.settings.resolved(), indent=1)
         torch.save(self.learner.player.state_dict(), policy / "model.pt")
         listed = {env: list(map(self.texts.string, texts)) for env, texts in commands.items()}
@@ -313,17 +268,12 @@ class UniZeroTrainer(Trainer):
         """Take over a checkpoint; returns the commands that each game's searches knew."""
         self.learner.load(resumed / "learner.pt")
         state = read_json(resumed / "run.json")
-        buckets = None
-        if self.settings.tasks:
-            self.trust.load_state(state["trust"])
-            buckets = read_tensors(resumed / "features.pt")
-        self.texts.restore(state["texts"], buckets)
+        self.method.load(resumed, state, self.texts)
         self.texts.vectors.update(torch.load(resumed / "vectors.pt", weights_only=True))
         waiting = load_replay(self.replay, resumed)
         if self.settings.off_policy:
             self.delayed.load_state(waiting)
         self.counters |= {name: state["counters"][name] for name in self.counters}
         self.schedule.load_state(state["owed"])
-        load_graphs(self.graphs, resumed)
         commands: Mapping[str, Sequence[int]] = state["commands"]
         return commands

@@ -1,4 +1,4 @@
-"""Settings of UniZero, which plays one game or several. The defaults are for text games."""
+"""Settings of a run with a latent world model, in one game or several. Defaults: UniZero's."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ from pz_agents._legacy.run_settings import (
     flatten_loss_section,
 )
 from pz_agents.acting.settings import PlaySettings
-from pz_agents.go_explore.settings import FrontierSettings
-from pz_agents.lookahead.settings import TaskSettings
+from pz_agents.latent.sections import FrontierSettings, TaskSettings
 from pz_agents.search.mcts import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
 from pz_agents.worldmodel.learner import LearnerSettings
@@ -22,7 +21,7 @@ from pz_agents.worldmodel.replay import ReplaySettings
 from pz_envs.errors import ConfigError
 
 
-class UniZeroSettings(PlaySettings):
+class LatentSettings(PlaySettings):
     """What a run with a world model depends on."""
 
     own_algorithm: ClassVar[str] = "unizero"
@@ -91,7 +90,7 @@ class UniZeroSettings(PlaySettings):
     @pydantic.model_validator(mode="after")
     def _check_tasks(self) -> Self:
         for name in ("frontier", "search", "branching"):
-            if self.tasks and getattr(self, name) != UniZeroSettings.model_fields[name].default:
+            if self.tasks and getattr(self, name) != LatentSettings.model_fields[name].default:
                 raise ConfigError(
                     f"`{name}` has no effect with `tasks`, which has its own search: see "
                     f"`tasks.depth`. Leave `{name}` out, and take the preset `tasks`"
