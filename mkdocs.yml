@@ -70,6 +70,9 @@ nav:
       - WebShop: envs/webshop.md
       - ScienceWorld: envs/scienceworld.md
       - TextWorld: envs/textworld.md
+      - TextWorldExpress: envs/twx.md
+      - TextArena: envs/textarena.md
+      - FrozenLake: envs/frozenlake.md
       - Sokoban: envs/sokoban.md
       - BabyAI: envs/babyai.md
       - Cards and numbers: envs/cards.md

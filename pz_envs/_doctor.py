@@ -68,10 +68,10 @@ def _extras() -> Iterator[Finding]:
 
 
 def _tools() -> Iterator[Finding]:
-    """Look for programs; Java is a must once the package that needs it is installed."""
-    java_needed = importlib.util.find_spec("scienceworld") is not None
+    """Look for programs; Java is a must once a package that needs it is installed."""
+    java_needed = any(map(importlib.util.find_spec, ("scienceworld", "textworld_express")))
     tools = (
-        ("java", "runs ScienceWorld", java_needed),
+        ("java", "runs ScienceWorld and TextWorldExpress", java_needed),
         ("gcc", "builds jericho", False),
         ("make", "builds jericho", False),
     )

@@ -540,6 +540,11 @@ class AdaptedEnv(TextEnv):
         self._env.close()
 
 
+def name_by_texts(instruction: str, observation: str) -> str:
+    """Return a name for a task that has none: a hash of all that a player is told at its start."""
+    return f"{derive_seed(instruction, observation):016x}"
+
+
 def plain(value: Any) -> Any:
     """Return ``value`` with Python's own numbers in place of NumPy's, also inside containers."""
     if isinstance(value, np.generic | np.ndarray):

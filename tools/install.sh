@@ -67,7 +67,7 @@ python=$(find_python) || {
   exit 1
 }
 has compiler || say "no C compiler, which Jericho and TextWorld need. Get it: $(advice compiler)"
-has java || say "no Java, which ScienceWorld needs. Get it: $(advice java)"
+has java || say "no Java, which ScienceWorld and TextWorldExpress need. Get it: $(advice java)"
 
 [ "$python" = .venv/bin/python ] || {
   say "creating .venv with $("$python" --version)"
@@ -110,9 +110,10 @@ else
   "${uv[@]}" -e ./pz_envs -e './pz_agents[openai,ray]' -e ./pz_bench \
     pytest pytest-timeout pytest-xdist hypothesis hatchling ruff mypy types-PyYAML \
     nbclient nbformat ipykernel \
-    py4j tatsu networkx more_itertools hashids mementos prompt_toolkit termcolor tqdm
+    py4j tatsu networkx more_itertools hashids mementos prompt_toolkit termcolor tqdm \
+    nltk chess python-dotenv requests websockets
   # These ask for more than pz calls: rliable for a plotting stack, where the tests use its metrics.
-  "${uv[@]}" --no-deps alfworld scienceworld rliable
+  "${uv[@]}" --no-deps alfworld scienceworld rliable textworld-express textarena
   engine Jericho jericho
   engine TextWorld --no-deps textworld
   engine Minigrid minigrid

@@ -11,6 +11,7 @@ from pz_envs.errors import EnvError
 PARTNERS = {
     "openenv": "pz_envs.foreign.openenv:OpenEnv",
     "verifiers": "pz_envs.foreign.verifiers:Verifiers",
+    "textarena": "pz_envs.arena.env:ArenaEnv",
 }
 """What stands before the colon of an id, with the class that plays what stands behind it."""
 

@@ -40,14 +40,17 @@ def test_the_table_holds_every_id_of_every_family() -> None:
         "gymcards": 4,
         "math": 9,
         "alfworld": 1,
+        "twx": 10,
+        "textarena": 5,
+        "toytext": 1,
     }
     assert len({row.id for row in rows}) == len(rows)
     ids = {row.id for row in rows}
     assert {"pz/Countdown-v0", "pz/Zork1-v0", "pz/Detective-v0", "pz/Pentari-v0"} <= ids
     for row in rows:
-        graded = row.family in ("jericho", "webshop", "scienceworld", "textworld", "babyai")
+        graded = row.family in ("jericho", "webshop", "scienceworld", "textworld", "babyai", "twx")
         assert row.metric == ("score_norm" if graded else "success")
-    assert [row.id for row in rows if not row.expert] == ["pz/Sherbet-v0"]
+    assert [row.id for row in rows if not row.expert] == ["pz/Sherbet-v0", "pz/2048-v0"]
     assert pz_envs.find("pz/Lostpig-v0").expert_score == 6
     assert pz_envs.find("pz/Zork1-v0").expert_score is None
 

@@ -19,6 +19,9 @@ CHEAP = [
     "Sokoban",
     "BabyAI",
     "NumberLine",
+    "TWX-SimonSays",
+    "Hanoi",
+    "FrozenLake",
 ]
 """An environment of each family whose expert is quick."""
 

@@ -54,10 +54,11 @@ def test_a_misspelt_option_is_ignored_with_a_warning(env_id, kwargs):
 
 
 def test_every_family_checks_its_options():
+    unnumbered = ("gymcards", "jericho", "textarena", "toytext")
     for row in pz_envs.rows():
         options = pz_envs.catalog.load_object(row.entry_point)._reset_options
         assert "expert" in options, row.id
-        assert ("index" in options) == (row.family not in ("gymcards", "jericho")), row.id
+        assert ("index" in options) == (row.family not in unnumbered), row.id
     with pytest.warns(UserWarning, match="no numbered tasks"):
         gymnasium.make(ENV).reset(options={"index": 3})
 

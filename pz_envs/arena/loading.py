@@ -1,0 +1,97 @@
+"""Makes TextArena's games without its side effects: downloads, API calls, global random numbers."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import pkgutil
+import random
+import sys
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+from pz_envs._caching import locked_cache
+from pz_envs.errors import ConfigError, DataError, did_you_mean, require
+
+_WORD_LISTS = "textarena.envs.utils.word_lists"
+_NLTK_DATA = {"words": "corpora", "averaged_perceptron_tagger_eng": "taggers"}
+_lock = threading.RLock()
+
+
+@contextlib.contextmanager
+def seeded(seed: int) -> Iterator[None]:
+    """Lend the global generator, which the games draw from, to one of them; then put it back."""
+    with _lock:
+        before = random.getstate()
+        try:
+            random.seed(seed)
+            yield
+        finally:
+            random.setstate(before)
+
+
+def game_maker(name: str, settings: Mapping[str, Any]) -> tuple[Callable[[], Any], int]:
+    """Return what makes a game without TextArena's wrappers, and its number of players.
+
+    Raises:
+        ConfigError: there is no such game or setting, or pz cannot play it.
+        DataError: it needs a word list that is not here.
+    """
+    registry = _package().envs.registration.ENV_REGISTRY
+    if name not in registry:
+        plain = [key for key in registry if not key.endswith(("-raw", "-train"))]
+        raise ConfigError(f"TextArena has no game `{name}`.{did_you_mean(name, plain)}")
+    spec = registry[name]
+    source = _source(spec.entry_point)
+    if "OpenRouter" in source:
+        raise ConfigError(f"{name} asks a model at OpenRouter to judge; pz does not play it")
+
+    def make() -> Any:
+        with _no_downloads(name, source):
+            return pkgutil.resolve_name(spec.entry_point)(**{**spec.kwargs, **settings})
+
+    return make, 1 if "SinglePlayerState" in source else 2
+
+
+@locked_cache(1)
+def _package() -> ModuleType:
+    """Import TextArena without its word lists, which load NLTK and SciPy: seconds per process."""
+    if "textarena" in sys.modules:
+        return require("textarena", "pz-envs[textarena]")
+    sys.modules[_WORD_LISTS] = ModuleType(_WORD_LISTS)
+    try:
+        return require("textarena", "pz-envs[textarena]")
+    finally:
+        del sys.modules[_WORD_LISTS]  # the games that need it import it
+
+
+@functools.cache
+def _source(entry_point: str) -> str:
+    """Return a game's code without running it: importing some of them starts a download."""
+    spec = importlib.util.find_spec(entry_point.partition(":")[0])
+    return Path(spec.origin).read_text("utf-8") if spec and spec.origin else ""
+
+
+@contextlib.contextmanager
+def _no_downloads(name: str, source: str) -> Iterator[None]:
+    """Demand the NLTK data that a game names, and switch NLTK's downloader off meanwhile."""
+    if "nltk" not in source and _WORD_LISTS not in source:
+        yield
+        return
+    nltk: Any = require("nltk", "pz-envs[textarena]")
+    needed = [data for data in _NLTK_DATA if data in source]
+    for data in needed:
+        try:
+            nltk.data.find(f"{_NLTK_DATA[data]}/{data}")
+        except LookupError:
+            command = f"python -m nltk.downloader {' '.join(needed)}"
+            raise DataError(f"{name} needs NLTK's `{data}`. Get it: {command}") from None
+    download, nltk.download = nltk.download, lambda *arguments, **named: True
+    try:
+        yield
+    finally:
+        nltk.download = download
