@@ -3,7 +3,7 @@
 A model's folder holds the keys of these tasks in ``trained_tasks.json``, with those of every model
 that it started from. A key is a hash, so the file reveals no data. A question or a puzzle is known
 by its text, whatever file it is in. A task of pz's other environments is known by its id, and one
-of a user's environment by its id and its first observation.
+of a user's environment by its id, its first observation and its instruction.
 """
 
 from __future__ import annotations
@@ -55,10 +55,13 @@ class Overlap(NamedTuple):
 def count_trained(trained: Set[str] | None, keys: Iterable[str]) -> Overlap:
     """Count the different ``keys`` and those among ``trained``. An empty key is no task."""
     evaluated = set(keys) - {""}
-    return Overlap(len(evaluated & (trained or set())), len(evaluated))
+    known = trained or set()
+    # Records of earlier releases have a key without the part that the instruction adds.
+    count = sum(key in known or key.partition("+")[0] in known for key in evaluated)
+    return Overlap(count, len(evaluated))
 
 
-def task_key(env_id: str, task_id: str, first_observation: str) -> str:
+def task_key(env_id: str, task_id: str, first_observation: str, instruction: str = "") -> str:
     """Return the key of a task; empty for an episode that failed before it had one."""
     if not (task_id or first_observation):
         return ""
@@ -67,13 +70,16 @@ def task_key(env_id: str, task_id: str, first_observation: str) -> str:
         return _question_key(first_observation)
     if family in _PUZZLES:
         return _hash(family, first_observation)
-    return _hash(family, task_id, "" if family else first_observation)
+    if family:
+        return _hash(family, task_id, "")
+    key = _hash(family, task_id, first_observation)
+    return f"{key}+{_hash(instruction)}" if instruction else key
 
 
 def episode_key(episode: Trajectory) -> str:
     """Return the key of the task that an episode played."""
     first = episode.steps[0].observation if episode.steps else episode.final_observation
-    return task_key(episode.env_id, episode.task_id, first)
+    return task_key(episode.env_id, episode.task_id, first, episode.instruction)
 
 
 def chat_key(messages: Sequence[Mapping[str, Any]]) -> str:

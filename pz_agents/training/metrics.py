@@ -257,18 +257,20 @@ def step_line(metrics: Mapping[str, float], *, imitates: bool = False) -> str:
         shown["env_success"] = shown.pop("success", 0.0)
         shown.pop("eval_success", None)
     unless_zero = [text for name, text in _UNLESS_ZERO.items() if shown.get(name)]
-    reward = () if "eval_success" in shown else ("eval reward {eval_reward:.3f}",)
+    is_same = shown.get("eval_reward") == shown.get("eval_success")
+    reward = () if is_same else ("eval reward {eval_reward:.3f}",)
     parts = _fill((*line, *unless_zero, *_END, *reward), shown)
     return " ".join((*parts, *_by_environment(metrics)))
 
 
 def _by_environment(metrics: Mapping[str, float]) -> Iterator[str]:
-    """Yield each environment's success, or else its reward, in a run that has several."""
+    """Yield each environment's success, and a reward that differs, in a run with several."""
     for name, reward in metrics.items():
         env, _, figure = name.partition("/")
         if figure == "reward":
             value = reward if "env_reward" in metrics else metrics.get(f"{env}/success", reward)
-            yield f"| {env.replace('eval_', 'eval ', 1)} {value:.3f}"
+            more = f" (reward {reward:.3f})" if value != reward else ""
+            yield f"| {env.replace('eval_', 'eval ', 1)} {value:.3f}{more}"
 
 
 def last_evaluation(folder: Path) -> str:
@@ -349,7 +351,7 @@ def metrics_text(metrics: Mapping[str, float]) -> str:
 
 
 PANELS = (
-    *("reward", "success", "entropy", "usable_groups"),
+    *("reward", "success", "entropy", "usable_groups", "eval_reward"),
     *("evaluator_step/reward_mean", "train/wm_total_loss", "train/llm_total_loss"),
     *("train/llm_policy_loss", "train/llm_value_loss", "train/llm_reward_mean"),
     *("collector_iter/visit_entropy_mean", "collector_iter/llm_agreement_mean"),
@@ -402,18 +404,22 @@ def plot_metrics(metrics: Sequence[Mapping[str, Any]], path: Path) -> list[Path]
 
 
 def plot_bench(rows: Sequence[Mapping[str, float]], path: Path) -> list[Path]:
-    """Draw success with its interval, and the score, of each checkpoint; see ``plot_metrics``."""
+    """Draw each checkpoint's success, score and, if it differs, reward; see ``plot_metrics``."""
+    names: Sequence[str]
     if not _has_matplotlib():
         return []
     if not all("success" in row for row in rows):
         names = ("reward", "turns") if "reward" in rows[0] else ("loss",)
         return _write(_curves(rows, names, len(names)), path)
-    figure, (left, right) = _figure(1, 2)
+    has_reward = any(row.get("reward", row["score_norm"]) != row["score_norm"] for row in rows)
+    names = ("success", "score_norm", "reward")[: 2 + has_reward]
+    figure, panels = _figure(1, len(names))
     steps = [row["step"] for row in rows]
-    left.fill_between(steps, [row["low"] for row in rows], [row["high"] for row in rows], alpha=0.2)
-    left.plot(steps, [row["success"] for row in rows], marker=".")
-    right.plot(steps, [row["score_norm"] for row in rows], marker=".")
-    for axes, name in ((left, "success"), (right, "score_norm")):
+    panels[0].fill_between(
+        steps, *([row[end] for row in rows] for end in ("low", "high")), alpha=0.2
+    )
+    for axes, name in zip(panels, names, strict=True):
+        axes.plot(steps, [row[name] for row in rows], marker=".")
         axes.set_title(name)
         axes.set_xlabel("step")
     return _write(figure, path)

@@ -86,7 +86,7 @@ def _start_of(spec: CellSpec, folder: Path) -> str:
 
 def _task_key(spec: CellSpec, episode: store.EpisodeRecord) -> str:
     first = episode.steps[0].get("observation", "") if episode.steps else episode.final_observation
-    return task_key(spec.env, episode.task_id, first)
+    return task_key(spec.env, episode.task_id, first, episode.instruction)
 
 
 def hash_weights(model: str) -> str:

@@ -1,38 +1,37 @@
 """The verdict of a run: how it plays before and after training, beside random play.
 
-All three play the same held-out episodes. ``verdict.json`` holds each episode's figures, and
+All three play the same episodes. ``verdict.json`` holds each episode's figures and task, and
 everything here follows from them. ``judge.py`` plays the episodes. Reading needs no torch.
 """
 
 from __future__ import annotations
 
 import math
+import shlex
 import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
-from pz_agents.rollout.evaluate import wilson
 from pz_agents.training._run_files import read_json
+from pz_agents.training.verdict.measures import Columns, choose_measures
+from pz_agents.training.verdict.samples import (
+    FEWEST_SAMPLES,
+    SHARES,
+    Estimate,
+    estimate,
+    paired_sign,
+)
 
 VERDICT = "verdict.json"
 
-Columns = Mapping[str, Sequence[float]]
-"""One player's figures in one environment: for each measure, a value an episode."""
+RUN = "{run}"
+"""Stands for the run's folder in a stored command."""
 
-_Z = statistics.NormalDist().inv_cdf(0.975)
 _SOLVED = 0.95
-_SHARES = ("success", "score")
-
-
-class Estimate(NamedTuple):
-    """A mean over ``episodes`` episodes, with its 95 % interval."""
-
-    mean: float
-    low: float
-    high: float
-    episodes: int
+_FEW_TASKS = 10
+"""A game with fewer tasks, all of them trained on, has no others to generalise to."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +49,10 @@ class Comparison:
         measure: the one that the players are compared by.
         over_start: 1 if ``after`` is clearly better than ``before``, -1 if clearly worse, else 0.
         over_random: the same against ``random``.
+        tasks: how many different tasks the episodes had; 0 if that is not known.
+        trained_tasks: how many of these occur in training; None if that is not known.
+        samples: on how many independent samples the test and the intervals rest.
+        success_change: as ``over_start``, by success alone; None in a game without it.
     """
 
     env: str
@@ -59,6 +62,10 @@ class Comparison:
     measure: str
     over_start: int
     over_random: int
+    tasks: int = 0
+    trained_tasks: int | None = 0
+    samples: int = 0
+    success_change: int | None = None
 
     @property
     def learned(self) -> bool:
@@ -67,8 +74,13 @@ class Comparison:
 
     @property
     def was_solved(self) -> bool:
-        """Whether nearly every episode is won, before and after."""
+        """Whether nearly every episode is won, before and after, and winning is all that counts."""
         return solves(self.before) and solves(self.after)
+
+    @property
+    def has_too_few_tasks(self) -> bool:
+        """Whether no difference could have been clear, as the episodes repeat a few tasks."""
+        return self.samples < min(FEWEST_SAMPLES, self.after[self.measure].episodes)
 
     def headline(self) -> str:
         """Return in a sentence or two whether the run learned."""
@@ -83,15 +95,35 @@ class Comparison:
             return "the start was not measured." + (f" {name} is {random}." if random else "")
         if self.learned:
             rest = " and than random play" if random else ""
-            rest += "; success has not clearly risen" if self.measure == "score" else ""
+            if self.success_change == -1:
+                rest += "; success has clearly fallen"
+            elif self.success_change == 0 and self.after["success"].mean < _SOLVED:
+                rest += "; success has not clearly risen"
             return f"it learned. {name} is clearly better than before{rest}."
         if self.was_solved and not self.over_start:
             return "there was nothing to learn. The start already wins nearly every episode."
+        if self.has_too_few_tasks:
+            return "too few tasks to tell whether it learned."
         opening = {1: "it improved, but not enough", 0: "no clear gain", -1: "it got worse"}
         rest = f", but {random}" if random else ""
         if random and self.over_start == self.over_random:
             rest = " and than random play" if self.over_start else " or from random play"
         return f"{opening[self.over_start]}. {name} is {words[self.over_start]} before{rest}."
+
+    def describe_episodes(self) -> str:
+        """Return what was played. Only tasks that training never had are called held-out."""
+        count = self.after[self.measure].episodes
+        unit = "rows" if self.measure == "loss" else "episodes"
+        kind = "held-out " if self.trained_tasks == 0 else ""
+        if self.tasks in (0, count):
+            text = f"{count:,} {kind}{unit}"
+        else:
+            text = f"{count:,} {unit} of {self.tasks:,} {kind}task{'s' * (self.tasks > 1)}"
+        if self.trained_tasks is None:
+            return f"{text} (not known whether in training)"
+        if self.trained_tasks == self.tasks > 0:
+            return f"{text} ({'all ' * (self.tasks > 1)}in training)"
+        return f"{text} ({self.trained_tasks:,} in training)" if self.trained_tasks else text
 
     def table(self) -> Iterator[str]:
         """Yield a line for each player that was measured."""
@@ -99,7 +131,7 @@ class Comparison:
         has_partial_credit = any(
             not math.isclose(player["score"].mean, player["success"].mean)
             for player in players.values()
-            if "score" in player
+            if "score" in player and "success" in player
         )
         for label, player in players.items():
             shown = [name for name in player if name != "score" or has_partial_credit]
@@ -136,8 +168,8 @@ class Verdict:
         means: dict[str, list[float]] = {}
         for comparison in self.comparisons:
             for player in ("before", "after", "random"):
-                for name, estimate in getattr(comparison, player).items():
-                    means.setdefault(f"verdict/{player}_{name}", []).append(estimate.mean)
+                for name, value in getattr(comparison, player).items():
+                    means.setdefault(f"verdict/{player}_{name}", []).append(value.mean)
         figures = {name: statistics.fmean(values) for name, values in means.items()}
         return {"verdict/learned": float(self.learned), **figures}
 
@@ -146,11 +178,9 @@ class Verdict:
         lines = []
         for comparison in self.comparisons:
             where = f" in {comparison.env}" if len(self.comparisons) > 1 else ""
-            count = comparison.after[comparison.measure].episodes
-            unit = "rows" if comparison.measure == "loss" else "episodes"
             lines += [
                 f"Verdict{where}: {comparison.headline()}",
-                f"  {count:,} held-out {unit}, with 95 % intervals:",
+                f"  {comparison.describe_episodes()}, with 95 % intervals:",
                 *comparison.table(),
             ]
         return "\n".join((*lines, *(f"  {note}" for note in self.notes)))
@@ -175,80 +205,91 @@ def read_verdict(run: str | Path) -> Verdict | None:
         DataError: its ``verdict.json`` cannot be read.
     """
     path = Path(run) / VERDICT
-    return build_verdict(read_json(path)) if path.is_file() else None
+    return build_verdict(read_json(path), Path(run)) if path.is_file() else None
 
 
-def build_verdict(stored: Mapping[str, Any]) -> Verdict | None:
-    """Return the verdict of what ``verdict.json`` holds; None before the run has ended."""
+def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
+    """Return the verdict of what ``run``'s ``verdict.json`` holds; None before it has ended."""
     if not stored.get("after"):
         return None
     comparisons = tuple(
-        compare(env, stored.get("before", {}).get(env, {}), after, stored["random"].get(env, {}))
+        compare(
+            env,
+            _find_columns(stored.get("before", {}), env),
+            after,
+            _find_columns(stored["random"], env),
+            stored.get("tasks", {}).get(env, ()),
+            stored.get("trained_tasks", {}).get(env, 0),
+        )
         for env, after in stored["after"].items()
     )
-    return Verdict(stored["step"], comparisons, tuple(stored.get("notes", ())))
+    notes = list(stored.get("notes", ()))
+    if command := stored.get("command"):
+        notes.append(f"Try: {shlex.join(word.replace(RUN, str(run)) for word in command)}")
+    return Verdict(stored["step"], comparisons, tuple(notes))
 
 
-def compare(env: str, before: Columns, after: Columns, random: Columns) -> Comparison:
-    """Compare the players by reward where there is one, else by success, else by score or loss.
+def _find_columns(by_env: Mapping[str, Columns], env: str) -> Columns:
+    """Return a player's figures in ``env``. A user's game has another path after a move."""
+    name = Path(env).name
+    moved = [columns for old, columns in by_env.items() if ".py:" in old and Path(old).name == name]
+    return by_env.get(env, moved[0] if len(moved) == 1 else {})
 
-    Success counts only if it has clearly changed or equals the score; else the score does.
+
+def compare(
+    env: str,
+    before: Columns,
+    after: Columns,
+    random: Columns,
+    tasks: Sequence[str] = (),
+    trained_tasks: int | None = 0,
+) -> Comparison:
+    """Compare the players by the first measure that has clearly changed.
+
+    A reward or a loss that comes first decides alone. ``tasks`` has the task of each episode, and
+    tasks are the samples. Episodes are the samples only in a game whose few tasks were all trained
+    on: what varies there is luck.
     """
+    before, after, random = choose_measures((before, after, random))
+    count = len(set(tasks) - {""})
+    is_whole_game = count == trained_tasks < _FEW_TASKS if trained_tasks is not None else count == 1
+    clusters = () if is_whole_game else tasks
 
     def lead(other: Columns, measure: str) -> int:
         sign = -1 if measure == "loss" else 1
-        return sign * paired_sign(after[measure], other.get(measure, ()))
+        return sign * paired_sign(after[measure], other.get(measure, ()), clusters)
 
-    measure = next(name for name in ("reward", "success", "loss") if name in after)
-    if measure == "success" and not lead(before, measure):
-        is_binary = all(p.get("score") == p.get("success") for p in (before, after, random))
-        measure = measure if is_binary else "score"
-    estimates = (
-        {name: estimate(name, values) for name, values in player.items()}
+    start, end, chance = (
+        {name: estimate(name, values, clusters) for name, values in player.items()}
         for player in (before, after, random)
     )
-    start, end, chance = estimates
+    measure = next(iter(after))
+    if measure == "success":
+        is_binary = all(p.get("score") == p.get("success") for p in (before, after, random))
+        is_won = all(player["success"].mean >= _SOLVED for player in (start, end) if player)
+        usual = "reward" if is_won and "reward" in after else "success" if is_binary else "score"
+        measure = next((name for name in after if lead(before, name)), usual)
     return Comparison(
-        env, start, end, chance, measure, lead(before, measure), lead(random, measure)
+        *(env, start, end, chance, measure, lead(before, measure), lead(random, measure)),
+        tasks=count,
+        trained_tasks=trained_tasks,
+        samples=len(set(clusters)) or end[measure].episodes,
+        success_change=lead(before, "success") if "success" in after else None,
     )
 
 
 def solves(player: Mapping[str, Estimate]) -> bool:
-    """Return whether a player wins nearly every episode."""
-    return "success" in player and player["success"].mean >= _SOLVED
-
-
-def paired_sign(first: Sequence[float], second: Sequence[float]) -> int:
-    """Return 1 if ``first`` is clearly higher on the same episodes, -1 if lower, else 0.
-
-    This is a two-sided sign-flip test at 5 %, in its normal approximation with a continuity
-    correction: (|sum d| - max |d|) / sqrt(sum d^2). For wins and losses it is McNemar's test.
-    """
-    gaps = [a - b for a, b in zip(first, second, strict=False)]
-    total, norm = math.fsum(gaps), math.hypot(*gaps)
-    if not norm or (abs(total) - max(map(abs, gaps))) / norm <= _Z:
-        return 0
-    return 1 if total > 0 else -1
-
-
-def estimate(measure: str, values: Sequence[float]) -> Estimate:
-    """Return the mean with Wilson's interval for wins and losses, else with Student's."""
-    count, mean = len(values), statistics.fmean(values)
-    if measure in _SHARES and set(values) <= {0, 1}:
-        return Estimate(mean, *wilson(sum(values), count), count)
-    degrees = max(count - 1, 1)
-    quantile = _Z + 2.38 / degrees + 3.2 / degrees**2  # Student's, by its series in 1 / degrees
-    half = quantile * statistics.stdev(values) / math.sqrt(count) if count > 1 else math.inf
-    low, high = mean - half, mean + half
-    if measure in _SHARES:
-        high = min(high, 1.0)
-    if measure != "reward" and min(values) >= 0:
-        low = max(low, 0.0)
-    return Estimate(mean, low, high, count)
+    """Return whether a player wins nearly every episode, and no reward tells its wins apart."""
+    return "reward" not in player and "success" in player and player["success"].mean >= _SOLVED
 
 
 def _format(measure: str, value: Estimate) -> str:
-    if measure in _SHARES:
+    if measure in SHARES:
         mean, low, high = (100 * share for share in value[:3])
         return f"{measure} {mean:5.1f} % [{low:.0f}, {high:.0f}]"
-    return f"{measure} {value.mean:z.3g} [{value.low:z.3g}, {value.high:z.3g}]"
+    # Enough digits to tell the interval's ends apart, also far from 0.
+    width = value.high - value.low
+    ratio = abs(value.mean) / width if 1e-9 < width < math.inf else 1000
+    digits = max(3, math.ceil(math.log10(max(ratio, 1))) + 2)
+    mean, low, high = (float(f"{number:.{digits}g}") for number in value[:3])
+    return f"{measure} {mean:z.10g} [{low:z.10g}, {high:z.10g}]"

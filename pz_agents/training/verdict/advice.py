@@ -48,18 +48,24 @@ class Advice:
         return ". ".join(filter(None, (f"Take easier tasks (`env_kwargs`){model}", self.planner())))
 
     def planner(self) -> str:
-        """Return the command that trains the planner; empty if it cannot, or is what runs."""
+        """Return the advice to train the planner; empty if it cannot play, or is what runs."""
+        if not (words := self.planner_command()):
+            return ""
+        where = "" if self.lists_commands else "where commands are listed, "
+        return f"To learn the game from scratch, {where}try: {shlex.join(words)}"
+
+    def planner_command(self) -> list[str]:
+        """Return the words of the command that trains the planner; none where ``planner`` is ""."""
         settings = self._settings
         algorithm = getattr(settings, "own_algorithm", "")
         is_planner = algorithm == "planner" or (self._is_auto and algorithm)
         if self.lists_commands is False or is_planner:
-            return ""
-        words = ["--env", getattr(settings, "env", "ID"), "--preset", "auto"]
+            return []
+        words = ["pz-agents", "train", "--env", getattr(settings, "env", "ID"), "--preset", "auto"]
         for name, value in getattr(settings, "env_kwargs", {}).items():
             text = value if isinstance(value, str) else json.dumps(value, default=str)
             words += ["--set", f"env_kwargs.{name}={text}"]
-        where = "" if self.lists_commands else "where commands are listed, "
-        return f"To learn the game from scratch, {where}try: pz-agents train {shlex.join(words)}"
+        return words
 
     def _has_imitated(self) -> bool:
         """Return whether this run imitates, or starts from the model of a run that did."""

@@ -10,12 +10,10 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import math
-import statistics
 from collections.abc import Iterator, Sequence, Set
 from pathlib import Path
 from typing import Any
 
-from pz_agents.algorithms import imitates
 from pz_agents.errors import AgentError
 from pz_agents.policy_records.trained_tasks import count_trained, episode_key
 from pz_agents.rollout import Limits
@@ -26,8 +24,10 @@ from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.metrics import STEPS, read_metrics
 from pz_agents.training.progress import Progress
 from pz_agents.training.trainer import HeldOutGame, Trainer
-from pz_agents.training.verdict import VERDICT, Verdict, build_verdict, paired_sign, solves
+from pz_agents.training.verdict import VERDICT, Verdict, build_verdict
 from pz_agents.training.verdict.advice import Advice
+from pz_agents.training.verdict.causes import count_cut, find_cause
+from pz_agents.training.verdict.measures import is_clipped, tabulate
 from pz_agents.training.verdict.warning_signs import Warnings
 from pz_agents.types import Action, Trajectory, Turn
 from pz_envs._formats import NewerFormatError
@@ -40,6 +40,7 @@ gives_verdict = contextvars.ContextVar("gives_verdict", default=True)
 _FEWEST_TRAINED = 64
 _FEWEST, _MOST = 32, 128
 _LONG_EPISODES = 8
+_MANY_CUT = 0.25
 _FIRST = 4
 """Episodes that the start plays first: invalid replies and failures then show within seconds."""
 
@@ -112,14 +113,14 @@ class Judge:
             self._count = self._stored.get("episodes", self._count)
         if "lists_commands" in self._stored:
             advice.lists_commands = self._stored["lists_commands"]
-        self._keys: list[str] = []
-        self._failed = self._clipped = 0
+        self._keys: dict[str, list[str]] = {}
+        self._played: list[Trajectory] = []
 
     def begin(self, done: int) -> None:
         """Measure a new run's start. A run that goes on loses the verdict of its earlier end."""
         if done:
             if self._stored.get("after"):
-                self._write(after={}, step=None, notes=[], text=[])
+                self._write(after={}, step=None, notes=[], command=[], text=[])
         elif self._count:
             with self._keep_error():
                 self._play_random()
@@ -144,12 +145,23 @@ class Judge:
                 self._play_random()
             with self._progress.phase("evaluating the result", 0, self._count):
                 after = self._measure(range(self._count))
-            verdict = build_verdict({**stored, "after": after, "step": step})
-            assert verdict is not None
-            notes = [*self._list_limits(verdict, trained), *filter(None, [self._hint(verdict)])]
-            text = str(Verdict(step, verdict.comparisons, tuple(notes)))
-            self._write(after=after, step=step, notes=notes, text=text.splitlines())
-            STEPS.info("%s", text)
+            self._write_verdict(step, after, trained)
+
+    def _write_verdict(self, step: int, after: _Figures, trained: Set[str] | None) -> None:
+        overlaps = {
+            env: None if trained is None else count_trained(trained, keys).trained
+            for env, keys in self._keys.items()
+        }
+        values = {"after": after, "step": step, "tasks": self._keys, "trained_tasks": overlaps}
+        verdict = build_verdict(self._stored | values, self._folder)
+        assert verdict is not None
+        lines = read_metrics(self._folder / "metrics.jsonl")
+        cause = find_cause(verdict, self._settings, self._advice, lines, self._played)
+        notes = [*self._list_limits(verdict), *([cause.text] if cause else [])]
+        values |= {"notes": notes, "command": list(cause.command) if cause else []}
+        text = str(Verdict(step, verdict.comparisons, tuple(notes)))
+        self._write(**values, text=text.splitlines())
+        STEPS.info("%s", build_verdict(self._stored, self._folder))
 
     @contextlib.contextmanager
     def _keep_error(self) -> Iterator[None]:
@@ -169,15 +181,17 @@ class Judge:
         """Return the figures of the trainer's policy in these episodes and the ``earlier`` ones."""
         played = [*earlier, *(self._trainer.play_held_out(numbers) if numbers else ())]
         _check_some_whole(played)
-        self._keys = list(map(episode_key, played))
-        self._failed = sum(episode.status == "failed" for episode in played)
-        self._clipped = sum(0 < e.max_score < e.score - 1e-6 for e in played)
+        self._played = played
         if played:
+            self._keys = {
+                env: [episode_key(episode) for episode in episodes]
+                for env, episodes in _group_by_env(played).items()
+            }
             return self._tabulate(played)
         rows = self._trainer.held_out_losses(self._count)
         if not rows:
             raise DataError(f"{self._settings.algorithm} plays no held-out episodes")
-        self._keys = [key for key, _ in rows]
+        self._keys = {self._settings.env: [key for key, _ in rows]}
         return {self._settings.env: {"loss": [loss for _, loss in rows]}}
 
     def _play_random(self) -> None:
@@ -202,55 +216,45 @@ class Judge:
         return list(play_held_out(agent, game.env, numbers, env_kwargs=game.env_kwargs, **options))
 
     def _tabulate(self, played: Sequence[Trajectory]) -> _Figures:
-        """Return each environment's figures, in the order of the episodes' numbers."""
-        figures: _Figures = {}
-        for env in dict.fromkeys(episode.env_id for episode in played):
-            episodes = sorted((e for e in played if e.env_id == env), key=lambda e: int(e.key))
-            columns = figures[env] = {}
-            has_maximum = any(episode.max_score for episode in episodes)
-            if self._has_own_rewards or not has_maximum:
-                columns["reward"] = [episode.reward for episode in episodes]
-            if has_maximum:
-                columns["success"] = [int(episode.success) for episode in episodes]
-                columns["score"] = [round(episode.score_norm, 6) for episode in episodes]
-        return figures
+        """Return each environment's figures."""
+        return {
+            env: tabulate(episodes, has_own_rewards=self._has_own_rewards)
+            for env, episodes in _group_by_env(played).items()
+        }
 
-    def _list_limits(self, verdict: Verdict, trained: Set[str] | None) -> Iterator[str]:
+    def _list_limits(self, verdict: Verdict) -> Iterator[str]:
         """Yield what a reader must know about the figures."""
-        overlap = count_trained(trained, self._keys)
-        if overlap.trained == overlap.total == 1:
-            yield "All episodes begin with the same task, which also occurs in training."
-        elif overlap.trained:
+        played = self._played
+        if failed := sum(episode.status == "failed" for episode in played):
+            yield f"{failed:,} episodes of the trained player failed and count as the worst."
+        if clipped := sum(map(is_clipped, played)):
             yield (
-                f"{overlap.trained:,} of the {overlap.total:,} different held-out tasks also occur "
-                "in training."
+                f"{clipped:,} episodes scored below 0 or above the game's maximum (`_max_score`), "
+                "so rewards are compared."
             )
-        if self._failed:
-            yield f"{self._failed:,} episodes of the trained player failed and count as lost."
-        if self._clipped:
+        if (cut := count_cut(played)) >= _MANY_CUT * len(played) > 0:
+            turns = max(len(episode.steps) for episode in played if episode.truncated == "turns")
             yield (
-                f"{self._clipped:,} episodes scored above the game's maximum and count as 100 %. "
-                "In your own game, set `self._max_score` in `_start`."
+                f"The turn limit (`max_turns={turns}`) cut {cut:,} of the trained player's "
+                f"{len(played):,} episodes."
+            )
+        early = sum(episode.truncated not in ("", "turns") for episode in played)
+        if early and any(comparison.measure == "reward" for comparison in verdict.comparisons):
+            yield (
+                f"{early:,} episodes were ended early by a limit, such as that on repeats. They "
+                "lack their later rewards and costs."
             )
         if not all(comparison.random for comparison in verdict.comparisons):
             cause = "with a reward function" if self._has_own_rewards else "without listed commands"
             yield f"Random play is not defined {cause}."
 
-    def _hint(self, verdict: Verdict) -> str:
-        """Return what to try if there is more to learn; empty if nothing measured says."""
-        failed = [c for c in verdict.comparisons if c.before and not (c.learned or c.was_solved)]
-        if not failed and all(solves(c.after) for c in verdict.comparisons):
-            return ""
-        lines = read_metrics(self._folder / "metrics.jsonl")
-        rewards = [line["reward"] for line in lines if line.get("reward") is not None]
-        third = len(rewards) // 3
-        middle, last = rewards[-2 * third : -third], rewards[-third:]
-        if third and not imitates(self._settings.algorithm) and paired_sign(last, middle) > 0:
-            means = f"{statistics.fmean(middle):.3g} to {statistics.fmean(last):.3g}"
-            return f"The training reward was still rising, from {means}. Raise `steps`."
-        is_like_random = any(c.random and c.over_random <= 0 for c in failed)
-        is_new = not self._warnings.has_said("To learn the game")
-        return self._advice.planner() if is_like_random and is_new else ""
+
+def _group_by_env(played: Sequence[Trajectory]) -> dict[str, list[Trajectory]]:
+    """Return each environment's episodes, in the order of their numbers."""
+    return {
+        env: sorted((e for e in played if e.env_id == env), key=lambda e: int(e.key))
+        for env in dict.fromkeys(episode.env_id for episode in played)
+    }
 
 
 class _RandomPlayer(RandomAgent):

@@ -197,4 +197,4 @@ def test_a_reward_at_every_turn_is_learned_and_a_clipped_score_is_named(tmp_path
     run(tmp_path / "run", env=game, steps=6, max_turns=8, verdict_episodes=20)
     verdict = read_verdict(tmp_path / "run")
     assert verdict.comparisons[0].after["success"].mean >= 0.9  # random play wins 1 of 256
-    assert "20 episodes scored above the game's maximum" in str(verdict)
+    assert "above the game's maximum" in str(verdict)

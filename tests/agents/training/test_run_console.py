@@ -16,7 +16,7 @@ def warnings_of(caplog, *steps):
 
 def test_with_own_rewards_success_is_shown_only_as_the_environments():
     metrics = {"reward": 0.125, "success": 0.0, "eval_success": 0.0, "eval_reward": 0.5}
-    assert step_line(metrics) == "reward 0.125 success 0.000 eval 0.000"
+    assert step_line(metrics) == "reward 0.125 success 0.000 eval 0.000 eval reward 0.500"
     metrics["env_reward"] = 0.0
     assert step_line(metrics) == "reward 0.125 eval reward 0.500"
     assert "env success 0.250" in step_line(metrics | {"success": 0.25})

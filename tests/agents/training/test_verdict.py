@@ -1,15 +1,24 @@
 """The verdict of a run: its statistics, its words, and that it leaves the training alone."""
 
 import json
-from unittest.mock import Mock
+import random
+import shlex
+from types import SimpleNamespace
 
 import pytest
 from scipy import stats
+from typer.testing import CliRunner
 
+from pz_agents.cli import app
 from pz_agents.commands.train_console import show_result
+from pz_agents.policy_records.trained_tasks import count_trained, task_key
 from pz_agents.training.run import settings_of, train
-from pz_agents.training.verdict import Verdict, compare, estimate, paired_sign, read_verdict
-from pz_agents.training.verdict.judge import Judge, count_episodes, gives_verdict
+from pz_agents.training.verdict import Verdict, build_verdict, compare, read_verdict
+from pz_agents.training.verdict.advice import Advice
+from pz_agents.training.verdict.causes import find_cause
+from pz_agents.training.verdict.judge import count_episodes, gives_verdict
+from pz_agents.training.verdict.measures import tabulate
+from pz_agents.training.verdict.samples import estimate, paired_sign
 from tests.support.errands import ERRANDS
 
 LINE = "pz/NumberLine-v0"
@@ -139,7 +148,7 @@ def test_a_finished_run_gets_a_verdict_when_one_is_asked_for(tmp_path):
     assert train(settings_of(values), tmp_path).verdict is None
     text = str(train(settings_of(values | {"verdict_episodes": 12}), tmp_path).verdict)
     assert "the start was not measured" in text
-    assert "held-out tasks also occur in training" in text
+    assert "in training)" in text
 
 
 @pytest.mark.parametrize("split", ["both", "train"])
@@ -169,9 +178,124 @@ def test_chats_are_judged_by_their_held_out_loss_if_any_are_held_out(
     ("won", "slope", "is_given"), [(25, 0.02, True), (25, 0.0, False), (40, 0.02, False)]
 )
 def test_more_steps_are_advised_while_an_unsolved_game_improves(won, slope, is_given, tmp_path):
-    lines = (json.dumps({"step": step, "reward": slope * step}) + "\n" for step in range(1, 31))
-    (tmp_path / "metrics.jsonl").write_text("".join(lines))
+    lines = [{"step": step, "reward": slope * step} for step in range(1, 31)]
     settings = settings_of({"env": LINE, "preset": "auto"})
-    judge = Judge(settings, tmp_path, Mock(), 30, Mock(), Mock(), Mock())
-    hint = judge._hint(Verdict(30, (compare(LINE, wins(2), wins(won), wins(2)),)))
-    assert ("Raise `steps`" in hint) == is_given
+    verdict = Verdict(30, (compare(LINE, wins(2), wins(won), wins(2)),))
+    cause = find_cause(verdict, settings, Advice(settings), lines, [])
+    assert (cause is not None and cause.command[-2:] == ("--steps", "60")) == is_given
+
+
+def figures(rewards, *, scores=None, won=None, most=1.0):
+    """Return what a verdict keeps of episodes; a reward of None is a failed episode."""
+    scores = rewards if scores is None else scores
+    episodes = [
+        SimpleNamespace(
+            reward=reward or 0.0,
+            status="failed" if reward is None else "ok",
+            score=score or 0.0,
+            max_score=most,
+            score_norm=min(max((score or 0.0) / most, 0.0), 1.0) if most else 0.0,
+            success=bool(won and won[number]),
+        )
+        for number, (reward, score) in enumerate(zip(rewards, scores, strict=True))
+    ]
+    return tabulate(episodes, has_own_rewards=False)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "words"),
+    [
+        (figures([-30, -20] * 8), figures([-5, -9] * 8), "it learned. Reward"),
+        (figures([40, 50] * 8), figures([30, 20] * 8), "it got worse. Reward"),
+        (figures([1, 2] * 8, scores=[0] * 16), figures([4] * 16, scores=[0] * 16), "it learned"),
+        (figures([0] * 16, scores=[-7] * 16), figures([0] * 16, scores=[-2] * 16), "it learned"),
+        # Every episode is won, in more or fewer steps.
+        (
+            figures([-9, -8] * 8, scores=[1] * 16, won=[1] * 16),
+            figures([-4] * 16, scores=[1] * 16, won=[1] * 16),
+            "it learned. Reward",
+        ),
+        (*[figures([-9, -8] * 8, scores=[1] * 16, won=[1] * 16)] * 2, "no clear gain. Reward"),
+        # It stops a bet that is sometimes won, and loses on average.
+        (figures([1, -3, -3] * 10, won=[1, 0, 0] * 10), figures([0] * 30), "it learned. Reward"),
+        # To fail is not to pay nothing.
+        (figures([-3] * 16), figures([None] * 15 + [-3]), "no clear gain"),
+    ],
+)
+def test_rewards_decide_where_the_score_cannot_show_a_gain(before, after, words):
+    assert compare("game", before, after, before).headline().startswith(words)
+
+
+def simulate(stream, tasks, *, gain=0.0):
+    """Return the task of each episode, and the returns of two greedy policies and random play."""
+    order = [stream.randrange(tasks) for _ in range(96)]
+    draw = stream.choice([lambda: float(stream.random() < 0.5), lambda: stream.gauss(0, 1)])
+    before, after = ([draw() + shift for _ in range(tasks)] for shift in (0.0, gain))
+    returns = [before[n] for n in order], [after[n] for n in order], [draw() for _ in order]
+    return list(map(str, order)), returns
+
+
+@pytest.mark.parametrize("tasks", [1, 3, 6, 12, 30])
+def test_without_learning_at_most_one_verdict_in_twenty_says_that_it_learned(tasks):
+    stream, by_task, by_episode = random.Random(tasks), 0, 0
+    for _ in range(200):
+        keys, returns = simulate(stream, tasks)
+        before, after = (figures(values) for values in returns[:2])
+        by_task += compare("game", before, after, {}, keys).learned
+        by_episode += compare("game", before, after, {}).learned
+    assert by_task <= 10 < by_episode
+
+
+@pytest.mark.parametrize("most", [0.0, 1.0], ids=["no maximum", "maximum left unset"])
+def test_a_constant_added_to_every_return_changes_no_verdict(most):
+    stream, seen = random.Random(0), set()
+    for _ in range(40):
+        keys, returns = simulate(stream, 20, gain=stream.choice([-1.0, 0.0, 0.4, 1.0]))
+        verdicts = set()
+        for shift in (0.0, -1000.0, 2.5):
+            players = (figures([r + shift for r in values], most=most) for values in returns)
+            comparison = compare("game", *players, keys)
+            verdicts.add((comparison.over_start, comparison.over_random))
+        assert len(verdicts) == 1
+        seen |= verdicts
+    assert {over_start for over_start, _ in seen} == {-1, 0, 1}
+
+
+@pytest.mark.parametrize(
+    ("trained", "headline", "episodes"),
+    [
+        (0, "too few tasks", "60 episodes of 3 held-out tasks"),
+        (2, "too few tasks", "60 episodes of 3 tasks (2 in training)"),
+        (3, "it learned", "60 episodes of 3 tasks (all in training)"),
+    ],
+)
+def test_few_tasks_allow_a_verdict_only_on_themselves(trained, headline, episodes):
+    comparison = compare("game", wins(0, 60), wins(60, 60), {}, list("abc") * 20, trained)
+    assert comparison.headline().startswith(headline)
+    assert comparison.describe_episodes() == episodes
+    assert (comparison.after["success"].low < 0.5) == (trained < 3)
+
+
+def test_a_users_tasks_differ_by_their_instruction_and_old_records_still_match():
+    red, blue, old = (task_key("./g.py:G", "", "A hall.", goal) for goal in ("Red", "Blue", ""))
+    assert count_trained({red}, [red, blue]) == (1, 2)
+    assert count_trained({old}, [red, blue]) == (2, 2)
+
+
+def test_a_moved_game_keeps_its_start_and_the_command_names_the_new_folder(tmp_path):
+    old = {"/old/game.py:Game": wins(2)}
+    stored = {"step": 3, "before": old, "random": old, "after": {"/new/game.py:Game": wins(30)}}
+    verdict = build_verdict(stored | {"command": ["go", "{run}"]}, tmp_path / "my run")
+    assert verdict.learned
+    assert shlex.split(verdict.notes[-1]) == ["Try:", "go", str(tmp_path / "my run")]
+
+
+@pytest.mark.parametrize("given", [{"preset": "auto"}, {"algorithm": "grpo", **LANGUAGE}])
+def test_a_run_that_its_turn_limit_cuts_says_so_and_its_command_works(tmp_path, given):
+    values = {"env": "pz/Sokoban-v0", "env_kwargs": {"size": 6, "boxes": 2}, "verdict_episodes": 8}
+    settings = settings_of(values | SMALL | {"steps": 1, "max_turns": 1} | given)
+    *notes, command = train(settings, tmp_path / "run").verdict.notes
+    assert any("max_turns=1" in note and "8 episodes" in note for note in notes)
+    result = CliRunner().invoke(app, [*shlex.split(command)[2:], "--print-config"])
+    assert json.loads(result.stdout) | {"max_turns": 1} == settings.resolved()
+    assert json.loads(result.stdout)["max_turns"] == 2
