@@ -1,7 +1,6 @@
 """The version number of everything that pz stores, and the check that every reader makes.
 
-Formats 0 (release 85e0d64) and 1 (release bd5dc47) wrote no number. Release 707f390 wrote format 2,
-and release 0f67a45 format 3. In format 4 an episode may hold its scores without its transcript.
+Release 0.N.0 writes format N. Formats 0 (release 0.1.0a1) and 1 wrote no number.
 A change to any stored format takes the next number, a migration and a stored sample in the tests.
 The number is part of no path and no id: what is stored under one must be found again.
 """
@@ -12,7 +11,7 @@ from pathlib import Path
 
 from pz_envs.errors import DataError
 
-FORMAT_VERSION = 4
+FORMAT_VERSION = 5
 """The format that this release writes."""
 CACHE_FORMAT = 3
 """The format in which caches last changed. They keep it, so that releases can share them."""

@@ -60,7 +60,7 @@ def required_names(wheels, name):
 
 def test_the_root_wheel_asks_for_all_that_the_default_matrix_needs_and_for_no_part_of_pz(wheels):
     names = required_names(wheels, "pz")
-    assert {"torch", "trl", "numba", "matplotlib"} <= names
+    assert {"torch", "trl", "numba", "matplotlib", "openai"} <= names
     assert not [name for name in names if name.startswith("pz")]
     assert "jericho" not in names, "it is under the GPL, so it stays optional"
 

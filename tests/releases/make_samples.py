@@ -1,9 +1,9 @@
 """Writes the stored samples of a release, with the pz that ``python`` imports.
 
-    PYTHONPATH=CHECKOUT python tests/releases/make_samples.py RELEASE
+    PYTHONPATH=CHECKOUT python tests/releases/make_samples.py RELEASE [PART ...]
 
-It writes ``runs-RELEASE.tar.xz``, ``envs-RELEASE.tar.xz`` and ``cells/RELEASE`` beside this file.
-RELEASE is a commit, or ``format-4`` where the release has none yet.
+The parts are `runs`, `envs`, `project` (each a file ``PART-RELEASE.tar.xz`` beside this one) and
+`cells` (the folder ``cells/RELEASE``). RELEASE is ``format-N``; the tests find it by that name.
 The untrained model, the reward function, the shop and most settings are those of the samples of
 bd5dc47. Never write the samples of a release again after it is published.
 """
@@ -12,13 +12,16 @@ import base64
 import json
 import os
 import shutil
+import subprocess
 import sys
 import tarfile
 import tempfile
 from pathlib import Path
 
 import gymnasium
+from typer.testing import CliRunner
 
+from pz_agents.cli import app
 from pz_agents.training.run import settings_of, train
 from pz_bench.cli import main as bench
 from pz_envs._formats import FORMAT_VERSION
@@ -36,6 +39,46 @@ FRONTIER = {
     **{"turns_per_step": 20, "max_turns": 5, "eval_episodes": 1, "keep_checkpoints": 1},
     "network": {"embed": 8, "layers": 1, "heads": 2, "buckets": 64},
 }
+PLANNER = {
+    **{"preset": "auto", "steps": 2, "width": 8, "layers": 1, "learning_rate": 0.02, "updates": 8},
+    **{"max_turns": 6, "expansions": 8, "verdict_episodes": 4, "keep_checkpoints": 1},
+}
+PLANNERS = {
+    "search": PLANNER | {"env": "pz/NumberLine-v0"},
+    "memory": PLANNER | {"env": "pz/Blackjack-v0", "memory": "always"},
+}
+PLAY = "-n 12 --json --set search=none"
+PROJECT = {
+    "two.yaml": """
+demonstrations: [{env: pz/NumberLine-v0, episodes: 20}]
+epochs: 1
+layers: 1
+width: 16
+heads: 1
+vocabulary: 300
+phrases: 8
+context: 512
+batch_tokens: 512
+""",
+    "knobs.py": 'STEP = "?"\nOTHER = {"step": "-"}\n',
+    "exp.py": """
+import knobs
+import pz_bench
+from knobs import OTHER
+
+knobs.STEP = "+"
+
+
+class Down:
+    def __call__(self, observation, info):
+        return OTHER["step"]
+
+
+up, down = lambda observation, info: knobs.STEP, Down()
+row = {"algorithms": [up, down], "environments": ["pz/NumberLine-v0"], "episodes": 3}
+pz_bench.run({"name": "live", "rows": [row | {"max_turns": 4}]}, runs="live", jobs=1)
+""",
+}
 
 
 def unpack(name):
@@ -49,7 +92,8 @@ def pack(name, paths):
     def clean(member):
         member.mtime = member.uid = member.gid = 0
         member.uname = member.gname = ""
-        return None if member.name.endswith(("/logs", ".lock", ".png", ".svg")) else member
+        left_out = ("/logs", "/__pycache__", ".lock", ".log", ".png", ".svg")
+        return None if member.name.endswith(left_out) else member
 
     with tarfile.open(HERE / name, "w:xz") as archive:
         for path in paths:
@@ -101,9 +145,32 @@ def write_cells(release):
         copy.write_text(path.read_text().replace(os.getcwd(), "/elsewhere"))
 
 
+def write_project(release):
+    """Write planner runs with their play, a recipe's model, live objects and a packed store."""
+    from pz_agents.models import model_folder
+
+    for name, text in PROJECT.items():
+        Path(name).write_text(text)
+    for name, values in PLANNERS.items():
+        train(settings_of(values, name), Path(name))
+        played = CliRunner().invoke(app, f"eval --model {name} {PLAY}", catch_exceptions=False)
+        given = {"settings": values, "flags": PLAY, "played": json.loads(played.stdout)}
+        Path(f"{name}.json").write_text(json.dumps(given))
+    kept = model_folder("recipe:./two.yaml").parent
+    shutil.copytree(kept, Path("cache/recipes", kept.name))
+    subprocess.run([sys.executable, "exp.py"], check=True)
+    packing = ["pack", "packed.tar.xz", "--suite", "live", "--runs", "live", "--transcripts", "1"]
+    assert bench(packing) == 0
+    runs = [f"{name}{suffix}" for name in PLANNERS for suffix in ("", ".json")]
+    pack(f"project-{release}.tar.xz", [*PROJECT, *runs, "cache", "live", "packed.tar.xz"])
+
+
+PARTS = {"runs": write_runs, "envs": write_snapshots, "cells": write_cells}
+PARTS |= {"project": write_project}
+
 if __name__ == "__main__":
-    (release,) = sys.argv[1:]
-    for write in (write_runs, write_snapshots, write_cells):
+    release, *parts = sys.argv[1:]
+    for part in parts or PARTS:
         with tempfile.TemporaryDirectory() as folder:
             os.chdir(folder)
-            write(release)
+            PARTS[part](release)

@@ -5,6 +5,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+from stored_samples import list_formats
 
 from pz_bench import report, store
 from pz_bench.cli import main
@@ -44,7 +45,8 @@ def listed(runs):
 
 @pytest.mark.parametrize(
     ("release", "version"),
-    [("bd5dc47", "0.1.0"), ("707f390", "0.2.0"), ("0f67a45", "0.3.0"), ("format-4", "0.4.0")],
+    [("bd5dc47", "0.1.0"), ("707f390", "0.2.0"), ("0f67a45", "0.3.0")]
+    + [(name, f"0.{name.removeprefix('format-')}.0") for name in list_formats("envs")],
 )
 def test_finished_cells_are_not_measured_again(open_sample, capsys, release, version):
     runs = open_sample(release)

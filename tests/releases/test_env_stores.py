@@ -12,12 +12,13 @@ from pathlib import Path
 
 import gymnasium
 import pytest
+from stored_samples import list_formats
 
 import pz_envs
 from pz_envs import EnvError, Snapshot
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
 
-RELEASES = ("85e0d64", "bd5dc47", "707f390", "0f67a45", "format-4")
+RELEASES = ("85e0d64", "bd5dc47", "707f390", "0f67a45", *list_formats("envs"))
 
 
 @pytest.fixture(params=RELEASES)

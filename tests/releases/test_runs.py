@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 import torch
 from safetensors.torch import load_file
+from stored_samples import list_formats
 
 from pz_agents.algorithms import load_trainer
 from pz_agents.training import checkpoint
@@ -26,13 +27,12 @@ from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import sha256_file
 
 RUNS = ["grpo", "ppo", "ppo-lora", "unizero", "priorzero", "priorzero-ppo"]
+LATER_RUNS = ["grpo", "ppo-lora", "priorzero", "frontier"]
+FORMATS = list_formats("runs")
 STORED = [
     *itertools.product(("85e0d64", "bd5dc47"), RUNS),
-    *itertools.product(
-        ("707f390", "0f67a45", "format-4"), ("grpo", "ppo-lora", "priorzero", "frontier")
-    ),
-    ("0f67a45", "tasks"),
-    ("format-4", "tasks"),
+    *itertools.product(("707f390", "0f67a45", *FORMATS), LATER_RUNS),
+    *itertools.product(("0f67a45", *FORMATS), ["tasks"]),
 ]
 LAST = Path("checkpoints/step_000002")
 
