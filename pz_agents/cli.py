@@ -45,7 +45,10 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
 )
 
-_ALGORITHM_HELP = "The algorithm, e.g. grpo, or your own: ./mine.py:MINE; see `pz-agents agents`."
+_ALGORITHM_HELP = (
+    "The method, e.g. planner, unizero, go-explore or grpo, or your own: ./mine.py:MINE; see "
+    "`pz-agents agents`."
+)
 
 Assignments = Annotated[
     list[str],
@@ -131,6 +134,7 @@ def _options(
     context_settings={"allow_extra_args": True, "ignore_unknown_options": True},
     **_help(
         "Train a model, or resume a run.",
+        "train --algorithm planner --env pz/Sokoban-v0 --out runs/sokoban",
         "train --preset tiny-countdown --out runs/countdown",
         "train --algorithm sft --data chats.jsonl --model tiny --epochs 1 --out runs/sft",
         "train --algorithm grpo --data questions.csv --from runs/sft --steps 20 --out runs/rl",
@@ -249,12 +253,13 @@ def train(
 def _start_line(settings: Any, folder: Path) -> str:
     """Return what is about to be trained, and where."""
     from pz_agents.algorithms import short_name
+    from pz_agents.methods import method_name
 
     model = getattr(getattr(settings, "language", settings), "model", "none")
     further = (getattr(share, "env", share) for share in getattr(settings, "envs", ()))
     envs = ", ".join(dict.fromkeys((settings.env, *further)))
     return (
-        f"{short_name(settings.algorithm)} on {envs} | language model {model} | "
+        f"{short_name(method_name(settings.resolved()))} on {envs} | language model {model} | "
         f"presets {settings.preset or 'none'} | steps {settings.steps} | folder {folder}"
     )
 

@@ -22,8 +22,9 @@ from typing import Any, Literal, get_args, get_origin
 import typer
 
 from pz_agents import cli as agents_cli
-from pz_agents.algorithms import ALGORITHMS, TRAINERS, load_algorithm, load_trainer
+from pz_agents.algorithms import ALGORITHMS, load_algorithm, load_trainer
 from pz_agents.config import Settings
+from pz_agents.methods import TRAINER_PLACES
 from pz_agents.models.openai import ServerSettings
 from pz_agents.models.vllm import EngineSettings
 from pz_agents.pretraining._recipe import Recipe
@@ -177,7 +178,7 @@ def _world_model_page(listed: Listed) -> list[str]:
         "Each setting is described once, here or in [Settings](settings.md). `pz-agents train "
         "--algorithm NAME --env ID --steps 1 --print-config` lists all that one trainer takes.",
     ]
-    for name in TRAINERS:
+    for name in TRAINER_PLACES:
         parts += [f"## {name}", _table(_rows(load_trainer(name).Settings, listed))]
     return parts
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pz_agents.algorithms.parts import Algorithm, Credit, CriticRule, Estimate
+from pz_agents.methods import METHODS, TRAINER_PLACES
 from pz_envs.errors import ConfigError, PzError, did_you_mean
 from pz_envs.imports import pause_gc
 
@@ -58,25 +59,13 @@ ALGORITHMS: Mapping[str, str] = {
 """Name of each algorithm and where its ``Algorithm`` is."""
 
 TRAINERS: Mapping[str, str] = {
-    "unizero": "pz_agents.latent.trainer:LatentTrainer",
-    "priorzero": "pz_agents.priorzero.trainer:PriorZeroTrainer",
-    "priorzero-ppo": "pz_agents.priorzero.ppo_trainer:PpoTrainer",
-    "planner": "pz_agents.planner.trainer:PlannerTrainer",
-    "priorzero-planner": "pz_agents.priorzero.on_planner:GuidedPlannerTrainer",
-    "drrn": "pz_agents.baselines.drrn:DrrnTrainer",
-    "graph": "pz_agents.go_explore.trainer:GraphTrainer",
+    **{name: TRAINER_PLACES[method.trainer] for name, method in METHODS.items()},
+    **TRAINER_PLACES,
 }
 """Name of each algorithm that chooses from lists of commands, and where its ``Trainer`` is.
 
-All others train a language model alone.
+All others train a language model alone. See ``pz_agents.methods``.
 """
-
-LATENT_METHODS: Mapping[str, str] = {
-    "unizero": "pz_agents.unizero.method:UniZero",
-    "lookahead": "pz_agents.lookahead.method:LookaheadMethod",
-    "frontier": "pz_agents.go_explore.frontier:Frontier",
-}
-"""Where the methods are that ``pz_agents.latent.trainer`` trains."""
 
 _LANGUAGE_MODELS = "pz_agents.llm_rl.trainer:LanguageModelTrainer"
 
@@ -185,7 +174,7 @@ def load_algorithm(name: str) -> Algorithm:
         from pz_agents.algorithms.user_code import load_user_algorithm
 
         return _pinned.get(name) or load_user_algorithm(name_algorithm(name))
-    names = (*ALGORITHMS, *TRAINERS)
+    names = (*ALGORITHMS, *METHODS)
     raise ConfigError(
         f"No algorithm `{name}`.{did_you_mean(name, names)} Known: {', '.join(names)}; or name "
         "your own as path/file.py:Name or package.module:Name"

@@ -33,6 +33,7 @@ class PresetListingCommand(TyperCommand):
         table = tomllib.loads(text)
         rows = [("auto", "chooses the settings; without --model and --algorithm, the planner")]
         rows += [(layer, ", ".join(presets)) for layer, presets in table.pop("common").items()]
+        rows.append(("for every method", ", ".join(table.pop("methods")["length"])))
         for algorithm, layers in table.items():
             if names := [name for key in layers if key != "foundation" for name in layers[key]]:
                 rows.append((f"for {algorithm}", ", ".join(names)))

@@ -18,6 +18,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from pz_agents.algorithms import imitates
 from pz_agents.commands.shared import say
+from pz_agents.methods import method_name
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import format_seconds, show_status
 from pz_agents.training.run_notes import WARNINGS, read_warnings
@@ -48,7 +49,8 @@ class StepConsole:
         self._bar = Progress(
             *columns, console=self._console, disable=not self._console.is_terminal, transient=True
         )
-        self._task = self._bar.add_task(settings.algorithm, total=settings.steps, line="")
+        method = method_name(settings.resolved())
+        self._task = self._bar.add_task(method, total=settings.steps, line="")
         self._seconds: deque[float] = deque(maxlen=20)
         self._shown = time.monotonic()
         self._idle_steps = 0

@@ -102,13 +102,14 @@ def _read_options(options: Mapping[str, Any], data_split: str) -> dict[str, Any]
 
 def _mix_environments(given: Mapping[str, Any], further: Sequence[str]) -> dict[str, Any]:
     """Return ``given`` with the ``further`` values of ``--env`` in `envs`, unless it lists them."""
-    from pz_agents.training.configure.loading import fill_auto_algorithm
+    from pz_agents.training.configure.loading import choose_algorithm
 
-    algorithm = str(fill_auto_algorithm(given).get("algorithm", ""))
+    algorithm = str(choose_algorithm(given).get("algorithm", ""))
     if not has_place(load_trainer(algorithm).Settings, "envs"):
+        method = given.get("algorithm", algorithm)
         raise ConfigError(
             f"--env is given {len(further) + 1} times ({given['env']}, {', '.join(further)}), and "
-            f"{algorithm} trains on one environment; give one, or use pz-bench run"
+            f"{method} trains on one environment; give one, or use pz-bench run"
         )
     listed = given.get("envs") or []
     listed = listed if isinstance(listed, list | tuple) else [listed]

@@ -229,11 +229,6 @@ def _explain(kind: type[Settings], problem: Any, values: Mapping[str, Any]) -> s
         return f"unknown key `{path}`.{hint} Known: {', '.join(known)}"
     if problem["type"] == "missing":
         if path == "steps":
-            if getattr(kind, "own_algorithm", "") == "unizero":
-                return (
-                    "`steps` is missing. To learn a new game, leave the algorithm out and take "
-                    "`--preset auto`; else set it, e.g. --steps 100"
-                )
             return "`steps` is missing; set it, e.g. --steps 100, or take the preset `quick`"
         return f"`{path}` is missing; give it a value"
     said = problem["msg"].removeprefix("Value error, ")

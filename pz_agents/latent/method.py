@@ -8,8 +8,8 @@ from typing import Any, ClassVar
 
 from pz_agents.acting.actor import BaseActor, Position, PriorActor
 from pz_agents.acting.collector import Played
-from pz_agents.algorithms import LATENT_METHODS
 from pz_agents.latent.settings import LatentSettings
+from pz_agents.methods import LATENT_METHODS
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.replay import Replay

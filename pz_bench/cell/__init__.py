@@ -26,7 +26,7 @@ from typing import Any, get_args
 
 import pydantic
 
-from pz_agents import algorithms
+from pz_agents import algorithms, methods
 from pz_agents.config import EpisodeCount, Settings
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import change_folder, model_identity
@@ -218,6 +218,26 @@ class CellSpec(CellSettings):
         return f"{Path(location).name}:{name}" if is_file else self.algorithm
 
     @property
+    def _selection(self) -> dict[str, Any]:
+        """The settings that select the method."""
+        return {**self.train, "algorithm": self.algorithm}
+
+    @property
+    def method(self) -> str:
+        """``player`` under the name of the method that runs, whichever spelling selected it."""
+        if self.algorithm not in algorithms.TRAINERS:
+            return self.player
+        name = methods.method_name(self._selection)
+        if name != self.algorithm and methods.has_prior(self._selection) and not self._named_model:
+            name += " with prior"
+        return f"{name} (best)" if self.best else name
+
+    @property
+    def _other_presets(self) -> str:
+        """The presets of its training that ``method`` does not imply."""
+        return ",".join(methods.other_presets(self._selection))
+
+    @property
     def title(self) -> str:
         """One line that names the cell to a person."""
         if self.env == QUESTIONS_ENV:
@@ -235,15 +255,15 @@ class CellSpec(CellSettings):
 
     def _title_on(self, env_name: str) -> str:
         model = f" {short_model(self._named_model)}" if self._named_model else ""
-        preset = self.train.get("preset") if self.algorithm in algorithms.TRAINERS else None
-        name = f"{self.player}{model} ({preset})" if preset else f"{self.player}{model}"
+        preset = self._other_presets if self.algorithm in algorithms.TRAINERS else None
+        name = f"{self.method}{model} ({preset})" if preset else f"{self.method}{model}"
         return f"{name} on {env_name}, seed {self.seed}"
 
     @property
     def _named_model(self) -> str | None:
         """The model that plays, or the prior that the training settings name."""
         language = self.train.get("language")
-        prior = language.get("model") if isinstance(language, Mapping) else None
+        prior = language.get("model") if isinstance(language, Mapping) else self.train.get("model")
         return self.model or (str(prior) if prior else None)
 
     @property
@@ -327,6 +347,8 @@ def identity(spec: CellSpec) -> dict[str, Any]:
         settings["train"], settings["trained_on"], envs = {}, spec.source.id, []
     elif trained:
         settings["train"], envs = _training(spec)
+    if spec.algorithm in methods.METHODS:  # every spelling of a method is one cell
+        settings["algorithm"] = methods.select_trainer(spec._selection)["algorithm"]
     versions = dict(_versions(spec.env, spec.model is not None, trained))
     if installed is not None and installed.dist is not None:
         versions[installed.dist.name] = installed.dist.version
@@ -414,7 +436,12 @@ def is_trained(algorithm: str) -> bool:
 
 
 def is_guided(algorithm: str) -> bool:
-    """Return whether a language model can guide the search that ``algorithm`` trains."""
+    """Return whether a row's `models` guide the search that ``algorithm`` trains.
+
+    `planner` and `unizero` stay without a prior: matrices list them beside language models.
+    """
+    if (method := methods.METHODS.get(algorithm)) and method.presets:
+        return True
     searches = algorithm in algorithms.TRAINERS
     return searches and "language" in algorithms.load_trainer(algorithm).Settings.model_fields
 

@@ -13,6 +13,7 @@ from typing import Any
 from pz_agents.algorithms import is_algorithm
 from pz_agents.config.files import read_settings_value
 from pz_agents.data import QUESTIONS_ENV
+from pz_agents.methods import METHODS
 from pz_agents.sdk.loading import complete_name
 from pz_bench.cell import CellSettings, CellSpec, is_guided, is_trained, uses_model
 from pz_bench.cell.contents import locate
@@ -77,8 +78,14 @@ def list_unused_keys(matrix: Matrix, overrides: Sequence[str]) -> Iterator[str]:
                 given = f" ({', '.join(row.models)})" if key == "models" else ""
                 yield (
                     f"`rows.{number}.{key}`{given} has no effect: it is for algorithms with "
-                    f"{need}, and the row has {', '.join(row.algorithms)}"
+                    f"{need}, and the row has {', '.join(row.algorithms)}{_name_guided(key, names)}"
                 )
+
+
+def _name_guided(key: str, names: Sequence[str]) -> str:
+    """Return how a row of these algorithms gets a prior, if ``key`` asked for one."""
+    guided = [METHODS[name].guided for name in names if key == "models" and name in METHODS]
+    return f". With a prior that is `{guided[0]}`" if guided and guided[0] else ""
 
 
 def list_unknown_rows(matrix: Matrix, cells: Sequence[CellSpec]) -> Iterator[str]:
@@ -86,7 +93,8 @@ def list_unknown_rows(matrix: Matrix, cells: Sequence[CellSpec]) -> Iterator[str
     if not (matrix.controls or matrix.claims):
         return
     labels = label_cells(matrix).values()
-    rows = {label.row for label in labels if label.row} | {spec.player for spec in cells}
+    rows = {label.row for label in labels if label.row}
+    rows |= {name for spec in cells for name in (spec.player, spec.method)}
     names = [("controls", name) for name in matrix.controls]
     for number, claim in enumerate(matrix.claims):
         names += [(f"claims.{number}", name) for name in (claim.row, claim.against)]

@@ -151,7 +151,7 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
     """
     known: dict[str, set[str]] = {"outdated": set(), "all": set()} if names else {}
     for job in jobs if names else ():
-        for name in ("all", job.id, job.spec.algorithm, job.spec.player):
+        for name in ("all", job.id, job.spec.algorithm, job.spec.player, job.spec.method):
             known.setdefault(name, set()).add(job.id)
     ids: set[str] = set()
     for name in names:

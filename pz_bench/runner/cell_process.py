@@ -230,7 +230,7 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
         best = last
 
     def write(target: Path) -> None:
-        load_trainer(spec.algorithm).copy_policy(best, target)
+        load_trainer(settings.algorithm).copy_policy(best, target)
         steps = {"best_step": checkpoint.step_of(best), "planned_steps": settings.steps}
         write_atomic(target / _STEPS, json.dumps(steps))
 
@@ -307,7 +307,7 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
             gpus = Resources(gpus=torch.cuda.device_count())
             engine = load_model(engine_model(settings.model_copy(update=_ALONE), str(policy), gpus))
             return load_agent("zeroshot", model=engine, kwargs=kwargs), engine
-        agent = load_trainer(spec.algorithm).player(policy, **kwargs)
+        agent = load_trainer(settings.algorithm).player(policy, **kwargs)
         trained = getattr(agent, "model", None)
         if spec.model is not None:
             take_precision(trained, settings)

@@ -14,6 +14,7 @@ from typing import Any
 
 from pz_agents.algorithms import TRAINERS, Algorithm, load_trainer, name_algorithm
 from pz_agents.config import has_place, parse_settings, set_nested
+from pz_agents.methods import METHODS, method_name, select_trainer
 from pz_agents.models import merge_adapter
 from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.sdk.object_names import name_of
@@ -22,7 +23,6 @@ from pz_agents.training.configure.auto import choose_automatically, describe_cho
 from pz_agents.training.configure.default_rate import describe_low_rate
 from pz_agents.training.configure.inheritance import inherit_play, warn_of_other_play
 from pz_agents.training.configure.presets import (
-    GUIDED_PLANNER,
     PLANNER,
     merge_presets,
     merge_settings,
@@ -83,7 +83,7 @@ def build_settings(
     Raises:
         ConfigError: a setting does not exist or has a wrong value, or there is no environment.
     """
-    given = fill_auto_algorithm(_name_objects(given), from_run)
+    given = choose_algorithm(_name_objects(given), from_run)
     kind = load_trainer(str(given.get("algorithm", ""))).Settings
     if from_run is None and "model" in given and has_place(kind, "language.model"):
         model = given.pop("model")  # PriorZero has two models
@@ -107,15 +107,20 @@ def build_settings(
     return parse_run_settings(values | changes, source) if changes else settings
 
 
-def fill_auto_algorithm(given: Mapping[str, Any], from_run: Path | None = None) -> dict[str, Any]:
+def choose_algorithm(given: Mapping[str, Any], from_run: Path | None = None) -> dict[str, Any]:
+    """Return ``given`` with the trainer of the method that it names, or that `auto` means."""
+    has_prior = from_run is not None and isinstance(read_settings(from_run), TrainSettings)
+    return select_trainer(_fill_auto_algorithm(given, from_run), has_prior=has_prior)
+
+
+def _fill_auto_algorithm(given: Mapping[str, Any], from_run: Path | None) -> dict[str, Any]:
     """Return ``given`` with the algorithm and the model that `auto` means where none is named."""
     given = dict(given)
     algorithm = str(given.get("algorithm"))
     if not names_auto(given.get("preset")):
         return given
     if algorithm in TRAINERS:
-        is_guided = algorithm == "priorzero" and GUIDED_PLANNER in TRAINERS
-        return given | {"algorithm": GUIDED_PLANNER} if is_guided else given
+        return given | {"algorithm": METHODS[PLANNER].guided} if algorithm == "priorzero" else given
     if from_run is not None:
         before = read_settings(from_run)
         own = before.own_algorithm if before else ""
@@ -220,9 +225,13 @@ def resolve_from(run: Path, given: Mapping[str, Any]) -> dict[str, Any]:
     places = ("model", "language.model") if isinstance(before, TrainSettings) else ("start_from",)
     place = next((place for place in places if has_place(kind, place)), None)
     if place is None:
+        trained = method_name(before.resolved())
+        wanted = method_name({"algorithm": "grpo", **given})
+        other = f"Leave --from out, or: --algorithm {trained}"
+        same = f"To train it on: pz-agents train --out {run} --steps {2 * before.steps}"
         raise ConfigError(
-            f"--from {run}: {given.get('algorithm', 'grpo')} cannot begin with what "
-            f"{before.algorithm} has trained. Leave --from out, or: --algorithm {before.algorithm}"
+            f"--from {run}: {wanted} cannot begin with what {trained} has trained. "
+            f"{same if wanted == trained else other}"
         )
     inherited = {"model": before.model} if place == "model" else {}
     presets = preset_names(str(given.get("preset") or ""), kind.own_algorithm)

@@ -19,6 +19,7 @@ from typing import Any
 from pz_agents.algorithms import TRAINERS, Algorithm, base_name, name_algorithm
 from pz_agents.config import merge_settings as merge_settings
 from pz_agents.config.files import read_settings_file
+from pz_agents.methods import METHODS
 from pz_agents.training.configure._trinity import explain_trinity_file
 from pz_agents.training.configure.default_rate import imitation_rate
 from pz_envs._formats import FORMAT_KEY, check_format
@@ -33,10 +34,7 @@ AUTO = "auto"
 PLANNER = "planner"
 """The algorithm that `auto` means without a language model."""
 
-GUIDED_PLANNER = "priorzero-planner"
-"""The algorithm that `priorzero` means with `auto`."""
-
-_WITH_AUTO = ("", PLANNER, GUIDED_PLANNER)
+_WITH_AUTO = ("", PLANNER, METHODS[PLANNER].guided)
 
 
 def names_auto(text: object) -> bool:
@@ -69,11 +67,22 @@ def preset_names(text: str, algorithm: str = "") -> list[str]:
     for name in itertools.chain(*(together.get(name, [name]) for name in given)):
         layer = _layer_of(name, algorithm)
         if layer in taken:
+            _refuse_second_size(taken[layer], name, algorithm)
             raise ConfigError(
                 f"presets `{taken[layer]}` and `{name}` are both of the layer {layer}; take one"
             )
         taken[layer] = name
     return [taken[layer] for layer in layers(algorithm) if layer in taken]
+
+
+def _refuse_second_size(first: str, second: str, algorithm: str) -> None:
+    """Raise where ``first`` is a method's own preset, which the user need not have named."""
+    for name, method in METHODS.items():
+        if algorithm and method.presets[:1] == (first,):
+            raise ConfigError(
+                f"{name} (the preset `{first}`) has its own sizes, so it cannot take `{second}` "
+                "of the same layer. Take one, or shorten the run with --steps or the preset `smoke`"
+            )
 
 
 def all_preset_names() -> set[str]:
@@ -193,7 +202,10 @@ def read_config(path: Path) -> dict[str, Any]:
 def _table() -> Mapping[str, Any]:
     text = Path(__file__).with_name("presets.toml").read_text("utf-8")
     table = tomllib.loads(text)
-    for group in table.values():
+    lengths = table.pop("methods")
+    for algorithm, group in table.items():
+        if algorithm != "common":
+            group |= lengths
         for name, preset in group.get("size", {}).items():
             if base := preset.pop("extends", None):
                 group["size"][name] = merge_settings(table[base]["size"][name], preset)

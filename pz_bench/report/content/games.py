@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from pz_agents.algorithms import TRAINERS
+from pz_agents.methods import has_prior, method_name
 from pz_bench import scores
 from pz_bench.cell import CellSpec
 from pz_bench.report.content.board import MOST_COLUMNS, Environment, Line, Row
@@ -74,18 +75,28 @@ def _pairs(
     ]
     for (row, spec), (against, other) in itertools.permutations(trained, 2):
         ours, theirs = _presets(spec), _presets(other)
-        same_method = (FRONTIER in ours) == (FRONTIER in theirs)
+        methods = method_name(spec._selection), method_name(other._selection)
+        priors = has_prior(spec._selection), has_prior(other._selection)
         if spec.plays_otherwise or other.plays_otherwise:
             if not spec.plays_otherwise and _training(spec) == _training(other.source):
                 yield "player", row, against
-        elif _has_prior(spec) and other.algorithm == "unizero" and spec.best == other.best:
+        elif spec.best != other.best:
+            continue
+        elif priors == (True, False) and _unguided(methods[0]) == methods[1]:
             # PriorZero has further presets for its language model, such as `lora`.
-            if ours == theirs or (theirs and theirs < ours and same_method):
+            if ours == theirs or (ours > theirs and (theirs or methods[1] != "unizero")):
                 yield "prior", row, against
-        elif FRONTIER in ours - theirs and _player(spec) == _player(other):
-            yield "preset", row, against
-        elif FRONTIER in ours and (spec.player, other.player) == ("unizero", "graph"):
-            yield "network", row, against
+        elif _unguided(methods[0]) == FRONTIER:
+            is_same_prior = priors[0] == priors[1] and _player(spec)[1] == _player(other)[1]
+            if is_same_prior and _unguided(methods[1]) == "unizero":
+                yield "preset", row, against
+            elif not priors[0] and methods[1] == "go-explore":
+                yield "network", row, against
+
+
+def _unguided(method: str) -> str:
+    """Return the method that is left without the language model."""
+    return "unizero" if method.startswith("priorzero") else method.removesuffix("+ppo")
 
 
 def _training(spec: CellSpec) -> tuple[object, ...]:
@@ -98,8 +109,3 @@ def _presets(spec: CellSpec) -> set[str]:
 
 def _player(spec: CellSpec) -> tuple[str, str | None]:
     return spec.player, model_name(spec._named_model)
-
-
-def _has_prior(spec: CellSpec) -> bool:
-    is_off = "pure" in _presets(spec) or spec.train.get("language") == "none"
-    return spec.algorithm.startswith("priorzero") and not is_off

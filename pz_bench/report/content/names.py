@@ -270,6 +270,8 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     tests: tuple[Callable[[CellResult], bool], ...] = (
         lambda cell: bool(name) and _given_label(cell) == name,
         lambda cell: player_name(cell) == name,
+        lambda cell: cell.spec.method == name,
+        lambda cell: name in _earlier_labels(cell.spec),
         lambda cell: cell.spec.player == player and cell.spec.algorithm == locate(algorithm),
         lambda cell: cell.spec.player == name,
         lambda cell: cell.spec.player == player,
@@ -286,9 +288,17 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     return next(filter(None, found), [])
 
 
+def _earlier_labels(spec: CellSpec) -> set[str]:
+    """Return what a row was called while tables named the trainer and its presets."""
+    model = model_name(spec._named_model)
+    label = f"{spec.player} · {model}" if model else spec.player
+    labels = {label, f"{label} ({spec.train.get('preset')})"}
+    return set() if spec.method == spec.player else labels
+
+
 def preset_of(spec: CellSpec) -> str:
-    """Return the presets that the cell's training settings name, with commas between."""
-    return str(spec.train.get("preset") or "").replace(" ", "")
+    """Return the presets of the cell's training that its method's name does not imply."""
+    return spec._other_presets
 
 
 def _variants(
@@ -296,16 +306,14 @@ def _variants(
 ) -> Iterator[tuple[str, list[CellResult]]]:
     """Yield (label, cells) of one player and model; R3L helped by the expert stands apart."""
     spec = cells[0].spec
-    player = player_name(cells[0])
     model = with_folders(cells[0], model_name(spec._named_model) or "", spec._named_model)
     helped = {canonical(cell.spec.train) for cell in cells if _expert_reflects(cell)}
-    names = group_cells(
-        cells,
-        lambda cell: (
-            f"{player} (expert reflector)" if canonical(cell.spec.train) in helped else player
-        ),
-    )
-    for name, group in names.items():
+
+    def name_of(cell: CellResult) -> str:
+        name = with_folders(cell, cell.spec.method, cell.spec.algorithm)
+        return f"{name} (expert reflector)" if canonical(cell.spec.train) in helped else name
+
+    for name, group in group_cells(cells, name_of).items():
         label = f"{name} · {model}" if model else name
         by_preset = (names_presets and spec.algorithm in TRAINERS) or "preset" in _differing(group)
         presets = group_cells(group, lambda cell: preset_of(cell.spec))
