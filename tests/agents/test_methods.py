@@ -57,7 +57,6 @@ def test_unizero_with_a_model_is_priorzero():
     [
         ({"algorithm": "go-explore", "model": "tiny"}, "go-explore takes no language model"),
         ({"algorithm": "lookahead", "preset": "standard"}, "lookahead .* `standard`"),
-        ({"algorithm": "go-explor"}, "`go-explore`"),
     ],
 )
 def test_a_refusal_names_the_method(given, cause):

@@ -70,10 +70,10 @@ def shown(table, row):
 
 def test_rows_are_named_by_preset_and_prior_and_a_lucky_row_has_no_rank(board):
     assert [(row.label, row.rank) for row in board.rows] == [
-        ("priorzero (frontier)", 1),
-        ("unizero (frontier)", 1),
-        ("unizero (quick)", 3),
-        ("priorzero · smollm2 (frontier)", None),
+        ("frontier with prior", 1),
+        ("frontier", 1),
+        ("unizero", 3),
+        ("frontier · smollm2", None),
         ("random", None),
     ]
     table = headline(board)
@@ -102,9 +102,9 @@ def test_repeating_a_game_does_not_narrow_a_trained_rows_interval(play):
 
 def test_a_prior_is_compared_with_the_same_preset_by_welchs_test(board):
     assert [(mean.kind, mean.row, mean.against) for mean in board.mean_comparisons] == [
-        ("prior", "priorzero (frontier)", "unizero (frontier)"),
-        ("prior", "priorzero · smollm2 (frontier)", "unizero (frontier)"),
-        ("preset", "unizero (frontier)", "unizero (quick)"),
+        ("prior", "frontier with prior", "frontier"),
+        ("prior", "frontier · smollm2", "frontier"),
+        ("preset", "frontier", "unizero"),
     ]
     ours, lucky, _ = (c for c in board.comparisons if c.environment == DETECTIVE)
     welch = scipy.stats.ttest_ind([290, 310, 300], [280, 290, 300], equal_var=False)
@@ -172,7 +172,7 @@ def test_the_page_says_what_the_network_adds_and_where_the_lists_come_from(play)
     cells += play("graph", {}, {ZORK: (35, 45, 50)}, admissible_mode="survey")
     board = report.build(cells, "s")
     assert findings.findings(board) == [
-        "unizero and graph tie for first place; unizero has 45.0 game points on Zork1."
+        "frontier and go-explore tie for first place; frontier has 45.0 game points on Zork1."
     ]
     assert [mean.kind for mean in board.mean_comparisons] == ["network"]
     assert "The lists of commands draw on each game's walkthrough." in report.to_markdown(board)
@@ -195,7 +195,7 @@ def test_published_scores_have_their_budgets_and_handicaps(play):
     board = report.build(cells, "games")
     table = game_tables.game_sections(board)[0].table
     rows = {row[0].text: shown(table, index) for index, row in enumerate(table.rows)}
-    assert rows["This table: priorzero"]["Detective"] == "300.0"
+    assert rows["This table: frontier with prior"]["Detective"] == "300.0"
     xtx = [rows["XTX"][head] for head in ("Steps", "Zork1", "Detective", "Handicaps", "Read")]
     assert xtx == ["800,000", "103.4", "–", "lists*, look, seed", "second-hand"]
     assert rows["MC-DML (GPT-3.5)"]["Handicaps"].endswith("snapshots")
@@ -209,8 +209,8 @@ def test_a_game_that_waits_for_one_prior_is_not_missing_for_another(play):
     waiting = CellSpec(algorithm="priorzero", env=ZORK, train=FRONTIER)
     table = headline(report.build(cells, "s", unselected=[waiting]))
     assert {row[1].text: row[-1].text for row in table.rows} == {
-        "priorzero": "not run",
-        "priorzero · smollm2": "–",
+        "frontier with prior": "not run",
+        "frontier · smollm2": "–",
     }
 
 
@@ -219,14 +219,17 @@ def test_a_row_with_pending_seeds_has_no_rank_and_is_not_compared(play):
     pending = [replace(cell, status="not_run", episodes=(), identity={}) for cell in others]
     cells = [first, *pending, *play("unizero", FRONTIER, {DETECTIVE: (280, 290, 300)})]
     board = report.build(cells, "s")
-    assert [(row.label, row.rank) for row in board.rows] == [("priorzero", None), ("unizero", 1)]
+    assert [(row.label, row.rank) for row in board.rows] == [
+        ("frontier with prior", None),
+        ("frontier", 1),
+    ]
     assert shown(headline(board), 0)["Detective"] == "(360.0)"
     assert board.comparisons == board.mean_comparisons == ()
 
 
 def test_a_cells_title_tells_presets_and_priors_apart():
     spec = CellSpec(algorithm="priorzero", env=ZORK, train=SMOLLM2)
-    assert spec.title == "priorzero smollm2 (frontier) on pz/Zork1-v0, seed 0"
+    assert spec.title == "frontier smollm2 on pz/Zork1-v0, seed 0"
 
 
 def test_the_plan_counts_the_turns_of_a_step_where_they_are_set():

@@ -292,8 +292,8 @@ def _earlier_labels(spec: CellSpec) -> set[str]:
     """Return what a row was called while tables named the trainer and its presets."""
     model = model_name(spec._named_model)
     label = f"{spec.player} · {model}" if model else spec.player
-    labels = {label, f"{label} ({spec.train.get('preset')})"}
-    return set() if spec.method == spec.player else labels
+    with_presets = {f"{label} ({spec.train.get('preset')})"}
+    return with_presets if spec.method == spec.player else {label, *with_presets}
 
 
 def preset_of(spec: CellSpec) -> str:
