@@ -51,6 +51,7 @@ class CountdownEnv(TextEnv):
         min_target: smallest generated target.
         max_target: largest generated target.
         operators: operators of the hidden solution. Fewer make easier puzzles.
+        max_chance: keep only generated puzzles that a random expression solves at most this often.
         tries: answers allowed, with feedback after a wrong one.
         format_reward: reward for the first well-formed expression, right or wrong. It is paid once
             an episode and never added to the score.
@@ -78,6 +79,7 @@ class CountdownEnv(TextEnv):
         min_target: int = 10,
         max_target: int = 100,
         operators: str = "+-*/",
+        max_chance: float = 1.0,
         tries: int = 1,
         format_reward: float = 0.0,
         source: str = "generated",
@@ -90,11 +92,13 @@ class CountdownEnv(TextEnv):
         is_file = source not in ("generated", "tasks")
         if split == "all" and not is_file:
             raise ConfigError("split='all' is for a file in `source`. Allowed here: train, test")
+        if max_chance != 1 and source != "generated":
+            raise ConfigError(f"max_chance is for generated puzzles, not source={source!r}")
         if not 1 <= tries <= 100:
             raise ConfigError(f"tries={tries}: allowed are 1 to 100")
         counts = (numbers,) if isinstance(numbers, int) else tuple(numbers)
         self._split: Split = "test" if split == "test" else "train"
-        self._knobs = Knobs(counts, max_number, min_target, max_target, operators)
+        self._knobs = Knobs(counts, max_number, min_target, max_target, operators, max_chance)
         self._tries = tries
         self._format_reward = format_reward
         self._tasks = load_tasks(source, self._split) if source == "tasks" else None

@@ -33,6 +33,7 @@ from pz_envs._records.messages import parse_nested
 from pz_envs._records.record import Record, RowError, excerpt
 from pz_envs._records.splits import Selection, select_split
 from pz_envs._records.tables import scan_parquet
+from pz_envs.countdown.chance import blind_chance
 from pz_envs.countdown.expression import combine
 from pz_envs.countdown.files import FILES
 from pz_envs.datasets import find_file
@@ -44,6 +45,8 @@ Split = Literal["train", "test"]
 
 _TEST_SHARE = 5  # one puzzle in five is a test puzzle
 _ATTEMPTS = 20_000
+# By the count of numbers. Below these hardly any puzzle is left; six take too long to count.
+_LEAST_CHANCE = {2: 0.125, 3: 0.011, 4: 0.001, 5: 0.0005, 6: 1.0}
 _COLUMNS = ("nums", "numbers", "target")
 _WHOLE = re.compile(r"([-+]?[0-9]{1,30})(?:\.0*)?")
 _PRECEDENCE = {"+": 1, "-": 1, "*": 2, "/": 2, "": 3}
@@ -70,6 +73,7 @@ class Knobs:
     max_number: numbers are uniform in [1, max_number].
     min_target, max_target: the range of targets.
     operators: what the hidden solution is built from; an answer may use all four.
+    max_chance: the highest ``blind_chance`` that a puzzle may have.
     """
 
     numbers: tuple[int, ...] = (3, 4)
@@ -77,6 +81,7 @@ class Knobs:
     min_target: int = 10
     max_target: int = 100
     operators: str = "+-*/"
+    max_chance: float = 1.0
 
     def __post_init__(self) -> None:
         if not self.numbers or not all(2 <= count <= 6 for count in self.numbers):
@@ -90,6 +95,11 @@ class Knobs:
             )
         if not self.operators or set(self.operators) - set("+-*/"):
             raise ConfigError(f"operators={self.operators!r}: allowed are some of '+-*/'")
+        if not _LEAST_CHANCE[max(self.numbers)] <= self.max_chance <= 1:
+            raise ConfigError(
+                f"max_chance={self.max_chance}: with up to {max(self.numbers)} numbers, allowed "
+                f"are {_LEAST_CHANCE[max(self.numbers)]:g} to 1. Lower chances need 4 or 5 numbers"
+            )
 
 
 def split_of(puzzle: Puzzle) -> Split:
@@ -114,7 +124,9 @@ def generate(rng: np.random.Generator, split: Split, knobs: Knobs) -> Puzzle:
         if target is None or not knobs.min_target <= target <= knobs.max_target:
             continue
         puzzle = Puzzle(numbers, target)
-        if split_of(puzzle) == split:
+        if split_of(puzzle) != split:
+            continue
+        if knobs.max_chance == 1 or blind_chance(numbers, target) <= knobs.max_chance:
             return puzzle
     raise ConfigError(f"no {split} puzzle in {_ATTEMPTS} draws with {knobs}; widen the ranges")
 

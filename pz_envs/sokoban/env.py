@@ -23,6 +23,7 @@ from pz_envs.sokoban.levels import (
     Difficulty,
     Level,
     Split,
+    SplitBy,
     check_choice,
     draw_rows,
     load_levels,
@@ -57,6 +58,8 @@ class SokobanEnv(TextEnv):
         source: ``"generated"``, ``"boxoban"`` or a file of levels. ``reset(options={"index": i})``
             picks a level of a file, else the seed does.
         split: ``"train"``, ``"valid"`` or ``"test"``; your own file is not split.
+        split_by: ``"room"`` holds out walls and targets, ``"position"`` only first positions.
+            It is for generated levels.
         difficulty: for Boxoban: ``"unfiltered"``, ``"medium"`` (no test split) or ``"hard"``.
         view: ``"symbols"`` draws the room; ``"text"`` describes it.
         reward: ``"boxes"``: +1 for a box onto a target, -1 for one off; ``"gym-sokoban"`` adds -0.1
@@ -84,6 +87,7 @@ class SokobanEnv(TextEnv):
         *,
         source: str = "generated",
         split: Split = "train",
+        split_by: SplitBy = "position",
         difficulty: Difficulty = "unfiltered",
         view: Literal["symbols", "text"] = "symbols",
         reward: Literal["boxes", "gym-sokoban"] = "boxes",
@@ -97,9 +101,13 @@ class SokobanEnv(TextEnv):
     ) -> None:
         super().__init__(reply_format=reply_format, render_mode=render_mode)
         check_choice("split", split, get_args(Split))
+        check_choice("split_by", split_by, get_args(SplitBy))
+        if split_by == "room" and source != "generated":
+            raise ConfigError(f"split_by='room' is for generated levels, not source={source!r}")
         check_choice("view", view, ("symbols", "text"))
         check_choice("reward", reward, ("boxes", "gym-sokoban"))
         self._split: Split = split
+        self._split_by: SplitBy = split_by
         self._knobs = Knobs(_pair("size", size), _pair("boxes", boxes), min_pushes)
         self._levels = None if source == "generated" else load_levels(source, split, difficulty)
         self.task_range = None if self._levels is None else range(len(self._levels))
@@ -211,7 +219,7 @@ class SokobanEnv(TextEnv):
                     f"options={{'index': {index!r}}} needs levels to choose from: make the "
                     "environment with source='boxoban' or a path; generated levels go by seed"
                 )
-            return _generated(seed, self._split, self._knobs)
+            return _generated(seed, self._split, self._knobs, self._split_by)
         return self._levels[task_index(options, len(self._levels))]
 
     def _save(self) -> bytes:
@@ -226,9 +234,9 @@ class SokobanEnv(TextEnv):
 
 
 @functools.lru_cache(maxsize=1024)
-def _generated(seed: int, split: Split, knobs: Knobs) -> Level:
+def _generated(seed: int, split: Split, knobs: Knobs, split_by: SplitBy) -> Level:
     """Return the level of a seed; groups of episodes begin with the same one many times."""
-    return generate(generator("sokoban", seed), split, knobs)
+    return generate(generator("sokoban", seed), split, knobs, split_by)
 
 
 @functools.lru_cache(maxsize=64)

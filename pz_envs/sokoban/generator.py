@@ -2,8 +2,8 @@
 
 The room is carved by a random walk. From the solved positions every pull is followed, breadth
 first, so each position found can be solved, and the number of pulls to it is the least number of
-pushes from it. A level is drawn evenly over those numbers. Train, valid and test levels are
-disjoint for every setting of the knobs, mirror images and turned levels included.
+pushes from it. A level is drawn evenly over those numbers. Train, valid and test share no first
+position, or no room, for every setting of the knobs, mirror images and turned levels included.
 """
 
 from __future__ import annotations
@@ -14,7 +14,15 @@ from dataclasses import dataclass
 import numpy as np
 
 from pz_envs.errors import ConfigError
-from pz_envs.sokoban.levels import Level, Split, named_by_hash, split_of, walkable
+from pz_envs.sokoban.levels import (
+    Level,
+    Split,
+    SplitBy,
+    named_by_hash,
+    split_of,
+    split_of_room,
+    walkable,
+)
 from pz_envs.sokoban.solver import Boxes, reachable
 
 _ATTEMPTS = 500
@@ -45,13 +53,17 @@ class Knobs:
             raise ConfigError(f"min_pushes={self.min_pushes}: allowed are 1 to 100")
 
 
-def generate(rng: np.random.Generator, split: Split, knobs: Knobs) -> Level:
+def generate(
+    rng: np.random.Generator, split: Split, knobs: Knobs, split_by: SplitBy = "position"
+) -> Level:
     """Draw a level of ``split``; it can be solved, with no fewer than ``min_pushes`` pushes.
 
     Raises:
         ConfigError: the knobs leave (next to) no level.
     """
-    for _ in range(_ATTEMPTS):
+    by_room = split_by == "room"
+    attempts = _ATTEMPTS * 10 if by_room else _ATTEMPTS  # most rooms are then of another split
+    for _ in range(attempts):
         height, width = (int(side) for side in rng.integers(knobs.size[0], knobs.size[1] + 1, 2))
         count = int(rng.integers(knobs.boxes[0], knobs.boxes[1] + 1))
         floor = _carve_floor(rng, height, width)
@@ -60,11 +72,13 @@ def generate(rng: np.random.Generator, split: Split, knobs: Knobs) -> Level:
         targets = frozenset(int(cell) for cell in rng.choice(sorted(floor), count, replace=False))
         walls = frozenset(range(height * width)) - floor
         solved = Level("", width, height, walls, targets, targets, min(floor - targets))
-        level = _draw_position(rng, split, solved, knobs.min_pushes)
+        if by_room and split_of_room(solved) != split:
+            continue
+        level = _draw_position(rng, None if by_room else split, solved, knobs.min_pushes)
         if level is not None:
             return level
     raise ConfigError(
-        f"no {split} level in {_ATTEMPTS} rooms with {knobs}; "
+        f"no {split} level in {attempts} rooms with {knobs}; "
         "enlarge the room, or ask for fewer boxes or pushes"
     )
 
@@ -126,9 +140,9 @@ def _carve_floor(rng: np.random.Generator, height: int, width: int) -> frozenset
 
 
 def _draw_position(
-    rng: np.random.Generator, split: Split, solved: Level, min_pushes: int
+    rng: np.random.Generator, split: Split | None, solved: Level, min_pushes: int
 ) -> Level | None:
-    """Return a level of the room that is far enough from solved and in the split, if any."""
+    """Return a level of the room that is far enough from solved and in ``split``, if given."""
     by_depth: dict[int, list[tuple[Boxes, int]]] = {}
     for position, depth in pull_depths(solved, _POSITIONS).items():
         if depth >= min_pushes and position[0] != solved.targets:
@@ -144,6 +158,6 @@ def _draw_position(
         level = named_by_hash(
             Level("", solved.width, solved.height, solved.walls, solved.targets, boxes, player)
         )
-        if split_of(level) == split:
+        if split is None or split_of(level) == split:
             return level
     return None

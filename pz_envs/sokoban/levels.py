@@ -33,12 +33,14 @@ from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.seeding import derive_seed
 
 Split = Literal["train", "valid", "test"]
+SplitBy = Literal["position", "room"]
 Difficulty = Literal["unfiltered", "medium", "hard"]
 
 _FLOOR, _WALL, _BOX, _TARGET, _PLAYER = " #$.@"
 _BOX_ON_TARGET, _PLAYER_ON_TARGET = "*+"
 _MAX_SIDE = 64
 _MOST_LISTED = 10
+_ROOM_SALT = 130  # gives each split its share of the few rooms of 5 x 5
 _MAX_FILE_MB = 32  # also unpacked, and with its run lengths written out
 
 _SYMBOLS = frozenset("# $.@*+")
@@ -173,7 +175,25 @@ def split_of(level: Level) -> Split:
 
     A level, its mirror images and its turned forms are in the same split.
     """
-    share = derive_seed("sokoban-split", *_canonical(level.rows)) % 10
+    return _split_at(derive_seed("sokoban-split", *_canonical(level.rows)))
+
+
+def room_of(level: Level) -> tuple[str, ...]:
+    """Return the walls and targets of a level, the same however it is turned, mirrored or moved."""
+    cells = walkable(level)
+    rows = sorted({cell // level.width for cell in cells})
+    columns = sorted({cell % level.width for cell in cells})
+    ground = _ground(level)
+    return _canonical(["".join(ground[r * level.width + c] for c in columns) for r in rows])
+
+
+def split_of_room(level: Level) -> Split:
+    """Return the split of a level's room; no move leads from one split into another."""
+    return _split_at(derive_seed("sokoban-room", _ROOM_SALT, *room_of(level)))
+
+
+def _split_at(key: int) -> Split:
+    share = key % 10
     return "test" if share < 2 else "valid" if share == 2 else "train"
 
 

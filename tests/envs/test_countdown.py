@@ -9,11 +9,13 @@ from collections.abc import Callable
 from fractions import Fraction
 from pathlib import Path
 
+import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from pz_envs import ConfigError, DataError
+from pz_envs.countdown.chance import blind_chance
 from pz_envs.countdown.env import CountdownEnv
 from pz_envs.countdown.expression import MAX_DEPTH, ExpressionError, parse_expression
 from pz_envs.countdown.puzzles import (
@@ -453,3 +455,23 @@ def test_every_published_row_is_solved(split: str) -> None:
         answer = env.expert_action()
         assert answer is not None
         assert env.step(answer)[4]["success"]
+
+
+def test_the_blind_chance_is_that_of_random_expressions():
+    env, rng = CountdownEnv(numbers=4, max_number=4, min_target=1), np.random.default_rng(0)
+    env.reset(seed=1)
+    puzzle = env._puzzle
+    values = [parse_expression(env.random_action(rng), puzzle.target).value for _ in range(4000)]
+    share = values.count(puzzle.target) / len(values)
+    assert share == pytest.approx(blind_chance(puzzle.numbers, puzzle.target), abs=0.01)
+    assert blind_chance((2, 3), 6) == 1 / 4
+    assert blind_chance((1, 10, 100), 111) == pytest.approx(1 / 16)
+
+
+def test_max_chance_keeps_puzzles_that_guessing_misses():
+    env = CountdownEnv(numbers=4, max_number=20, max_chance=0.002)
+    for seed in range(5):
+        env.reset(seed=seed)
+        assert 0 < blind_chance(env._puzzle.numbers, env._puzzle.target) <= 0.002
+    with pytest.raises(ConfigError, match="4 or 5 numbers"):
+        CountdownEnv(numbers=3, max_chance=0.002)

@@ -9,6 +9,7 @@ from collections import deque
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
 from pz_envs import ConfigError, DataError
@@ -606,3 +607,22 @@ def test_random_play_keeps_the_rules_of_score_and_commands() -> None:
             assert (info["score"], info["success"]) == (float(on), over)
             if over:
                 break
+
+
+@pytest.mark.parametrize("size", [5, 6])
+def test_splits_by_room_share_no_walls_and_targets(size):
+    def forms(text):
+        """Return the empty room without its frame, in every orientation."""
+        grid = np.array(
+            [list(row) for row in text.translate(str.maketrans("@$*+", "  ..")).split("\n")]
+        )
+        is_open = grid != "#"
+        grid = grid[is_open.any(1)][:, is_open.any(0)]
+        return {str(np.rot90(side, turn)) for side in (grid, grid.T) for turn in range(4)}
+
+    rooms = []
+    for split in ("train", "valid", "test"):
+        env = SokobanEnv(size=size, boxes=1, min_pushes=1, split=split, split_by="room")
+        rooms.append(set().union(*(forms(env.reset(seed=seed)[0]) for seed in range(40))))
+    assert min(map(len, rooms)) >= 12
+    assert len(set().union(*rooms)) == sum(map(len, rooms))
