@@ -26,12 +26,14 @@ from types import ModuleType
 from typing import Any, Literal
 
 import gymnasium
-from gymnasium.envs.registration import EnvSpec
+from gymnasium.envs.registration import EnvSpec, load_env_creator
 
+from pz_envs._arguments import read_texts
+from pz_envs._wrapped import as_text_env
 from pz_envs.errors import ConfigError, EnvError, PzError, did_you_mean, install_command
 from pz_envs.families import EnvRow, Family, short_name
 from pz_envs.foreign import PARTNERS
-from pz_envs.textenv import AdaptedEnv, TextEnv
+from pz_envs.textenv import TextEnv
 from pz_envs.user_modules import run_file
 
 ENTRY_POINT_GROUP = "pz_envs.families"
@@ -184,14 +186,14 @@ def make_env(
     admissible_commands: bool | None = None,
     **kwargs: Any,
 ) -> TextEnv:
-    """Make a bare environment, without Gymnasium's wrappers, as rollouts want it.
+    """Make a ``TextEnv``, as rollouts want it. Wrappers that come with a game keep their effect.
 
     Args:
         env_id: a name that ``find`` knows.
         purpose: adds the arguments of that split; see ``split_kwargs``.
         admissible_commands: whether info lists them, where the environment lets one choose; None
             leaves its default.
-        **kwargs: go to the constructor, over those of the row.
+        **kwargs: go to the constructor, over those of the row. ``"6"`` is 6 where a number fits.
 
     Raises:
         ConfigError: no such environment or purpose, or an argument that it does not take.
@@ -213,10 +215,22 @@ def make_env(
                     f"{row.name} takes no argument `{key}`.{did_you_mean(key, parameters)} "
                     f"Allowed: {', '.join(parameters)}"
                 )
-    env = make(**chosen)
+    env = make(**read_texts(chosen, _game_parameters(row) | dict(parameters)))
     if not isinstance(env, gymnasium.Env):
         raise EnvError(f"{row.name} gives {env!r:.80}, which is no gymnasium.Env")
-    return env.unwrapped if isinstance(env.unwrapped, TextEnv) else AdaptedEnv(env)
+    return as_text_env(env)
+
+
+def _game_parameters(row: EnvRow) -> dict[str, inspect.Parameter]:
+    """Return the parameters to which ``gymnasium.make`` passes a row's arguments on, if it does."""
+    entry = gymnasium.spec(row.id.rpartition(":")[2]).entry_point if _is_registered(row) else None
+    make = load_env_creator(entry) if isinstance(entry, str) else entry
+    return {} if make is None else dict(inspect.signature(make).parameters)
+
+
+def _is_registered(row: EnvRow) -> bool:
+    """Return whether a row is only an id in Gymnasium's registry, of no family."""
+    return row.entry_point == _GYMNASIUM
 
 
 def split_kwargs(row: EnvRow, purpose: Literal["train", "eval"]) -> Mapping[str, Any]:
@@ -245,12 +259,13 @@ def make_wrapped(env_id: str, **kwargs: Any) -> gymnasium.Env[str, str]:
     """Make an environment in the wrappers that ``gymnasium.make`` gives it.
 
     Args:
-        env_id: a name that ``find`` knows. A class in a file or a module has no wrappers.
+        env_id: a name that ``find`` knows. Only a registered ``TextEnv`` stays in its wrappers.
         **kwargs: as for ``gymnasium.make``, e.g. ``max_episode_steps``, or for the class.
     """
     row = find(env_id)
     if row.id in gymnasium.registry:
-        return gymnasium.make(row.id, **kwargs)
+        env = gymnasium.make(row.id, **kwargs)
+        return env if isinstance(env.unwrapped, TextEnv) else as_text_env(env)
     return make_env(row.id, **kwargs)
 
 
@@ -328,7 +343,7 @@ def _factory(row: EnvRow) -> Any:
         ConfigError: it does not exist.
         PzError: its code cannot be imported.
     """
-    if row.entry_point == _GYMNASIUM:
+    if _is_registered(row):
         package, _, env_id = row.id.rpartition(":")
         try:
             if package:

@@ -31,12 +31,13 @@ from typing import Any, NamedTuple
 import gymnasium
 import numpy as np
 
+from pz_envs._wrapped import as_text_env
 from pz_envs.catalog import find, make_env, make_wrapped, split_kwargs
 from pz_envs.errors import EnvError, PzError
 from pz_envs.imports import pause_gc
 from pz_envs.process import Worker
 from pz_envs.seeding import generator
-from pz_envs.textenv import INFO_KEYS, Info, TextEnv, text_env
+from pz_envs.textenv import INFO_KEYS, AdaptedEnv, Info, TextEnv
 
 FUZZ: tuple[str, ...] = (
     "",
@@ -67,6 +68,7 @@ FUZZ: tuple[str, ...] = (
 
 _SCRIPT = ("look", "north", "<action>inventory</action>", "take all", "<answer>1+2</answer>", "e")
 _EXPERT_STEPS = 3000
+_LISTED_STEPS = 20
 _LUCK_SEEDS = 20
 _SPLIT_SEEDS = 100
 _GRACE_S = 5.0  # a worker that is asked to end may take a moment
@@ -181,7 +183,7 @@ class _Checker:
     def transcript(self, env_id: str, seed: int) -> list[Any]:
         """Return the ``transcript`` of an environment as ``gymnasium.make`` makes it."""
         with closing(make_wrapped(env_id)) as env:
-            return transcript(text_env(env), seed)
+            return transcript(as_text_env(env), seed)
 
 
 def _checker(limit_s: float) -> Worker:
@@ -200,7 +202,7 @@ def _continue(env: TextEnv, actions: tuple[str, ...]) -> list[Any]:
     for action in actions:
         result = env.step(action)
         events.append(_plain(result))
-        if result[2]:
+        if _is_last(result):
             break
     return events
 
@@ -211,7 +213,11 @@ def _without_infos(events: list[Any]) -> list[Any]:
 
 
 def _ended(events: list[Any]) -> bool:
-    return bool(events) and bool(events[-1][2])
+    return bool(events) and _is_last(events[-1])
+
+
+def _is_last(step: Sequence[Any]) -> bool:
+    return bool(step[2] or step[3])
 
 
 def _plain(value: Any) -> Any:
@@ -301,8 +307,8 @@ def _check_step(result: tuple[Any, ...], steps: int) -> None:
         f"a reward must be a finite float, not {reward!r}",
     )
     _need(
-        isinstance(terminated, bool) and truncated is False,
-        f"terminated must be a bool and truncated False, not {terminated!r}, {truncated!r}",
+        isinstance(terminated, bool) and isinstance(truncated, bool),
+        f"terminated and truncated must be bools, not {terminated!r}, {truncated!r}",
     )
     _check_info(info, steps)
 
@@ -317,8 +323,39 @@ def _info(subject: _Subject) -> None:
             for steps, action in enumerate(_SCRIPT, start=1):
                 result = env.step(action)
                 _check_step(result, steps)
-                if result[2]:
+                if _is_last(result):
                     break
+
+
+def _listed_commands(subject: _Subject) -> None:
+    """The commands that a game lists can be played, and give the same episode again.
+
+    The script of the other rules makes no real move in most games.
+    """
+    with closing(subject.make()) as env:
+        for seed in subject.seeds:
+            first = _play_listed(env, seed)
+            _need_equal(first, _play_listed(env, seed), f"seed {seed} differs")
+        if isinstance(env, AdaptedEnv) and (doubt := env._doubt_about_actions()):
+            raise AssertionError(doubt)
+
+
+def _play_listed(env: TextEnv, seed: int) -> list[Any]:
+    rng, events = generator("check", seed), list[Any]()
+    _, info = env.reset(seed=seed)
+    while len(events) < _LISTED_STEPS and not _ended(events):
+        commands = info["admissible_commands"]
+        if not commands:
+            break
+        command = commands[int(rng.integers(len(commands)))]
+        try:
+            result = env.step(_reply(env, command))
+        except Exception as error:
+            raise AssertionError(f"the listed command {command!r} raised {error!r}") from error
+        _check_step(result, len(events) + 1)
+        events.append(_plain(result))
+        info = result[4]
+    return events
 
 
 def _same_seed(subject: _Subject) -> None:
@@ -388,7 +425,7 @@ def _fuzzed(subject: _Subject) -> None:
             except Exception as error:
                 raise AssertionError(f"the reply {reply[:60]!a} raised {error!r}") from error
             _check_step(result, steps)
-            over = result[2]
+            over = _is_last(result)
         clean = transcript(env, subject.seeds[0])
     with closing(subject.make()) as fresh:
         expected = transcript(fresh, subject.seeds[0])
@@ -403,7 +440,7 @@ def _no_step_out_of_turn(subject: _Subject) -> None:
         for _ in range(50):
             if over:
                 break
-            _, _, over, _, _ = env.step("x")
+            over = _is_last(env.step("x"))
         if not over:
             raise _DoesNotApply("neither an expert nor 50 invalid commands ended an episode")
         _refuses(lambda: env.step("look"), "step() after the end")
@@ -599,7 +636,8 @@ def _play_expert(env: TextEnv, seed: int) -> tuple[Info | None, bool]:
         command = None if over else env.expert_action()
         if command is None:
             break
-        _, _, over, _, info = env.step(_reply(env, command))
+        result = env.step(_reply(env, command))
+        info, over = result[4], _is_last(result)
     return info, over
 
 
@@ -673,6 +711,7 @@ RULES: dict[str, Callable[[_Subject], None]] = {
     "gymnasium": _gymnasium,
     "info": _info,
     "same seed": _same_seed,
+    "listed commands": _listed_commands,
     "other process": _other_process,
     "going back": _going_back,
     "fuzzed replies": _fuzzed,

@@ -154,7 +154,8 @@ class _Play:
 
     def _step(self, line: str) -> None:
         before = self._env.snapshot() if self._env.can_snapshot else None
-        observation, reward, self._over, _, self._info = self._env.step(line)
+        observation, reward, terminated, truncated, self._info = self._env.step(line)
+        self._over = terminated or truncated
         if before is not None:
             self._past.append(before)
         info = self._info

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import functools
 import json
+import math
 import struct
 import warnings
 import zlib
@@ -21,7 +22,9 @@ import gymnasium
 import numpy as np
 from numpy.typing import NDArray
 
+from pz_envs._actions import Actions
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
+from pz_envs._rendering import render_text
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, EnvError, did_you_mean
 from pz_envs.replies import match_listed, parse_reply
@@ -46,6 +49,7 @@ INFO_KEYS: tuple[str, ...] = (
 """Keys of every info dictionary, in every family."""
 
 _PRINTABLE = "".join(chr(code) for code in range(32, 127))
+_BUILT_IN = frozenset((str, float, int, bool, type(None)))
 _SNAPSHOT_MAGIC = b"pzS1"
 
 
@@ -85,6 +89,8 @@ class Outcome:
 
     ``score`` is cumulative, in the family's own units; ``reward`` belongs to this step alone.
     ``valid`` is False when the command was refused or changed nothing by the family's own rule.
+    ``truncated`` says that a limit of the game's own cut the episode short. NumPy's values become
+    Python's; only arrays in ``extra`` stay.
     """
 
     observation: str
@@ -95,6 +101,37 @@ class Outcome:
     valid: bool = True
     admissible_commands: tuple[str, ...] | None = None
     extra: Mapping[str, Any] = field(default_factory=dict)
+    truncated: bool = False
+
+    def __post_init__(self) -> None:
+        for name in ("observation", "score", "reward"):
+            if type(value := getattr(self, name)) not in _BUILT_IN:
+                object.__setattr__(self, name, _scalar(value))
+        for name in ("terminated", "success", "valid", "truncated"):
+            if type(value := getattr(self, name)) is not bool:
+                object.__setattr__(self, name, bool(value))
+        commands: Any = self.admissible_commands
+        if isinstance(commands, list | np.ndarray) or (
+            type(commands) is tuple and not _BUILT_IN.issuperset(map(type, commands))
+        ):
+            object.__setattr__(self, "admissible_commands", tuple(map(_scalar, commands)))
+        if self.extra and not _BUILT_IN.issuperset(map(type, self.extra.values())):
+            object.__setattr__(self, "extra", _without_scalars(self.extra))
+
+
+def _scalar(value: Any) -> Any:
+    """Return the one item of a NumPy or torch value; anything else as it is."""
+    is_single = hasattr(value, "item") and math.prod(getattr(value, "shape", ())) == 1
+    return value.item() if is_single else value
+
+
+def _without_scalars(value: Any) -> Any:
+    """Return ``value`` with Python's own numbers in place of NumPy's; arrays stay."""
+    if isinstance(value, Mapping):
+        return {_scalar(key): _without_scalars(part) for key, part in value.items()}
+    if type(value) in (list, tuple) and not _BUILT_IN.issuperset(map(type, value)):
+        return type(value)(map(_without_scalars, value))
+    return value.item() if isinstance(value, np.generic) else value
 
 
 class World(NamedTuple):
@@ -206,7 +243,7 @@ class TextEnv(gymnasium.Env[str, str]):
         self._max_score = 1.0
         self._task_id = ""
         self._instruction = ""
-        self._seed = 0
+        self._seed = self._given_seed = 0
         self._seeds: EpisodeSeeds | None = None
         self._steps = 0
         self._outcome: Outcome | None = None
@@ -292,11 +329,13 @@ class TextEnv(gymnasium.Env[str, str]):
         options = dict(plain(options or {}))
         if options.get("index") is None:
             options |= self.task_options(seed)
-        self._seed = derive_seed(self.family, seed)
+        self._seed, self._given_seed = derive_seed(self.family, seed), seed
         self._steps = 0
         if options.get("index") is not None:
             self._task_id = f"{self.family}/{options['index']}"  # unless _start names it better
         outcome = self._start(self._seed, options)
+        self._task_id, self._instruction = _scalar(self._task_id), _scalar(self._instruction)
+        self._max_score = _scalar(self._max_score)
         info = self._info(outcome, format_error=False)
         self._outcome = outcome
         return outcome.observation, info
@@ -308,30 +347,24 @@ class TextEnv(gymnasium.Env[str, str]):
         return {"index": self.task_range[task_at(seed, len(self.task_range))]}
 
     def step(self, action: str) -> tuple[str, float, bool, bool, Info]:
-        """Send one reply; ``truncated`` is always False here (limits live in the rollout loop).
+        """Send one reply; ``truncated`` is True only at a limit of the game's own.
 
         An action that is no text is refused, and the episode goes on. After any other exception,
         an interrupt too, the episode is lost: the engine may be half way.
         """
-        if self._outcome is None or self._outcome.terminated:
+        last = self._outcome
+        if last is None or last.terminated or last.truncated:
             raise _NoEpisodeError("the episode is over or not begun; call reset() before step()")
         # No call on the usual path: an interrupt in one would pass the `try` below.
         if action.__class__ is not str and not isinstance(action, str):
             raise EnvError(f"an action must be text (str); got {action!r:.60}")
         try:
             self._steps += 1
-            reply = parse_reply(action, self.reply_tag, self.reply_format)
-            if reply.command != action and (listed := self._outcome.admissible_commands):
-                reply = match_listed(action, self.reply_tag, self.reply_format, listed) or reply
-            if reply.command is None:
-                outcome = self._unreadable(
-                    self._outcome, f"Your reply could not be read: {reply.problem}."
-                )
-            else:
-                outcome = self._advance(reply.command)
+            outcome, format_error = self._respond(action, last)
             self._outcome = outcome
-            info = self._info(outcome, format_error=reply.problem is not None)
-            return outcome.observation, float(outcome.reward), outcome.terminated, False, info
+            info = self._info(outcome, format_error=format_error)
+            reward = float(outcome.reward)
+            return outcome.observation, reward, outcome.terminated, outcome.truncated, info
         except BaseException:
             self._outcome = None
             raise
@@ -352,6 +385,9 @@ class TextEnv(gymnasium.Env[str, str]):
         """
         if self._outcome is None:
             raise EnvError("nothing to save; call reset() before snapshot()")
+        outcome = {name: getattr(self._outcome, name) for name in Outcome.__match_args__}
+        if not outcome["truncated"]:
+            del outcome["truncated"]  # as earlier releases wrote it
         header = {
             FORMAT_KEY: FORMAT_VERSION,
             "family": self.family,
@@ -360,7 +396,7 @@ class TextEnv(gymnasium.Env[str, str]):
             "instruction": self._instruction,
             "seed": self._seed,
             "steps": self._steps,
-            "outcome": {name: getattr(self._outcome, name) for name in Outcome.__match_args__},
+            "outcome": outcome,
         }
         return Snapshot(header, self._save()).to_bytes()
 
@@ -445,6 +481,18 @@ class TextEnv(gymnasium.Env[str, str]):
 
     # Internals.
 
+    def _respond(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
+        """Return what follows a whole reply, and whether it broke the format."""
+        read = parse_reply(reply, self.reply_tag, self.reply_format)
+        if read.command != reply and (listed := last.admissible_commands):
+            read = match_listed(reply, self.reply_tag, self.reply_format, listed) or read
+        if read.command is None:
+            return self._unreadable(last, f"Your reply could not be read: {read.problem}."), True
+        return self._advance(read.command), read.problem is not None
+
+    def _is_over(self) -> bool:
+        return self._outcome is None or self._outcome.terminated or self._outcome.truncated
+
     def _check_options(self, options: Mapping[str, Any]) -> None:
         allowed = type(self)._reset_options
         if allowed is None:
@@ -484,12 +532,13 @@ class TextEnv(gymnasium.Env[str, str]):
 
 
 class AdaptedEnv(TextEnv):
-    """Any environment of Gymnasium whose observations and actions are texts, as a ``TextEnv``.
+    """Any environment of Gymnasium that shows text or can render it, as a ``TextEnv``.
 
     What its info says under our keys is taken over: score, max_score, success, valid, task_id,
-    instruction and admissible_commands. Without them the score is the sum of the rewards, and to
-    end with the maximum is success. A maximum that is not told is 0, which tables show as
-    "not told"; it is 1 where the info of ``reset`` tells ``success``.
+    instruction and admissible_commands. Without them the score is the sum of the rewards, to end
+    with the maximum is success, and a task is known by its first texts. A maximum that is not told
+    is 0, which tables show as "not told"; it is 1 where the info of ``reset`` tells ``success``.
+    Commands become elements of its action space; a ``Discrete`` space lists them.
     """
 
     family = "gymnasium"
@@ -499,7 +548,12 @@ class AdaptedEnv(TextEnv):
     def __init__(self, env: gymnasium.Env[Any, Any]) -> None:
         super().__init__(render_mode=env.render_mode)
         self._env = env
+        self._actions = Actions(env)
         self._total = 0.0
+
+    def random_action(self, rng: np.random.Generator) -> str | None:
+        """Return a random element of the action space, unless that is any text."""
+        return self._actions.sample(rng)
 
     def _start(self, seed: int, options: Mapping[str, Any]) -> Outcome:
         given = {key: value for key, value in options.items() if key != "expert"}
@@ -507,32 +561,64 @@ class AdaptedEnv(TextEnv):
         observation, info = self._env.reset(seed=seed % 2**31, options=given or None)
         self._total = 0.0
         self._max_score = float(info.get("max_score", 1.0 if "success" in info else 0.0))
-        self._task_id = str(info.get("task_id", seed))
-        self._instruction = str(info.get("instruction", "Do what the text asks for."))
-        return self._outcome_of(observation, 0.0, False, info)
+        is_text = isinstance(observation, str)
+        aim = "Do what the text asks for." if is_text else "Earn as much reward as you can."
+        self._instruction = str(info.get("instruction", aim))
+        outcome = self._outcome_of(observation, 0.0, info)
+        by_texts = name_by_texts(self._instruction, outcome.observation)
+        self._task_id = str(info.get("task_id", by_texts))
+        if doubt := self._doubt_about_actions():
+            warnings.warn(doubt, stacklevel=1)
+        return outcome
+
+    def _doubt_about_actions(self) -> str | None:
+        """Return a warning if the game lists words that its action space does not hold."""
+        if self._actions.unnamed is None:
+            return None
+        return (
+            f"{type(self._env.unwrapped).__name__} lists words, but its action space is "
+            f"{self._actions.space}. It is sent the words. If it takes numbers, list those, and "
+            "name them in `get_action_meanings()`; if it takes words, make the space a Text"
+        )
 
     def _advance(self, command: str) -> Outcome:
+        try:
+            action = self._actions.read(command)
+        except ValueError as error:
+            assert self._outcome is not None
+            return self._unreadable(self._outcome, f"That is no action: {error}.")
         # Gym's older form has one flag for the end in place of two.
-        observation, reward, *over, info = self._env.step(command)
-        return self._outcome_of(observation, float(reward), any(over), info)
+        observation, reward, over, *cut, info = self._env.step(action)
+        if not cut and info.get("TimeLimit.truncated"):
+            over, cut = False, [True]
+        return self._outcome_of(observation, float(_scalar(reward)), info, bool(over), any(cut))
 
     def _outcome_of(
-        self, observation: Any, reward: float, over: bool, info: Mapping[str, Any]
+        self,
+        observation: Any,
+        reward: float,
+        info: Mapping[str, Any],
+        terminated: bool = False,
+        truncated: bool = False,
     ) -> Outcome:
-        if not isinstance(observation, str):
-            name = type(self._env.unwrapped).__name__
-            raise EnvError(f"{name} shows {observation!r:.60}; an observation must be text")
+        text = observation if isinstance(observation, str) else render_text(self._env)
+        if text is None:
+            raise EnvError(
+                f"{type(self._env.unwrapped).__name__} shows {observation!r:.60}; an observation "
+                "must be text, or the game must have the render mode `ansi`"
+            )
         self._total += reward
-        score = float(info.get("score", self._total))
-        commands = info.get("admissible_commands")
+        score = float(_scalar(info.get("score", self._total)))
+        is_full = (terminated or truncated) and 0 < self._max_score <= score
         return Outcome(
-            observation,
+            text,
             score,
             reward,
-            terminated=bool(over),
-            success=bool(info.get("success", over and 0 < self._max_score <= score)),
-            valid=bool(info.get("valid", True)),
-            admissible_commands=None if commands is None else tuple(map(str, commands)),
+            terminated=terminated,
+            truncated=truncated,
+            success=info.get("success", is_full),
+            valid=info.get("valid", True),
+            admissible_commands=self._actions.list_commands(info),
         )
 
     def close(self) -> None:

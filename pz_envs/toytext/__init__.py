@@ -1,4 +1,4 @@
-"""Gymnasium's games with a text rendering: FrozenLake on new maps, and any other by its own id."""
+"""Gymnasium's FrozenLake, with a new map for each episode."""
 
 from pz_envs.families import EnvRow, Family
 

@@ -9,12 +9,13 @@ from typing import Any, ClassVar, Literal
 
 from gymnasium.envs.toy_text import frozen_lake
 
+from pz_envs._actions import TOY_TEXT_ACTIONS
+from pz_envs._rendering import PLAYER, without_colour
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed, generator
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv
-from pz_envs.toytext.rendering import ACTION_NAMES, PLAYER, without_colour
 
-_COMMANDS = ACTION_NAMES["FrozenLakeEnv"]
+_COMMANDS = TOY_TEXT_ACTIONS["FrozenLakeEnv"]
 _SPLITS = ("test", "dev", "train", "train", "train")
 """A map's hash picks one of these."""
 _INSTRUCTION = (
