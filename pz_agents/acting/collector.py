@@ -265,16 +265,16 @@ class Collector:
             stream = generator(self._settings.seed, live.key, "begin")
             self.actor.begin(live.position, live.turns, stream)
             return None
-        observation, reward, terminated, _, info = answer.value
+        observation, reward, terminated, truncated, info = answer.value
         self.actor.note_step(place, answer.slot.env, reward)
         live.rewards.append(float(info["score"] - live.score))
         live.score = info["score"]
-        final = terminated and info["admissible_commands"] is None
+        final = (terminated or truncated) and info["admissible_commands"] is None
         shown = {**info, "admissible_commands": ()} if final else info
         command = live.choices[-1].command
         live.position = self.actor.position(place, observation, shown, command)
         goes_on = self.actor.arrive(live.position, terminated=terminated, won=bool(info["success"]))
-        if goes_on and not terminated and len(live.choices) < live.turns:
+        if goes_on and not (terminated or truncated) and len(live.choices) < live.turns:
             return None
         live.turns = len(live.choices)
         return self._finish(live, live.position, info, terminated)

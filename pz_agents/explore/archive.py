@@ -66,7 +66,8 @@ class Archive:
         env, knowledge, old = self._env, self.knowledge, at.state
         self._return_to(at)
         tag, bare = env.reply_tag, env.reply_format == "auto"
-        text, _, over, _, info = env.step(command if bare else f"<{tag}>{command}</{tag}>")
+        text, _, over, cut, info = env.step(command if bare else f"<{tag}>{command}</{tag}>")
+        over = over or cut
         self.steps += 1
         self.checksum = zlib.crc32(text.encode(), self.checksum)
         score, depth = float(info["score"]), old.depth + 1

@@ -269,7 +269,8 @@ class SimulatorModel:
         env.restore(before.saved)
         command, tag = before.commands[action], env.reply_tag
         reply = command if env.reply_format == "auto" else f"<{tag}>{command}</{tag}>"
-        text, _, ended, _, info = env.step(reply)
+        text, _, terminated, truncated, info = env.step(reply)
+        ended = terminated or truncated
         self.taken += 1
         score = float(info["score"])
         gain = score - before.reading[1]
