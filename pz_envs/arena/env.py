@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import json
-import random
 from collections.abc import Mapping
 from typing import Any, ClassVar, Literal
 
-from pz_envs.arena.loading import game_maker, seeded
+from pz_envs.arena.loading import find_game, seeded
 from pz_envs.arena.moves import BOARD_GAMES, expert_move, list_commands, reply
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.seeding import derive_seed
@@ -51,11 +50,11 @@ class ArenaEnv(TextEnv):
         super().__init__(reply_format=reply_format, render_mode=render_mode)
         if opponent not in (None, "random", "win-or-block"):
             raise ConfigError(f"opponent={opponent!r}: allowed are random, win-or-block")
-        self._make, self._players = game_maker(name, settings or {})
+        self._make, self._players, self._has_chance = find_game(name, settings or {})
         try:
             with seeded(0):
                 self._game = self._make()
-        except (TypeError, ValueError, AssertionError, ImportError) as error:
+        except (TypeError, ValueError, AssertionError, ImportError, SyntaxError) as error:
             raise ConfigError(f"TextArena cannot make {name} with {settings=}: {error}") from error
         if self._players > 1 and type(self._game).__name__ not in BOARD_GAMES:
             raise ConfigError(
@@ -83,11 +82,10 @@ class ArenaEnv(TextEnv):
         with seeded(self._game_seed):
             self._game = self._make()
             self._game.reset(num_players=self._players, seed=self._game_seed)
-            has_drawn = random.random() != random.Random(self._game_seed).random()
         self._instruction = "Play the game."
         outcome = self._show(valid=True)
-        # A game that begins without chance, as Hanoi does, is the same task for every seed.
-        is_fixed = not has_drawn and self._players == 1
+        # A game without chance, such as Hanoi, is the same task for every seed.
+        is_fixed = not self._has_chance and self._players == 1
         task = name_by_texts(self._instruction, outcome.observation) if is_fixed else seed
         self._task_id = f"textarena/{self._name}/{task}"
         return outcome
@@ -122,6 +120,8 @@ class ArenaEnv(TextEnv):
         messages, state.observations[0] = state.observations[0], []
         texts, board = [], None
         for _, text, kind in messages:
+            if isinstance(kind, str):  # some games echo the move with their arguments swapped
+                continue
             if kind.name == "PROMPT":
                 self._instruction = text.strip()
             elif kind.name == "GAME_BOARD":
@@ -130,8 +130,11 @@ class ArenaEnv(TextEnv):
                 texts.append(text)
         reward = 0.0
         if state.done:  # many games do not draw their last board, and an earlier one would mislead
-            reward = float((state.rewards or {0: 0})[0])
-            texts.append(state.game_info[0].get("reason") or "The game is over.")
+            paid, reason = (state.rewards or {0: 0})[0], state.game_info[0].get("reason")
+            if isinstance(paid, str):  # some games swap the two after an illegal move
+                paid, reason = 0, paid
+            reward = float(paid)
+            texts.append(reason or "The game is over.")
         else:
             self._board = board or self._board
             texts.append(self._board)

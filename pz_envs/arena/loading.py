@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from pz_envs._caching import locked_cache
 from pz_envs.errors import ConfigError, DataError, did_you_mean, require
@@ -34,11 +34,19 @@ def seeded(seed: int) -> Iterator[None]:
             random.setstate(before)
 
 
-def game_maker(name: str, settings: Mapping[str, Any]) -> tuple[Callable[[], Any], int]:
-    """Return what makes a game without TextArena's wrappers, and its number of players.
+class Game(NamedTuple):
+    """``make`` returns the game without TextArena's wrappers."""
+
+    make: Callable[[], Any]
+    players: int
+    has_chance: bool
+
+
+def find_game(name: str, settings: Mapping[str, Any]) -> Game:
+    """Return the game of one of TextArena's ids; ``players`` is 2 for any number above 1.
 
     Raises:
-        ConfigError: there is no such game or setting, or pz cannot play it.
+        ConfigError: there is no such game, or pz cannot play it.
         DataError: it needs a word list that is not here.
     """
     registry = _package().envs.registration.ENV_REGISTRY
@@ -46,15 +54,20 @@ def game_maker(name: str, settings: Mapping[str, Any]) -> tuple[Callable[[], Any
         plain = [key for key in registry if not key.endswith(("-raw", "-train"))]
         raise ConfigError(f"TextArena has no game `{name}`.{did_you_mean(name, plain)}")
     spec = registry[name]
-    source = _source(spec.entry_point)
+    source = _source(spec.entry_point) if isinstance(spec.entry_point, str) else ""
+    if not source:
+        raise ConfigError(f"the code of {name} is not found at {spec.entry_point}")
     if "OpenRouter" in source:
         raise ConfigError(f"{name} asks a model at OpenRouter to judge; pz does not play it")
 
     def make() -> Any:
         with _no_downloads(name, source):
-            return pkgutil.resolve_name(spec.entry_point)(**{**spec.kwargs, **settings})
+            kind = pkgutil.resolve_name(spec.entry_point)
+            # Some games print as they go, which would break a command's JSON.
+            vars(sys.modules[kind.__module__]).setdefault("print", lambda *words, **named: None)
+            return kind(**{**spec.kwargs, **settings})
 
-    return make, 1 if "SinglePlayerState" in source else 2
+    return Game(make, 1 if "SinglePlayerState" in source else 2, "random." in source)
 
 
 @locked_cache(1)
@@ -72,8 +85,11 @@ def _package() -> ModuleType:
 @functools.cache
 def _source(entry_point: str) -> str:
     """Return a game's code without running it: importing some of them starts a download."""
-    spec = importlib.util.find_spec(entry_point.partition(":")[0])
-    return Path(spec.origin).read_text("utf-8") if spec and spec.origin else ""
+    package, *parts = entry_point.partition(":")[0].split(".")
+    spec = importlib.util.find_spec(package)
+    folder = Path(spec.origin).parent if spec and spec.origin else Path()
+    file = folder.joinpath(*parts or [package]).with_suffix(".py")
+    return file.read_text("utf-8") if file.is_file() else ""
 
 
 @contextlib.contextmanager

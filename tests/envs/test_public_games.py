@@ -101,6 +101,13 @@ class TestArena:
             (False, True),
         ]
 
+    @pytest.mark.parametrize("name", ["Countdown", "LogicPuzzle"])
+    def test_a_game_of_free_text_ends_at_nonsense_and_prints_nothing(self, name, capsys):
+        env = make_env(f"textarena:{name}-v0")
+        assert env.reset(seed=0)[1]["admissible_commands"] is None
+        assert [env.step("dance")[1:3] for _ in range(2)] == [(0, False), (0, True)]
+        assert capsys.readouterr().out == ""
+
     def test_bisection_finds_numbers_that_differ(self):
         env = make_env("pz/GuessTheNumber-v0")
         plays = [play_expert(env, seed) for seed in range(5)]
