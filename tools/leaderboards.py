@@ -3,7 +3,7 @@
     python tools/leaderboards.py [SUITE...]             what is committed, into leaderboards/
     python tools/leaderboards.py --all DIR [SUITE...]   also HTML, LaTeX and every plot
 
-The question and the answer are those of the built-in matrix of today, so an answer can be edited
+The question, the answer and the layout are those of today's built-in matrix, so they can be edited
 without packing its store again. The repository keeps Markdown, CSV, JSON and the pictures that the
 Markdown shows. As a hook of MkDocs, this file adds the rest to the site, as leaderboards/SUITE.html
 and so on.
@@ -26,6 +26,8 @@ from pz_envs.files import write_atomic
 
 LEADERBOARDS = Path(__file__).resolve().parents[1] / "leaderboards"
 
+_PAGE = ("question", "answer", "tables", "published", "controls")
+
 
 def suites() -> list[str]:
     """Return the names of the suites whose stores are committed."""
@@ -33,10 +35,10 @@ def suites() -> list[str]:
 
 
 def unpack(suite: str, runs: Path) -> None:
-    """Write a committed store's files into ``runs``, with its matrix's question and answer."""
+    """Write a committed store's files into ``runs``, with its matrix's answer and layout."""
     pack.unpack(LEADERBOARDS / f"{suite}.tar.xz", runs)
     matrix, stored = load_matrix(suite), store.read_suite(runs, suite)
-    store.write_suite(runs, replace(stored, question=matrix.question, answer=matrix.answer))
+    store.write_suite(runs, replace(stored, **{name: getattr(matrix, name) for name in _PAGE}))
 
 
 def all_files(names: Sequence[str]) -> Iterator[tuple[str, bytes]]:

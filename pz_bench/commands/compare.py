@@ -17,6 +17,7 @@ import numpy as np
 from pz_bench import scores
 from pz_bench.commands.sides import find_side
 from pz_bench.report.content.names import column_namer, group_cells, short_name
+from pz_bench.scores.returns import scale_returns
 from pz_bench.texttable import Header, Table, label, share
 from pz_envs import catalog
 from pz_envs.errors import ConfigError
@@ -66,14 +67,16 @@ def compare(runs: Path, left: str, right: str, suite: str | None = None) -> Comp
     for name, column in left_columns.items():
         if name not in right_columns:
             continue
-        sides = (column, right_columns[name])
+        scaled, returns = scale_returns([*column, *right_columns[name]])
+        sides = (scaled[: len(column)], scaled[len(column) :])
         env = column[0].spec.env
-        metric = catalog.find(env).metric
+        metric = "score_norm" if returns else catalog.find(env).metric
         comparison = scores.compare(
             *sides, metric, environment=name, row=left_label, against=right_label
         )
         if comparison is not None:
             short = short_name(column[0], ids[env] == 1)
+            short += f" (return: 0 is {returns[0]:g}, 100 is {returns[1]:g})" if returns else ""
             ours, theirs = (
                 scores.rounded(float(np.nanmean(scores.matrix(side, metric)))) for side in sides
             )

@@ -13,6 +13,7 @@ from pz_bench.cell import (
     CellSettings,
 )
 from pz_bench.claims import Claim
+from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.runner.estimates import Limits, Price
 
 
@@ -151,6 +152,12 @@ class Matrix(Settings):
     answer: str = ""
     """What the table found. Figures in braces, as in `{grpo @ Countdown}`, are filled in from the
     results. An answer that these do not bear out is not shown."""
+
+    tables: tuple[TableLayout, ...] = ()
+    """The tables that open the page; none: one table of all rows and columns."""
+
+    published: tuple[PublishedRow, ...] = ()
+    """Published figures to show under the measured rows."""
 
     @classmethod
     def _keys_in_mappings(cls, values: Mapping[str, Any]) -> Mapping[str, str]:

@@ -49,6 +49,7 @@ def update_suite(
     old = find_suite(runs, matrix.name)
     new = store.Suite(matrix.name, matrix.title, cells, (), matrix.claims, matrix.controls)
     new = replace(new, question=matrix.question, answer=matrix.answer)
+    new = replace(new, tables=matrix.tables, published=matrix.published)
     suite = store.merge_suite(old, new, part=bool(others))
     # The cells that an earlier command ran get the matrix's labels of today too.
     own = {spec.model_dump_json() for spec in (*(job.spec for job in jobs), *others)}

@@ -51,6 +51,8 @@ def load(runs: Path, name: str) -> Leaderboard:
         runs=runs,
         question=suite.question,
         answer=suite.answer,
+        tables=suite.tables,
+        published=suite.published,
     )
 
 
@@ -167,7 +169,7 @@ def _render(template: str, board: Leaderboard, **values: Any) -> str:
     page = environment.get_template(template).render(
         board=board,
         opening=" ".join(findings.opening(board)),
-        headline=headline.first_table(board),
+        first_tables=headline.first_tables(board),
         legend=footnotes.legend(board, columns),
         notes=[*findings.further_findings(board), *footnotes.notes(board, columns)],
         warnings=footnotes.warnings(board),

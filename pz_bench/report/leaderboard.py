@@ -18,6 +18,7 @@ import numpy as np
 from pz_bench import scores, stats
 from pz_bench.cell import CellSpec, canonical
 from pz_bench.claims import Claim
+from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.report.content import cell_warnings, games, means, pairs, ranking
 from pz_bench.report.content.answer import add_answer
 from pz_bench.report.content.board import (
@@ -60,6 +61,7 @@ from pz_bench.report.content.names import (
     without_engine_arguments,
 )
 from pz_bench.report.content.namesakes import tell_apart, with_folders
+from pz_bench.report.content.parts import add_layout
 from pz_bench.report.content.published import (
     column_figures,
     published_figures,
@@ -69,6 +71,8 @@ from pz_bench.report.content.published import (
 from pz_bench.report.content.replication import replicate
 from pz_bench.report.content.short_names import shorten_rows
 from pz_bench.scores import Score, rounded
+from pz_bench.scores.comparisons import is_same_code
+from pz_bench.scores.returns import ReturnRange, scale_returns
 from pz_bench.stats import Aggregate
 from pz_bench.store import CellResult
 from pz_bench.store.task_sets import task_set
@@ -110,6 +114,8 @@ def build(
     runs: Path | None = None,
     question: str = "",
     answer: str = "",
+    tables: Sequence[TableLayout] = (),
+    published: Sequence[PublishedRow] = (),
 ) -> Leaderboard:
     """Return the leaderboard of ``results``, whatever their order.
 
@@ -125,16 +131,25 @@ def build(
         runs: the store that holds the cells; with it the pages link to their episodes.
         question: what the matrix is meant to find out.
         answer: its written answer, with figures in braces.
+        tables: the tables that the page opens with.
+        published: figures of others, to stand under the rows.
 
     Raises:
         ConfigError: a cell's environment does not exist.
     """
     named = tell_apart([*results, *map(CellResult, unselected)])
     cells, left_out = choose_fullest(named[: len(results)])
+    cells, returns = _scale_returns(cells)
     column_of, tasks_of = column_namer(cells), task_set_namer(cells)
     columns = group_cells(cells, column_of)
     waiting = [_waiting_cell(cell, cells) for cell in named[len(results) :]]
     every = _environments(group_cells(waiting, column_of) | columns, choosing_environments(cells))
+    every = [
+        replace(column, metric="score_norm", returns=span)
+        if (span := returns.get(column.name))
+        else column
+        for column in every
+    ]
     environments = [column for column in every if column.name in columns]
     by_label = dict(label_rows(cells))
     lines = {label: group_cells(line, column_of) for label, line in by_label.items()}
@@ -190,11 +205,34 @@ def build(
         unselected=tuple(column for column in every if column.name not in columns),
         against_random=tuple(pairs.compare_with_random(rows, lines, environments)),
         origin=None if runs is None else Origin(runs, lines),
+        mixed_code=tuple(_find_mixed_code(lines, environments)),
     )
     if games.is_table_of_games(cells, environments):
         board = _with_games(board, lines, training or {})
     board = _with_ranks(replicate(claims, board, lines, training or {}), lines, shared)
-    return add_answer(board, lines, question, answer)
+    return add_answer(add_layout(board, lines, tables, published), lines, question, answer)
+
+
+def _scale_returns(cells: Sequence[CellResult]) -> tuple[list[CellResult], dict[str, ReturnRange]]:
+    """Return the cells in their order, and the range of each column that shows returns."""
+    scaled: dict[int, CellResult] = {}
+    returns = {}
+    for name, column in group_cells(cells, column_namer(cells)).items():
+        changed, span = scale_returns(column)
+        scaled |= dict(zip(map(id, column), changed, strict=True))
+        returns |= {name: span} if span else {}
+    return [scaled[id(cell)] for cell in cells], returns
+
+
+def _find_mixed_code(
+    lines: Mapping[str, Line], environments: Sequence[Environment]
+) -> Iterator[tuple[str, tuple[str, ...]]]:
+    """Yield the columns whose rows were measured with different code, with their releases."""
+    for column in environments:
+        rows = [line[column.name] for line in lines.values() if column.name in line]
+        if not is_same_code(*rows):
+            players = (c for cells in rows for c in cells if c.spec.algorithm not in scores.ANCHORS)
+            yield column.name, tuple(sorted({cell.release for cell in players} - {""}))
 
 
 def _with_ranks(
@@ -362,6 +400,7 @@ def _row(
             column.name,
             sorted({cell.spec.seed for cell in line[column.name]}),
             played[column.name],
+            column.returns,
         )
         for column in columns
     )

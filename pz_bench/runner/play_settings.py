@@ -21,6 +21,7 @@ from pz_agents.policy_records.play import (
 from pz_agents.sdk.loading import load_object
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
+from pz_envs import catalog
 
 _PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "reflexion")
 """The agents whose replies have the form that training teaches."""
@@ -87,8 +88,15 @@ def _differences(spec: CellSpec) -> Iterator[str]:
     if not recorded:
         return
     played = {"choose": False, **agent_kwargs_of(spec), "max_turns": spec.max_turns}
+    if spec.is_trained and "temperature" not in spec.train:  # a run evaluates greedily too
+        is_greedy = played["temperature"] == record.eval_temperature
+        recorded["temperature"] = None if is_greedy else record.temperature
+    if played["choose"] and record.choose:  # a choice among commands has no reply limit
+        recorded["max_new_tokens"] = None
     in_env = record.in_env(spec.env)
-    if "max_turns" in spec.train or (in_env.max_turns or 0) > spec.max_turns:
+    # A longer training is no difference where the table has the environment's usual limit.
+    usual = min(in_env.max_turns or 0, catalog.find(spec.env).max_turns)
+    if "max_turns" in spec.train or usual > spec.max_turns:
         recorded["max_turns"] = in_env.max_turns
     if not spec.is_trained:  # a trained cell's other tasks are named by the matrix itself
         recorded |= {f"env_kwargs.{name}": value for name, value in in_env.env_kwargs.items()}

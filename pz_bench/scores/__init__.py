@@ -19,6 +19,7 @@ from pz_bench.scores.comparisons import comparison_cells as comparison_cells
 from pz_bench.scores.comparisons import correct as correct
 from pz_bench.scores.eligibility import MAX_FAILURES as MAX_FAILURES
 from pz_bench.scores.eligibility import played_by_most as played_by_most
+from pz_bench.scores.instances import ANCHORS as ANCHORS
 from pz_bench.scores.instances import FEWEST_SEEDS as FEWEST_SEEDS
 from pz_bench.scores.instances import Metric as Metric
 from pz_bench.scores.instances import matrix as matrix
@@ -30,5 +31,4 @@ from pz_bench.scores.summary import portable as portable
 from pz_bench.scores.summary import score as score
 
 TINY_LABEL = "tiny: machinery check, not a research result"
-ANCHORS = ("random", "expert")
 STARTING_POINT = "zeroshot"

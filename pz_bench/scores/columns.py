@@ -67,6 +67,12 @@ COLUMNS = (
     Column(
         Header("Score", "Mean of the family's own score, of the most there is"),
         lambda s: number(f"{amount(s.score, 2)} of {amount(s.max_score)}", s.score),
+        lambda score: not score.by_return,
+    ),
+    Column(
+        Header("Searched", "Share of moves that the search chose, percent"),
+        lambda score: share(score.searched, "No search"),
+        lambda score: score.searched is not None,
     ),
     Column(
         Header(

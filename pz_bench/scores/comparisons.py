@@ -11,6 +11,7 @@ import numpy as np
 from pz_bench import stats
 from pz_bench.cell import canonical
 from pz_bench.scores.instances import (
+    ANCHORS,
     FEWEST_SEEDS,
     FILE_KEY,
     Metric,
@@ -36,6 +37,8 @@ from pz_bench.texttable import (
     signed,
     span,
 )
+
+OTHER_CODE_MARK = "§"
 
 ComparisonKind = Literal[
     "trained",
@@ -68,6 +71,7 @@ class Comparison:
     ``low``, ``high`` and ``detectable`` are None where nothing varied, and in a single game if a
     side has one value. ``seeds_needed`` is how many more training seeds a statement about the
     algorithms needs; unless it is 0, the comparison holds for these trained models only.
+    ``same_code`` is False if the two rows were measured with different code of pz.
     """
 
     kind: ComparisonKind
@@ -85,6 +89,12 @@ class Comparison:
     seeds: int
     against_seeds: int
     seeds_needed: int = field(default=0, kw_only=True)
+    same_code: bool = field(default=True, kw_only=True)
+
+    @property
+    def code_mark(self) -> str:
+        """What follows the difference on a page: a mark if the rows are of different code."""
+        return "" if self.same_code else OTHER_CODE_MARK
 
     @property
     def is_tested(self) -> bool:
@@ -119,7 +129,13 @@ def comparison_cells(
     detectable, needed = comparison.detectable, comparison.seeds_needed
     seeds = f"{comparison.seeds} and {comparison.against_seeds}"
     return (
-        Cell(signed(comparison.difference), comparison.difference, title, "value", strong),
+        Cell(
+            signed(comparison.difference) + comparison.code_mark,
+            comparison.difference,
+            title,
+            "value",
+            strong,
+        ),
         Cell(span(comparison.low, comparison.high), comparison.low, title, "value"),
         *(
             number(p_value(p), p) if comparison.is_tested else number(ABSENT, None)
@@ -142,6 +158,7 @@ class Paired(NamedTuple):
     seeds: int
     against_seeds: int
     seeds_needed: int
+    same_code: bool = True
 
     @property
     def can_be_tested(self) -> bool:
@@ -202,7 +219,20 @@ def pair_up(
         sides[0], sides[1], clusters, _runs(left, len(sides[0])), _runs(right, len(sides[1]))
     )
     needed = max(map(count_needed_seeds, (left, right)))
-    return Paired(values, len(rows[0]), len(rows[1]), needed)
+    return Paired(values, len(rows[0]), len(rows[1]), needed, is_same_code(left, right))
+
+
+def is_same_code(*rows: Sequence[CellResult]) -> bool:
+    """Return whether the same code of pz measured these rows' cells.
+
+    Random play and the expert depend on the tasks alone, and those are compared one by one.
+    """
+    codes = {
+        frozenset(code for cell in cells if cell.episodes for code in cell.code)
+        for cells in rows
+        if cells[0].spec.algorithm not in ANCHORS
+    }
+    return len(codes - {frozenset()}) < 2
 
 
 def _game_values(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
@@ -248,6 +278,7 @@ def compare_pairs(pairs: Sequence[Paired], weights: Sequence[float]) -> Comparis
         seeds=min(pair.seeds for pair in pairs),
         against_seeds=min(pair.against_seeds for pair in pairs),
         seeds_needed=max(pair.seeds_needed for pair in pairs),
+        same_code=all(pair.same_code for pair in pairs),
     )
 
 

@@ -10,6 +10,8 @@ import numpy as np
 from pz_bench import stats
 from pz_bench.store import CellResult
 
+ANCHORS = ("random", "expert")
+
 FILE_KEY = "file "
 
 FEWEST_SEEDS = 3

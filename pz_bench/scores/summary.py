@@ -24,6 +24,7 @@ from pz_bench.scores.instances import (
     rounded,
     values_by_instance,
 )
+from pz_bench.scores.returns import ReturnRange
 from pz_bench.store import CellResult, EpisodeRecord
 from pz_bench.store.task_sets import task_set
 from pz_envs.families import EnvRow
@@ -33,6 +34,8 @@ BEST_STEPS = 100
 
 
 _SAME = 1e-9
+_SMALL_SOKOBAN = 6
+_SEARCHED = ("evaluator_step/searched", "collector_iter/searched_mean")
 
 
 _Method = Literal["wilson", "bootstrap", "constant", "seeds"]
@@ -49,7 +52,7 @@ class Score:
     training seeds, in a single game, where one seed has none). ``success_rate`` and
     ``invalid_share`` (of turns), ``format_error_share`` (of turns) are in 0..1. ``score`` is the
     mean in the family's own units and ``max_score`` the most that can be had; where an environment
-    does not tell that, it is None, and so are ``value`` and ``success_rate``. ``turns``,
+    does not tell that, it is None, and so is ``success_rate``. ``turns``,
     ``sampled_tokens``, ``prompt_tokens`` and ``seconds`` are means an episode. ``cut_replies`` is
     the share of a model's replies that ended at their greatest length, None without a model;
     ``truncated`` has (limit, share) of the episodes that a limit ended; ``tasks`` is how many
@@ -65,7 +68,9 @@ class Score:
     ``is_partial`` says that some episode's value lies between 0 and 1. ``temperature``,
     ``max_new_tokens`` and ``choose`` (``no``, ``tokens`` or ``whole``) say how a language model
     played; None where none did, or where that is not known. ``seeds_needed`` is how many more
-    training seeds a statement about the algorithm needs.
+    training seeds a statement about the algorithm needs. ``reward`` is the mean return.
+    ``by_return`` says that ``value`` is the return, as a share of its column's range.
+    ``searched`` is the share of moves that a planner's search chose; None for other players.
     """
 
     environment: str
@@ -106,6 +111,13 @@ class Score:
     max_new_tokens: int | None = None
     choose: Choice | None = None
     seeds_needed: int = 0
+    reward: float | None = None
+    by_return: bool = False
+    searched: float | None = None
+    usd: float | None = None
+    requests: int | None = None
+    cached_tokens: int | None = None
+    reasoning_tokens: int | None = None
 
 
 def score(
@@ -114,6 +126,7 @@ def score(
     name: str,
     seeds: Sequence[int],
     played: Mapping[str, str] | None = None,
+    returns: ReturnRange | None = None,
 ) -> Score:
     """Return the score of one row of the table on one environment.
 
@@ -124,7 +137,9 @@ def score(
         seeds: those that a complete row has.
         played: what the rows of the column played (``played_by_most``); a row that played anything
             else is not ranked. None asks only that its own seeds agree.
+        returns: the column's range, if ``scale_returns`` has scaled the cells.
     """
+    row = replace(row, metric="score_norm") if returns else row
     cells = sorted(cells, key=lambda cell: cell.spec.seed)
     episodes = [episode for cell in cells for episode in cell.episodes]
     not_run = not episodes and all(cell.status == "not_run" for cell in cells)
@@ -158,12 +173,13 @@ def score(
         )
     most = max(episode.max_score for episode in episodes)
     told = most > 0 or count_failures(episodes) == len(episodes)
+    mean = float(np.nanmean(values))
     played_cells = [cell for cell in cells if cell.episodes]
     play = how_played(played_cells[0])
     most_trained = max(played_cells, key=lambda cell: cell.trained_tasks or 0)
     result = replace(
         result,
-        value=rounded(float(np.nanmean(values))),
+        value=rounded(mean),
         low=None if interval is None else rounded(interval.low),
         high=None if interval is None else rounded(interval.high),
         interval=method,
@@ -178,7 +194,7 @@ def score(
         seconds=_mean(episodes, lambda episode: episode.seconds),
         improve=_trained_mean(cells, "improve"),
         improve_per_base=_trained_mean(cells, "improve_per_base"),
-        best=_best(cells) if row.metric == "score_norm" else None,
+        best=_best(cells) if row.metric == "score_norm" and not returns else None,
         pass_at=_pass_at(_samples(cells, row.metric)) if row.family == "math" else (),
         cut_replies=_share(episodes, "cut_replies", "replies"),
         truncated=_truncated(episodes),
@@ -196,8 +212,11 @@ def score(
         max_new_tokens=play.max_new_tokens,
         choose=play.choose,
         seeds_needed=count_needed_seeds(cells),
+        reward=rounded(returns.to_return(mean)) if returns else _mean(episodes, lambda e: e.reward),
+        by_return=returns is not None,
+        searched=_searched(played_cells),
     )
-    return result if told else _without_maximum(result)
+    return result if told else replace(result, success_rate=None, max_score=None)
 
 
 def _is_on_training_data(cell: CellResult, row: EnvRow, *, is_game: bool) -> bool:
@@ -208,7 +227,7 @@ def _is_on_training_data(cell: CellResult, row: EnvRow, *, is_game: bool) -> boo
     environments draw new tasks from new seeds.
     """
     spec, source = cell.spec, cell.spec.source
-    if cell.on_training_data:
+    if cell.on_training_data or _has_seen_sokoban_levels(cell, row):
         return True
     if cell.trained_tasks is not None and not is_game:
         return cell.trained_tasks > 0
@@ -227,11 +246,20 @@ def _is_on_training_data(cell: CellResult, row: EnvRow, *, is_game: bool) -> boo
     return trained == evaluated and (is_game or row.dataset is not None)
 
 
-def _without_maximum(score: Score) -> Score:
-    """Return the score of an environment that does not tell how much can be had."""
-    reason = "; ".join(filter(None, (score.reason, "the environment tells no maximum")))
-    absent = dict.fromkeys(("value", "low", "high", "interval", "success_rate", "max_score"))
-    return replace(score, status="unranked", reason=reason, **absent)  # type: ignore[arg-type]
+def _has_seen_sokoban_levels(cell: CellResult, row: EnvRow) -> bool:
+    """Return whether a player learned on small Sokoban levels that are split by position.
+
+    One move leads from such a training level to a test level, so counting first observations
+    misses the overlap. Small boards have few rooms.
+    """
+    spec = cell.spec
+    if row.family != "sokoban" or spec.env_kwargs.get("source", "generated") != "generated":
+        return False
+    is_pretrained = (spec.model or "").startswith("recipe:sokoban")
+    has_learned = spec.is_trained and spec.source.env == spec.env
+    is_small = np.max(spec.env_kwargs.get("size", _SMALL_SOKOBAN + 1)) <= _SMALL_SOKOBAN
+    is_by_position = spec.env_kwargs.get("split_by") != "room"
+    return bool(is_small) and (is_pretrained or (has_learned and is_by_position))
 
 
 def portable(text: str) -> str:
@@ -348,6 +376,16 @@ def _pass_at(values: stats.Floats) -> tuple[tuple[int, float], ...]:
         return ()
     powers = [2**power for power in range(samples.bit_length()) if 2**power < samples]
     return tuple((k, rounded(stats.pass_at(whole, k))) for k in (*powers, samples))
+
+
+def _searched(cells: Sequence[CellResult]) -> float | None:
+    """Return the share of searched moves at the end of training; None where search is off."""
+    shares = []
+    for cell in cells:
+        last = (cell.train_metrics or {}).get("last", {})
+        if {**cell.spec.train, **cell.spec.agent_kwargs}.get("search") != "none":
+            shares += [last[name] for name in _SEARCHED if last.get(name) is not None][:1]
+    return rounded(sum(shares) / len(shares)) if shares else None
 
 
 def _trained_mean(cells: Sequence[CellResult], name: str) -> float | None:

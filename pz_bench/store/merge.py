@@ -182,4 +182,5 @@ def _unite_suites(old: store.Suite | None, new: store.Suite) -> store.Suite:
     claims, controls = old.claims or new.claims, old.controls or new.controls
     title, cells = old.title or new.title, (*ours, *others)
     old = replace(old, question=old.question or new.question, answer=old.answer or new.answer)
+    old = replace(old, tables=old.tables or new.tables, published=old.published or new.published)
     return replace(old, title=title, cells=cells, claims=claims, controls=controls)

@@ -10,6 +10,7 @@ from pz_agents.config import parse_settings
 from pz_bench.cell import CellSpec
 from pz_bench.cell.places import is_replaced_by, with_paths_of
 from pz_bench.claims import Claim
+from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.store.cells import (
     CellResult,
     Status,
@@ -51,7 +52,7 @@ class Suite:
     """The cells of one leaderboard, in order.
 
     After a run of a part of a matrix, ``unselected`` has one cell for each player, model and
-    environment of the rest. The claims, controls, question and answer are those of the matrix.
+    environment of the rest. The fields after it are those of the matrix.
     """
 
     name: str
@@ -62,6 +63,8 @@ class Suite:
     controls: tuple[str, ...] = ()
     question: str = ""
     answer: str = ""
+    tables: tuple[TableLayout, ...] = ()
+    published: tuple[PublishedRow, ...] = ()
 
 
 def suite_names(runs: Path) -> tuple[str, ...]:
@@ -94,8 +97,13 @@ def read_suite(runs: Path, name: str) -> Suite:
         claims = tuple(parse_settings(Claim, item, str(path)) for item in values.get("claims", ()))
         controls = tuple(values.get("controls", ()))
         question, answer = (str(values.get(key, "")) for key in ("question", "answer"))
-        name, title = values["name"], values["title"]
-        return Suite(name, title, cells, tuple(unselected), claims, controls, question, answer)
+        return Suite(
+            *(values["name"], values["title"], cells, tuple(unselected), claims, controls),
+            question,
+            answer,
+            tuple(parse_settings(TableLayout, t, str(path)) for t in values.get("tables", ())),
+            tuple(parse_settings(PublishedRow, p, str(path)) for p in values.get("published", ())),
+        )
     except (OSError, ValueError, TypeError, KeyError, ConfigError) as error:
         raise DataError(
             f"{path} cannot be read ({error}). To write it anew, run its matrix again."
@@ -119,6 +127,8 @@ def write_suite(runs: Path, suite: Suite) -> None:
         "controls": suite.controls,
         "question": suite.question,
         "answer": suite.answer,
+        "tables": [table.model_dump(mode="json") for table in suite.tables],
+        "published": [row.model_dump(mode="json") for row in suite.published],
         **VERSIONED,
     }
     write_atomic(suite_path(runs, suite.name), json.dumps(values, indent=1, sort_keys=True) + "\n")

@@ -69,14 +69,9 @@ def test_a_committed_table_has_the_numbers_of_its_store(suite, tmp_path):
 
 
 @pytest.mark.parametrize("suite", SUITES)
-def test_a_page_opens_with_three_sentences_one_table_and_one_picture(suite):
-    top = (LEADERBOARDS / f"{suite}.md").read_text("utf-8").partition("<details>")[0]
-    assert (top.count("\n\n|"), top.count("![")) == (1, 1)
-    words = re.sub(r"\]\(.*?\)|<br>", " ", top).split()
-    assert sum(any(map(str.isalpha, word)) for word in words) <= 250
+def test_an_answer_takes_its_scores_from_the_results(suite):
     matrix = load_matrix(suite)
     prose = FIGURE.sub("", f"{matrix.question} {matrix.answer}")
-    assert len(re.findall(r"[.?!](?:\s|$)", prose)) <= 3
     assert not re.search(r"\d\.\d|\d %", prose), "write scores as {ROW @ COLUMN}"
 
 

@@ -61,7 +61,8 @@ class Advice:
         is_planner = algorithm == "planner" or (self._is_auto and algorithm)
         if self.lists_commands is False or is_planner:
             return []
-        words = ["pz-agents", "train", "--env", getattr(settings, "env", "ID"), "--preset", "auto"]
+        env = getattr(settings, "env", "ID")
+        words = ["pz-agents", "train", "--algorithm", "planner", "--env", env]
         for name, value in getattr(settings, "env_kwargs", {}).items():
             text = value if isinstance(value, str) else json.dumps(value, default=str)
             words += ["--set", f"env_kwargs.{name}={text}"]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from pz_agents.types import Trajectory
 
@@ -16,6 +16,14 @@ Columns = Mapping[str, Sequence[float]]
 """One player's figures in one environment: for each measure, a value an episode."""
 
 _ROUNDING = 1e-6
+
+
+class _Scored(Protocol):
+    @property
+    def score(self) -> float: ...
+
+    @property
+    def max_score(self) -> float: ...
 
 
 def tabulate(episodes: Sequence[Trajectory], *, has_own_rewards: bool) -> dict[str, list[Any]]:
@@ -36,7 +44,7 @@ def tabulate(episodes: Sequence[Trajectory], *, has_own_rewards: bool) -> dict[s
     }
 
 
-def is_clipped(episode: Trajectory) -> bool:
+def is_clipped(episode: _Scored) -> bool:
     """Return whether an episode's score lies outside the range from 0 to its game's maximum."""
     return episode.max_score > 0 and not -_ROUNDING < episode.score < episode.max_score + _ROUNDING
 

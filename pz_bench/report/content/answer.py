@@ -1,13 +1,14 @@
 """Fills the figures of a matrix's written answer in from the results, and checks its statements.
 
-A figure stands in braces and names rows, then a column or ``mean``:
+A figure stands in braces and names rows, then a column, one of the matrix's `tables` or ``mean``:
 
     {a @ X}          the score               {a won @ X}      the success rate
     {a | b @ X}      lowest to highest       {a ~ b @ X}      the same; the rows must tie
     {a - b @ X}      difference, interval    {a > b @ X}      the same; a must be clearly ahead
+    {a - baselines @ X}, {a > baselines @ X}    over the best of start, random play and shuffled
 
 So the figures follow when cells are added. An answer that the results no longer bear out is not
-shown at all.
+shown at all. A figure that compares rows of different code gets a mark.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ from dataclasses import replace
 
 from pz_bench import scores
 from pz_bench.report.content.board import Environment, Leaderboard, Line, Row
-from pz_bench.report.content.headline import points_text
+from pz_bench.report.content.headline import points_text, return_text
 from pz_bench.report.content.means import Listed, compare_means, finished, macro_mean
-from pz_bench.report.content.names import find_rows
+from pz_bench.report.content.names import cells_by_row, find_rows
+from pz_bench.report.content.pairs import name_baseline
 from pz_bench.report.content.replication import why_no_row
 from pz_bench.scores import Comparison
 from pz_bench.texttable import count, percent
@@ -32,6 +34,7 @@ FIGURE = re.compile(r"\{([^{}]*)\}")
 _SIGNS = (">", "~", "|", "-")
 _MEAN = "mean"
 _WON = " won"
+_BASELINES = "baselines"
 
 
 def add_answer(
@@ -60,7 +63,7 @@ class _Figures:
     def __init__(self, board: Leaderboard, lines: Mapping[str, Line], verdicts: int) -> None:
         self.columns: list[str] = []
         self._board, self._lines, self._verdicts = board, lines, verdicts
-        self._cells = {label: [*itertools.chain(*line.values())] for label, line in lines.items()}
+        self._cells = cells_by_row(lines)
         self._listed = Listed((*board.rank_comparisons, *board.comparisons, *board.against_random))
 
     def write(self, figure: str) -> str:
@@ -72,20 +75,42 @@ class _Figures:
         is_success = subject.endswith(_WON) and not is_label
         sign = next((sign for sign in _SIGNS if f" {sign} " in subject and not is_label), "|")
         names = [subject] if is_label else subject.removesuffix(_WON).split(f" {sign} ")
-        rows = [self._find_row(name.strip()) for name in names]
+        is_gain = sign in "->" and names[1:] == [_BASELINES] and _BASELINES not in self._cells
+        rows = [self._find_row(name.strip()) for name in names[: 1 if is_gain else None]]
         columns = self._find_columns(place, rows)
+        tail = ""
+        if is_gain:
+            baseline, words = self._find_best_baseline(rows[0], columns)
+            rows, tail = [rows[0], baseline], f" points over {words}"
         self.columns += [column.name for column in columns]
         in_points = self._board.in_points and len(columns) == 1
         if is_success and sign != "|":
             raise ConfigError("`won` goes with one row, or with rows joined by `|`.")
         if sign in "->":
             most = finished(rows[0])[columns[0].name].max_score if in_points else None
-            return self._write_difference(rows, columns, most or 100.0, is_verdict=sign == ">")
-        if sign == "~":
-            self._check_tie(rows, columns)
+            text = self._write_difference(rows, columns, most or 100.0, is_verdict=sign == ">")
+            return text + tail
+        mark = self._check_tie(rows, columns) if sign == "~" else ""
         values = [_value(row, columns, is_success=is_success, in_points=in_points) for row in rows]
         write = points_text if in_points and not is_success else percent
-        return " to ".join(dict.fromkeys((write(min(values)), write(max(values)))))
+        ends = [write(min(values)), write(max(values))]
+        if (returns := columns[0].returns) and len(columns) == 1 and not is_success:
+            ends = [return_text(returns.to_return(pick(values)), returns) for pick in (min, max)]
+        return " to ".join(dict.fromkeys(ends)) + mark
+
+    def _find_best_baseline(self, row: Row, columns: Sequence[Environment]) -> tuple[Row, str]:
+        """Return the best of a row's start, random play and shuffled rewards, and which it is."""
+        name = columns[0].name
+        spec = self._lines[row.label][name][0].spec
+        baselines = [
+            (mean.mean, other, words)
+            for other in self._board.rows
+            if other is not row and (mean := macro_mean(other, columns))
+            if (words := name_baseline(spec, self._lines[other.label][name][0].spec))
+        ]
+        if not baselines:
+            raise ConfigError("The table has no start, random play or shuffled rewards there.")
+        return max(baselines, key=lambda baseline: baseline[0])[1:]
 
     def _find_row(self, name: str) -> Row:
         matches = find_rows(self._cells, name)
@@ -96,11 +121,14 @@ class _Figures:
     def _find_columns(self, place: str, rows: Sequence[Row]) -> list[Environment]:
         every = self._board.columns
         named = [column for column in every if place in (column.short, column.name)][:1]
+        parts = (part for part in self._board.parts if part.title == place)
+        if not named and (part := next(parts, None)):
+            named = [column for column in every if column.name in part.columns]
         if not named and place != _MEAN:
             hint = did_you_mean(place, [column.short for column in every])
             raise ConfigError(f"The table has no column `{place}`.{hint}")
         done = [c for c in named or every if all(c.name in finished(row) for row in rows)]
-        if not done:
+        if not done or len(done) < len(named):
             raise ConfigError("Not all of its rows have finished there.")
         return done
 
@@ -108,7 +136,9 @@ class _Figures:
         test = compare_means(row.label, against.label, self._lines, columns)
         if test is None:
             raise ConfigError(f"{row.label} and {against.label} played different tasks.")
-        return test.comparison
+        is_part = 1 < len(columns) < len(finished(row).keys() & finished(against).keys())
+        # The ranks test the mean over all shared columns, so a part's mean has its own p-value.
+        return replace(test.comparison, environment="") if is_part else test.comparison
 
     def _write_difference(
         self, rows: Sequence[Row], columns: Sequence[Environment], unit: float, *, is_verdict: bool
@@ -121,17 +151,24 @@ class _Figures:
         test = self._listed.adopt(replace(test, p_holm=min(1.0, test.p * self._verdicts)))
         if is_verdict and not test.is_ahead:
             raise ConfigError(f"{test.row} is not clearly ahead of {test.against}.")
-        text = points_text(unit * test.difference, sign=not is_verdict)
-        if test.low is None or test.high is None:
-            return text
-        ends = (points_text(unit * end, sign=not is_verdict) for end in (test.low, test.high))
-        return f"{text} [{', '.join(ends)}]"
+        returns = columns[0].returns if len(columns) == 1 else None
 
-    def _check_tie(self, rows: Sequence[Row], columns: Sequence[Environment]) -> None:
+        def write(share: float) -> str:
+            if returns is None:
+                return points_text(unit * share, sign=not is_verdict)
+            return return_text(share * returns.width, returns, sign=not is_verdict)
+
+        if test.low is None or test.high is None:
+            return write(test.difference) + test.code_mark
+        return f"{write(test.difference)} [{write(test.low)}, {write(test.high)}]{test.code_mark}"
+
+    def _check_tie(self, rows: Sequence[Row], columns: Sequence[Environment]) -> str:
+        """Raise ConfigError unless the rows tie, and return their mark of different code."""
         tests = [self._compare(*pair, columns) for pair in itertools.combinations(rows, 2)]
         for test in map(self._listed.adopt, scores.correct(tests)):
             if test.is_ahead or test.stands_out:
                 raise ConfigError(f"{test.row} and {test.against} clearly differ.")
+        return max(test.code_mark for test in tests)
 
 
 def _value(row: Row, columns: Sequence[Environment], *, is_success: bool, in_points: bool) -> float:

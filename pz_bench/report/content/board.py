@@ -6,12 +6,14 @@ A new field goes at the end of its class and has a default.
 
 from __future__ import annotations
 
+import fnmatch
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 
 from pz_bench.claims import Size, Verdict
 from pz_bench.scores import Comparison, Metric, Score
+from pz_bench.scores.returns import ReturnRange
 from pz_bench.stats import Aggregate, Standing
 from pz_bench.store import CellResult
 
@@ -37,7 +39,8 @@ class Environment:
     ``stand_in`` says what was played in place of the benchmark; it is None for the benchmark.
     ``choose`` says that all language models chose among the commands here, unlike elsewhere.
     ``arguments`` are those of the environment, as text. ``fixed_seed``: a Jericho game has the
-    same luck in every episode, as in the published scores.
+    same luck in every episode, as in the published scores. ``returns`` is set where the column
+    shows the mean return; its scores are then shares of this range.
     """
 
     name: str
@@ -55,6 +58,12 @@ class Environment:
     choose: bool = False
     arguments: str = ""
     fixed_seed: bool = False
+    returns: ReturnRange | None = None
+
+    def is_named(self, pattern: str) -> bool:
+        """Return whether ``pattern`` is the column's heading or name, or a glob over these."""
+        names = (self.short, self.name)
+        return pattern in names or any(fnmatch.fnmatchcase(name, pattern) for name in names)
 
 
 @dataclass(frozen=True, slots=True)
@@ -275,6 +284,7 @@ class Lead:
     low: float | None
     high: float | None
     seeds: int
+    same_code: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -313,6 +323,7 @@ class Gap:
     p_holm: float | None = None
     size: Size | None = None
     seeds_needed: int = 0
+    same_code: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,6 +348,31 @@ class Replication:
     curve_of: str = ""
     reason: str = ""
     ceiling: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class PartRow:
+    """How a row stands in one ``Part``; the fields are those of ``Row``."""
+
+    label: str
+    rank: int | None
+    ties: tuple[str, ...]
+    wins: int
+    rivals: int
+    too_few: str
+    shared_mean: Macro | None
+    ahead_in: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """One of the tables that the matrix asks for, with its rows ranked on its columns alone."""
+
+    title: str
+    note: str
+    columns: tuple[str, ...]
+    shared: tuple[str, ...]
+    rows: tuple[PartRow, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -369,6 +405,9 @@ class Leaderboard:
     ``rank_comparisons`` are the tests that the ranks come from. ``answer`` is the matrix's written
     answer to its ``question``, with its figures filled in from the environments ``answer_columns``.
     It is empty where these results do not bear it out; ``answer_problem`` then says why.
+
+    ``parts`` are the matrix's `tables`, and ``quoted`` its `published` figures, as printed.
+    ``mixed_code`` has (environment, releases) where the rows were measured with different code.
     """
 
     suite: str
@@ -401,6 +440,33 @@ class Leaderboard:
     answer: str = ""
     answer_columns: tuple[str, ...] = ()
     answer_problem: str = ""
+    parts: tuple[Part, ...] = ()
+    quoted: tuple[Published, ...] = ()
+    mixed_code: tuple[tuple[str, tuple[str, ...]], ...] = ()
+
+    def select(self, part: Part) -> Leaderboard:
+        """Return the leaderboard of one part alone."""
+        rows = {row.label: row for row in self.rows}
+        columns = {column.name: column for column in self.environments}
+        ranked = (
+            replace(rows[own.label], **{f.name: getattr(own, f.name) for f in fields(own)})
+            for own in part.rows
+        )
+        return replace(
+            self,
+            title=part.title,
+            question="",
+            environments=tuple(columns[name] for name in part.columns),
+            unselected=(),
+            rows=tuple(ranked),
+            shared=part.shared,
+            answer_columns=(),
+            parts=(),
+        )
+
+    def column(self, name: str) -> Environment:
+        """Return the column of that name."""
+        return next(column for column in self.columns if column.name == name)
 
     @property
     def columns(self) -> tuple[Environment, ...]:

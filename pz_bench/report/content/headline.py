@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import quote
 
@@ -20,6 +21,7 @@ from pz_bench.report.content.cell_warnings import NO_UPDATE
 from pz_bench.report.content.ranking import is_of_models_only
 from pz_bench.report.content.short_names import name_heading
 from pz_bench.scores import Score
+from pz_bench.scores.returns import ReturnRange, is_users_game
 from pz_bench.texttable import (
     ABSENT,
     Cell,
@@ -38,6 +40,8 @@ NOT_RUN = "not run"
 NO_RESULT = "no result"
 SUCCESS = "won"
 CONTROL = "ctl"
+PUBLISHED = "pub"
+SEARCHED = "searched"
 TRAINING_DATA_MARK = "†"
 FEW_SEEDS_MARK = "‡"
 TIE_MARK = "="
@@ -62,8 +66,10 @@ def headline_columns(board: Leaderboard) -> Sequence[Environment]:
     """Return the environments of a page's first table.
 
     With a written answer, those that it names, and those with a score that half of the rows have.
-    Of many, those that most rows played.
+    Of many, those that most rows played. Where the matrix has `tables`, the columns of these.
     """
+    if board.parts:
+        return [c for c in board.columns if any(c.name in part.columns for part in board.parts)]
 
     def is_main(column: Environment) -> bool:
         planned = [r for r in board.rows if r.score(column.name) or column.name in r.unselected]
@@ -79,6 +85,15 @@ def headline_columns(board: Leaderboard) -> Sequence[Environment]:
     most = _MOST_LINES if len(board.rows) <= _MOST_TURNED_ROWS else MOST_COLUMNS
     kept = sorted(columns, key=weight, reverse=True)[:most]
     return [column for column in board.columns if column in kept]
+
+
+def first_tables(board: Leaderboard) -> list[Section]:
+    """Return the tables that open a page: the matrix's `tables`, or one without a title."""
+    sections = [
+        Section(f"table-{number}", part.title, first_table(board.select(part)), part.note)
+        for number, part in enumerate(board.parts, start=1)
+    ]
+    return sections or [Section("table", "", first_table(board))]
 
 
 def first_table(board: Leaderboard) -> Table:
@@ -108,16 +123,20 @@ def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -
     for column in columns:
         unit = "game points" if board.in_points else f"{metric_name(column).lower()}, percent"
         definition = link(column) if column.family in board.families else ""
-        heads.append(Header(column.short, f"{column.name}: {unit}", definition))
+        text, unit = (
+            (f"{column.short} (return)", "mean") if column.returns else (column.short, unit)
+        )
+        heads.append(Header(text, f"{column.name}: {unit}", definition))
 
     def is_shown(row: Row) -> bool:
         if board.answer_columns and len(columns) < len(board.columns):
             return any(_has_value(row, column) for column in columns)
         return any(row.score(column.name) or column.name in row.unselected for column in columns)
 
+    ranks = sorted({row.rank for row in board.rows if is_shown(row) and row.rank is not None})
     lines = (
         (
-            _rank(row),
+            _rank(row, ranks),
             replace(row_label(row), text=row.name),
             *cells,
             *(_headline_cell(board, row, column) for column in columns),
@@ -125,7 +144,34 @@ def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -
         for row, cells in zip(board.rows, overall, strict=True)
         if is_shown(row)
     )
-    return Table(tuple(heads), tuple(lines))
+    return Table(tuple(heads), (*lines, *_quoted_lines(board, columns, len(overall_head))))
+
+
+def _quoted_lines(
+    board: Leaderboard, columns: Sequence[Environment], means: int
+) -> Iterator[tuple[Cell, ...]]:
+    """Yield a line for each published system with a figure here; ``means`` cells stay empty."""
+    names = [column.name for column in columns]
+    systems: dict[tuple[str, str], dict[str, str]] = {}
+    for figure in board.quoted:
+        if figure.environment in names:
+            printed = systems.setdefault((figure.system, figure.source), {})
+            printed[figure.environment] = figure.printed
+    for (system, source), printed in systems.items():
+        yield (
+            Cell(PUBLISHED, 2e6, "Published by others, under other conditions", "reference"),
+            Cell(system, system, source, "label"),
+            *[Cell("", kind="missing")] * means,
+            *(
+                Cell(
+                    printed.get(name, ABSENT),
+                    None,
+                    source,
+                    "value" if name in printed else "missing",
+                )
+                for name in names
+            ),
+        )
 
 
 def _has_value(row: Row, column: Environment) -> bool:
@@ -140,6 +186,8 @@ def shows_success(board: Leaderboard, column: Environment) -> bool:
     """
     results = [score for _, score in board.results(column)]
     is_won = any(score.success_rate for score in results)
+    if column.returns:
+        return is_won
     return any(score.is_partial for score in results) and (is_won or not board.in_points)
 
 
@@ -150,17 +198,27 @@ def episodes_page(board: Leaderboard) -> str:
 
 def _headline_cell(board: Leaderboard, row: Row, column: Environment) -> Cell:
     """Return a score with its success rate, and a link to its episodes."""
-    cell, score = score_cell(row, column.name, in_points=board.in_points), row.score(column.name)
+    cell, score = score_cell(row, column, in_points=board.in_points), row.score(column.name)
     if score is None or not score.episodes:
         return cell
     notes = [NO_UPDATE] if column.name in row.no_update else []
     if score.success_rate is not None and shows_success(board, column):
         notes.insert(0, f"{percent(score.success_rate)} % {SUCCESS}")
+    if score.searched is not None:
+        notes.append(f"{100 * score.searched:.0f} % {SEARCHED}")
+    if score.reward is not None and _only_returns_differ(board, column, score):
+        notes.append(f"return {score.reward:z.4g}".replace("-", "−"))
     place = (
         f"row={quote(row.label, errors='replace')}&column={quote(column.short, errors='replace')}"
     )
     link = f"{quote(episodes_page(board))}#{place}" if board.origin else ""
     return replace(_mark_few_seeds(board, cell, [score]), note=", ".join(notes), link=link)
+
+
+def _only_returns_differ(board: Leaderboard, column: Environment, score: Score) -> bool:
+    """Return whether, in a user's game, another row has the same score and another return."""
+    others = (other for _, other in board.results(column) if other.value == score.value)
+    return any(other.reward != score.reward for other in others) and is_users_game(column.id)
 
 
 def turn(table: Table) -> Table:
@@ -204,7 +262,8 @@ def _mark_few_seeds(board: Leaderboard, cell: Cell, members: Sequence[Score]) ->
     return cell if is_of_models_only(board.rows) else replace(cell, text=FEW_SEEDS_MARK + cell.text)
 
 
-def _rank(row: Row) -> Cell:
+def _rank(row: Row, ranks: Sequence[int]) -> Cell:
+    """Return a row's place among the different ``ranks`` of the rows shown, so none is skipped."""
     if row.anchor:
         return Cell(REFERENCE, 1e6, "A reference: it shows the range and has no rank", "reference")
     if row.earlier_tasks:
@@ -214,7 +273,8 @@ def _rank(row: Row) -> Cell:
     if row.rank is None:
         return Cell(ABSENT, 1e5, row.too_few or row.reason or "", "missing")
     title = f"Clearly ahead of {row.wins} of the {row.rivals} rows that it is compared with"
-    return Cell(f"{TIE_MARK if row.ties else ''}{row.rank}", row.rank, title, "value")
+    place = 1 + ranks.index(row.rank)
+    return Cell(f"{TIE_MARK if row.ties else ''}{place}", place, title, "value")
 
 
 def row_label(row: Row) -> Cell:
@@ -230,11 +290,12 @@ def mean_cell(mean: Macro | FamilyMean | None, *, strong: bool = False) -> Cell:
     return Cell(text, mean.mean, title, "value", strong)
 
 
-def score_cell(row: Row, environment: str, *, in_points: bool = False) -> Cell:
+def score_cell(row: Row, column: Environment, *, in_points: bool = False) -> Cell:
     """Return the cell of a row on an environment; it is strong where it is clearly ahead.
 
-    It shows percent, or with ``in_points`` the game's own points.
+    It shows percent, the return in a column of returns, or with ``in_points`` the game's points.
     """
+    environment = column.name
     score = row.score(environment)
     if score is None and environment in row.unselected:
         return Cell(NOT_RUN, None, "In the matrix, and no run has chosen it", "missing")
@@ -243,12 +304,21 @@ def score_cell(row: Row, environment: str, *, in_points: bool = False) -> Cell:
     if score.status == "not_run":
         return Cell(NOT_RUN, None, score.reason or "", "missing")
     if score.value is None:
-        text = "not told" if score.episodes else NO_RESULT
-        return Cell(text, None, score.reason or "", "missing")
+        return Cell(NO_RESULT, None, score.reason or "", "missing")
     text = mean_text(score.value, score.low, score.high)
     mark = TRAINING_DATA_MARK if score.on_training_data else ""
     title = interval_title(score.low, score.high)
-    if in_points:  # a footnote says for all rows that they play the game they were trained on
+    if returns := column.returns:
+        text, title = return_text(returns.to_return(score.value), returns), "The mean return"
+        if (
+            score.low is not None
+            and score.high is not None
+            and score.low < score.high
+            and returns.width
+        ):
+            ends = (return_text(returns.to_return(end), returns) for end in (score.low, score.high))
+            text += f" [{', '.join(ends)}]"
+    elif in_points:  # a footnote says for all rows that they play the game they were trained on
         most, points = score.max_score or 0.0, score.score or 0.0
         mark, text = "", points_text(points)
         if score.low is not None and score.high is not None and score.low != score.high:
@@ -267,8 +337,16 @@ def points_text(points: float, *, sign: bool = False) -> str:
     return f"{points:{'+' if sign and points else ''}.1f}".replace("-", "−")
 
 
+def return_text(value: float, returns: ReturnRange, *, sign: bool = False) -> str:
+    """Return a return, or a difference of two, to about a hundredth of its column's range."""
+    decimals = max(1, 2 - math.floor(math.log10(returns.width or 1.0)))
+    return f"{value:{'+' if sign and value else ''}z.{decimals}f}".replace("-", "−")
+
+
 def metric_name(environment: Environment) -> str:
     """Return what the number of a column is called."""
+    if environment.returns:
+        return "Return"
     return "Success rate" if environment.metric == "success" else "Normalised score"
 
 

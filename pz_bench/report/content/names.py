@@ -256,6 +256,13 @@ def _name_rows(
     ]
 
 
+def cells_by_row(
+    lines: Mapping[str, Mapping[str, list[CellResult]]],
+) -> dict[str, list[CellResult]]:
+    """Return each row's cells of all columns, as ``find_rows`` takes them."""
+    return {name: [c for column in line.values() for c in column] for name, line in lines.items()}
+
+
 def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     """Return the labels of the rows that ``name`` means.
 

@@ -26,6 +26,20 @@ def is_control(algorithm: str) -> bool:
     return algorithm == "more-sft" or algorithm.endswith("-shuffled")
 
 
+def name_baseline(spec: CellSpec, other: CellSpec) -> str:
+    """Return which of a learner's baselines ``other`` is; empty if it is none.
+
+    A gain counts over the best of them. Shuffled rewards can damage a model, and a start can be
+    worse than random play, so either alone can flatter.
+    """
+    if other.algorithm == "random":
+        return "random play"
+    if starts_from(spec, other):
+        return "its start"
+    has_same_start = (spec.model, bool(spec.sft)) == (other.model, bool(other.sft))
+    return "shuffled rewards" if has_same_start and other.algorithm.endswith("-shuffled") else ""
+
+
 def starts_from(spec: CellSpec, other: CellSpec) -> bool:
     """Return whether ``other`` plays with the weights that the training of ``spec`` began with."""
     start = "sft" if spec.sft else scores.STARTING_POINT

@@ -240,6 +240,7 @@ def _leads(rows: Sequence[Row], tests: Sequence[MeanComparison]) -> Iterator[Lea
             low=test.low,
             high=test.high,
             seeds=min(test.seeds, test.against_seeds),
+            same_code=test.same_code,
         )
 
 

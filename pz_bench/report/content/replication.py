@@ -6,7 +6,6 @@ compare anyway are added to them, corrected over all such claims.
 
 from __future__ import annotations
 
-import fnmatch
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple, get_args
@@ -19,7 +18,7 @@ from pz_bench.report.content.board import Environment, Gap, Leaderboard, Line, R
 from pz_bench.report.content.curves import Training, means_over_curves
 from pz_bench.report.content.headline import Section
 from pz_bench.report.content.means import Listed, finished
-from pz_bench.report.content.names import find_rows
+from pz_bench.report.content.names import cells_by_row, find_rows
 from pz_bench.scores.comparisons import Comparison, Paired, compare_pairs
 from pz_bench.store import CellResult
 from pz_bench.texttable import (
@@ -89,7 +88,7 @@ def _measure_claims(
     training: Mapping[str, Training],
 ) -> Iterator[_Test]:
     """Yield each claim on each of its environments; one that cannot be tested says why."""
-    cells = {name: [c for column in line.values() for c in column] for name, line in lines.items()}
+    cells = cells_by_row(lines)
     rows = {row.label: row for row in board.rows}
     for claim in claims:
         published = None if claim.published is None else scores.rounded(claim.published / 100)
@@ -105,7 +104,7 @@ def _measure_claims(
         both = lines[row.label].keys() & lines[against.label].keys()
         shared = [column for column in board.environments if column.name in both]
         for pattern in claim.columns or ("*",):
-            columns = [column for column in shared if _is_named(column, pattern)]
+            columns = [column for column in shared if column.is_named(pattern)]
             if not columns:
                 yield _Test(
                     replace(untested, reason=f"The two share no column `{pattern}`."), claim
@@ -124,11 +123,6 @@ def why_no_row(name: str, matches: Sequence[str], labels: Mapping[str, object]) 
     if matches:
         return f"`{name}` is several rows: {'; '.join(matches)}."
     return f"The table has no row `{name}`.{did_you_mean(name, labels)}"
-
-
-def _is_named(column: Environment, pattern: str) -> bool:
-    names = (column.short, column.name)
-    return pattern in names or any(fnmatch.fnmatchcase(name, pattern) for name in names)
 
 
 def _measure(
@@ -167,6 +161,7 @@ def _judge(test: _Test, comparison: Comparison) -> Gap:
     gap = Gap(
         comparison.difference, low, high, "cannot tell", p_holm, None, comparison.seeds_needed
     )
+    gap = replace(gap, same_code=comparison.same_code)
     if comparison.seeds_needed or low is None or high is None:
         return gap
     verdict = test.claim.judge(low, high)
@@ -248,10 +243,11 @@ def _claim_text(test: Replication, names: Mapping[str, str]) -> str:
 def _gap_cells(gap: Gap) -> tuple[Cell, Cell, Cell]:
     interval = "" if gap.low == gap.high else f" {span(gap.low, gap.high)}"
     words = gap.verdict + (f": add {count(gap.seeds_needed, 'seed')}" if gap.seeds_needed else "")
+    note = "" if gap.same_code else "rows of different code"
     return (
         number(signed(gap.difference) + interval, gap.difference),
         _MISSING if gap.p_holm is None else number(p_value(gap.p_holm), gap.p_holm),
-        Cell(words, gap.verdict, strong=gap.verdict == "holds"),
+        Cell(words, gap.verdict, strong=gap.verdict == "holds", note=note),
     )
 
 

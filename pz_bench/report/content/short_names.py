@@ -34,7 +34,9 @@ def name_heading(rows: Sequence[Row]) -> str:
 
 
 def _common_model(rows: Sequence[Row]) -> str:
-    """Return the one model that labels name; empty if there are several or none."""
+    """Return the one model that labels name; empty unless all rows but the references have it."""
+    if any(not (row.model or row.anchor) for row in rows):
+        return ""
     models = {row.model for row in rows if row.model}
     named = {model for model in models if any(f" · {model}" in row.label for row in rows)}
     return named.pop() if named and len(models) == 1 else ""

@@ -74,7 +74,7 @@ def details(board: Leaderboard, environment: Environment) -> Table:
     """Return everything known of each row on one environment."""
     results = board.results(environment)
     columns = [c for c in scores.COLUMNS if any(c.shown(score) for _, score in results)]
-    metric = "Percent, with the 95 % interval"
+    metric = f"{'Mean' if environment.returns else 'Percent'}, with the 95 % interval"
     heads = [
         Header("Algorithm · model"),
         Header(metric_name(environment), metric, link(environment)),
@@ -85,7 +85,7 @@ def details(board: Leaderboard, environment: Environment) -> Table:
     lines = (
         (
             row_label(row),
-            score_cell(row, environment.name),
+            score_cell(row, environment),
             *(column.cell(score) if score.episodes else _MISSING for column in columns),
         )
         for row, score in results
@@ -353,8 +353,9 @@ def sections(board: Leaderboard) -> list[Section]:
     is_provisional = any(row.aggregate and row.aggregate.provisional for row in board.rows)
     provisional = f"*: provisional, from fewer than {ENOUGH_SEEDS} seeds." if is_provisional else ""
     is_cut = len(headline_columns(board)) < len(board.columns)
-    every = headline(board, board.columns) if is_cut else Table((), ())
-    every = turn(every) if len(board.columns) > max(MOST_COLUMNS, len(board.rows)) else every
+    every = headline(board, board.columns) if is_cut or board.parts else Table((), ())
+    if every.rows and len(board.columns) > max(MOST_COLUMNS, len(board.rows)):
+        every = turn(every)
     candidates = (
         Section("all", f"All {len(board.columns)} environments", every),
         *paper_sections(board),

@@ -18,7 +18,7 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import FixedLocator, FuncFormatter, NullLocator
 
 from pz_bench.report.content.board import Environment, Leaderboard, Row
-from pz_bench.report.content.headline import headline_columns, metric_name
+from pz_bench.report.content.headline import headline_columns, metric_name, return_text
 from pz_bench.report.plots import canvas
 from pz_bench.report.plots.canvas import INK, MOST_PANELS, MOST_ROWS, Panel, colours, finish
 from pz_bench.report.plots.curves import (
@@ -194,6 +194,7 @@ def _draw_bars(axes: Any, board: Leaderboard, group: Group) -> None:
     every = _bars(board, group)
     bars = _best(every)
     ink = colours(board)
+    returns = group.returns if isinstance(group, Environment) else None
     lines, values = range(len(bars)), [100 * bar.value for bar in bars]
     drawn = axes.barh(lines, values, height=0.62, linewidth=0.8)
     for bar, patch in zip(bars, drawn, strict=True):
@@ -205,15 +206,16 @@ def _draw_bars(axes: Any, board: Leaderboard, group: Group) -> None:
     )
     for line, bar in enumerate(bars):
         end = 100 * (bar.value if bar.high is None else bar.high)
-        axes.annotate(
-            percent(bar.value), (end, line), (5, 0), textcoords="offset points", va="center"
-        )
+        text = return_text(returns.to_return(bar.value), returns) if returns else percent(bar.value)
+        axes.annotate(text, (end, line), (5, 0), textcoords="offset points", va="center")
     axes.set_yticks(lines, [canvas.name(board.row_names[bar.label]) for bar in bars])
     # Every panel has room for the longest list, so that all bars are equally thick.
     room = axes.get_position().height * axes.figure.get_size_inches()[1] / _BAR_LINE
     axes.set_ylim(room - 0.55, -0.55)
     axes.set_xlim(0, 122)
     axes.xaxis.set_major_locator(FixedLocator([0, 25, 50, 75, 100]))
+    if returns:
+        axes.set_xticks([0, 100], [return_text(end, returns) for end in returns])
     if len(bars) < len(every):
         text = f"the best {len(bars)} of {len(every)}; all are in the table"
         axes.text(1.0, 0.01, text, transform=axes.transAxes, ha="right", fontsize=8)
@@ -228,7 +230,8 @@ def _cost_figure(board: Leaderboard, environments: Sequence[Environment]) -> Fig
     )
     for axes, environment, bars in zip(grid, environments, panels, strict=True):
         _draw_cost(axes, board, bars)
-        axes.set_ylabel(f"{metric_name(environment).lower()}, %")
+        unit = "% of its range" if environment.returns else "%"
+        axes.set_ylabel(f"{metric_name(environment).lower()}, {unit}")
         finish(axes, canvas.name(environment.short), grid="y")
     return figure
 

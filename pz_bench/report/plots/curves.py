@@ -316,6 +316,9 @@ def _draw_scores(
     axes.set_yticks([0, 25, 50, 75, 100])
     axes.yaxis.tick_right()
     axes.set_xlabel("table, %")
+    if returns := board.column(environment).returns:
+        axes.set_yticks([0, 100], [f"{end:.3g}" for end in returns])
+        axes.set_xlabel("table")
     axes.grid(axis="y")
     axes.patch.set_alpha(0)
 

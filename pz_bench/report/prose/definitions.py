@@ -18,9 +18,9 @@ def definitions(board: Leaderboard) -> list[tuple[str, str, str]]:
     rank = (
         "Two rows are compared by their macro means over the environments that both have finished "
         f"with {scores.FEWEST_SEEDS} or more training seeds; where no learner has so many, the "
-        "trained models are compared. A row's rank is 1 plus the number of rows that are clearly "
-        "ahead of it, directly or through other rows, with p corrected over all pairs. So rows "
-        "that cannot be told apart share a rank. Controls and references have none."
+        "trained models are compared. Rows are ordered by how many others are clearly ahead "
+        "of them, with p corrected over all pairs. Rows that cannot be told apart share a rank, "
+        "and the next has the next number. Controls and references have none."
     )
     families = []
     for family in board.families:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from pz_bench.report.content.board import Lead, Leaderboard, Row
-from pz_bench.report.content.headline import FEW_SEEDS_MARK, points_text
+from pz_bench.report.content.headline import FEW_SEEDS_MARK, points_text, return_text
 from pz_bench.report.content.means import finished, is_random, macro_mean
 from pz_bench.report.content.pairs import PLAYED_DIFFERENTLY
 from pz_bench.report.content.ranking import is_of_models_only
 from pz_bench.report.prose.lists import listed, name_places
 from pz_bench.scores import FEWEST_SEEDS, Comparison
+from pz_bench.scores.comparisons import OTHER_CODE_MARK
 from pz_bench.texttable import count, percent, signed, span
 
 _MOST_SENTENCES = 3
@@ -68,9 +69,21 @@ def _lead(board: Leaderboard, lead: Lead) -> str:
     if row.ties:
         tied = listed([names[label] for label in (row.label, *row.ties)], "rows")
         return f"{tied} tie for first place; {row.name} has {result}{tail}."
-    margin = f"{signed(lead.difference)} {'percentage points' if board.in_points else 'points'}"
-    interval = "" if lead.low is None else f" {span(lead.low, lead.high)}"
-    return f"{row.name} leads with {result}, {margin}{interval} over {names[lead.against]}{tail}."
+    unit = "percentage points" if board.in_points else "points"
+    margin = _margin(board, lead, lead.environments, unit)
+    return f"{row.name} leads with {result}, {margin} over {names[lead.against]}{tail}."
+
+
+def _margin(board: Leaderboard, gap: Lead | Comparison, columns: Sequence[str], unit: str) -> str:
+    """Return a difference with its interval; in one column of returns, in the game's unit."""
+    mark = "" if gap.same_code else OTHER_CODE_MARK
+    returns = board.column(columns[0]).returns if len(columns) == 1 else None
+    if returns is None:
+        interval = "" if gap.low is None else f" {span(gap.low, gap.high)}"
+        return f"{signed(gap.difference)} {unit}{interval}{mark}"
+    shares = (share for share in (gap.difference, gap.low, gap.high) if share is not None)
+    text, *ends = (return_text(share * returns.width, returns, sign=True) for share in shares)
+    return f"{text} [{', '.join(ends)}]{mark}" if ends else text + mark
 
 
 def _higher_control(board: Leaderboard, row: Row, lead: Lead) -> str:
@@ -90,6 +103,8 @@ def _result(board: Leaderboard, row: Row, mean: float, environments: Sequence[st
     names = listed([board.short_names[name] for name in environments], "environments", 2)
     if len(environments) > 1:
         return f"{percent(mean)} %{' of the maximum' if board.in_points else ''} over {names}"
+    if returns := board.column(environments[0]).returns:
+        return f"a return of {return_text(returns.to_return(mean), returns)} on {names}"
     if board.in_points:
         return f"{points_text(finished(row)[environments[0]].score or 0.0)} game points on {names}"
     return f"{percent(mean)} % on {names}"
@@ -121,11 +136,9 @@ def _describe(board: Leaderboard, pair: Comparison) -> str:
     verdict = "not clearly different from"
     if pair.is_ahead or pair.stands_out:
         verdict = "clearly ahead of" if pair.difference > 0 else "clearly behind"
-    interval = "" if pair.low is None else f" {span(pair.low, pair.high)}"
-    return (
-        f"{names[pair.row]} is {verdict} {names[pair.against]} on "
-        f"{board.short_names[pair.environment]}: {signed(pair.difference)} points{interval}."
-    )
+    place = board.short_names[pair.environment]
+    margin = _margin(board, pair, [pair.environment], "points")
+    return f"{names[pair.row]} is {verdict} {names[pair.against]} on {place}: {margin}."
 
 
 def _tally(pairs: Sequence[Comparison], others: str) -> str:
@@ -137,10 +150,22 @@ def _tally(pairs: Sequence[Comparison], others: str) -> str:
 
 
 def _training(board: Leaderboard) -> str:
-    pairs = _deciding(board, [pair for pair in board.comparisons if pair.kind == "trained"])
+    """Return how the learners stand to their best baseline."""
+    shuffled = {row.label for row in board.rows if row.algorithm.endswith("-shuffled")}
+    starts = [pair for pair in board.comparisons if pair.kind == "trained"]
+    baselines: dict[tuple[str, str], list[Comparison]] = {
+        (pair.row, pair.environment): [] for pair in starts
+    }
+    others = [pair for pair in board.comparisons if pair.against in shuffled]
+    for pair in _deciding(board, [*starts, *others, *board.against_random]):
+        baselines.get((pair.row, pair.environment), []).append(pair)
+    pairs = [min(alike, key=lambda pair: pair.difference) for alike in baselines.values() if alike]
     if len(pairs) < 2:
         return _describe(board, pairs[0]) if pairs else ""
-    return f"The trained models are {_tally(pairs, 'their starting model')}."
+    words = "the best of their start, random play and shuffled rewards"
+    if all(pair.kind == "trained" for alike in baselines.values() for pair in alike):
+        words = "their starting model"
+    return f"The trained models are {_tally(pairs, words)}."
 
 
 def unequal_starts(board: Leaderboard) -> list[str]:

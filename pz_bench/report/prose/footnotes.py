@@ -9,17 +9,20 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 
 from pz_bench import scores
-from pz_bench.report.content.board import Environment, Leaderboard, Remark
+from pz_bench.report.content.board import Environment, Leaderboard, PartRow, Remark, Row
 from pz_bench.report.content.game_tables import points_notes
 from pz_bench.report.content.headline import (
     CONTROL,
     NO_RESULT,
     NOT_RUN,
+    PUBLISHED,
     REFERENCE,
+    SEARCHED,
     SUCCESS,
     TIE_MARK,
     TRAINING_DATA_MARK,
     is_pairwise,
+    return_text,
     shows_success,
 )
 from pz_bench.report.content.names import EARLIER_MARK
@@ -27,11 +30,14 @@ from pz_bench.report.prose.findings import opening, seeds_note
 from pz_bench.report.prose.lists import MOST_NAMES, Place, listed, name_places
 from pz_bench.report.prose.protocol import how_played
 from pz_bench.scores import Score
+from pz_bench.scores.comparisons import OTHER_CODE_MARK
 from pz_bench.store.task_sets import describe_task_set
 from pz_bench.texttable import ABSENT, number_range, percent
 
 MANY_CUT = 0.05
 """Share of cut replies or episodes from which a table warns."""
+
+_HARDLY_SEARCHED = 0.03
 
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 _REFERENCES = {"random": "random acts at random", "expert": "expert plays the known solution"}
@@ -64,6 +70,7 @@ def notes(
         for name in board.task_sets
     ]
     sentences += _training_data(board)
+    sentences += _return_ranges(columns)
     sentences += [f"{column.short}: {column.stand_in}" for column in columns if column.stand_in]
     sentences += _hidden_arguments(columns)
     sentences += (" ".join(_sample_sizes(board)), how_played(board), _stopped_expert(board))
@@ -76,28 +83,69 @@ def legend(board: Leaderboard, columns: Sequence[Environment], *, for_paper: boo
     ``for_paper`` leaves out the advice on seeds.
     """
     unit = "Game points" if board.in_points else "Percent"
+    if returns := sum(column.returns is not None for column in columns):
+        unit = "Mean return" if returns == len(columns) else f"{unit} or mean return"
     sentences = [f"{unit}, with 95 % intervals.", *marks(board, columns)]
-    if any(row.ahead_in for row in board.rows):
+    names = {column.name for column in columns}
+    if sources := dict.fromkeys(
+        f.source.rstrip(".") for f in board.quoted if f.environment in names
+    ):
+        sentences.append(f"Sources: {'; '.join(sources)}.")
+    if any(row.ahead_in for row in _shown_rows(board)):
         sentences.append("Bold: clearly ahead.")
     if for_paper:
         return re.sub(r"[:;] add \d seeds?[^.]*", "", " ".join(sentences))
     return " ".join(sentence for sentence in sentences if sentence not in opening(board))
 
 
+def _shown_rows(board: Leaderboard) -> Sequence[Row | PartRow]:
+    return [row for part in board.parts for row in part.rows] or board.rows
+
+
 def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
     """Return what a reader must know of these columns, in a few words each."""
     shown = [score for column in columns for _, score in board.results(column)]
     is_trained_on = any(score.on_training_data for score in shown) and not board.in_points
+    names = {column.name for column in columns}
+    searched = {score.environment for score in shown if score.searched is not None}
+    idle = searched - {s.environment for s in shown if (s.searched or 0.0) >= _HARDLY_SEARCHED}
     texts = (
         (seeds_note(board), any(score.seeds_needed for score in shown)),
-        (f"Rank: 1 + rows clearly ahead; {TIE_MARK}: tied.", any(row.ties for row in board.rows)),
+        (f"{TIE_MARK}: not clearly apart.", any(row.ties for row in _shown_rows(board))),
         (f"{NO_RESULT}: no episode has finished.", any(map(_has_no_result, shown))),
         ("(…): not ranked.", any(s.status == "unranked" and s.value is not None for s in shown)),
         (f"{CONTROL}: control.", any(row.control for row in board.rows)),
         (f"{TRAINING_DATA_MARK}: scored on training data.", is_trained_on),
         (f"{scores.TINY_LABEL}.", any(row.tiny for row in board.rows)),
+        (
+            f"{PUBLISHED}: published, not measured here.",
+            any(f.environment in names for f in board.quoted),
+        ),
+        (
+            "Return: the game's score has no maximum, is negative or clipped, or never changes.",
+            any(column.returns for column in columns),
+        ),
+        (f"{SEARCHED.capitalize()}: moves that the search chose.", bool(searched)),
+        (
+            f"The planner does not search in {len(idle)} of {len(searched)} columns.",
+            bool(idle),
+        ),
+        (
+            f"{OTHER_CODE_MARK}: compares rows of different code or releases.",
+            OTHER_CODE_MARK in " ".join(opening(board)),
+        ),
     )
     return [text for text, applies in texts if text and applies]
+
+
+def _return_ranges(columns: Sequence[Environment]) -> Iterator[str]:
+    for column in columns:
+        if returns := column.returns:
+            lowest, highest = (return_text(end, returns) for end in returns)
+            yield (
+                f"{column.short}: in means and comparisons, 0 % is the lowest return of an episode "
+                f"({lowest}) and 100 % the highest ({highest})."
+            )
 
 
 def _has_no_result(score: scores.Score) -> bool:
@@ -199,7 +247,7 @@ def _by_environment(board: Leaderboard, count: Callable[[Score], int]) -> str:
 
 def warnings(board: Leaderboard) -> list[str]:
     """Return what may explain a score: the cells' warnings, equal weights, no reward, limits."""
-    sentences = list(_remarks(board))
+    sentences = [*_mixed_code(board), *_remarks(board)]
     if board.answer_problem:
         sentences.insert(0, f"The matrix's answer is not shown. {board.answer_problem}")
     groups: dict[tuple[str, ...], list[str]] = {}
@@ -221,6 +269,19 @@ def warnings(board: Leaderboard) -> list[str]:
     return [*sentences, *_cut_short(board)]
 
 
+def _mixed_code(board: Leaderboard) -> Iterator[str]:
+    if not board.mixed_code:
+        return
+    names = listed([board.short_names[name] for name, _ in board.mixed_code], "environments")
+    releases = sorted({release for _, own in board.mixed_code for release in own})
+    versions = f" (release{'s' * (len(releases) > 1)} {', '.join(releases)})" if releases else ""
+    yield (
+        f"The rows of {names} were measured with different code of pz{versions}. A difference "
+        f"between two such rows has a {OTHER_CODE_MARK}: the code may be its cause. To measure a "
+        "row again, add --fresh ALGORITHM to pz-bench run."
+    )
+
+
 def _remarks(board: Leaderboard) -> Iterator[str]:
     """Yield the cells' warnings; of a row's that differ only in numbers, the first in full."""
     kinds: dict[tuple[str, ...], list[Remark]] = {}
@@ -231,6 +292,9 @@ def _remarks(board: Leaderboard) -> Iterator[str]:
     for first, *others in kinds.values():
         seeds = f", seed{'s' * (len(first.seeds) > 1)} {', '.join(map(str, first.seeds))}"
         more = f" ({len(others)} more with other numbers in {board.suite}.json)" if others else ""
+        if not first.places:
+            yield from (remark.text for remark in (first, *others))
+            continue
         place = name_places(board, first.places) + (seeds if first.seeds else "")
         yield f"{place}: {first.text.rstrip('.')}{more}."
 

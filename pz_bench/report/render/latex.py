@@ -13,7 +13,7 @@ import unicodedata
 from collections.abc import Collection, Iterator, Sequence
 
 from pz_bench.report.content.board import MOST_COLUMNS, Leaderboard
-from pz_bench.report.content.headline import headline
+from pz_bench.report.content.headline import first_table, headline
 from pz_bench.report.content.tables import paper_sections
 from pz_bench.report.prose import footnotes, protocol
 from pz_bench.report.prose.findings import unequal_starts
@@ -107,6 +107,10 @@ def to_latex(board: Leaderboard, pictures: Collection[str] = ()) -> str:
         pictures: file names of the plots beside it.
     """
     parts = [_PREAMBLE, rf"\paragraph{{Protocol.}} {escape(protocol.paragraph(board))}"]
+    for number, part in enumerate(board.parts, start=1):
+        alone = board.select(part)
+        notes = [part.note, footnotes.legend(alone, alone.columns, for_paper=True)]
+        parts += _floats(first_table(alone), part.title, notes, f"{board.suite}-table-{number}")
     for start in range(0, len(board.columns), MOST_COLUMNS):
         columns = board.columns[start : start + MOST_COLUMNS]
         notes = [footnotes.legend(board, columns, for_paper=True)]

@@ -1,4 +1,4 @@
-"""The Markdown page: the answer, one table and one picture; the rest folds away."""
+"""The Markdown page: the answer, the first tables and one picture; the rest folds away."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from pz_bench.report.content import tables
 from pz_bench.report.content.board import Leaderboard
-from pz_bench.report.content.headline import first_table, headline_columns
+from pz_bench.report.content.headline import first_tables, headline_columns
 from pz_bench.report.prose import findings, footnotes, protocol
 from pz_bench.report.prose.definitions import definitions
 from pz_bench.texttable import Cell, Table
@@ -40,7 +40,7 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
         f"# {_escape(board.title)}",
         f"**{_escape(board.question)}**" if board.question else "",
         _paragraph(" ".join(findings.opening(board))),
-        _table(first_table(board)),
+        *_first_tables(board),
         _paragraph(footnotes.legend(board, columns)),
         *images[:1],
     ]
@@ -52,33 +52,37 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
     parts.append(_fold("Notes", [_bullets(notes), failures]))
     if warnings := footnotes.warnings(board):
         parts.append(_fold(f"Warnings ({len(warnings)})", [_bullets(warnings)]))
-    parts.append(_fold("Protocol", [_escape(protocol.paragraph(board))]))
+    parts.append(_fold("Protocol", [_escape(protocol.paragraph(board)), *_versions(board)]))
     if images[1:]:
         parts.append(_fold("More plots", images[1:]))
     for section in tables.sections(board):
         content = [_table(section.table, section.code), _escape(section.note)]
         parts.append(_fold(section.title, [f'<a id="{section.anchor}"></a>', *content]))
     parts.append(_fold("Each environment", _environments(board)))
-    parts.append(_fold("Settings and versions", _settings(board)))
     if board.left_out:
         parts.append(_fold("Left out", [_bullets(board.left_out)]))
     parts.append(_fold("Definitions", _definitions(board)))
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
+def _first_tables(board: Leaderboard) -> Iterator[str]:
+    for section in first_tables(board):
+        yield f"## {_escape(section.title)}" if section.title else ""
+        yield from (_table(section.table), _paragraph(section.note))
+
+
 def _environments(board: Leaderboard) -> Iterator[str]:
     for environment in board.environments:
-        yield f"### {_escape(environment.short)}"
-        yield _table(tables.details(board, environment))
+        if any(score.episodes for _, score in board.results(environment)):
+            yield f"### {_escape(environment.short)}"
+            yield _table(tables.details(board, environment))
         published = tables.published(board, environment)
         if published.rows:
             yield _fold("Published figures, not ranked", [_table(published)])
 
 
-def _settings(board: Leaderboard) -> Iterator[str]:
-    yield _table(tables.settings(board))
-    if (rows := tables.row_settings(board)).rows:
-        yield _table(rows)
+def _versions(board: Leaderboard) -> Iterator[str]:
+    yield _escape(f"Each row's settings are in {board.suite}.json.")
     if board.versions:
         versions = (f"{name} {', '.join(texts)}" for name, texts in board.versions.items())
         yield _escape(f"Versions: {'; '.join(versions)}.")

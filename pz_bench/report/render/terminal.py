@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
@@ -38,9 +38,20 @@ def render_terminal(board: Leaderboard, *, details: bool = False) -> RenderableT
     does not fit, it is printed in several parts. ``details`` adds every note and warning.
     """
     if not details:
-        return Group(_Headline(board, headline_columns(board)), _Answer(board))
+        return Group(*_first_tables(board), _Answer(board))
     lines = (Text(printable(text), style=style) for text, style in _details(board))
     return Group(_Headline(board, board.columns), *lines)
+
+
+def _first_tables(board: Leaderboard) -> Iterator[RenderableType]:
+    if not board.parts:
+        yield _Headline(board, headline_columns(board))
+    elif board.question:
+        yield Text(printable(board.question), style="bold")
+    for part in board.parts:
+        alone = board.select(part)
+        yield _Headline(alone, alone.columns)
+        yield Text(printable(part.note) + "\n" * bool(part.note), style="dim")
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +123,8 @@ class _Headline:
         if board.question:
             yield Text(printable(board.question), style="bold")
         unit = "game points" if board.in_points else "percent"
+        if returns := sum(column.returns is not None for column in self.columns):
+            unit = "mean return" if returns == len(self.columns) else f"{unit} or mean return"
         if len(self.columns) < len(board.columns):
             unit = f"{len(self.columns)} of {len(board.columns)} environments, {unit}"
         with_intervals = f"{board.title} ({unit}, with 95 % intervals)"

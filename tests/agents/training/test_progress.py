@@ -77,7 +77,7 @@ def test_no_hint_advises_what_the_run_has_done(tmp_path):
     assert "sft" in Advice(chooses).for_invalid_actions()
     assert "sft" not in Advice(after_sft).for_invalid_actions()
     searches = settings_of({"env": LINE, "algorithm": "unizero", "preset": "quick"})
-    assert Advice(searches).planner().endswith(f"--env {LINE} --preset auto")
+    assert Advice(searches).planner().endswith(f"--algorithm planner --env {LINE}")
     assert not Advice(searches.model_copy(update={"preset": "auto"})).planner()
 
 

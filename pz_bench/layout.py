@@ -1,0 +1,38 @@
+"""What a matrix says about its page: the tables that open it, and published figures beside ours."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import pydantic
+
+from pz_agents.config import Settings
+
+
+class TableLayout(Settings):
+    """One of the tables that open a page. It has its own ranks and its own mean."""
+
+    title: str = pydantic.Field(min_length=1)
+    """Its heading. In the answer, `{ROW @ TITLE}` is the mean over its columns."""
+
+    columns: tuple[str, ...] = pydantic.Field(min_length=1)
+    """Headings, environment ids or globs over them."""
+
+    rows: tuple[str, ...] = ()
+    """Labels of its rows; none: each row that has a score in one of its columns."""
+
+    note: str = ""
+    """What a reader must know about it; this stands under the table."""
+
+
+class PublishedRow(Settings):
+    """Figures of others, shown under the measured rows and never ranked."""
+
+    system: str = pydantic.Field(min_length=1)
+    """The row's name."""
+
+    source: str = pydantic.Field(min_length=1)
+    """Where the figures are published, and how their conditions differ."""
+
+    scores: Mapping[str, pydantic.FiniteFloat] = pydantic.Field(min_length=1)
+    """The figure by a column's heading, in the unit that the column shows."""

@@ -1,0 +1,87 @@
+"""The matrix's layout of a page: its tables with their own ranks, and its published figures."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from pz_bench.layout import PublishedRow, TableLayout
+from pz_bench.report.content import ranking
+from pz_bench.report.content.board import (
+    Environment,
+    Leaderboard,
+    Line,
+    Part,
+    PartRow,
+    Published,
+    Remark,
+)
+from pz_bench.report.content.means import Listed
+from pz_bench.report.content.names import cells_by_row, find_rows
+from pz_envs.errors import did_you_mean
+
+
+def add_layout(
+    board: Leaderboard,
+    lines: Mapping[str, Line],
+    tables: Sequence[TableLayout],
+    published: Sequence[PublishedRow],
+) -> Leaderboard:
+    """Return the leaderboard with its parts and quoted figures, and warnings of unknown names."""
+    parts = (_rank_part(board, lines, table) for table in tables)
+    quoted = (
+        Published(column.name, row.system, None, f"{value:g}".replace("-", "−"), row.source)
+        for row in published
+        for heading, value in row.scores.items()
+        for column in board.environments
+        if column.is_named(heading)
+    )
+    unknown = (Remark(text, ()) for text in _list_unknown(board, tables, published))
+    return replace(
+        board,
+        parts=tuple(filter(None, parts)),
+        quoted=tuple(quoted),
+        warnings=(*unknown, *board.warnings),
+    )
+
+
+def _list_unknown(
+    board: Leaderboard, tables: Sequence[TableLayout], published: Sequence[PublishedRow]
+) -> Iterator[str]:
+    if board.unselected:  # only a part of the matrix has run
+        return
+    named = [("tables", name) for table in tables for name in table.columns]
+    named += [("published", name) for row in published for name in row.scores]
+    for key, name in dict.fromkeys(named):
+        if not any(column.is_named(name) for column in board.columns):
+            hint = did_you_mean(name, board.short_names.values())
+            yield f"`{key}` names a column `{name}` that the table lacks.{hint}"
+
+
+def _rank_part(board: Leaderboard, lines: Mapping[str, Line], table: TableLayout) -> Part | None:
+    """Return one table with its rows ranked on its columns alone; None if none has a score."""
+    named = (c for pattern in table.columns for c in board.environments if c.is_named(pattern))
+    columns: list[Environment] = list(dict.fromkeys(named))
+    names = [column.name for column in columns]
+    cells = cells_by_row(lines)
+    wanted = {label for name in table.rows for label in find_rows(cells, name)}
+    rows = [
+        replace(row, scores=scores, rank=None, ties=(), wins=0, rivals=0, too_few="")
+        for row in board.rows
+        if row.label in wanted or not table.rows
+        if (scores := tuple(score for score in row.scores if score.environment in names))
+        if any(score.value is not None for score in scores)
+    ]
+    if not rows:
+        return None
+    rows = ranking.mark_too_few(rows)
+    shared = ranking.shared_environments(rows, columns)
+    listed = Listed((*board.comparisons, *board.against_random))
+    ranked = ranking.rank_rows(rows, lines, columns, shared, listed).rows
+    return Part(
+        table.title,
+        " ".join(table.note.split()),
+        tuple(names),
+        tuple(column.name for column in shared),
+        tuple(PartRow(*(getattr(row, name) for name in PartRow.__match_args__)) for row in ranked),
+    )
