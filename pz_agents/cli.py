@@ -152,6 +152,10 @@ def train(
         typer.Option(help="An id from `pz-envs list`, or your own: ./my_env.py:Mine. Repeatable."),
     ] = None,
     model: Annotated[str | None, typer.Option(help=MODEL_HELP)] = None,
+    agent: Annotated[
+        str | None,
+        typer.Option(help="Whose model calls are trained: a name, ./agent.py or program:COMMAND."),
+    ] = None,
     from_run: Annotated[
         Path | None,
         typer.Option("--from", metavar="RUN", help="Begin with what a finished run has learned."),
@@ -669,7 +673,7 @@ def agents() -> None:
         print(f"{name:<16} {BUILT_IN.get(name, 'installed')}")
     for name, place in {**ALGORITHMS, **TRAINERS}.items():
         print(f"{name:<16} {place} (train)")
-    print("or your own: package.module:Name, path/file.py:Name, external:COMMAND")
+    print("or your own: package.module:Name, path/file.py:Name, program:COMMAND, external:COMMAND")
 
 
 @app.command(**_help("Try whether a GPU, vLLM, Ray and wandb work.", "doctor", "doctor gpu vllm"))

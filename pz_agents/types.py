@@ -88,11 +88,17 @@ class Turn:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Action:
-    """An agent's answer to a turn: the text for the environment and how it came about."""
+    """An agent's answer to a turn: the text for the environment and how it came about.
+
+    ``other_samples`` are the turn's further calls of the model; training learns from them too.
+    A ``reward`` is the agent's own grade of a question, in place of the environment's.
+    """
 
     text: str
     sample: Sample | None = None
     notes: Mapping[str, Any] = field(default_factory=dict)
+    other_samples: tuple[Sample, ...] = ()
+    reward: float | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -104,7 +110,7 @@ class Step:
     Requests beside the one that ``sample`` holds (candidates not chosen, reflections, all of a
     server that tells no ids) are counted in ``notes``: ``other_tokens`` were sampled and
     ``other_prompt_tokens`` read for them; there were ``other_replies``, of which ``other_cut``
-    ended at their greatest length.
+    ended at their greatest length. Those that are trained on are in ``other_samples`` as well.
     """
 
     observation: str
@@ -116,6 +122,12 @@ class Step:
     sample: Sample | None = None
     notes: Mapping[str, Any] = field(default_factory=dict)
     admissible_commands: tuple[str, ...] | None = None
+    other_samples: tuple[Sample, ...] = ()
+
+    @property
+    def samples(self) -> tuple[Sample, ...]:
+        """All samples of this step that are trained on; ``sample`` is the last."""
+        return self.other_samples if self.sample is None else (*self.other_samples, self.sample)
 
     @property
     def sampled_tokens(self) -> int:

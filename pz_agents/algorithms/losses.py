@@ -61,6 +61,15 @@ class Totals(NamedTuple):
     length: float = 1.0
 
 
+class EpisodeTotals(Totals):
+    """Totals that count episodes as ``sequences``, however many rows each has.
+
+    shares: [B] each row's share of the trained tokens of its episode, for one micro-batch.
+    """
+
+    shares: Tensor
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class Tokens:
     """What a loss function sees of one micro-batch.
@@ -227,14 +236,17 @@ def aggregate(values: Tensor, mask: Tensor, how: Aggregation, totals: Totals) ->
 
     ``token_mean``: sum / tokens. ``seq_mean_token_mean``: mean over rows of each row's mean.
     ``seq_mean_token_sum``: mean over rows of each row's sum. ``const``: sum / (rows * length).
-    With nothing to train the result is 0 and still has a graph.
+    With ``EpisodeTotals``, read episodes for rows. With nothing to train the result is 0 and
+    still has a graph.
     """
     kept = keep(values, mask)
     sequences = max(totals.sequences, 1.0)
     if how == "token_mean":
         return kept.sum() / max(totals.tokens, 1.0)
     if how == "seq_mean_token_mean":
-        return (kept.sum(-1) / mask.sum(-1).clamp(min=1)).sum() / sequences
+        means = kept.sum(-1) / mask.sum(-1).clamp(min=1)
+        shares = totals.shares if isinstance(totals, EpisodeTotals) else 1.0
+        return (shares * means).sum() / sequences
     if how == "seq_mean_token_sum":
         return kept.sum() / sequences
     return kept.sum() / (sequences * totals.length)

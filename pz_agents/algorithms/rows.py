@@ -8,7 +8,7 @@ trained, it is those turns' tokens alone.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import numpy as np
@@ -114,7 +114,9 @@ def rows_of(
     Raises:
         ValueError: a sample has an empty prompt, or not one log-prob a token.
     """
-    rows = (_row(trajectory, chain, advantage, first_turn) for chain in _chains(trajectory))
+    earned = _rewards_by_sample(trajectory)
+    chains = _chains(trajectory)
+    rows = (_row(trajectory, chain, advantage, first_turn, earned) for chain in chains)
     return [row for row in rows if row.mask.any()]
 
 
@@ -134,14 +136,25 @@ def shared_turns(first: Trajectory, second: Trajectory) -> int:
     return count
 
 
+def episode_shares(rows: Sequence[TrainRow]) -> NDArray[np.float64]:
+    """Return each row's share [N] of the trained tokens of its episode."""
+    counts = np.array([row.mask.sum() for row in rows], np.float64)
+    episodes = np.unique([row.trajectory_id for row in rows], return_inverse=True)[1]
+    shares: NDArray[np.float64] = counts / np.bincount(episodes, counts)[episodes].clip(min=1)
+    return shares
+
+
+def _samples(trajectory: Trajectory) -> Iterator[tuple[int, Sample]]:
+    """Yield each sample that has tokens, with the index of its turn."""
+    for turn, step in enumerate(trajectory.steps):
+        yield from ((turn, sample) for sample in step.samples if len(sample.token_ids))
+
+
 def _chains(trajectory: Trajectory) -> Iterator[list[tuple[int, Sample]]]:
     """Split the trajectory's samples where a prompt does not continue what came before."""
     chain: list[tuple[int, Sample]] = []
     history: Ids = np.empty(0, np.int32)
-    for turn, step in enumerate(trajectory.steps):
-        sample = step.sample
-        if sample is None or len(sample.token_ids) == 0:
-            continue
+    for turn, sample in _samples(trajectory):
         if len(sample.prompt_ids) == 0 or len(sample.log_probs) != len(sample.token_ids):
             raise ValueError(
                 f"trajectory {trajectory.key!r}, turn {turn}: a sample needs a prompt and one "
@@ -162,6 +175,7 @@ def _row(
     chain: list[tuple[int, Sample]],
     advantage: float | NDArray[np.float64],
     first_turn: int,
+    earned: Mapping[tuple[int, Sample], float],
 ) -> TrainRow:
     last = chain[-1][1]
     ids = np.concatenate([last.prompt_ids, last.token_ids]).astype(np.int32)
@@ -170,7 +184,6 @@ def _row(
     versions = np.full(len(ids), -1, np.int32)
     turns = np.full(len(ids), -1, np.int32)
     rewards = np.zeros(len(ids), np.float32)
-    earned = _rewards_by_turn(trajectory)
     advantages = np.broadcast_to(advantage, len(trajectory.steps))
     for turn, sample in chain:
         start = len(sample.prompt_ids)
@@ -179,7 +192,7 @@ def _row(
         log_probs[sampled] = sample.log_probs
         versions[sampled] = sample.version
         turns[sampled] = turn
-        rewards[sampled.stop - 1] = earned[turn]
+        rewards[sampled.stop - 1] = earned.get((turn, sample), 0.0)
     return TrainRow(
         ids=ids,
         mask=mask,
@@ -231,12 +244,12 @@ def _allowed_table(rows: Sequence[TrainRow]) -> NDArray[np.int64] | None:
     return table
 
 
-def _rewards_by_turn(trajectory: Trajectory) -> dict[int, float]:
-    """Return what each sampled turn earned, with what came of later turns without a sample."""
+def _rewards_by_sample(trajectory: Trajectory) -> dict[tuple[int, Sample], float]:
+    """Return what each turn's last sample earned, with what came of later turns without one."""
+    last_samples = dict(_samples(trajectory))
     earned: dict[int, float] = {}
     turn = -1
     for number, step in enumerate(trajectory.steps):
-        if step.sample is not None and len(step.sample.token_ids):
-            turn = number
+        turn = number if number in last_samples else turn
         earned[turn] = earned.get(turn, 0.0) + step.reward
-    return earned
+    return {(turn, sample): earned[turn] for turn, sample in last_samples.items()}

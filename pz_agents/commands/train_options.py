@@ -16,7 +16,17 @@ from pz_agents.config import has_place, new_place, set_nested
 from pz_agents.config.files import read_settings_value, shorten
 from pz_envs.errors import ConfigError, PzError, did_you_mean
 
-_OPTIONS = ("preset", "algorithm", "model", "steps", "epochs", "seed", "runtime", "workers")
+_OPTIONS = (
+    "preset",
+    "algorithm",
+    "model",
+    "agent",
+    "steps",
+    "epochs",
+    "seed",
+    "runtime",
+    "workers",
+)
 _DATASET_KEYS = ("input", "output", "skip", "split", "join_columns")
 
 

@@ -84,6 +84,7 @@ class Questions(_QuestionEnv):
         skip: how many rows that cannot be read are skipped.
         join_columns: show a question with its row's passage and options.
         instruction: what the model is told where a row has no system text.
+        needs_answers: False takes rows without an answer, for an agent that returns rewards.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 
@@ -102,6 +103,7 @@ class Questions(_QuestionEnv):
         skip: int = 0,
         join_columns: bool = True,
         instruction: str = INSTRUCTION,
+        needs_answers: bool = True,
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
     ) -> None:
@@ -116,7 +118,7 @@ class Questions(_QuestionEnv):
                 "join_columns": join_columns,
             }
         )
-        table, selection = select_rows(self._source, split, "grade")
+        table, selection = select_rows(self._source, split, "grade" if needs_answers else "ask")
         for line in (*table.skipped.lines(), *table.changed.lines()):
             warn_once(f"{path}: {line}")
         if split == "test" and selection.is_whole:
@@ -163,6 +165,10 @@ class DataEnv(_QuestionEnv):
         """Ask the question that ``seed`` stands for; without one the next in order."""
         self._task = self._task + 1 if seed is None else seed
         return super().reset(seed=self._task, options=options)
+
+    def row(self, seed: int) -> dict[str, Any]:
+        """Return all columns of the row that ``reset(seed=seed)`` asks."""
+        return self._mixture.row(seed)
 
     def _start(self, seed: int, options: Mapping[str, Any]) -> Outcome:
         return self._ask(*self._mixture.question(self._task))

@@ -45,7 +45,7 @@ def plan_evaluation(model: str | None, arguments: Mapping[str, Any]) -> Evaluati
     path = arguments["path"]
     source, split = make_source(arguments), arguments.get("split", "test")
     check_split(split)
-    purpose: Purpose = "grade"
+    purpose: Purpose = "grade" if arguments.get("needs_answers", True) else "ask"
     try:
         table, selection = select_rows(source, split, purpose)
     except DataError as error:
@@ -57,7 +57,7 @@ def plan_evaluation(model: str | None, arguments: Mapping[str, Any]) -> Evaluati
         except DataError as chat_error:
             raise (chat_error if WHOLE_CHAT in str(error) else error) from None
     lines = [f"{path}: {table.describe()}", describe_selection(path, split, selection)]
-    run = _read_run(model)
+    run = read_run(model)
     if selection.total and any(_trains_on_all(entry, path) for entry in run.get("datasets") or ()):
         lines.append(f"{model} was trained on all of {path}, so the score is on training data")
     stored = upgrade_datasets(run).get("datasets") or ()
@@ -79,7 +79,7 @@ def plan_evaluation(model: str | None, arguments: Mapping[str, Any]) -> Evaluati
     return EvaluationPlan(lines, None)
 
 
-def _read_run(model: str | None) -> Mapping[str, Any]:
+def read_run(model: str | None) -> Mapping[str, Any]:
     """Return the settings of the run that wrote ``model``; empty for any other model."""
     folder = Path((model or "").partition("?")[0]).expanduser()
     if model is None or not folder.is_dir():

@@ -202,7 +202,9 @@ def find_purpose(settings: DataRun) -> Purpose:
     """Return what the rows of a run must hold."""
     if imitates(settings.algorithm):
         return "imitate"
-    return "ask" if settings.reward_function or settings.reward_model else "grade"
+    may_grade_itself = getattr(settings, "agent", "zeroshot") != "zeroshot"
+    is_paid = settings.reward_function or settings.reward_model or may_grade_itself
+    return "ask" if is_paid else "grade"
 
 
 def run_mixture(settings: DataRun, split: Split) -> Mixture:

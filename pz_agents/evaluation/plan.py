@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 
 from pz_agents.algorithms import TRAINERS
 from pz_agents.data import QUESTIONS_ENV
+from pz_agents.data.evaluation import read_run
 from pz_agents.models.files.folders import holds_model, read_config
 from pz_agents.policy_records.play import (
     PlayRecord,
@@ -19,7 +21,7 @@ from pz_agents.policy_records.play import (
     read_run_record,
     spell_setting,
 )
-from pz_agents.sdk.loading import load_object, needs_model
+from pz_agents.sdk.loading import is_program, load_object, needs_model
 from pz_agents.training.inputs import find_working_folder
 from pz_envs.errors import ConfigError
 
@@ -129,6 +131,12 @@ def plan_play(
         lines.append(
             f"{policy} learned its rows without an instruction, so it is asked without one"
         )
+    run = read_run(policy or None)
+    if run.get("agent", "zeroshot") != "zeroshot" and agent == "zeroshot":
+        # Code that a run names is run only on request.
+        settings = (spell_setting(*pair) for pair in run.get("agent_kwargs", {}).items())
+        flags = ["--agent", run["agent"], *(word for text in settings for word in ("--set", text))]
+        lines.append(f"{policy} was trained in another agent. To play it: {shlex.join(flags)}")
     if differences := describe_differences(policy, recorded, given):
         lines.append(differences)
     return PlayPlan(
@@ -142,10 +150,12 @@ def plan_play(
 def _accepted(agent: str, recorded: Mapping[str, Any]) -> dict[str, Any]:
     """Return the recorded arguments that ``agent`` takes.
 
-    Other agents than ``zeroshot`` keep their own temperature: some need several different replies.
+    All but ``zeroshot``, ``tools`` and programs keep their own temperature: some need several
+    different replies.
     """
     if agent == "zeroshot" or not recorded:
         return dict(recorded)
     uses_model = agent not in TRAINERS and needs_model(agent)
     takes = inspect.signature(load_object(agent)).parameters if uses_model else ()
-    return {name: recorded[name] for name in recorded if name in takes and name != "temperature"}
+    own = () if agent == "tools" or (uses_model and is_program(agent)) else ("temperature",)
+    return {name: recorded[name] for name in recorded if name in takes and name not in own}

@@ -28,6 +28,7 @@ from pz_agents.algorithms import imitates, load_algorithm
 from pz_agents.algorithms.credit import adapt_weight
 from pz_agents.algorithms.losses import (
     MAX_LOG_RATIO,
+    EpisodeTotals,
     Loss,
     Tokens,
     Totals,
@@ -37,7 +38,7 @@ from pz_agents.algorithms.losses import (
     mismatch,
     rollout_weights,
 )
-from pz_agents.algorithms.rows import TrainRow, _allowed_table, rows_of
+from pz_agents.algorithms.rows import TrainRow, _allowed_table, episode_shares, rows_of
 from pz_agents.learner.batching import Step
 from pz_agents.learner.devices import autocast_type, learning_device
 from pz_agents.learner.engine_gap import ENGINE_GAP, check_engines, warn_of_gap
@@ -80,6 +81,7 @@ class StepRows(Step):
     targets: [N, L] what a critic learns, by name.
     old: [N, L] the learner's log-probs before its first update; None: the sampler's are used.
     reference: [N, L] the reference's, where there is one.
+    shares: [N] each row's share of its episode; None: every row counts as one sequence.
     """
 
     rows: Sequence[TrainRow]
@@ -88,6 +90,7 @@ class StepRows(Step):
     targets: Mapping[str, Tensor] = field(default_factory=dict)
     old: Tensor | None = None
     reference: Tensor | None = None
+    shares: NDArray[np.float64] | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -305,11 +308,13 @@ class RowUpdater(Updater):
         if settings.policy_update_steps > 1:
             order = torch.randperm(len(rows)).numpy()
             minibatches = np.array_split(order, settings.policy_update_steps)
+        shares = None if settings.agent == "zeroshot" else episode_shares(rows)
         step = StepRows(
             rows=rows,
             groups=group_numbers(rows),
             minibatches=minibatches,
-            sums=self._totals(rows, minibatches),
+            sums=self._totals(rows, minibatches, shares),
+            shares=shares,
             targets={name: side_by_side(arrays) for name, arrays in (targets or {}).items()},
         )
         self.cut_rows.clear()
@@ -319,14 +324,18 @@ class RowUpdater(Updater):
         return step if self.team else self.prepare(step)
 
     def _totals(
-        self, rows: Sequence[TrainRow], minibatches: Sequence[NDArray[np.intp]]
+        self,
+        rows: Sequence[TrainRow],
+        minibatches: Sequence[NDArray[np.intp]],
+        shares: NDArray[np.float64] | None,
     ) -> list[Totals]:
         length = float(self.settings.max_turns * self.settings.max_new_tokens)
         sums = []
         for part in minibatches:
             masks = [rows[number].mask for number in part.tolist()]
             tokens, sequences = sum(int(mask.sum()) for mask in masks), sum(map(np.any, masks))
-            sums.append(Totals(float(tokens), float(sequences), length))
+            count = sequences if shares is None else shares[part].sum()
+            sums.append(Totals(float(tokens), float(count), length))
         return sums
 
     def length(self, row: TrainRow) -> int:
@@ -349,7 +358,7 @@ class RowUpdater(Updater):
         self.cut_rows |= long
         step.rows = rows
         step.minibatches = [part[useful[part]] for part in step.minibatches]
-        step.sums = self._totals(rows, step.minibatches)
+        step.sums = self._totals(rows, step.minibatches, step.shares)
 
     def _cut_row(self, row: TrainRow, tokens: int) -> TrainRow:
         """Return the beginning of ``row`` that takes at most ``tokens``, its commands included."""
@@ -369,6 +378,7 @@ class RowUpdater(Updater):
             groups=step.groups,
             order=np.concatenate(step.minibatches),
             counts=[len(part) for part in step.minibatches],
+            **({} if step.shares is None else {"shares": step.shares}),
             **{name: values.cpu().numpy() for name, values in step.targets.items()},
         )
 
@@ -376,11 +386,13 @@ class RowUpdater(Updater):
         """Return the step that ``pack`` was given, prepared."""
         rows, arrays = unpack_rows(packed)
         minibatches = _split(arrays.pop("order"), arrays.pop("counts"))
+        shares = arrays.pop("shares", None)
         step = StepRows(
             rows=rows,
             groups=arrays.pop("groups").tolist(),
             minibatches=minibatches,
-            sums=self._totals(rows, minibatches),
+            sums=self._totals(rows, minibatches, shares),
+            shares=shares,
             targets={name: torch.from_numpy(values) for name, values in arrays.items()},
         )
         return self.prepare(step)
@@ -518,6 +530,9 @@ class PolicyUpdater(RowUpdater):
         """Return a micro-batch's share of the algorithm's loss, and of metrics to log."""
         batch = micro_batch(step.rows, indices, step.groups, self.device)
         mask, totals = batch.mask, step.totals
+        if step.shares is not None:
+            totals = EpisodeTotals(*totals)
+            totals.shares = torch.from_numpy(step.shares[indices]).float().to(self.device)
         if step.first_pass and step.reference is not None:
             step.reference[batch.indices, : mask.shape[1]] = self._reference_log_probs(batch)
         now, entropy = self._log_probs(batch, entropy_gradient=self._entropy_gradient)

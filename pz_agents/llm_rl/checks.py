@@ -10,8 +10,9 @@ from pz_agents.data.env import env_row
 from pz_agents.data.mixture import run_mixture
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.errors import WrongModelError
-from pz_agents.llm_rl.collector import env_factory
+from pz_agents.llm_rl.collector import env_factory, needs_prompted_agent
 from pz_agents.llm_rl.environments import list_environments
+from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.training.schedules import check_metric
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs._records.splits import warn_once
@@ -24,7 +25,7 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
     With ``plays`` this machine plays, so it must have the environment and its data.
 
     Raises:
-        AgentError: there is no such reward function, or no such function for ``eval_metrics``.
+        AgentError: there is no such agent, reward function or function for ``eval_metrics``.
         ConfigError: an environment, algorithm, model, option or argument does not exist, or a
             package is not installed.
         DataError: a file that is trained or evaluated on cannot be read.
@@ -36,6 +37,7 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
     options = algorithm_options(settings)
     env_row(settings.env)
     require("trl", "pz-agents[train]")
+    _check_agent(settings, plays)
     for name in (settings.reward_function, settings.eval_metrics):
         if name:
             from pz_agents.training.user_functions import load_function
@@ -78,3 +80,33 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
         for split in splits:
             for line in check_rows(run_mixture(settings, split), settings.model, reply_tokens):
                 warn_once(line)
+
+
+def _check_agent(settings: TrainSettings, plays: bool) -> None:
+    """Raise what keeps the run's algorithm from training its agent."""
+    for name in settings.agent_kwargs.keys() & {"temperature", "max_new_tokens", "model"}:
+        raise ConfigError(f"`agent_kwargs.{name}` is a setting of the run: --set {name}=VALUE")
+    if settings.agent == "zeroshot":
+        return
+    from pz_agents.prompting.agents import ZeroShot
+    from pz_agents.sdk.loading import load_object
+    from pz_agents.sdk.trainee import check_trainable
+
+    check_trainable(settings.agent)
+    if plays and command_prefix(settings.agent) == PROGRAM:
+        from pz_agents.sdk.program import find_command
+
+        find_command(settings.agent.removeprefix(PROGRAM))
+    target = load_object(settings.agent)
+    if needs_prompted_agent(settings) and not (
+        isinstance(target, type) and issubclass(target, ZeroShot)
+    ):
+        raise ConfigError(
+            f"{settings.algorithm} writes prompts or replies itself, so it cannot train the agent "
+            f"{settings.agent}. Leave --agent out, or take grpo, rloo, dapo or gspo"
+        )
+    if (form := getattr(algorithm_options(settings), "form", "simple")) != "simple":
+        raise ConfigError(
+            f"The form `{form}` of {settings.algorithm} needs one row for each episode, and the "
+            f"agent {settings.agent} may make several. Set options.form=simple"
+        )

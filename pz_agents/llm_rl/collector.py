@@ -78,7 +78,11 @@ class Player:
         }
 
     def close(self) -> None:
-        """Close the environments; the next batch makes them anew."""
+        """Close the environments and the agent."""
+        self._close_environments()
+        _close_agent(self.agent)
+
+    def _close_environments(self) -> None:
         for kept in self._kept.values():
             kept.close()
 
@@ -86,10 +90,8 @@ class Player:
         return env_factory(self.settings, self.agent, split, self._mixture, environment)
 
     def _agent(self, *, evaluation: bool) -> Any:
-        from pz_agents.sdk.loading import load_agent
-
-        kwargs = self.record.agent_kwargs(on_file=self._recites, evaluation=evaluation)
-        return load_agent("zeroshot", model=self.policy, kwargs=kwargs)
+        play = self.record.agent_kwargs(on_file=self._recites, evaluation=evaluation)
+        return load_run_agent(self.settings, self.policy, play)
 
     @property
     def _recites(self) -> bool:
@@ -214,8 +216,15 @@ class Player:
 
         The numbers of the run's i-th environment begin at i x ``MAX_EPISODES``.
         """
-        self.close()  # so that no more than `concurrency` environments are open
-        settings, agent, played = self.settings, self._agent(evaluation=True), []
+        self._close_environments()  # so that no more than `concurrency` are open
+        agent = self._agent(evaluation=True)
+        try:
+            return self._play_held_out(agent, numbers)
+        finally:
+            _close_agent(agent)
+
+    def _play_held_out(self, agent: Any, numbers: Sequence[int]) -> list[Trajectory]:
+        settings, played = self.settings, []
         own_data = settings.env == DATA_ENV
         for index, environment in enumerate(self.environments):
             first = index * MAX_EPISODES
@@ -294,6 +303,28 @@ class Player:
         return statistics.fmean(scores, [environment.weight for environment in self.environments])
 
 
+def load_run_agent(settings: TrainSettings, model: Any, play: Mapping[str, Any]) -> Any:
+    """Return the run's agent with ``model``; ``play`` is how its record says that it plays."""
+    from pz_agents.sdk.trainee import load_trainee
+
+    records = not needs_prompted_agent(settings)
+    return load_trainee(settings.agent, model, play, settings.agent_kwargs, records=records)
+
+
+def needs_prompted_agent(settings: TrainSettings) -> bool:
+    """Return whether the algorithm writes prompts or replies itself, through a ``ZeroShot``."""
+    from pz_agents.prompting.reflect_retry import RetryOptions
+
+    options = algorithm_options(settings)
+    has_teacher = imitates(settings.algorithm) or hasattr(options, "teacher_model")
+    return has_teacher or isinstance(options, RetryOptions)
+
+
+def _close_agent(agent: Any) -> None:
+    if callable(getattr(agent, "close", None)):
+        agent.close()
+
+
 def take_precision(model: Any, settings: TrainSettings | PlayRecord) -> None:
     """Let a model in this process compute in the run's ``precision``; an engine keeps its own."""
     if hasattr(model, "network"):
@@ -349,9 +380,11 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
     of episodes that a limit ended (``truncated_turns``, ``_tokens`` and ``_time`` say which), and
     ``staleness`` how many updates the episodes' weights are behind ``version``. Where an engine
     reports it, ``cached_share`` is the share of prompt tokens that came from its prefix cache.
+    ``tool_calls`` are those of an episode, and ``tool_errors`` is the share of them that raised.
     """
     first = [item for item in trajectories if item.kind == "base"]
-    versions = [step.sample.version for item in trajectories for step in item.steps if step.sample]
+    steps = [step for item in trajectories for step in item.steps]
+    versions = [sample.version for step in steps for sample in step.samples]
     metrics = {
         "episodes": float(sum(not item.kind.endswith("reflection") for item in trajectories)),
         "reward": _mean([item.reward for item in first]),
@@ -368,6 +401,12 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
         "failed": float(sum(item.status == "failed" for item in trajectories)),
         "staleness": version - _mean([float(number) for number in versions]) if versions else 0.0,
     }
+    if any("tool_calls" in step.notes for step in steps):
+        notes = [step.notes for item in first for step in item.steps]
+        calls = sum(len(note.get("tool_calls", ())) for note in notes)
+        metrics["tool_calls"] = calls / max(len(first), 1)
+        if any("tool_errors" in note for note in notes):
+            metrics["tool_errors"] = sum(n.get("tool_errors", 0) for n in notes) / max(calls, 1)
     reported = [
         (step.notes["cached_tokens"], len(step.sample.prompt_ids))
         for item in first
@@ -385,7 +424,8 @@ def share_of_identical_groups(trajectories: Sequence[Trajectory]) -> float:
     replies: dict[str, set[tuple[str, ...]]] = {}
     for item in trajectories:
         if item.kind == "base" and item.steps:
-            replies.setdefault(item.group_id, set()).add(tuple(step.action for step in item.steps))
+            said = ((step.action, *step.notes.get("tool_calls", ())) for step in item.steps)
+            replies.setdefault(item.group_id, set()).add(sum(said, ()))
     return _mean([float(len(different) == 1) for different in replies.values()])
 
 

@@ -20,15 +20,16 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from pz_agents._event_loop import wait_for
 from pz_agents.errors import AgentError
 from pz_agents.learner.batching import micro_batches
 from pz_agents.learner.critic import classifier, classifier_folder
 from pz_agents.learner.policy import side_by_side
-from pz_agents.llm_rl.event_loop import wait_for
 from pz_agents.models.chat.tokenizer import ChatTemplate
 from pz_agents.models.network.architecture import context_of
 from pz_agents.models.protocol import ChatModel, Message
 from pz_agents.models.transformers import TransformersModel, default_device
+from pz_agents.sdk.recording import all_samples
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
@@ -51,6 +52,8 @@ class Rewards:
 
     def __init__(self, settings: TrainSettings, policy: TransformersModel) -> None:
         self._policy = policy
+        # Another agent may turn its replies into something else, and that is what is judged.
+        self._reads_actions = getattr(settings, "agent", "zeroshot") != "zeroshot"
         self._own = 0.0 if settings.env_reward is None else settings.env_reward
         self._function = (
             load_function(settings.reward_function) if settings.reward_function else None
@@ -91,7 +94,7 @@ class Rewards:
         talk: list[Message] = []
         for step in item.steps:
             reply = step.action
-            if step.sample is not None:
+            if step.sample is not None and not self._reads_actions:
                 reply = self._policy.decode(step.sample.token_ids)
                 if isinstance(self._policy, ChatModel):  # adds a thought that the prompt opened
                     reply = self._policy.reply_text(step.sample.prompt_ids, reply)
@@ -113,7 +116,7 @@ class Rewards:
                 for talk in talks
             ],
             "completion_ids": [
-                [int(id_) for step in item.steps if step.sample for id_ in step.sample.token_ids]
+                [int(id_) for sample in all_samples(item) for id_ in sample.token_ids]
                 for item in played
             ],
             "trajectories": list(played),

@@ -26,7 +26,11 @@ from pz_agents.models._specs import is_hub_id as is_hub_id
 from pz_agents.models._specs import model_folder as model_folder
 from pz_agents.models._specs import parse_name as parse_name
 from pz_agents.models._specs import tiny_folder as tiny_folder
-from pz_agents.models.chat.template_arguments import split_arguments
+from pz_agents.models.chat.template_arguments import (
+    TEMPLATE_ARGUMENT,
+    read_template,
+    split_arguments,
+)
 from pz_agents.models.files.folders import (
     ADAPTER_CONFIG,
     FORMAT_FILE,
@@ -120,6 +124,8 @@ def model_identity(spec: str) -> str:
             return _hash(spec)
         return _hash(kind, model_identity(parse_name(spec, load_object(options))[0]))
     name, arguments = split_arguments(spec)
+    if TEMPLATE_ARGUMENT in arguments:
+        arguments[TEMPLATE_ARGUMENT] = read_template(str(arguments[TEMPLATE_ARGUMENT]))
     if arguments:
         return _hash(model_identity(name), json.dumps(arguments, sort_keys=True))
     if recipe := find_recipe_model(name):

@@ -7,6 +7,7 @@ file of its own, and a row in ``KINDS`` (``pz_agents/models/_specs.py``).
 from __future__ import annotations
 
 import bisect
+import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,12 +18,14 @@ import numpy as np
 from pz_agents.errors import ModelError
 from pz_agents.models._choices import Choices, allowed_along
 from pz_agents.models.chat.message import Message as Message
+from pz_agents.models.chat.message import ParsedReply, Tools
 from pz_agents.models.chat.message import ToolCall as ToolCall
 from pz_agents.types import Finish, Ids, LogProbs, Sample
 
 if TYPE_CHECKING:
     from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
     from pz_agents.models.chat.tokenizer import ChatTokenizer
+    from pz_agents.models.chat.tool_calls import ToolFormat
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -182,6 +185,33 @@ def past_reply(model: LanguageModel, reply: Ids) -> Ids:
     return closed if getattr(model, "keeps_end", True) else closed[:-1]
 
 
+def render_with_tools(model: LanguageModel, messages: Sequence[Message], tools: Tools) -> Ids:
+    """Return the ids of ``messages`` in a chat that offers ``tools``.
+
+    Raises:
+        ModelError: the model's backend or its chat template would leave the tools out.
+    """
+    if not tools:
+        return model.render(messages)
+    render: Callable[..., Ids] = model.render
+    if "tools" not in inspect.signature(render).parameters:
+        raise ModelError(f"{model.name} cannot be offered tools: its `render` takes no `tools`")
+    return render(messages, tools=tools)
+
+
+def find_tool_calls(
+    model: LanguageModel, prompt_ids: Ids, completion: Completion, tools: Tools
+) -> ParsedReply | None:
+    """Return a reply's tool calls and the text beside them; None if it has none or was cut."""
+    if not tools or completion.finish == "length":
+        return None
+    if completion.tool_calls:
+        return ParsedReply(completion.text, completion.tool_calls)
+    parse = getattr(model, "parse_tool_calls", None)
+    ids = completion.token_ids
+    return parse(prompt_ids, ids, tools) if parse is not None and len(ids) else None
+
+
 class LanguageModel(Protocol):
     """A policy over tokens.
 
@@ -284,9 +314,19 @@ class ChatModel:
         is_open = opens_thought is not None and opens_thought(prompt_ids)
         return f"<think>{text}" if is_open and not text.startswith("<think>") else text
 
-    def render(self, messages: Sequence[Message], *, continuation: bool = False) -> Ids:
-        """Return the ids of ``messages`` with the generation prompt; see ``LanguageModel``."""
-        return self.chat.render(messages, continuation=continuation)
+    def render(
+        self, messages: Sequence[Message], *, continuation: bool = False, tools: Tools = None
+    ) -> Ids:
+        """Return the ids of ``messages`` with the generation prompt; see ``LanguageModel``.
+
+        ``tools`` are the schemas that a whole chat offers.
+        """
+        return self.chat.render(messages, continuation=continuation, tools=tools)
+
+    def parse_tool_calls(self, prompt_ids: Ids, token_ids: Ids, tools: Tools) -> ParsedReply | None:
+        """Return the tool calls in the sampled ``token_ids``; None if there are none."""
+        tool_format: ToolFormat | None = getattr(self.chat, "tool_format", None)
+        return tool_format and tool_format.parse(prompt_ids, token_ids, tools)
 
 
 def check_request(model: LanguageModel, request: GenerateRequest, advice: str = "") -> None:

@@ -32,6 +32,7 @@ import numpy as np
 from pz_agents._interleave import let_others_run
 from pz_agents.errors import ModelError
 from pz_agents.models._scoring import ScoreRequest, score_batch
+from pz_agents.models.chat.message import ParsedReply, ToolCall, Tools
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
@@ -39,6 +40,7 @@ from pz_agents.models.protocol import (
     Message,
     Usage,
     begin_reply,
+    render_with_tools,
 )
 from pz_agents.runtime import LostError, Remote, open_runtime
 from pz_agents.types import Ids, LogProbs
@@ -88,6 +90,18 @@ class Batcher:
         futures = self.submit(requests)
         self.finish(futures)
         return [future.result() for future in futures]
+
+    def generate_each(
+        self, groups: Sequence[Sequence[GenerateRequest]]
+    ) -> list[list[Completion] | Exception]:
+        """Sample all groups of requests together; return each one's completions, or its error."""
+        batch = [self.submit(requests) for requests in groups]
+        self.finish([future for futures in batch for future in futures], alone=True)
+        errors = [next(filter(None, map(Future.exception, futures)), None) for futures in batch]
+        return [
+            error if isinstance(error, Exception) else [future.result() for future in futures]
+            for error, futures in zip(errors, batch, strict=True)
+        ]
 
     def submit(self, requests: Sequence[GenerateRequest]) -> list[Future[Completion]]:
         """Put requests into the next batch; somebody has to ``finish`` what is returned."""
@@ -274,9 +288,16 @@ class ModelHost:
         """Return the text of ids; see ``LanguageModel``."""
         return str(self.model.decode(_to_ids(ids)))
 
-    def render(self, messages: list[Message], continuation: bool) -> bytes:
+    def render(self, messages: list[Message], continuation: bool, tools: Tools = None) -> bytes:
         """Return the ids of messages; see ``LanguageModel``."""
+        if tools:
+            return _to_bytes(render_with_tools(self.model, messages, tools))
         return _to_bytes(self.model.render(messages, continuation=continuation))
+
+    def parse_tool_calls(self, prompt_ids: bytes, token_ids: bytes, tools: Tools) -> Any:
+        """Return the text and the tool calls of a reply as lists; None if it has no call."""
+        parsed = self.model.parse_tool_calls(_to_ids(prompt_ids), _to_ids(token_ids), tools)
+        return parsed and [parsed.content, list(map(list, parsed.tool_calls))]
 
     def generate(self, requests: list[list[Any]], wanted: int) -> list[list[Any]]:
         """Sample a completion for each request; both are lists of their fields.
@@ -429,11 +450,20 @@ class RemoteModel:
             return self._chat.decode(ids)
         return str(self._ask("decode", _to_bytes(ids)))
 
-    def render(self, messages: Sequence[Message], *, continuation: bool = False) -> Ids:
+    def render(
+        self, messages: Sequence[Message], *, continuation: bool = False, tools: Tools = None
+    ) -> Ids:
         """Return the ids of ``messages`` with the generation prompt; see ``LanguageModel``."""
         if self._chat is not None:
-            return self._chat.render(messages, continuation=continuation)
-        return _to_ids(self._ask("render", [dict(message) for message in messages], continuation))
+            return self._chat.render(messages, continuation=continuation, tools=tools)
+        return _to_ids(self._ask("render", list(map(dict, messages)), continuation, tools))
+
+    def parse_tool_calls(self, prompt_ids: Ids, token_ids: Ids, tools: Tools) -> ParsedReply | None:
+        """Return the tool calls in the sampled ``token_ids``; None if there are none."""
+        if self._chat is not None:
+            return self._chat.tool_format.parse(prompt_ids, token_ids, tools)
+        parsed = self._ask("parse_tool_calls", _to_bytes(prompt_ids), _to_bytes(token_ids), tools)
+        return ParsedReply(parsed[0], tuple(map(ToolCall._make, parsed[1]))) if parsed else None
 
     def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
         """Sample one completion a request, in order; see ``LanguageModel``."""
@@ -679,12 +709,13 @@ def _write_completion(done: Completion) -> list[Any]:
     log_probs = np.asarray(done.log_probs, np.float32).tobytes()
     usage = done.usage and list(done.usage)
     ids = _to_bytes(done.token_ids)
-    rest = [done.thought, done.cached_tokens]
+    rest = [done.thought, done.cached_tokens, list(map(list, done.tool_calls))]
     return [ids, log_probs, done.text, done.finish, done.version, usage, *rest]
 
 
 def _read_completion(fields: list[Any]) -> Completion:
-    ids, log_probs, text, finish, version, usage, *rest = fields
+    ids, log_probs, text, finish, version, usage, thought, cached, calls = fields
+    rest = (thought, cached, tuple(map(ToolCall._make, calls)))
     found = np.frombuffer(log_probs, np.float32)
     return Completion(_to_ids(ids), found, text, finish, version, usage and Usage(*usage), *rest)
 

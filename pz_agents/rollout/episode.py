@@ -138,6 +138,7 @@ class LiveEpisode:
                 sample=action.sample,
                 notes=action.notes,
                 admissible_commands=self.info.get("admissible_commands"),
+                other_samples=action.other_samples,
             ),
             observation,
         )

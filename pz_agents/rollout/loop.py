@@ -414,9 +414,27 @@ class _Rollout:
         if isinstance(action, Exception):
             return [self._end(live, error=self._blame_missing_commands(live, action))]
         live.turn, live.action = None, action
+        if action.reward is not None:
+            return [self._end_with_reward(live, action.reward)]
         live.asked = self._now()
         live.slot.step(action.text)
         return []
+
+    def _end_with_reward(self, live: LiveEpisode, reward: float) -> Trajectory:
+        """End a question that the agent has graded itself; a reward of 1 or more is a success."""
+        problem = ""
+        if getattr(live.slot.env, "family", "") != "data":
+            problem = f"{live.spec.env_id} pays its own. Only the rows of a file (--data) take one"
+        elif not math.isfinite(reward):
+            problem = "it must be a finite number"
+        if problem:
+            error = AgentError(f"the agent returned the reward {reward}, but {problem}")
+            return self._end(live, error=error)
+        scores = {"score": reward, "max_score": 1.0, "score_norm": min(max(reward, 0.0), 1.0)}
+        live.record("", reward, {**live.info, **scores, "success": reward >= 1})
+        step = live.steps[-1]
+        count_turn(valid=step.valid, replies=step.replies, cut_replies=step.cut_replies)
+        return self._end(live, terminated=True)
 
     def _blame_missing_commands(self, live: LiveEpisode, error: Exception) -> Exception:
         """Return the agent's error, with its likely cause if that is a missing list of commands."""

@@ -128,7 +128,7 @@ class ExperienceStore:
                 if db.execute("SELECT 1 FROM trajectories WHERE traj_id = ?", (key,)).fetchone():
                     continue
                 group_id = trajectory.group_id or key
-                samples = [step.sample for step in trajectory.steps if step.sample is not None]
+                samples = [sample for step in trajectory.steps for sample in step.samples]
                 self._join_group(db, group_id, key, step)
                 db.execute(
                     "INSERT INTO trajectories(traj_id, group_id, task_id, status, kind,"
@@ -469,7 +469,9 @@ def _set_aside(path: Path, role: Role, error: Exception) -> str:
 
 
 _TRAJECTORY_FIELDS = tuple(item.name for item in fields(Trajectory) if item.name != "steps")
-_STEP_FIELDS = tuple(item.name for item in fields(Step) if item.name != "admissible_commands")
+_STEP_FIELDS = tuple(
+    item.name for item in fields(Step) if item.name not in ("admissible_commands", "other_samples")
+)
 _SAMPLE_SCALARS = ("finish", "version", "temperature")
 _MAGIC = b"pzT1"
 
@@ -489,10 +491,7 @@ def encode(trajectory: Trajectory) -> bytes:
     ids: list[Ids] = []
     log_probs: list[LogProbs] = []
     seen: Ids = np.zeros(0, dtype=np.int32)
-    for step in trajectory.steps:
-        sample = step.sample
-        if sample is None:
-            continue
+    for sample in (sample for step in trajectory.steps for sample in step.samples):
         _check(trajectory.key, sample)
         shared = shared_length(seen, sample.prompt_ids)
         rest = sample.prompt_ids[shared:]
@@ -543,26 +542,33 @@ def decode(blob: bytes) -> Trajectory:
     arrays = iter(samples)
     steps = []
     for plain in document.pop("steps"):
+        others = tuple(_read_sample(rest, next(arrays)) for rest in plain.pop("other_samples", ()))
         if plain["sample"] is not None:
-            allowed = tuple(np.array(each, np.int32) for each in plain["sample"].pop("allowed", ()))
-            choices = tuple(map(tuple, plain["sample"].pop("choices", ())))
-            plain["sample"] = Sample(
-                *next(arrays), **plain["sample"], allowed=allowed, choices=choices
-            )
-        steps.append(Step(**plain))
+            plain["sample"] = _read_sample(plain["sample"], next(arrays))
+        steps.append(Step(**plain, other_samples=others))
     return Trajectory(**document, steps=tuple(steps))
+
+
+def _read_sample(plain: dict[str, Any], arrays: tuple[Ids, Ids, LogProbs]) -> Sample:
+    allowed = tuple(np.array(ids, np.int32) for ids in plain.pop("allowed", ()))
+    choices = tuple(map(tuple, plain.pop("choices", ())))
+    return Sample(*arrays, **plain, allowed=allowed, choices=choices)
+
+
+def _plain_sample(sample: Sample) -> dict[str, Any]:
+    plain = {name: getattr(sample, name) for name in _SAMPLE_SCALARS}
+    if sample.allowed:
+        plain["allowed"] = [ids.tolist() for ids in sample.allowed]
+    if sample.choices:
+        plain["choices"] = sample.choices
+    return plain
 
 
 def _plain_step(key: str, step: Step) -> dict[str, Any]:
     plain = {name: getattr(step, name) for name in _STEP_FIELDS}
-    sample = step.sample
-    plain["sample"] = (
-        None if sample is None else {name: getattr(sample, name) for name in _SAMPLE_SCALARS}
-    )
-    if sample is not None and sample.allowed:
-        plain["sample"]["allowed"] = [ids.tolist() for ids in sample.allowed]
-    if sample is not None and sample.choices:
-        plain["sample"]["choices"] = sample.choices
+    plain["sample"] = None if step.sample is None else _plain_sample(step.sample)
+    if step.other_samples:
+        plain["other_samples"] = list(map(_plain_sample, step.other_samples))
     try:
         plain["notes"] = json.loads(json.dumps(dict(step.notes))) if step.notes else {}
     except (TypeError, ValueError) as error:

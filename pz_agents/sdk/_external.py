@@ -2,5 +2,34 @@
 
 from __future__ import annotations
 
+import shlex
+
+from pz_agents.errors import AgentError
+
 PREFIX = "external:"
-"""How the name of an agent begins that is a program of its own; its command line follows."""
+"""Begins the name of a program that exchanges JSON lines; its command line follows."""
+
+PROGRAM = "program:"
+"""Begins the name of a program that gets a task and prints an answer; its command line follows."""
+
+
+def command_prefix(agent: str) -> str:
+    """Return the prefix of an agent that is a command line; empty for any other name."""
+    if agent.startswith(PROGRAM) and agent.removeprefix(PROGRAM).isidentifier():
+        return ""  # an object of a module that is called `program`
+    return next((prefix for prefix in (PREFIX, PROGRAM) if agent.startswith(prefix)), "")
+
+
+def command_words(command: str, prefix: str = PREFIX) -> list[str]:
+    """Return the words of a command as a shell would read them.
+
+    Raises:
+        AgentError: there is none, or a quote is not closed.
+    """
+    try:
+        words = shlex.split(command)
+    except ValueError as error:
+        raise AgentError(f"`{prefix}{command}` cannot be read: {error}") from error
+    if not words:
+        raise AgentError(f"`{prefix}` names no program. Write {prefix}python my_agent.py")
+    return words

@@ -20,6 +20,7 @@ from pz_agents._user_code import describe_error, is_pz_object
 from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.protocols import Agent, AgentFunction
 from pz_agents.sdk._external import PREFIX as PREFIX
+from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.sdk.commands import reads_commands
 from pz_agents.types import Action, Turn
 from pz_envs import catalog
@@ -41,6 +42,7 @@ BUILT_IN: Mapping[str, str] = {
     "react": "pz_agents.prompting.agents:ReAct",
     "reflexion": "pz_agents.prompting.reflexion:Reflexion",
     "self-consistency": "pz_agents.prompting.agents:SelfConsistency",
+    "tools": "pz_agents.sdk.tool_agent:ToolAgent",
     "unizero": "pz_agents.unizero.agent:UniZeroAgent",
     "priorzero": "pz_agents.priorzero.agent:PriorZeroAgent",
     "planner": "pz_agents.planner.agent:PlannerAgent",
@@ -78,7 +80,8 @@ def load_agent(
 
     Args:
         spec: a name of ``agent_names()``, ``"package.module:Name"``, ``"path/file.py:Name"``, or
-            ``"external:COMMAND"`` for a program of its own (``pz_agents.sdk.proxy``).
+            a command line after ``"program:"`` (``sdk/program.py``) or ``"external:"``
+            (``sdk/external.py``). A function with a parameter ``base_url`` is a program too.
             A class or factory is called; a function whose two required parameters are the
             observation and the info dictionary is an agent by itself. ``:Name`` may be left out
             where the file has one agent.
@@ -112,7 +115,7 @@ def complete_name(spec: str) -> str:
     Raises:
         AgentError: the file cannot be loaded, or it has no agent or several.
     """
-    if not spec.endswith(".py") or spec.startswith(PREFIX):
+    if not spec.endswith(".py") or command_prefix(spec):
         return spec
     module = _load(f"{spec}:__dict__")
     defined = {
@@ -124,8 +127,9 @@ def complete_name(spec: str) -> str:
     functions = [name for name, f in defined.items() if inspect.isfunction(f) and _is_plain(f)]
     clear = [name for name, value in defined.items() if callable(getattr(value, "act", None))]
     clear += [name for name in functions if "info" in _required(defined[name])[1].name]
+    clear += [name for name, value in defined.items() if _is_program_function(value)]
     algorithms = [name for name, v in module.items() if _is_algorithm(v) and not is_pz_object(v)]
-    agents = clear or algorithms or functions
+    agents = list(dict.fromkeys(clear)) or algorithms or functions
     if len(agents) == 1:
         return f"{spec}:{agents[0]}"
     if agents:
@@ -141,6 +145,20 @@ def complete_name(spec: str) -> str:
 def _is_algorithm(value: Any) -> bool:
     """Return whether ``value`` is an ``Algorithm``, whose package builds on this one."""
     return isinstance(value, tuple) and hasattr(value, "credit") and hasattr(value, "loss")
+
+
+def is_program(spec: str) -> bool:
+    """Return whether the agent is a program, which calls its model through the proxy."""
+    return bool(command_prefix(spec)) or _is_program_function(_load_named(spec))
+
+
+def _is_program_function(target: Any) -> bool:
+    """Return whether ``target`` is a function of a task and a required ``base_url``."""
+    inner = target.func if isinstance(target, functools.partial) else target
+    if not inspect.isfunction(inner):
+        return False
+    names = [parameter.name for parameter in _required(target)]
+    return "base_url" in names[1:] and names[0] != "model"
 
 
 def needs_model(spec: str) -> bool:
@@ -246,9 +264,18 @@ def load_object(spec: str) -> Any:
         AgentError: there is no such module, file or name, or it could not be imported.
     """
     if spec.startswith(PREFIX):
-        from pz_agents.sdk.proxy import external
+        from pz_agents.sdk.external import external
 
         return external(spec.removeprefix(PREFIX))
+    target = spec.removeprefix(PROGRAM) if command_prefix(spec) else _load_named(spec)
+    if not (command_prefix(spec) or _is_program_function(target)):
+        return target
+    from pz_agents.sdk.program import ProgramAgent
+
+    return functools.partial(ProgramAgent, target)
+
+
+def _load_named(spec: str) -> Any:
     if spec in BUILT_IN:
         spec = BUILT_IN[spec]
     elif (installed := installed_agent(spec)) is not None:
@@ -259,7 +286,7 @@ def load_object(spec: str) -> Any:
         known = agent_names()
         raise WrongAgentError(
             f"No agent `{spec}`.{did_you_mean(spec, known)} Known: {', '.join(known)}; "
-            "or give package.module:Name, path/file.py:Name or external:COMMAND"
+            "or give package.module:Name, path/file.py:Name, program:COMMAND or external:COMMAND"
         )
     return _load(spec)
 

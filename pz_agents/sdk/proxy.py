@@ -1,54 +1,41 @@
-"""Agents in other frameworks: a recording proxy, and programs that play through it.
+"""The recording proxy, through which agents in other frameworks call their model.
 
-The proxy is an OpenAI-compatible server over any ``LanguageModel`` that answers only those who have
-a session's key, as API key or as ``/s/KEY`` in the address, and tells each session's calls apart by
-it. An agent in another framework needs ``OPENAI_BASE_URL`` and ``OPENAI_API_KEY`` and nothing of
-ours. The prompt's and the sampled ids of each call are what the model read and drew, so they can
-be trained on; a conversation that goes on from a reply is continued from the reply's own ids.
+It is an OpenAI-compatible server over any ``LanguageModel`` that answers only those who have a
+session's key, as API key or as ``/s/KEY`` in the address, and tells each session's calls apart by
+it. An agent needs ``OPENAI_BASE_URL`` and ``OPENAI_API_KEY`` and nothing of ours, and may ask for
+any model's name. The prompt's and the sampled ids of each call are what the model read and drew,
+so they can be trained on; a conversation that goes on from a reply is continued from its ids.
 
-``external:COMMAND``, e.g. ``external:python my_agent.py``, is an agent that is a program of its
-own, in any language, with one process an episode. Each turn the program reads one line of JSON on
-its standard input, ``{"observation", "info", "reward", "turn", "seed", "done"}``, and answers with
-one line on its standard output, ``{"action": "go north"}``; other lines are taken for its log. What
-it writes to standard error is passed on. After the last turn comes a line with ``"done": true``,
-then the end of the input. Its language model is behind the proxy (``OPENAI_MODEL`` is the name). A
-program that does not answer in time is killed with all that it started, and its episode fails.
+A model that samples whole batches is asked in rounds: once every program waits for it, in the order
+of the episodes. Batches are then as large as they can be, and the same in every run.
 """
 
 from __future__ import annotations
 
-import collections
-import contextlib
-import json
-import queue
 import secrets
-import shlex
-import shutil
-import subprocess
 import threading
 import time
-import weakref
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict
-from typing import IO, Any, ClassVar
-
-import numpy as np
+from concurrent.futures import Future
+from dataclasses import replace
+from typing import Any
 
 from pz_agents.errors import AgentError
-from pz_agents.models.protocol import LanguageModel, counted, training_sample
-from pz_agents.sdk._external import PREFIX
-from pz_agents.serving.api import Call
+from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel
+from pz_agents.sdk.recording import Sampling
+from pz_agents.sdk.recording import all_samples as all_samples
+from pz_agents.sdk.recording import recorded_action as recorded_action
+from pz_agents.serving.api import ApiError, Call
 from pz_agents.serving.server import ModelServer, Session
-from pz_agents.types import Action, Sample, Trajectory, Turn
-from pz_envs.errors import InfraError
-from pz_envs.process import Process
 from pz_envs.seeding import derive_seed
 from pz_envs.web import LOOPBACK
 
-EARLIER = "earlier"
-"""Where ``Action.notes`` keep the calls before the one that is the action's sample."""
+_PATIENCE_SECONDS = 2.0
+"""A round begins without the other programs when none has sent a request for so long."""
 
-_LINES_KEPT = 5
+_POLL_SECONDS = 0.25
+
+_Held = tuple[Sequence[GenerateRequest], "Future[list[Completion]]"]
 
 
 class RecordingProxy(ModelServer):
@@ -58,360 +45,196 @@ class RecordingProxy(ModelServer):
         model: what answers.
         host: where to listen.
         port: 0 takes a free one.
+        in_rounds: requests are answered only during ``wait``, unless the model batches them itself.
+
+    Attributes:
+        sampling: replaces the clients' settings in sessions that are opened from now on.
     """
 
-    def __init__(self, model: LanguageModel, *, host: str = LOOPBACK, port: int = 0) -> None:
+    def __init__(
+        self, model: LanguageModel, *, host: str = LOOPBACK, port: int = 0, in_rounds: bool = False
+    ) -> None:
+        self.sampling = Sampling()
         self._recordings: dict[str, Session] = {}
+        self._changed = threading.Condition()
+        batches_itself = hasattr(model, "generate_async") or getattr(
+            model, "concurrent_requests", 0
+        )
+        self._in_rounds = in_rounds and not batches_itself
         super().__init__(model, host=host, port=port, sessions=self._recordings)
 
-    def open(self) -> Recording:
-        """Return a new session."""
-        return Recording(self.root, self._recordings)
+    def open(self, max_calls: int | None = None) -> Recording:
+        """Return a new session that is served at most ``max_calls`` requests a turn."""
+        recording = Recording(
+            self.root,
+            self._changed,
+            self._recordings.pop,
+            sampling=self.sampling,
+            holds=self._in_rounds,
+            max_calls=max_calls,
+        )
+        self._recordings[recording.key] = recording
+        return recording
+
+    def wait(self, recordings: Sequence[Recording], seconds: float) -> None:
+        """Serve the sessions until each has an ``outcome``.
+
+        That is a ``TimeoutError`` where a program has worked for ``seconds`` without a request.
+        """
+        while held := self._await_round(recordings, seconds):
+            began = time.monotonic()
+            self._answer_round(held)
+            now = time.monotonic()
+            with self._changed:
+                for recording in recordings:  # the model's time is no program's
+                    recording.active = min(recording.active + now - began, now)
 
     def close(self) -> None:
         """Stop answering anybody."""
         self._recordings.clear()
         super().close()
 
+    def _await_round(self, recordings: Sequence[Recording], seconds: float) -> list[_Held]:
+        """Return the requests of the next round; none when all sessions have an outcome."""
+        with self._changed:
+            while live := [recording for recording in recordings if recording.outcome is None]:
+                now = time.monotonic()
+                working = [recording for recording in live if not recording.held]
+                is_quiet = now - max(recording.active for recording in live) > _PATIENCE_SECONDS
+                if not working or (is_quiet and len(working) < len(live)):
+                    return [request for recording in live for request in recording.take_held()]
+                for recording in working:
+                    # A slow model is not the program's fault.
+                    if not recording.waiting and now - recording.active > seconds:
+                        recording.finish(TimeoutError())
+                self._changed.wait(_POLL_SECONDS)
+        return []
+
+    def _answer_round(self, held: Sequence[_Held]) -> None:
+        results = self._batcher.generate_each([requests for requests, _ in held])
+        for (_, answer), result in zip(held, results, strict=True):
+            if not answer.set_running_or_notify_cancel():
+                continue
+            if isinstance(result, Exception):
+                answer.set_exception(result)
+            else:
+                answer.set_result(result)
+
+    def _check_name(self, name: Any) -> None:
+        """Accept any name: a script asks for the model that it was written for."""
+
+
+class TooManyCallsError(AgentError):
+    """The outcome of a turn in which a program called its model more often than it may."""
+
 
 class Recording(Session):
-    """One session of a proxy.
+    """One session of a proxy; ``RecordingProxy.open`` makes it.
 
     Attributes:
         key: the API key that belongs to it.
         url: what to set ``OPENAI_BASE_URL`` to; it names the session even without the key.
+        outcome: how the program's turn has ended; None while it works.
+        active: the clock's time when its program last sent a request or got an answer.
+        held: its requests that wait for the next round.
     """
-
-    def __init__(self, root: str, sessions: dict[str, Session]) -> None:
-        super().__init__()
-        self.key = f"pz-{secrets.token_urlsafe(18)}"
-        self.url = f"{root}/s/{self.key}/v1"
-        self._lock = threading.Lock()
-        self._calls: list[Call] = []
-        self._seed = 0
-        self._asked = 0
-        self._sessions = sessions
-        sessions[self.key] = self
-
-    def begin(self, seed: int) -> None:
-        """Begin a turn: requests without a seed draw from streams of ``seed``."""
-        with self._lock:
-            self._seed, self._asked = seed, 0
-
-    def take(self) -> list[Call]:
-        """Return the calls since the last ``take``, in the order they were answered."""
-        with self._lock:
-            calls, self._calls = self._calls, []
-        return calls
-
-    def close(self) -> None:
-        """Refuse further requests."""
-        self._sessions.pop(self.key, None)
-
-    def next_seed(self) -> int:
-        """Return the seed of a request that has none: the next of the turn."""
-        with self._lock:
-            self._asked += 1
-            return derive_seed(self._seed, "request", self._asked - 1)
-
-    def record(self, calls: Sequence[Call]) -> None:
-        """Keep the choices of a request for ``take``."""
-        with self._lock:
-            self._calls += calls
-
-
-def recorded_action(text: str, calls: Sequence[Call]) -> Action:
-    """Return the action ``text`` with the calls that led to it.
-
-    The last call is the action's sample. Where there were more, ``notes`` count them (``calls``),
-    count their tokens (``other_tokens``, ``other_prompt_tokens``) and keep them (``earlier``).
-    """
-    if not calls:
-        return Action(text)
-    *earlier, last = calls
-    sample = _sample(last)
-    others = earlier if sample else calls
-    if not others:
-        return Action(text, sample)
-    notes: dict[str, Any] = {}
-    if earlier:
-        kept = [_plain(sample) for sample in map(_sample, earlier) if sample is not None]
-        notes = {"calls": len(calls), EARLIER: kept}
-    for call in others:
-        notes = counted(notes, call.prompt_ids, call.completion)
-    return Action(text, sample, notes)
-
-
-def all_samples(trajectory: Trajectory) -> list[Sample]:
-    """Return every call of an episode that was recorded through a proxy, in order."""
-    samples: list[Sample] = []
-    for step in trajectory.steps:
-        samples += [_from_plain(plain) for plain in step.notes.get(EARLIER, ())]
-        samples += [step.sample] if step.sample is not None else []
-    return samples
-
-
-def _sample(call: Call) -> Sample | None:
-    return training_sample(call.prompt_ids, call.completion, call.temperature)
-
-
-def _plain(sample: Sample) -> dict[str, Any]:
-    """Return a sample as JSON data, its arrays as lists."""
-    return {
-        name: value.tolist() if isinstance(value, np.ndarray) else value
-        for name, value in asdict(sample).items()
-    }
-
-
-def _from_plain(plain: Mapping[str, Any]) -> Sample:
-    arrays = {
-        "prompt_ids": np.asarray(plain["prompt_ids"], np.int32),
-        "token_ids": np.asarray(plain["token_ids"], np.int32),
-        "log_probs": np.asarray(plain["log_probs"], np.float32),
-    }
-    return Sample(**{**plain, **arrays})
-
-
-def external(command: str) -> Callable[..., ExternalAgent]:
-    """Return what makes the agent of ``command``, as ``load_agent`` calls it."""
-
-    def make(
-        model: LanguageModel, turn_seconds: float = 120.0, exit_seconds: float = 5.0
-    ) -> ExternalAgent:
-        return ExternalAgent(command, model, turn_seconds, exit_seconds)
-
-    return make
-
-
-def command_words(command: str) -> list[str]:
-    """Return the words of a command as a shell would read them.
-
-    Raises:
-        AgentError: there is none, or a quote is not closed.
-    """
-    try:
-        words = shlex.split(command)
-    except ValueError as error:
-        raise AgentError(f"`{PREFIX}{command}` cannot be read: {error}") from error
-    if not words:
-        raise AgentError(f"`{PREFIX}` names no program. Write {PREFIX}python my_agent.py")
-    return words
-
-
-class ExternalAgent:
-    """Plays through a program, one process an episode; the top of this file has its protocol.
-
-    Args:
-        command: its words, as in a shell but without one.
-        model: what the proxy serves to it.
-        turn_seconds: how long an answer may take, the first one's start of the program included;
-            while its model answers, the program may wait.
-        exit_seconds: how long the program may take to end after its episode.
-
-    Raises:
-        AgentError: there is no such program.
-    """
-
-    needs_admissible_commands: ClassVar[bool] = True
 
     def __init__(
         self,
-        command: str,
-        model: LanguageModel,
-        turn_seconds: float,
-        exit_seconds: float,
+        root: str,
+        changed: threading.Condition,
+        forget: Callable[[str, None], object],
+        *,
+        sampling: Sampling,
+        holds: bool,
+        max_calls: int | None,
     ) -> None:
-        self._words = command_words(command)
-        if shutil.which(self._words[0]) is None:
-            raise AgentError(
-                f"No program `{self._words[0]}` for the agent {PREFIX}{command}. Give one that is "
-                "on PATH, or its path"
-            )
-        self._turn_seconds = turn_seconds
-        self._exit_seconds = exit_seconds
-        self._model_name = model.name
-        self._programs: dict[str, _Program] = {}
-        self._proxy = RecordingProxy(model)
-        self._end = weakref.finalize(self, _close, self._proxy, self._programs)
+        super().__init__()
+        self.key = f"pz-{secrets.token_urlsafe(18)}"
+        self.url = f"{root}/s/{self.key}/v1"
+        self.held: list[_Held] = []
+        self._changed, self._forget = changed, forget
+        self._sampling, self._holds, self._max_calls = sampling, holds, max_calls
+        self._calls: list[Call] = []
+        self.begin(0)
 
-    def act(self, turns: Sequence[Turn]) -> list[Action]:
-        """Return each program's answer; all think at once.
+    def variables(self, model: str) -> dict[str, str]:
+        """Return the environment variables that lead OpenAI's clients to this session."""
+        address = dict.fromkeys(("OPENAI_BASE_URL", "OPENAI_API_BASE"), self.url)
+        return {**address, "OPENAI_API_KEY": self.key, "OPENAI_MODEL": model}
 
-        Raises:
-            AgentError: a program ended, or did not answer in time. The others' answers are kept
-                for when they are asked again.
-        """
-        for turn in turns:
-            self._program(turn).tell(turn)
-        deadline = time.monotonic() + self._turn_seconds
-        failures: list[AgentError] = []
-        actions: list[Action] = []
-        for turn in turns:
-            try:
-                actions.append(self._program(turn).answer(turn, deadline))
-            except AgentError as error:
-                failures.append(error)
-        if failures:
-            raise failures[0]
-        return actions
+    def begin(self, seed: int) -> None:
+        """Begin a turn: requests without a seed draw from streams of ``seed``."""
+        with self._changed:
+            self._seed, self._asked = seed, 0
+            self.outcome: Any = None
+            self.active = time.monotonic()
 
-    def end(self, trajectory: Trajectory) -> None:
-        """Tell the program how the episode ended, and end it."""
-        program = self._programs.pop(trajectory.key, None)
-        if program is not None:
-            last = {
-                "observation": trajectory.final_observation,
-                "reward": trajectory.steps[-1].reward if trajectory.steps else 0.0,
-                "score": trajectory.score,
-                "success": trajectory.success,
-                "done": True,
-            }
-            program.end(last, self._exit_seconds)
+    def finish(self, outcome: object) -> None:
+        """End the turn with ``outcome``, unless it has one already."""
+        with self._changed:
+            if self.outcome is None:
+                self.outcome, self.active = outcome, time.monotonic()
+                self._changed.notify_all()
+
+    def take(self) -> list[Call]:
+        """Return the calls since the last ``take``, in the order they were answered."""
+        with self._changed:
+            calls, self._calls = self._calls, []
+        return calls
+
+    def take_held(self) -> list[_Held]:
+        """Return the requests that wait for a round, which has them from now on."""
+        with self._changed:
+            held, self.held = self.held, []
+        return held
 
     def close(self) -> None:
-        """Kill the programs that are left and stop the proxy."""
-        self._end()
+        """Refuse further requests, and those that wait."""
+        self._forget(self.key, None)
+        for _, answer in self.take_held():
+            if answer.set_running_or_notify_cancel():
+                answer.set_exception(ApiError("This episode has ended", status=401))
 
-    def _program(self, turn: Turn) -> _Program:
-        key = turn.episode.key
-        if key not in self._programs:
-            self._programs[key] = _Program(
-                self._words, self._proxy.open(), self._model_name, self._turn_seconds
-            )
-        return self._programs[key]
-
-
-class _Program:
-    """One process, and the session of the proxy that belongs to it."""
-
-    def __init__(
-        self, words: Sequence[str], recording: Recording, model: str, seconds: float
-    ) -> None:
-        self._recording = recording
-        self._seconds = seconds
-        self._turn = -1
-        self._action: Action | None = None
-        self._failed: AgentError | None = None
-        self._ignored: collections.deque[str] = collections.deque(maxlen=_LINES_KEPT)
-        self._lines: queue.Queue[str | None] = queue.Queue()
-        variables = {
-            "OPENAI_BASE_URL": recording.url,
-            "OPENAI_API_KEY": recording.key,
-            "OPENAI_MODEL": model,
-        }
-        self._command = f"`{shlex.join(words)}`"
-        try:
-            self._process = Process(
-                words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, environment=variables
-            )
-        except InfraError as error:
-            raise AgentError(f"{self._command} cannot be started: {error}") from error
-        threading.Thread(target=self._listen, args=(self._process.stdout,), daemon=True).start()
-
-    def tell(self, turn: Turn) -> None:
-        """Send the turn, once however often it is asked."""
-        if turn.index == self._turn or self._failed is not None:
-            return
-        self._turn, self._action = turn.index, None
-        self._recording.begin(turn.seed)
-        self._send(
-            {
-                "observation": turn.observation,
-                "info": {name: _json(value) for name, value in turn.info.items()},
-                "reward": turn.reward,
-                "turn": turn.index,
-                "seed": turn.seed,
-                "done": False,
-            }
-        )
-
-    def answer(self, turn: Turn, deadline: float) -> Action:
-        """Wait for the answer to ``turn``, or return it again.
+    def next_seed(self) -> int:
+        """Return the seed of a request that has none: the next of the turn.
 
         Raises:
-            AgentError: there is none; the program is gone then.
+            ApiError: the turn has had all the requests that it may.
         """
-        while self._action is None:
-            if self._failed is not None:
-                raise self._failed
-            try:
-                line = self._lines.get(timeout=max(deadline - time.monotonic(), 0.001))
-            except queue.Empty:
-                if self._recording.waiting:  # a slow model is not the program's fault
-                    deadline = time.monotonic() + self._seconds
-                else:
-                    self._fail(f"did not answer turn {turn.index} within {self._seconds:g} s")
-                continue
-            if line is None:
-                code = self._process.wait(5)
-                self._fail(f"ended in turn {turn.index} (exit code {code})")
-                continue
-            text = _action_in(line)
-            if text is None:
-                self._ignored.append(line.strip()[:200])
-            else:
-                self._action = recorded_action(text, self._recording.take())
-        return self._action
+        with self._changed:
+            if self._asked == self._max_calls:
+                self.finish(TooManyCallsError())
+                raise ApiError(f"This turn has had its {self._asked} calls (`max_calls`)")
+            self._asked += 1
+            return derive_seed(self._seed, "request", self._asked - 1)
 
-    def end(self, last: Any, seconds: float) -> None:
-        """Say good-bye, wait a moment, and kill what is still there."""
-        self._recording.close()
-        if self._failed is None:
-            self._send(last)
-            assert self._process.stdin is not None
-            with contextlib.suppress(OSError):
-                self._process.stdin.close()
-            self._process.wait(seconds)
-        self.kill()
+    def adjust_body(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return a request's JSON with the session's limit of tokens, before that is checked."""
+        limit = self._sampling.max_new_tokens
+        longer = {
+            name: None
+            for name in ("max_tokens", "max_completion_tokens")
+            if limit is not None and isinstance(body.get(name), int) and body[name] > limit
+        }
+        return {**body, **longer, "max_tokens": limit} if longer else body
 
-    def kill(self) -> None:
-        """End the program and everything that it started."""
-        self._process.kill()
+    def adjust_request(self, request: GenerateRequest) -> GenerateRequest:
+        """Return a request as this session samples it; its conversation is likely to go on."""
+        return replace(self._sampling.apply(request, self._seed), goes_on=True)
 
-    def _send(self, message: Any) -> None:
-        assert self._process.stdin is not None
-        with contextlib.suppress(BrokenPipeError):  # the end of its output tells of its end
-            self._process.stdin.write(json.dumps(message).encode() + b"\n")
-            self._process.stdin.flush()
+    def hold(self, requests: Sequence[GenerateRequest]) -> Future[list[Completion]] | None:
+        """Keep requests for the next round, if the proxy answers in rounds."""
+        with self._changed:
+            self.active = time.monotonic()
+            if not self._holds:
+                return None
+            self.held.append((requests, Future()))
+            self._changed.notify_all()
+            return self.held[-1][1]
 
-    def _listen(self, stream: IO[bytes]) -> None:
-        with stream:
-            for line in stream:
-                self._lines.put(line.decode("utf-8", "replace"))
-        self._lines.put(None)
-
-    def _fail(self, reason: str) -> None:
-        self.kill()
-        self._recording.close()
-        lines = " | ".join(self._ignored)
-        self._failed = AgentError(
-            f'{self._command} {reason}; it must write {{"action": "..."}} on one line'
-            + (f". It wrote: {lines}" if lines else "")
-            + self._process.last_words()
-        )
-
-
-def _action_in(line: str) -> str | None:
-    """Return the action that ``line`` says, or None for any other line."""
-    try:
-        message = json.loads(line)
-    except ValueError:
-        return None
-    action = message.get("action") if isinstance(message, dict) else None
-    return action if isinstance(action, str) else None
-
-
-def _json(value: Any) -> Any:
-    """Return ``value``, or what it reads like where JSON cannot say it."""
-    try:
-        json.dumps(value)
-    except (TypeError, ValueError):
-        return str(value)
-    return value
-
-
-def _close(proxy: RecordingProxy, programs: dict[str, _Program]) -> None:
-    for program in programs.values():
-        program.kill()
-    programs.clear()
-    proxy.close()
+    def record(self, calls: Sequence[Call]) -> None:
+        """Keep the choices of a request for ``take``."""
+        with self._changed:
+            self._calls += calls
+            self.active = time.monotonic()

@@ -9,11 +9,9 @@ by name; nothing that changes the meaning of a request is skipped.
 
 from __future__ import annotations
 
-import contextlib
-import threading
+import json
 import time
 import uuid
-from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Literal
@@ -22,22 +20,22 @@ import numpy as np
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, ValidationError
 
 from pz_agents.errors import ModelError
+from pz_agents.models.chat.message import Message, ParsedReply, ToolCall, Tools
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
     LanguageModel,
-    Message,
-    past_reply,
+    find_tool_calls,
 )
+from pz_agents.serving.conversations import Call as Call
+from pz_agents.serving.conversations import Kind as Kind
+from pz_agents.serving.conversations import Memory as Memory
 from pz_agents.serving.token_bytes import describe_tokens
 from pz_agents.types import Ids, LogProbs
 from pz_envs.errors import did_you_mean
 from pz_envs.seeding import derive_seed
 
-Kind = Literal["chat", "text"]
-
 _TEXT_TOKENS = 16
-_MOST_CONVERSATIONS = 4096
 MAX_MESSAGES = 10_000
 """Most messages of one request."""
 MAX_CHOICES = 4096
@@ -45,7 +43,7 @@ MAX_CHOICES = 4096
 MAX_STOPS = 256
 """Most stop texts, and most stop tokens, of one request."""
 _COUNTED_CHARS = 1 << 14
-_ROLES = {"system": "system", "developer": "system", "user": "user", "assistant": "assistant"}
+_ROLES = {**{role: role for role in ("system", "user", "assistant", "tool")}, "developer": "system"}
 
 _PASSED_OVER = (
     *("user", "metadata", "store", "service_tier", "safety_identifier", "request_id", "priority"),
@@ -78,10 +76,13 @@ _REFUSED: Mapping[str, tuple[Any, ...]] = {
 }
 """Fields that are not supported, each with the values that ask for nothing."""
 
-_ADVICE = {"chat_template_kwargs": "start the server with --model 'MODEL?enable_thinking=false'"}
+_ADVICE = {
+    "chat_template_kwargs": "start the server with --model 'MODEL?enable_thinking=false'",
+    "functions": "send them as `tools`",
+}
 
-_MESSAGE = ("tool_calls", "function_call", "audio")
-"""Fields of a message that carry something else than text."""
+_MESSAGE = ("function_call", "audio")
+"""Fields of a message that carry something else than text and tool calls."""
 
 
 @dataclass(eq=False)
@@ -99,17 +100,6 @@ class ApiError(Exception):
         kind = "invalid_request_error" if self.status < 500 else "server_error"
         error = {"message": self.message, "type": kind, "param": self.param, "code": self.code}
         return {"error": error}
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Call:
-    """One choice that was served: what the model read and what it sampled."""
-
-    kind: Kind
-    prompt_ids: Ids
-    completion: Completion
-    temperature: float
-    messages: tuple[Message, ...] = ()
 
 
 OwnLogProbs = Annotated[
@@ -153,6 +143,9 @@ class ChatFields(Fields):
 
     messages: Any = None
     logprobs: bool = False
+    tools: list[Any] = []
+    tool_choice: Literal["auto", "none"] = "auto"
+    parallel_tool_calls: bool = True
 
 
 class TextFields(Fields):
@@ -173,40 +166,7 @@ class Asked:
     fields: ChatFields | TextFields
     requests: tuple[GenerateRequest, ...]
     messages: tuple[Message, ...] = ()
-
-
-class Memory:
-    """Which token ids the last conversations consist of that replies were given in."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._ids: OrderedDict[tuple[tuple[str, str], ...], Ids] = OrderedDict()
-
-    def add(self, model: LanguageModel, call: Call) -> None:
-        """Remember the conversation that ``call`` ended; its first telling is kept."""
-        sampled = call.completion.token_ids
-        if len(sampled) == 0:
-            return
-        ids = np.concatenate([call.prompt_ids, past_reply(model, sampled)])
-        key = (*_key(call.messages), ("assistant", call.completion.text))
-        with self._lock:
-            self._ids.setdefault(key, ids)
-            while len(self._ids) > _MOST_CONVERSATIONS:
-                self._ids.popitem(last=False)
-
-    def render(self, model: LanguageModel, messages: Sequence[Message]) -> Ids:
-        """Return the prompt's ids: those of the longest beginning that is known, and the rest.
-
-        All is rendered anew where the template lets no such message follow the known reply's end.
-        """
-        key = _key(messages)
-        for length in range(len(messages) - 1, 0, -1):
-            with self._lock:
-                ids = self._ids.get(key[:length])
-            if ids is not None:
-                with contextlib.suppress(ModelError):
-                    return np.concatenate([ids, model.render(messages[length:], continuation=True)])
-        return model.render(messages)
+    tools: Tools = None
 
 
 def parse(
@@ -226,11 +186,16 @@ def parse(
     """
     fields = _read(kind, body)
     messages: tuple[Message, ...] = ()
+    tools: Tools = None
     if isinstance(fields, ChatFields):
-        messages = _messages(fields.messages)
+        messages, tools = _messages(fields.messages), _tools(fields.tools)
         _check_texts([message["content"] for message in messages], model, "messages")
+        if calls := [message["tool_calls"] for message in messages if "tool_calls" in message]:
+            _check_texts([json.dumps(calls, ensure_ascii=False)], model, "messages")
+        if tools:
+            _check_texts([json.dumps(tools, ensure_ascii=False)], model, "tools")
         try:
-            prompts = [memory.render(model, messages)]
+            prompts = [memory.render(model, messages, tools)]
         except ModelError as error:  # the chat template refuses these messages
             raise ApiError(str(error), param="messages") from None
     else:
@@ -250,7 +215,21 @@ def parse(
         for prompt in prompts
         for choice in range(fields.n)
     )
-    return Asked(kind, fields, requests, messages)
+    return Asked(kind, fields, requests, messages, tools)
+
+
+def read_calls(asked: Asked, completions: Sequence[Completion], model: LanguageModel) -> list[Call]:
+    """Return the choices that were served, each with the tool calls that the client is given."""
+    fields, calls = asked.fields, []
+    for request, completion in zip(asked.requests, completions, strict=True):
+        prompt, parsed = request.prompt_ids, None
+        if isinstance(fields, ChatFields) and fields.tool_choice == "auto":
+            parsed = find_tool_calls(model, prompt, completion, asked.tools)
+            if parsed and not fields.parallel_tool_calls:
+                parsed = parsed._replace(tool_calls=parsed.tool_calls[:1])
+        chat = (asked.messages, asked.tools, parsed)
+        calls.append(Call(asked.kind, prompt, completion, request.temperature, *chat))
+    return calls
 
 
 def cut(completion: Completion, stops: Sequence[str]) -> Completion:
@@ -264,16 +243,21 @@ def cut(completion: Completion, stops: Sequence[str]) -> Completion:
 
 def answer(
     asked: Asked,
-    completions: Sequence[Completion],
+    calls: Sequence[Call],
     model: LanguageModel,
     prompt_log_probs: Sequence[LogProbs] = (),
 ) -> dict[str, Any]:
     """Return the JSON of a whole answer."""
     chat, choices = asked.kind == "chat", []
-    for index, (request, completion) in enumerate(zip(asked.requests, completions, strict=True)):
+    completions = [call.completion for call in calls]
+    for index, (request, call) in enumerate(zip(asked.requests, calls, strict=True)):
+        completion = call.completion
         choice: dict[str, Any] = {"index": index, "finish_reason": completion.finish}
         if chat:
-            choice["message"] = {"role": "assistant", "content": completion.text, "refusal": None}
+            choice["message"] = {**call.reply.to_message(), "refusal": None}
+            if call.parsed:
+                choice["message"]["content"] = call.parsed.content or None
+                choice["finish_reason"] = "tool_calls"
         else:
             choice["text"] = _continuation(completion, model)
         choice["logprobs"] = _log_probs(asked, completion, model) if asked.fields.logprobs else None
@@ -316,6 +300,10 @@ def chunks(asked: Asked, whole: Mapping[str, Any]) -> list[dict[str, Any]]:
         last: dict[str, Any] = {"index": choice["index"], "finish_reason": choice["finish_reason"]}
         if chat:
             first["delta"] = {"role": "assistant", "content": choice["message"]["content"]}
+            if calls := choice["message"].get("tool_calls"):
+                first["delta"]["tool_calls"] = [
+                    {"index": index, **call} for index, call in enumerate(calls)
+                ]
             last["delta"] = {}
         else:
             last["text"] = ""
@@ -365,6 +353,7 @@ def _messages(given: Any) -> tuple[Message, ...]:
             f"`messages` must be a list of 1 to {MAX_MESSAGES:,} messages", param="messages"
         )
     messages: list[Message] = []
+    called: dict[str, str] = {}  # the name of the tool, by the id of its call
     for index, message in enumerate(given):
         role = message.get("role") if isinstance(message, dict) else None
         if not isinstance(role, str) or role not in _ROLES:
@@ -374,18 +363,65 @@ def _messages(given: Any) -> tuple[Message, ...]:
             )
         if (carried := next(filter(message.get, _MESSAGE), None)) is not None:
             raise ApiError(
-                f"messages[{index}] has `{carried}`, which is not supported here; only text is",
+                f"messages[{index}] has `{carried}`, which is not supported here; only text and "
+                "`tool_calls` are",
                 param="messages",
             )
-        content = message.get("content")
-        if isinstance(content, list):
-            if any(not isinstance(part, dict) or part.get("type") != "text" for part in content):
-                raise ApiError(f"messages[{index}]: only text is understood", param="messages")
-            content = "".join(str(part.get("text", "")) for part in content)
-        if not isinstance(content, str):
-            raise ApiError(f"messages[{index}] has no text in `content`", param="messages")
-        messages.append({"role": _ROLES[role], "content": content})
+        calls = _tool_calls(message, index)
+        called |= {call.id: call.name for call in calls}
+        content = "" if calls and message.get("content") is None else _content(message, index)
+        read = {**ParsedReply(content, calls).to_message(), "role": _ROLES[role]}
+        if role == "tool":
+            call_id = message.get("tool_call_id")
+            if not isinstance(call_id, str) or call_id not in called:
+                raise ApiError(
+                    f"messages[{index}] has the role `tool`, and its `tool_call_id` "
+                    f"{call_id!r:.80} is the id of no call before it",
+                    param="messages",
+                )
+            read |= {"tool_call_id": call_id, "name": called[call_id]}
+        messages.append(read)
     return tuple(messages)
+
+
+def _content(message: Mapping[str, Any], index: int) -> str:
+    content = message.get("content")
+    if isinstance(content, list):
+        if any(not isinstance(part, dict) or part.get("type") != "text" for part in content):
+            raise ApiError(f"messages[{index}]: only text is understood", param="messages")
+        content = "".join(str(part.get("text", "")) for part in content)
+    if not isinstance(content, str):
+        raise ApiError(f"messages[{index}] has no text in `content`", param="messages")
+    return content
+
+
+def _tool_calls(message: Mapping[str, Any], index: int) -> tuple[ToolCall, ...]:
+    try:
+        calls = tuple(
+            ToolCall(call["id"], call["function"]["name"], call["function"]["arguments"])
+            for call in message.get("tool_calls") or ()
+        )
+        is_text = all(isinstance(value, str) for call in calls for value in call)
+        if not calls or (is_text and message["role"] == "assistant"):
+            return calls
+    except (TypeError, KeyError):
+        pass
+    raise ApiError(
+        f"messages[{index}]: only the role `assistant` has `tool_calls`, and each needs the texts "
+        "`id`, `function.name` and `function.arguments`",
+        param="messages",
+    )
+
+
+def _tools(given: Sequence[Any]) -> Tools:
+    for index, tool in enumerate(given):
+        function = tool.get("function") if isinstance(tool, dict) else None
+        if not isinstance(function, dict) or not isinstance(function.get("name"), str):
+            raise ApiError(
+                f"tools[{index}] has no `function` with a `name`; only functions are supported",
+                param="tools",
+            )
+    return given or None
 
 
 def _check_texts(texts: Sequence[str], model: LanguageModel, param: str) -> None:
@@ -460,10 +496,6 @@ def _room(fields: ChatFields | TextFields, model: LanguageModel, prompt: int) ->
             code="context_length_exceeded",
         )
     return wanted
-
-
-def _key(messages: Sequence[Message]) -> tuple[tuple[str, str], ...]:
-    return tuple((message["role"], message["content"]) for message in messages)
 
 
 def _read(kind: Kind, body: Mapping[str, Any]) -> ChatFields | TextFields:

@@ -20,6 +20,7 @@ import secrets
 import threading
 from collections.abc import Coroutine, Mapping, Sequence
 from concurrent.futures import Future
+from dataclasses import replace
 from functools import partial
 from typing import Any, Self, TypeVar
 
@@ -71,6 +72,18 @@ class Session:
     def next_seed(self) -> int:
         """Return the seed of a request that has none."""
         return secrets.randbits(63)
+
+    def adjust_body(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the JSON that is read in place of a request's; here the same."""
+        return body
+
+    def adjust_request(self, request: GenerateRequest) -> GenerateRequest:
+        """Return what the model is asked in place of ``request``; here the same."""
+        return request
+
+    def hold(self, requests: Sequence[GenerateRequest]) -> Future[list[Completion]] | None:
+        """Return the future of requests that somebody else has sampled; None: the server does."""
+        return None
 
     def record(self, calls: Sequence[Call]) -> None:
         """Take the choices of a request that was served; here they are dropped."""
@@ -194,25 +207,25 @@ class ModelServer:
     ) -> tuple[api.Asked, dict[str, Any]]:
         """Return what was asked for and the whole answer."""
         model = self._model
+        body = session.adjust_body(body)
         parse = partial(api.parse, kind, body, model, session.memory, session.next_seed())
         is_short = int(request.headers.get("Content-Length", MAX_BODY_BYTES)) <= _INLINE_BYTES
         asked = parse() if is_short else await run_in_thread(parse)
-        completions = [
-            api.cut(completion, asked.requests[0].stops)
-            for completion in await self._generate(asked.requests, request)
-        ]
+        asked = replace(asked, requests=tuple(map(session.adjust_request, asked.requests)))
+        held = session.hold(asked.requests)
+        sampled = await (
+            asyncio.wrap_future(held) if held else self._generate(asked.requests, request)
+        )
+        completions = [api.cut(completion, asked.requests[0].stops) for completion in sampled]
         scored = (
             await run_in_thread(self._score_prompts, asked) if asked.fields.prompt_logprobs else []
         )
-        calls = [
-            Call(kind, request.prompt_ids, completion, request.temperature, asked.messages)
-            for request, completion in zip(asked.requests, completions, strict=True)
-        ]
+        calls = api.read_calls(asked, completions, model)
         if kind == "chat":
             for call in calls:
                 session.memory.add(model, call)
         session.record(calls)
-        return asked, api.answer(asked, completions, model, scored)
+        return asked, api.answer(asked, calls, model, scored)
 
     async def _generate(
         self, requests: Sequence[GenerateRequest], client: Request

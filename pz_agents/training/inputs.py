@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from pz_agents._user_code import is_library_file, is_pz_module
 from pz_agents.models import NAMED, model_identity
+from pz_agents.sdk._external import command_prefix, command_words
 from pz_agents.sdk.sources import named_paths, source_hash
 from pz_agents.training._run_files import read_json, write_json
 from pz_envs.datasets import hash_content
@@ -110,6 +111,7 @@ def _relative_paths(settings: Any) -> list[str]:
         )
         if is_file and not os.path.isabs(path) and os.path.exists(path):
             paths.append(path)
+        paths += [file for file in _agent_files(setting, text) if not os.path.isabs(file)]
     return paths
 
 
@@ -133,6 +135,10 @@ def _hash_setting(setting: str, text: str) -> Iterator[tuple[str, _Input]]:
     if setting == "start_from":
         policy = Path(text).expanduser() / "policy"
         yield setting, _Input(text, hash_content(policy if policy.is_dir() else policy.parent))
+    elif files := _agent_files(setting, text):
+        for file in files:
+            digest = source_hash(file) if file.endswith(".py") else hash_content(Path(file))
+            yield f"{setting} {Path(file).name}", _Input(file, digest or "")
     elif _names_model(setting):
         yield setting, _Input(text, model_identity(text))
     elif (code := _CODE.fullmatch(text)) and (file := _find_code(code[1])):
@@ -144,6 +150,16 @@ def _hash_setting(setting: str, text: str) -> Iterator[tuple[str, _Input]]:
             yield f"{setting} {name}", _Input(name, _hash_path(path), path)
     elif _names_path(setting, text) and (digest := _hash_path(Path(text).expanduser())):
         yield setting, _Input(text, digest)
+
+
+def _agent_files(setting: str, text: str) -> list[str]:
+    """Return the files that an agent's command line names, or the one of an agent or its tools."""
+    if setting.partition(".")[0] not in ("agent", "agent_kwargs"):
+        return []
+    if prefix := command_prefix(text):
+        with contextlib.suppress(PzError):  # whatever starts the program reports it
+            return list(filter(os.path.isfile, command_words(text.removeprefix(prefix))))
+    return [text] if text.endswith(".py") and os.path.isfile(text) else []
 
 
 def _names_model(setting: str) -> bool:

@@ -313,6 +313,13 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     model: str = "tiny"
     """What to start from, e.g. `tiny` or a folder; `pz-agents models` lists what can be named."""
 
+    agent: str = pydantic.Field(default="zeroshot", min_length=1)
+    """The agent whose model is trained: one that `pz-agents agents` lists, `./file.py:Name`, or
+    `program:COMMAND`. All its model calls are trained, at the run's `temperature`."""
+
+    agent_kwargs: Mapping[str, Any] = {}
+    """Keyword arguments of the agent, e.g. `agent_kwargs.tools=./my_tools.py`."""
+
     auto_chosen: tuple[str, ...] = ()
     """The settings that the preset `auto` chose. pz fills this in; where it is given, `auto`
     chooses nothing."""
@@ -440,9 +447,11 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
         values = super().identity() | {"kl_target": target, "kl_horizon": horizon}
         values["datasets"] = [{"type": None, **source} for source in values["datasets"]]
         values["plateau_patience"] = 20
-        for name in ("trained_layers", "template", "envs"):
+        for name in ("trained_layers", "template", "envs", "agent_kwargs"):
             if not values[name]:
                 del values[name]
+        if self.agent == "zeroshot":
+            del values["agent"]
         values["options"] = options_for_id(self.algorithm, values["options"], self.max_turns)
         if isinstance(self.schedule, int):
             values |= {"schedule": "plateau", "plateau_patience": self.schedule}

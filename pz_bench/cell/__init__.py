@@ -33,7 +33,8 @@ from pz_agents.models import change_folder, model_identity
 from pz_agents.models.files.folders import folder_label
 from pz_agents.policy_records.play import EnvPlay, PlayRecord, read_play_record, record_of_settings
 from pz_agents.rollout.evaluate import MAX_EPISODES
-from pz_agents.sdk.loading import PREFIX, agent_names, installed_agent, needs_model
+from pz_agents.sdk._external import command_prefix
+from pz_agents.sdk.loading import agent_names, installed_agent, needs_model
 from pz_agents.training.configure.loading import build_settings
 from pz_bench._legacy.ids import ID_VERSION, drop_new_defaults
 from pz_bench.cell.contents import (
@@ -209,10 +210,10 @@ class CellSpec(CellSettings):
             return f"{self.source.player} (best)"
         if self.sft:
             return f"sft+{algorithms.short_name(self.algorithm)}"
-        if self.algorithm.startswith(PREFIX):
-            words = self.algorithm.removeprefix(PREFIX).split(" ")
+        if prefix := command_prefix(self.algorithm):
+            words = self.algorithm.removeprefix(prefix).split(" ")
             names = (Path(word).name if Path(word).is_file() else word for word in words)
-            return f"{PREFIX}{' '.join(names)}"
+            return f"{prefix}{' '.join(names)}"
         location, colon, name = self.algorithm.rpartition(":")
         is_file = colon and location.endswith(".py")
         return f"{Path(location).name}:{name}" if is_file else self.algorithm
@@ -300,9 +301,11 @@ def located(spec: CellSpec) -> CellSpec:
     spec = mark_own_algorithm(spec)
     given = spec.model_dump(mode="json")
     train = _map_settings(spec, given["train"], locate)
+    if command_prefix(agent := str(given["train"].get("agent", ""))):
+        train["agent"] = locate_command(agent)
     if "env_kwargs" in train:
         train["env_kwargs"] = locate_data(spec.env, given["train"]["env_kwargs"])
-    program = spec.algorithm.startswith(PREFIX)
+    program = command_prefix(spec.algorithm)
     values = {
         "algorithm": (locate_command if program else locate)(spec.algorithm),
         "env": find(spec.env).id,
@@ -334,8 +337,7 @@ def identity(spec: CellSpec) -> dict[str, Any]:
     trained = spec.is_trained
     installed = None if trained else installed_agent(spec.algorithm)
     settings = spec.model_dump(mode="json")
-    program = spec.algorithm.startswith(PREFIX)
-    settings["algorithm"] = PREFIX if program else spec.algorithm.rpartition(":")[2]
+    settings["algorithm"] = command_prefix(spec.algorithm) or spec.algorithm.rpartition(":")[2]
     settings["env"] = find(spec.env).name
     settings["model"] = spec.model and change_folder(spec.model, lambda folder: "")
     settings["env_kwargs"] = data_contents(spec.env, settings["env_kwargs"])
@@ -411,6 +413,8 @@ def _training(spec: CellSpec) -> tuple[dict[str, Any], list[str]]:
     read = {key: value for key, value in settings.items() if key not in _decided(spec)}
     played = {spec.env, *({row.id for row in rows()} & set(texts_in(read)))}
     hashed = _map_settings(spec, read, functools.partial(content, player=spec.player))
+    if prefix := command_prefix(read.get("agent", "")):
+        hashed["agent"] = prefix + command_content(read["agent"])
     return hashed | {"env_kwargs": env_kwargs}, sorted(played)
 
 
@@ -526,7 +530,7 @@ def _source_hash(algorithm: str, player: str, entry: EntryPoint | None) -> str |
 
     Of a program (``external:COMMAND``), its command line with that of the files it names.
     """
-    if algorithm.startswith(PREFIX):
+    if command_prefix(algorithm):
         return command_content(algorithm)
     source, colon, _ = (entry.value if entry else algorithm).rpartition(":")
     if not colon:

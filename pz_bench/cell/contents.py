@@ -32,7 +32,8 @@ from typing import Any
 from pz_agents.algorithms import ALGORITHMS, TRAINERS
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import NAMED, change_folder, is_hub_id, model_identity
-from pz_agents.sdk.loading import PREFIX, agent_names
+from pz_agents.sdk._external import command_prefix, command_words
+from pz_agents.sdk.loading import agent_names
 from pz_agents.sdk.sources import named_paths, source_hash
 from pz_envs._records.splits import SPLIT_RULE
 from pz_envs.catalog import find, find_family
@@ -124,9 +125,8 @@ def locate_command(agent: str) -> str:
     Raises:
         AgentError: it cannot be read.
     """
-    from pz_agents.sdk.proxy import command_words
-
-    return PREFIX + shlex.join(map(locate, command_words(agent.removeprefix(PREFIX))))
+    prefix = command_prefix(agent)
+    return prefix + shlex.join(map(locate, command_words(agent.removeprefix(prefix), prefix)))
 
 
 def command_content(agent: str) -> str:
@@ -138,9 +138,8 @@ def command_content(agent: str) -> str:
     Raises:
         AgentError: it cannot be read.
     """
-    from pz_agents.sdk.proxy import command_words
-
-    program, *words = command_words(agent.removeprefix(PREFIX))
+    prefix = command_prefix(agent)
+    program, *words = command_words(agent.removeprefix(prefix), prefix)
     name = os.path.basename(program)
     hashed = [name if shutil.which(name) else content(program)]
     for before, word in zip([program, *words], words, strict=False):

@@ -8,7 +8,7 @@ import shlex
 from collections.abc import Callable
 from functools import partial
 
-from pz_agents.sdk.loading import PREFIX
+from pz_agents.sdk._external import command_prefix
 from pz_agents.sdk.object_names import is_stored_object
 from pz_bench.cell import CellSpec
 from pz_bench.cell.contents import map_texts
@@ -19,23 +19,23 @@ _NAMING = ("algorithm", "env", "model", "env_kwargs", "agent_kwargs")
 
 def map_paths(text: str, change: Callable[[str], str]) -> str:
     """Return a name of code, data, a model or a program with ``change`` applied to its paths."""
-    if text.startswith(PREFIX):
+    if prefix := command_prefix(text):
         words = _words(text)
         changed = [map_paths(word, change) for word in words]
-        return text if changed == words else PREFIX + shlex.join(changed)
+        return text if changed == words else prefix + shlex.join(changed)
     parts = _PATH.fullmatch(text)
     return f"{parts[1]}{change(parts[2])}{parts[3]}" if parts else text
 
 
 def paths_in(text: str) -> list[str]:
     """Return the absolute paths in a name of code, data, a model or a program."""
-    words = _words(text) if text.startswith(PREFIX) else [text]
+    words = _words(text) if command_prefix(text) else [text]
     return [parts[2] for parts in map(_PATH.fullmatch, words) if parts]
 
 
 def _words(program: str) -> list[str]:
     try:
-        return shlex.split(program.removeprefix(PREFIX))
+        return shlex.split(program.removeprefix(command_prefix(program)))
     except ValueError:  # whatever starts the program reports it
         return []
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.data import QUESTIONS_ENV
+from pz_agents.sdk._external import command_prefix
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import (
@@ -177,5 +178,5 @@ def _with_costs(matrix: Matrix, prices: Sequence[str] | None, max_usd: float | N
 
 def _split_names(options: Sequence[str] | None) -> list[str]:
     """Return the names in options like ``a,b``; a program's command line stays whole."""
-    parts = ([text] if text.startswith("external:") else text.split(",") for text in options or ())
+    parts = ([text] if command_prefix(text) else text.split(",") for text in options or ())
     return [name for names in parts for name in names]

@@ -295,7 +295,7 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
 
         from pz_agents.algorithms import load_trainer
         from pz_agents.cluster.engine import engine_model
-        from pz_agents.llm_rl.collector import take_precision
+        from pz_agents.llm_rl.collector import load_run_agent, take_precision
         from pz_agents.runtime import Resources
 
         source = folder if spec.trains else store.cell_folder(folder.parent, spec.source.id)
@@ -306,7 +306,10 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
             # What sampled in training samples here: vLLM where it can.
             gpus = Resources(gpus=torch.cuda.device_count())
             engine = load_model(engine_model(settings.model_copy(update=_ALONE), str(policy), gpus))
-            return load_agent("zeroshot", model=engine, kwargs=kwargs), engine
+            return load_run_agent(settings, engine, kwargs), engine
+        if spec.model is not None and (settings.agent != "zeroshot" or settings.agent_kwargs):
+            take_precision(trained_model := load_model(str(policy)), settings)
+            return load_run_agent(settings, trained_model, kwargs), trained_model
         agent = load_trainer(settings.algorithm).player(policy, **kwargs)
         trained = getattr(agent, "model", None)
         if spec.model is not None:

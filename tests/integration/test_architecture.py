@@ -12,7 +12,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 FLOORS = ("pz_envs", "pz_agents", "pz_bench")
 ONLY_IN = {
-    "trl": "pz_agents/llm_rl/",
+    "trl": ("pz_agents/llm_rl/", "pz_agents/models/chat/tool_calls.py"),
     "ray": "pz_agents/runtime/",
     "vllm": "pz_agents/models/vllm/",
 }

@@ -24,3 +24,16 @@ class ToolCall(NamedTuple):
         """Return the call as an entry of a message's ``tool_calls``."""
         function = {"name": self.name, "arguments": self.arguments}
         return {"id": self.id, "type": "function", "function": function}
+
+
+class ParsedReply(NamedTuple):
+    """A model's reply as text and tool calls."""
+
+    content: str
+    tool_calls: tuple[ToolCall, ...] = ()
+
+    def to_message(self) -> dict[str, Any]:
+        """Return the reply as a message of its chat."""
+        calls = [call.to_json() for call in self.tool_calls]
+        message = {"role": "assistant", "content": self.content}
+        return {**message, "tool_calls": calls} if calls else message

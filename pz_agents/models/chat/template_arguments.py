@@ -2,11 +2,13 @@
 
 A value is read as JSON where it is JSON (``false``, ``512``), else as text (``high``). A model that
 is trained with arguments has them in a file in its folder, so that it is asked as it was trained.
+``chat_template`` is no variable: it names a template that replaces the model's own.
 """
 
 from __future__ import annotations
 
 import difflib
+import importlib.util
 import json
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -19,6 +21,8 @@ from pz_envs.errors import did_you_mean
 
 ARGUMENTS_FILE = "pz_template_arguments.json"
 """The file in a trained model's folder that holds its template arguments."""
+
+TEMPLATE_ARGUMENT = "chat_template"
 
 _WORDS = {"true": True, "false": False, "none": None, "null": None}
 
@@ -74,6 +78,24 @@ def check_arguments(arguments: Mapping[str, Any], variables: Collection[str], na
             )
         if key.startswith("enable_") and not isinstance(value, bool):
             raise WrongModelError(f"The template argument {key}={value} must be true or false")
+
+
+def read_template(name: str) -> str:
+    """Return the source of the chat template in a file, or of one that TRL has by this name.
+
+    Raises:
+        WrongModelError: there is neither, or the file cannot be read.
+    """
+    trl = importlib.util.find_spec("trl")
+    folder = Path(trl.origin).parent / "chat_templates" if trl and trl.origin else None
+    stored = {path.stem: path for path in folder.glob("*.jinja")} if folder else {}
+    try:
+        return stored.get(name, Path(name).expanduser()).read_text("utf-8")
+    except (OSError, ValueError) as error:
+        raise WrongModelError(
+            f"{TEMPLATE_ARGUMENT}={name} cannot be read ({error}).{did_you_mean(name, stored)} "
+            "Give a Jinja file, or the name of one of TRL's templates, such as qwen2_5"
+        ) from None
 
 
 def read_arguments(folder: Path) -> dict[str, Any]:

@@ -20,9 +20,15 @@ from typing import Any
 import numpy as np
 
 from pz_agents.errors import ModelError
-from pz_agents.models.chat.message import Message
-from pz_agents.models.chat.reply_writer import ChatMessage, ReplyWriter, Tools, read_prompt_end
-from pz_agents.models.chat.template_arguments import check_arguments, read_arguments
+from pz_agents.models.chat.message import Message, Tools
+from pz_agents.models.chat.reply_writer import ChatMessage, ReplyWriter, read_prompt_end
+from pz_agents.models.chat.template_arguments import (
+    TEMPLATE_ARGUMENT,
+    check_arguments,
+    read_arguments,
+    read_template,
+)
+from pz_agents.models.chat.tool_calls import ToolFormat
 from pz_agents.types import Ids
 from pz_envs._thoughts import CHANNEL_MARKS, THOUGHT_TAGS, unify_thoughts
 
@@ -66,12 +72,15 @@ class ChatTokenizer:
     Args:
         folder: holds the tokenizer.
         arguments: variables of the chat template, such as ``enable_thinking``. They are added to
-            those that a training run has saved in the folder.
+            those that a training run has saved in the folder. ``chat_template`` names a template
+            that replaces the folder's.
 
     Attributes:
         tokenizer: the Hugging Face tokenizer.
         template: its chat template.
         replies: writes replies as the template does.
+        tool_format: renders tools and their results, and parses calls.
+        replacement: the template's source, if it replaces the folder's; else empty.
         keeps_end: whether a past reply still ends with ``end_of_turn_id``.
         end_of_turn_id: the token that ends a reply.
         closing_ids: all that the chat template puts after a reply; the last is ``end_of_turn_id``.
@@ -92,12 +101,17 @@ class ChatTokenizer:
                 f"{folder} holds no tokenizer that can be read ({error}). "
                 f"Save one there: tokenizer.save_pretrained({str(folder)!r})"
             ) from error
+        arguments = {**read_arguments(Path(folder)), **(arguments or {})}
+        self.replacement = ""
+        if TEMPLATE_ARGUMENT in arguments:
+            self.replacement = read_template(str(arguments.pop(TEMPLATE_ARGUMENT)))
+            self.tokenizer.chat_template = self.replacement
+            self.tokenizer.response_template = None  # the parser belongs to the old template
         if not self.tokenizer.chat_template:
             raise ModelError(
                 f"The tokenizer in {folder} has no chat template, so messages cannot be rendered. "
                 "Use an instruction-tuned model, or set tokenizer.chat_template and save it again"
             )
-        arguments = {**read_arguments(Path(folder)), **(arguments or {})}
         self.template = ChatTemplate(self.tokenizer, str(folder), arguments)
         next_question: Message = {"role": "user", "content": _NEXT}
         between = self._after_reply([next_question], prompt=False).partition(_NEXT)[0]
@@ -108,6 +122,7 @@ class ChatTokenizer:
         self.end_of_turn_id = self.closing_ids[-1]
         self.keeps_end = bool(self._closing)
         self.replies = ReplyWriter(self.template, self._end, self._closing or self._end)
+        self.tool_format = ToolFormat(self.tokenizer, self.template, self.replies)
         special = {
             number: token.content
             for number, token in self.tokenizer.added_tokens_decoder.items()
@@ -149,18 +164,27 @@ class ChatTokenizer:
         )
         return text
 
-    def render(self, messages: Sequence[Message], *, continuation: bool = False) -> Ids:
+    def render(
+        self, messages: Sequence[Message], *, continuation: bool = False, tools: Tools = None
+    ) -> Ids:
         """Return the ids of ``messages`` with the generation prompt; see ``LanguageModel``."""
         # The rollouts of a group begin with the same messages, and often go on with the same.
-        key = repr((messages, continuation))
+        key = repr((messages, continuation, tools))
         ids = self._rendered.get(key)
         if ids is None:
             if len(self._rendered) >= _REMEMBERED:
                 self._rendered.clear()
-            ids = self._rendered[key] = self._render(messages, continuation)
+            ids = self._rendered[key] = self._render(messages, continuation, tools)
         return ids.copy()
 
-    def _render(self, messages: Sequence[Message], continuation: bool) -> Ids:
+    def _render(self, messages: Sequence[Message], continuation: bool, tools: Tools) -> Ids:
+        if continuation and messages and messages[0]["role"] == "tool":
+            return self.tool_format.render_results(messages)
+        has_calls = any(message.get("tool_calls") for message in messages)
+        if has_calls and continuation:
+            raise ModelError("Tool calls that the model did not sample continue no conversation")
+        if tools or has_calls:
+            return self.tool_format.render(messages, tools)
         if not continuation:
             return self.template.encode(self.template.write(messages, prompt=True))
         after = self._after_reply(messages, prompt=True)

@@ -95,6 +95,17 @@ class Origin:
         if arguments:
             self._files[ARGUMENTS_FILE] = dump_arguments(arguments)
 
+    def replace_template(self, source: str) -> None:
+        """Save the chat template ``source`` with the model, in place of the folder's templates."""
+        old = ("chat_template.", CHAT_TEMPLATE_DIR)
+        self._files = {name: data for name, data in self._files.items() if not name.startswith(old)}
+        self._files["chat_template.jinja"] = source.encode()
+        config = json.loads(self._files.get("tokenizer_config.json", b"{}"))
+        stale = config.keys() & {"chat_template", "response_template", "response_schema"}
+        if stale:
+            kept = {key: value for key, value in config.items() if key not in stale}
+            self._files["tokenizer_config.json"] = json.dumps(kept, indent=2).encode()
+
     def take_chat_files(self, adapter: Path) -> None:
         """Take the tokenizer, template, generation settings and records that ``adapter`` has."""
         names: tuple[str, ...] = (ARGUMENTS_FILE, GENERATION_CONFIG_NAME, *_RECORDS)

@@ -123,6 +123,8 @@ class TransformersModel(ChatModel):
         self.network: Any = read_network(folder, self._dtype).to(self._device)
         self.origin = Origin(folder)
         self.origin.keep_arguments(chat.template.arguments)
+        if chat.replacement:
+            self.origin.replace_template(chat.replacement)
         self.network.eval()
         if hasattr(self.network.config, "rescale_every"):
             # RWKV would halve weights in place when it answers, and they would be saved so.

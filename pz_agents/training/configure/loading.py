@@ -36,14 +36,15 @@ from pz_envs.errors import ConfigError
 
 _logger = logging.getLogger(__name__)
 
-_CODE = ("env", "reward_function", "eval_metrics")
+_CODE = ("env", "agent", "reward_function", "eval_metrics")
 
 
 def settings_of(values: Mapping[str, Any], source: str = "settings") -> Any:
     """Return the settings that ``pz-agents train`` would take for ``values``, presets included.
 
-    ``env``, ``algorithm``, ``reward_function`` and ``eval_metrics`` may be the class, the algorithm
-    or the function itself, also one that a notebook defines. ``source`` names them in errors.
+    ``env``, ``agent``, ``agent_kwargs.tools``, ``algorithm``, ``reward_function`` and
+    ``eval_metrics`` may be the class, the algorithm or the function itself, also one that a
+    notebook defines. ``source`` names them in errors.
 
     Raises:
         ConfigError: a setting does not exist or has a wrong value, or there is no environment.
@@ -126,7 +127,7 @@ def _fill_auto_algorithm(given: Mapping[str, Any], from_run: Path | None) -> dic
         own = before.own_algorithm if before else ""
         return {"algorithm": own, **given} if own else given
     named = {*given, *merge_presets(preset_names(str(given["preset"])))}
-    if named.isdisjoint({"algorithm", "model", "datasets"}):
+    if named.isdisjoint({"algorithm", "model", "datasets", "agent"}):
         return given | {"algorithm": PLANNER}
     return given if "model" in named else given | {"model": "mini"}
 
@@ -192,6 +193,10 @@ def _name_objects(values: Mapping[str, Any]) -> dict[str, Any]:
     named = {key: name(value) if key in _CODE else value for key, value in values.items()}
     if isinstance(named.get("envs"), list | tuple):
         named["envs"] = [name(share) for share in named["envs"]]
+    if isinstance(kwargs := named.get("agent_kwargs"), Mapping) and "tools" in kwargs:
+        tools = kwargs["tools"]
+        listed = list(map(name, tools)) if isinstance(tools, list | tuple) else name(tools)
+        named["agent_kwargs"] = {**kwargs, "tools": listed}
     if isinstance(named.get("algorithm"), Algorithm):
         named["algorithm"] = name_algorithm(named["algorithm"])
     return named

@@ -1,0 +1,134 @@
+"""A program that owns its loop: it gets a task and an address, and returns an answer or a reward.
+
+``program:COMMAND`` is started once for each turn; a question has one. It reads the task from its
+standard input, or from ``{task}`` in its command line, and its model is behind ``OPENAI_BASE_URL``.
+What it prints is its answer. ``PZ_TASK_FILE`` names a JSON file with the task's details, and a
+number that it writes to ``PZ_REWARD_FILE`` is its reward. A function with a parameter ``base_url``
+is a program too. Neither imports pz. One that fails or hangs costs its episode and no other.
+"""
+
+from __future__ import annotations
+
+import math
+import shutil
+import weakref
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, ClassVar
+
+from pz_agents.errors import AgentError, WrongAgentError
+from pz_agents.models.protocol import LanguageModel
+from pz_agents.sdk._external import PROGRAM, command_words
+from pz_agents.sdk.launchers import Answer, CommandLauncher, FunctionLauncher, Job
+from pz_agents.sdk.proxy import Recording, RecordingProxy, TooManyCallsError
+from pz_agents.sdk.recording import Sampling, recorded_action, row_of
+from pz_agents.types import Action, Turn
+
+
+class ProgramAgent:
+    """Plays through a program that calls ``model`` by OpenAI's API.
+
+    Args:
+        program: a command line, or a function.
+        model: what the proxy serves to it.
+        temperature: replaces that of the program's requests; None leaves it.
+        max_new_tokens: most tokens of one reply; None leaves it to the program.
+        max_calls: most requests of a turn. One more stops the program, with an empty answer.
+        seconds: how long it may work without a request or an answer; then its episode fails.
+        fork: on Linux, fork ``python SCRIPT.py`` from a process that has imported ``openai``.
+
+    Attributes:
+        proxy: serves the model.
+
+    Raises:
+        AgentError: there is no such program, or a limit is not positive.
+    """
+
+    needs_admissible_commands: ClassVar[bool] = True
+
+    def __init__(
+        self,
+        program: str | Callable[..., Any],
+        model: LanguageModel,
+        temperature: float | None = None,
+        max_new_tokens: int | None = None,
+        max_calls: int = 50,
+        seconds: float = 120.0,
+        fork: bool = True,
+    ) -> None:
+        if not (max_calls >= 1 and 0 < seconds < math.inf):
+            raise WrongAgentError(f"max_calls={max_calls}, seconds={seconds}: both must be above 0")
+        self._launcher: CommandLauncher | FunctionLauncher = (
+            CommandLauncher(find_command(program), fork=fork)
+            if isinstance(program, str)
+            else FunctionLauncher(program)
+        )
+        self.model = model
+        self._max_calls, self._seconds = int(max_calls), seconds
+        self.proxy = RecordingProxy(model, in_rounds=True)
+        self.proxy.sampling = Sampling(temperature, max_new_tokens)
+        self._end = weakref.finalize(self, _close, self.proxy, self._launcher)
+
+    def act(self, turns: Sequence[Turn]) -> list[Any]:
+        """Run the program for all turns at once; return each one's action, or its error."""
+        with ExitStack() as stack:
+            recordings = [self._start(turn, stack) for turn in turns]
+            self.proxy.wait(recordings, self._seconds)
+            return list(map(self._read_action, recordings))
+
+    def close(self) -> None:
+        """Stop the proxy and the launcher."""
+        self._end()
+
+    def _start(self, turn: Turn, stack: ExitStack) -> Recording:
+        recording = self.proxy.open(self._max_calls)
+        stack.callback(recording.close)
+        recording.begin(turn.seed)
+        task = {
+            "task": turn.observation,
+            "instruction": turn.info.get("instruction", ""),
+            "row": row_of(turn),
+            "info": dict(turn.info),
+            "seed": turn.seed,
+        }
+        job = Job(task, recording.variables(self.model.name), recording.finish)
+        stack.callback(self._launcher.start(job))
+        return recording
+
+    def _read_action(self, recording: Recording) -> Action | AgentError:
+        outcome = recording.outcome
+        if isinstance(outcome, TooManyCallsError):
+            outcome = Answer("")  # the model's fault, so the episode counts and is trained on
+        if isinstance(outcome, TimeoutError):
+            return AgentError(
+                f"{self._launcher.name} neither called its model nor answered within "
+                f"{self._seconds:g} s. If it needs longer, raise the agent's `seconds`"
+            )
+        if isinstance(outcome, AgentError):
+            return outcome
+        return recorded_action(outcome.text, recording.take(), outcome.reward)
+
+
+def find_command(command: str) -> list[str]:
+    """Return the words of a program's command line.
+
+    Raises:
+        AgentError: it cannot be read, or its program or its Python script does not exist.
+    """
+    words = command_words(command, PROGRAM)
+    if shutil.which(words[0]) is None:
+        advice = "Give one that is on PATH, or its path"
+        if words[0].endswith(".py"):
+            advice = f'Name its interpreter too: "{PROGRAM}python {command}"'
+        raise WrongAgentError(f"No program `{words[0]}` for the agent {PROGRAM}{command}. {advice}")
+    if len(words) > 1 and words[1].endswith(".py") and not Path(words[1]).is_file():
+        raise WrongAgentError(
+            f"No file {words[1]} in {Path.cwd()} for the agent {PROGRAM}{command}"
+        )
+    return words
+
+
+def _close(proxy: RecordingProxy, launcher: CommandLauncher | FunctionLauncher) -> None:
+    launcher.close()
+    proxy.close()

@@ -1,0 +1,271 @@
+"""Any agent as the one that is trained: each call of its model is recorded for its episode.
+
+A program's calls pass the proxy, and ``tools`` records its own. Every other agent gets a model that
+records, and is asked about one turn at a time, each in a thread of its own. Only one of these
+threads runs at any moment, and they change over only where one waits for the model. So the agent
+needs no locks, and the requests of all turns still make one batch, in the order of the turns.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import inspect
+import threading
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from pz_agents.errors import AgentError, WrongAgentError
+from pz_agents.models.protocol import (
+    Completion,
+    GenerateRequest,
+    LanguageModel,
+    counted,
+    training_sample,
+)
+from pz_agents.models.remote import Batcher
+from pz_agents.protocols import PlaysEpisodes
+from pz_agents.rollout.episode import EpisodeSpec
+from pz_agents.sdk.loading import is_program, load_agent, load_object
+from pz_agents.sdk.recording import Sampling
+from pz_agents.types import Action, Step, Turn
+from pz_envs.errors import InfraError
+from pz_envs.seeding import derive_seed
+
+_RECORD_THEMSELVES = ("zeroshot", "tools")
+_PLAY = ("temperature", "max_new_tokens", "template", "choose")
+_CAPABILITIES = ("needs_admissible_commands", "reset_options", "start", "end", "close")
+
+_current: contextvars.ContextVar[_Strand | None] = contextvars.ContextVar("strand", default=None)
+
+
+def check_trainable(spec: str) -> None:
+    """Raise a ``WrongAgentError`` unless the agent exists and takes the model that is trained."""
+    if "model" not in _parameters(spec):
+        raise WrongAgentError(
+            f"The agent {spec} takes no `model`, so there is nothing to train. Give its class a "
+            'parameter `model`, or name a program: --agent "program:python my_agent.py"'
+        )
+
+
+def load_trainee(
+    spec: str,
+    model: LanguageModel,
+    play: Mapping[str, Any],
+    kwargs: Mapping[str, Any],
+    *,
+    records: bool = True,
+) -> Any:
+    """Return the agent ``spec`` so that its actions hold all its calls of ``model``.
+
+    Args:
+        spec: see ``load_agent``.
+        model: the policy.
+        play: the run's ``temperature``, ``max_new_tokens`` and more, for an agent that takes them.
+            The first two hold for every call, whatever the agent asks for.
+        kwargs: further arguments of the agent.
+        records: False returns the agent itself, for algorithms that look into it.
+    """
+    if spec == "zeroshot":
+        return load_agent(spec, model=model, kwargs={**play, **kwargs})
+    sampling = Sampling(play.get("temperature"), play.get("max_new_tokens"))
+    parameters = _parameters(spec)
+    taken = {name: value for name, value in play.items() if name in parameters or name not in _PLAY}
+    if is_program(spec):
+        agent: Any = load_agent(spec, model=model, kwargs={**taken, **kwargs})
+        agent.proxy.sampling = sampling
+        return agent
+    if spec in _RECORD_THEMSELVES or not records:
+        return load_agent(spec, model=model, kwargs={**taken, **kwargs})
+    taken.pop("temperature", None)  # the model sets it; best-of-n would refuse a greedy one
+    recorder: Any = _RecordingModel(model, sampling)
+    return RecordedAgent(load_agent(spec, model=recorder, kwargs={**taken, **kwargs}), model)
+
+
+def _parameters(spec: str) -> Mapping[str, inspect.Parameter]:
+    try:
+        return inspect.signature(load_object(spec)).parameters
+    except (TypeError, ValueError):  # an agent object, which has its model already
+        return {}
+
+
+class RecordedAgent:
+    """Plays as ``agent`` does, whose model is a ``_RecordingModel`` of ``model``."""
+
+    def __init__(self, agent: Any, model: LanguageModel) -> None:
+        self.model = model
+        self._agent = agent
+        for name in _CAPABILITIES:
+            if hasattr(agent, name):
+                setattr(self, name, getattr(agent, name))
+        if isinstance(agent, PlaysEpisodes):
+            self.play_episodes = self._play_episodes
+
+    def act(self, turns: Sequence[Turn]) -> list[Any]:
+        """Return each turn's action with all its calls, or its error."""
+        strands = [_Strand(partial(self._act_alone, turn), turn.seed) for turn in turns]
+        _run_together(strands, self.model)
+        actions = [Action(s.outcome) if isinstance(s.outcome, str) else s.outcome for s in strands]
+        return [
+            _add_calls(action, strand.calls) if isinstance(action, Action) else action
+            for action, strand in zip(actions, strands, strict=True)
+        ]
+
+    def _act_alone(self, turn: Turn) -> Any:
+        actions = list(self._agent.act([turn]))
+        if len(actions) != 1:
+            raise AgentError(f"act() was given 1 turn and returned {len(actions)} actions")
+        return actions[0]
+
+    def _play_episodes(
+        self, specs: Iterable[EpisodeSpec], *, seed: int, concurrency: int, **options: Any
+    ) -> Iterator[Any]:
+        """Let the agent play each episode alone; calls outside its turns go to the last step."""
+
+        def play(spec: EpisodeSpec) -> Any:
+            (episode,) = self._agent.play_episodes([spec], seed=seed, concurrency=1, **options)
+            return episode
+
+        waiting = iter(specs)
+        while batch := list(islice(waiting, concurrency)):
+            strands = [_Strand(partial(play, s), derive_seed(seed, s.key)) for s in batch]
+            _run_together(strands, self.model)
+            for strand in strands:
+                if isinstance(strand.outcome, Exception):
+                    raise strand.outcome
+                yield replace(
+                    strand.outcome, steps=_add_to_steps(strand.outcome.steps, strand.calls)
+                )
+
+
+_Calls = Sequence[tuple[GenerateRequest, Completion]]
+
+
+def _add_to_steps(steps: Sequence[Step], calls: _Calls) -> tuple[Step, ...]:
+    """Return ``steps``, each with the calls up to its own; the last has all that remain."""
+    numbers = {id(completion.token_ids): number for number, (_, completion) in enumerate(calls)}
+    recorded, start = [], 0
+    for step in steps:
+        own = numbers.get(id(step.sample.token_ids), -1) if step.sample else -1
+        end = len(calls) if step is steps[-1] else max(own + 1, start)
+        recorded.append(_add_calls(step, calls[start:end], counts=False))
+        start = end
+    return tuple(recorded)
+
+
+def _add_calls(action: Any, calls: _Calls, *, counts: bool = True) -> Any:
+    """Return an ``Action`` or a ``Step`` with the samples of ``calls``, as they were drawn.
+
+    A sample of the agent's own stays the action's. If it has none, the last call is.
+    """
+    if not calls:
+        return action
+    samples = [
+        training_sample(request.prompt_ids, completion, request.temperature, request.choices)
+        for request, completion in calls
+    ]
+    own = action.sample and action.sample.token_ids.tobytes()
+    matches = [n for n, (_, done) in enumerate(calls) if done.token_ids.tobytes() == own]
+    main = matches[-1] if matches else len(calls) - 1
+    notes = action.notes
+    if counts and "other_replies" not in notes:
+        for number, (request, completion) in enumerate(calls):
+            if number != main or samples[main] is None:
+                notes = counted(notes, request.prompt_ids, completion)
+    sample = samples.pop(main)
+    return replace(action, sample=sample, notes=notes, other_samples=tuple(filter(None, samples)))
+
+
+class _RecordingModel:
+    """``model`` with the trainer's sampling; in a strand, ``generate`` waits for the batch."""
+
+    concurrent_requests = 0
+    """An episode loop that the agent runs itself must stay in the strand's thread."""
+
+    def __init__(self, model: LanguageModel, sampling: Sampling) -> None:
+        self._model, self._sampling = model, sampling
+
+    def __getattr__(self, name: str) -> Any:
+        if name in ("_model", "generate_async"):
+            raise AttributeError(name)
+        return getattr(self._model, name)
+
+    def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
+        strand = _current.get()
+        if strand is None:
+            return self._model.generate([self._sampling.apply(request) for request in requests])
+        return strand.generate([self._sampling.apply(request, strand.seed) for request in requests])
+
+
+class _Abandoned(BaseException):
+    """Ends a strand whose outcome nobody wants any more. No ``except Exception`` catches it."""
+
+
+class _Strand:
+    """A function in a thread that runs only during ``advance``.
+
+    Attributes:
+        requests: what it waits for; None once it has ended.
+        calls: all requests that were answered, with their completions.
+        outcome: what the function returned or raised.
+    """
+
+    def __init__(self, function: Callable[[], Any], seed: int) -> None:
+        self.seed = seed
+        self.requests: Sequence[GenerateRequest] | None = ()
+        self.calls: list[tuple[GenerateRequest, Completion]] = []
+        self.outcome: Any = None
+        self._answer: list[Completion] | BaseException = []
+        self._resumed, self._paused = threading.Semaphore(0), threading.Semaphore(0)
+        self._asking = threading.Lock()  # the agent may call its model from further threads
+        threading.Thread(target=self._run, args=(function,), daemon=True).start()
+
+    def advance(self, answer: list[Completion] | BaseException) -> None:
+        """Give the strand its ``answer``, and wait until it asks again or ends."""
+        self._answer = answer
+        self._resumed.release()
+        if not isinstance(answer, _Abandoned):
+            self._paused.acquire()
+
+    def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
+        with self._asking:
+            self.requests = requests
+            self._paused.release()
+            completions = self._await_answer()
+            self.calls += zip(requests, completions, strict=True)
+        return completions
+
+    def _await_answer(self) -> list[Completion]:
+        self._resumed.acquire()
+        if isinstance(self._answer, BaseException):
+            raise self._answer
+        return self._answer
+
+    def _run(self, function: Callable[[], Any]) -> None:
+        _current.set(self)
+        try:
+            self._await_answer()
+            self.outcome = function()
+        except BaseException as error:  # the caller's thread deals with it
+            self.outcome = error
+        self.requests = None
+        self._paused.release()
+
+
+def _run_together(strands: Sequence[_Strand], model: LanguageModel) -> None:
+    """Advance the strands in turn until all have ended; their requests make one batch a round."""
+    live = list(strands)
+    answers: Sequence[list[Completion] | Exception] = [[] for _ in live]
+    try:
+        while live:
+            for strand, answer in zip(live, answers, strict=True):
+                strand.advance(answer)
+                if isinstance(strand.outcome, InfraError | KeyboardInterrupt | SystemExit):
+                    raise strand.outcome
+            live = [strand for strand in live if strand.requests is not None]
+            answers = Batcher(model).generate_each([strand.requests or () for strand in live])
+    finally:
+        for strand in live:
+            strand.advance(_Abandoned())
