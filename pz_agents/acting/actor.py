@@ -55,6 +55,7 @@ class Choice:
     thoughts: what the language model thought before it was asked, behind its prompt; None where it
         did not think, or failed.
     log_prior: [A] what the policy head's logits were added to; None: nothing.
+    notes: more for a replay to show.
     """
 
     command: int
@@ -65,6 +66,7 @@ class Choice:
     statistics: Mapping[str, float] = field(default_factory=dict)
     thoughts: Ids | None = None
     log_prior: Floats | None = None
+    notes: Mapping[str, Any] = field(default_factory=dict)
 
 
 class BaseActor:
@@ -128,6 +130,9 @@ class BaseActor:
     def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
         """Note where the last command of a training episode led; return whether it goes on."""
         return True
+
+    def finish(self, position: Position) -> None:
+        """Note that a training episode has ended at ``position``, of itself or at a limit."""
 
     def choose(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
@@ -270,7 +275,7 @@ class ActorAgent:
             for turn, position, choice in zip(asked, positions, choices, strict=True):
                 self._before[turn.episode.key] = choice.command
                 commands = position.moment.commands
-                notes: dict[str, Any] = {"value": choice.value, **choice.statistics}
+                notes = {"value": choice.value, **choice.statistics, **choice.notes}
                 if len(choice.visits):
                     notes |= root_notes(commands, choice.visits, choice.prior)
                 answers[turn.episode.key] = Action(self._texts.string(choice.command), notes=notes)

@@ -9,17 +9,14 @@ from __future__ import annotations
 
 import logging
 import math
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import pairwise
 from queue import Empty
 from typing import Any
 
 from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
-from pz_agents.acting.origin import Origin
 from pz_agents.acting.root_prior import GameKind
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.config import EpisodeCount
@@ -29,7 +26,6 @@ from pz_agents.rollout.activity import count_episode, count_turn
 from pz_agents.rollout.episode import EnvSlot, Finished, KeptSlots
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.types import Trajectory
-from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, InfraError
@@ -54,20 +50,27 @@ _logger = logging.getLogger(__name__)
 class Played:
     """A collected episode; a failed one has a reason in ``error`` and nothing else.
 
-    reward: the gain in score over the episode.
+    positions: [L + 1], whose ``moment`` has the texts. choices: [L].
+    rewards: [L] the gains in score. values: [L] what the search expected.
+    reward: their sum or, in a game without a score, the sum of the game's rewards.
+    env, env_seed: the game's id and what decided the episode.
     success: None where the environment tells no maximum.
     statistics: means over its turns of what the searches said.
     failed_priors: turns that the language model was asked about and gave no opinion on.
-    values: what the search expected of each turn.
     """
 
-    segment: Segment | None = None
+    positions: tuple[Position, ...] = ()
+    choices: tuple[Choice, ...] = ()
+    rewards: tuple[float, ...] = ()
+    values: tuple[float, ...] = ()
     reward: float = 0.0
+    terminated: bool = False
+    env: str = ""
+    env_seed: int = 0
     success: bool | None = False
     statistics: Mapping[str, float] = field(default_factory=dict)
     error: str | None = None
     failed_priors: int = 0
-    values: tuple[float, ...] = ()
 
 
 @dataclass(slots=True, eq=False)
@@ -80,6 +83,7 @@ class _Live:
     turns: int
     position: Position | None = None
     score: float = 0.0
+    paid: float = 0.0
     positions: list[Position] = field(default_factory=list)
     choices: list[Choice] = field(default_factory=list)
     rewards: list[float] = field(default_factory=list)
@@ -198,6 +202,8 @@ class Collector:
                     played.append(Played())
                     slot.begin(self.env, env_seed, None)
             if not live:
+                if shows_score(self.env, [gain for episode in played for gain in episode.rewards]):
+                    return [replace(episode, reward=sum(episode.rewards)) for episode in played]
                 return played
             answers = self._gather(live)
             for place, episode in sorted(live.items()):
@@ -256,7 +262,8 @@ class Collector:
             return Played(error=f"{type(error).__name__}: {error}")
         if not live.choices:
             observation, info, _ = answer.value
-            self.collected_tasks.add(task_key(self.env, str(info["task_id"]), observation))
+            task = task_key(self.env, str(info["task_id"]), observation, info["instruction"])
+            self.collected_tasks.add(task)
             if (env := answer.slot.env) is not None:
                 self.actor.game = GameKind(env.family, env.reply_tag)
             live.score = info["score"]
@@ -268,7 +275,7 @@ class Collector:
         observation, reward, terminated, truncated, info = answer.value
         self.actor.note_step(place, answer.slot.env, reward)
         live.rewards.append(float(info["score"] - live.score))
-        live.score = info["score"]
+        live.score, live.paid = info["score"], live.paid + float(reward)
         final = (terminated or truncated) and info["admissible_commands"] is None
         shown = {**info, "admissible_commands": ()} if final else info
         command = live.choices[-1].command
@@ -277,34 +284,21 @@ class Collector:
         if goes_on and not (terminated or truncated) and len(live.choices) < live.turns:
             return None
         live.turns = len(live.choices)
+        self.actor.finish(live.position)
         return self._finish(live, live.position, info, terminated)
 
     def _finish(
         self, live: _Live, last: Position, info: Mapping[str, Any], terminated: bool
     ) -> Played:
         """Return an episode that ended at ``last``."""
-        thoughts = tuple(choice.thoughts for choice in live.choices)
-        thought = any(ids is not None for ids in thoughts)
-        instruction = live.positions[0].moment.instruction
-        seen = tuple(sys.intern(str(position.moment.observation)) for position in live.positions)
-        prefixes = thoughts if thought else None
-        origin = Origin(instruction, prefixes, self.env, live.env_seed, seen, self.actor.game)
-        log_priors = tuple(c.log_prior for c in live.choices if c.log_prior is not None)
-        lists = [position.moment.commands for position in (*live.positions, last)]
-        segment = Segment(
-            observations=tuple(position.state for position in (*live.positions, last)),
-            actions=tuple(choice.command for choice in live.choices),
-            rewards=tuple(live.rewards),
-            lists=tuple(position.commands for position in live.positions),
-            visits=tuple(choice.policy for choice in live.choices),
-            terminated=terminated,
-            origin=origin,
-            log_priors=log_priors,
-            keeps_list=tuple(old == new for old, new in pairwise(lists)) if log_priors else (),
-        )
         return Played(
-            segment=segment,
-            reward=sum(live.rewards),
+            positions=(*live.positions, last),
+            choices=tuple(live.choices),
+            rewards=tuple(live.rewards),
+            reward=live.paid,
+            terminated=terminated,
+            env=self.env,
+            env_seed=live.env_seed,
             success=info["success"] if info["max_score"] else None,
             statistics=merge_means([choice.statistics for choice in live.choices], sum),
             failed_priors=sum(choice.statistics.get("llm_success") == 0 for choice in live.choices),
@@ -312,27 +306,30 @@ class Collector:
         )
 
 
-def count_episodes(
-    counters: dict[str, int], episodes: Sequence[Played], step: int
-) -> list[Segment]:
+def shows_score(env: str, scores: Sequence[float]) -> bool:
+    """Return whether a game is measured by its score. A user's game may only pay rewards."""
+    return env.startswith("pz/") or any(scores)
+
+
+def count_episodes(counters: dict[str, int], episodes: Sequence[Played], step: int) -> list[Played]:
     """Add a step's episodes to a run's ``COUNTERS``, and return the whole ones.
 
     Raises:
         InfraError: several collections in a row had no whole episode. No counter has changed.
     """
-    segments = [episode.segment for episode in episodes if episode.segment is not None]
+    whole = [episode for episode in episodes if episode.error is None]
     errors = [episode.error for episode in episodes if episode.error is not None]
-    barren = 0 if segments else counters["barren_collections"] + 1
+    barren = 0 if whole else counters["barren_collections"] + 1
     if barren >= MAX_EMPTY_COLLECTIONS:
         raise InfraError(
             f"{MAX_EMPTY_COLLECTIONS} collections in a row without one whole episode, the "
             f"last in step {step}: {errors[-1]}. Mend the environment"
         )
-    counters["episodes"] += len(segments)
+    counters["episodes"] += len(whole)
     counters["failed_episodes"] += len(errors)
     counters["barren_collections"] = barren
-    counters["env_steps"] += sum(len(segment.actions) for segment in segments)
-    return segments
+    counters["env_steps"] += sum(len(episode.choices) for episode in whole)
+    return whole
 
 
 def merge_means(
@@ -353,19 +350,18 @@ def mean(values: Sequence[float]) -> float:
 
 def collection_metrics(played: Sequence[Played]) -> dict[str, float]:
     """Return what is logged of a collection; means are over whole episodes."""
-    whole = [episode for episode in played if episode.segment is not None]
-    segments = [episode.segment for episode in played if episode.segment is not None]
+    whole = [episode for episode in played if episode.error is None]
     rewards = [episode.reward for episode in whole]
     wins = [float(episode.success) for episode in whole if episode.success is not None]
     statistics = merge_means([episode.statistics for episode in whole])
     return {f"collector_iter/{name}_mean": value for name, value in statistics.items()} | {
         "reward": mean(rewards),
         **({"success": mean(wins)} if wins or not whole else {}),
-        "truncated": mean([float(not segment.terminated) for segment in segments]),
+        "truncated": mean([float(not episode.terminated) for episode in whole]),
         "collector_iter/reward_mean": mean(rewards),
         "collector_iter/reward_max": max(rewards, default=0.0),
         "collector_iter/episode_length_mean": mean(
-            [float(len(segment.actions)) for segment in segments]
+            [float(len(episode.choices)) for episode in whole]
         ),
         "collector_iter/failed": float(len(played) - len(whole)),
     }

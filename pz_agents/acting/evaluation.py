@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.acting.actor import Mode
-from pz_agents.acting.collector import Collector, MakeActor, mean
+from pz_agents.acting.collector import Collector, MakeActor, mean, shows_score
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.training.user_functions import call_metrics
 from pz_agents.types import Trajectory, drop_untold
@@ -37,7 +37,7 @@ def evaluate(
 
     Returns:
         What to log, and the score by which checkpoints are compared. A failed episode counts as
-        nothing gained.
+        nothing gained or, in a game of costs, as the worst one.
     """
     modes: list[Mode] = ["wm"]
     if prior is not None:
@@ -78,7 +78,11 @@ def evaluate(
 
 def _held_out_metrics(played: Sequence[Trajectory]) -> dict[str, float]:
     # What was gained of the score, as in training: some environments reward other things too.
-    rewards = [episode.score if episode.status == "ok" else 0.0 for episode in played]
+    has_score = shows_score(played[0].env_id, [episode.score for episode in played])
+    gains = [episode.score if has_score else episode.reward for episode in played]
+    is_whole = [episode.status == "ok" for episode in played]
+    worst = min([0.0, *(gain for gain, ok in zip(gains, is_whole, strict=True) if ok)])
+    rewards = [gain if ok else worst for gain, ok in zip(gains, is_whole, strict=True)]
     metrics = {
         "reward_mean": mean(rewards),
         "reward_max": max(rewards),
@@ -88,4 +92,7 @@ def _held_out_metrics(played: Sequence[Trajectory]) -> dict[str, float]:
         "truncated": mean([float(episode.truncated != "") for episode in played]),
         "failed": float(sum(episode.status == "failed" for episode in played)),
     }
+    notes = [step.notes for episode in played for step in episode.steps]
+    if searched := [float(note["searched"]) for note in notes if "searched" in note]:
+        metrics["searched"] = mean(searched)
     return drop_untold(metrics, played)

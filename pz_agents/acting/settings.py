@@ -26,3 +26,8 @@ class PlaySettings(RunSettings):
 
     read_room: bool = False
     """Whether a state's text begins with the score and the heading of the player's room."""
+
+    @property
+    def games(self) -> tuple[str, ...]:
+        """All games, each once."""
+        return (self.env,)

@@ -1,4 +1,4 @@
-"""The base of the trainers that choose from lists of commands in one game."""
+"""The base of the trainers that choose from lists of commands."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from pz_agents.acting.collector import (
     Played,
     collection_metrics,
     count_episodes,
+    mean,
 )
 from pz_agents.acting.evaluation import evaluate
 from pz_agents.acting.settings import PlaySettings
@@ -20,7 +21,6 @@ from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
-from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import find
 
@@ -38,7 +38,10 @@ class ActingTrainer(Trainer):
             self.counters |= state["counters"]
             for text in state["texts"]:
                 texts.intern(text)
-        self._game = Collector(settings.env, 0, settings, texts, self._actor, ())
+        self._games = [
+            Collector(env, number, settings, texts, self._actor, ())
+            for number, env in enumerate(settings.games)
+        ]
         self._played: list[Played] = []
         self._is_unchanged = False
         self._whole_texts = len(texts)  # an interrupted step must not change their numbers
@@ -48,25 +51,30 @@ class ActingTrainer(Trainer):
         """Raise where the environment or the function `eval_metrics` does not exist."""
         if settings.eval_metrics:
             load_function(settings.eval_metrics)
-        find(settings.env)
+        for env in settings.games:
+            find(env)
 
     def collect(self, step: int) -> None:
         """Play the step's episodes."""
-        self._played = self._game.collect(step)
+        self._played = [episode for game in self._games for episode in game.collect(step)]
 
     def learn(self, step: int) -> dict[str, float]:
         """Learn from the whole episodes and return the metrics."""
         self._is_unchanged = True
-        segments = count_episodes(self.counters, self._played, step)
+        whole = count_episodes(self.counters, self._played, step)
         self._is_unchanged = False
-        metrics = self._learn_from(segments, step)
+        metrics = self._learn_from(whole, step)
+        if len(self._games) > 1:
+            for game in self._games:
+                rewards = [episode.reward for episode in whole if episode.env == game.env]
+                metrics[f"collector_iter/{game.name}/reward_mean"] = mean(rewards)
         self._whole_texts = len(self.texts)
         return {**self.counters, **collection_metrics(self._played), **metrics}
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Play the held-out episodes."""
         result = evaluate(
-            [self._game], self._actor, None, mixed=False, eval_metrics=self.settings.eval_metrics
+            self._games, self._actor, None, mixed=False, eval_metrics=self.settings.eval_metrics
         )
         self._whole_texts = len(self.texts)
         return result
@@ -75,17 +83,21 @@ class ActingTrainer(Trainer):
         """Play held-out episodes; the run's texts stay as they are."""
         texts, self.texts = self.texts, self.texts.blank()
         try:
-            return self._game.play_held_out(self._actor(explore=False), numbers)
+            return [
+                episode
+                for game in self._games
+                for episode in game.play_held_out(self._actor(explore=False), numbers)
+            ]
         finally:
             self.texts = texts
 
     def learned_tasks(self) -> Iterable[str]:
         """Return the keys of the tasks of the last collection."""
-        return self._game.collected_tasks
+        return {key for game in self._games for key in game.collected_tasks}
 
     def evaluated_tasks(self) -> Iterable[str]:
         """Return the keys of the tasks of the last evaluation."""
-        return self._game.evaluated_tasks
+        return {key for game in self._games for key in game.evaluated_tasks}
 
     def undo_step(self) -> bool:
         """Return whether the step failed before it changed anything."""
@@ -99,11 +111,12 @@ class ActingTrainer(Trainer):
 
     def close(self) -> None:
         """Close the environments."""
-        self._game.close()
+        for game in self._games:
+            game.close()
 
     def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:
         """Return who plays the training episodes or, without ``explore``, the held-out ones."""
         raise NotImplementedError
 
-    def _learn_from(self, segments: list[Segment], step: int) -> dict[str, float]:
+    def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
         raise NotImplementedError

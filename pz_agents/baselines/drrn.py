@@ -19,7 +19,7 @@ from pydantic import Field
 from torch import nn
 
 from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
-from pz_agents.acting.collector import mean
+from pz_agents.acting.collector import Played, mean
 from pz_agents.acting.policy_files import load_weights, policy_folder, read_settings
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.trainer import ActingTrainer
@@ -29,7 +29,8 @@ from pz_agents.learner.batching import Step
 from pz_agents.learner.updater import Updater
 from pz_agents.search.mcts import softmax
 from pz_agents.training._run_files import read_tensors, write_tensors
-from pz_agents.worldmodel.replay import Batch, Replay, ReplaySettings, Segment
+from pz_agents.worldmodel.replay import Batch, Replay, ReplaySettings
+from pz_agents.worldmodel.segments import make_segment
 from pz_agents.worldmodel.texts import Bags, Texts
 from pz_envs.seeding import derive_seed, generator
 
@@ -171,8 +172,9 @@ class DrrnTrainer(ActingTrainer):
     def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:
         return DrrnActor(self.learner.module, self.texts, self.settings, self.settings.slots)
 
-    def _learn_from(self, segments: list[Segment], step: int) -> dict[str, float]:
+    def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
         settings, replay = self.settings, self.replay
+        segments = list(map(make_segment, episodes))
         for segment in segments:
             replay.add(segment)
         top = max((sum(segment.rewards) for segment in replay.segments), default=0.0)

@@ -14,6 +14,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
+from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.trainer import ActingTrainer
@@ -26,7 +27,6 @@ from pz_agents.go_explore.states import State
 from pz_agents.go_explore.stopping import STOP, can_stop
 from pz_agents.latent.sections import ExploreSettings
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 
 _PATHS = "ways.json"
@@ -113,7 +113,7 @@ class GraphTrainer(ActingTrainer):
         actor.use_graph(self.graph, settings.frontier, settings.env)
         return actor
 
-    def _learn_from(self, segments: list[Segment], step: int) -> dict[str, float]:
+    def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
         self.graph.commit()
         self._paths = self._best_paths()
         return self.graph.metrics()

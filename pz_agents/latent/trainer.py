@@ -41,6 +41,7 @@ from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.network import device_names
 from pz_agents.worldmodel.replay import Replay, Segment
+from pz_agents.worldmodel.segments import make_segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError
@@ -199,7 +200,7 @@ class LatentTrainer(Trainer):
         """Remember the whole episodes and return metrics of them all."""
         counters = self.counters
         episodes = [episode for _, played in self.played for episode in played]
-        segments = count_episodes(counters, episodes, step)
+        segments = list(map(make_segment, count_episodes(counters, episodes, step)))
         self._is_unchanged = False
         if self.prior is not None:
             counters["failed_priors"] += sum(episode.failed_priors for episode in episodes)
@@ -211,7 +212,7 @@ class LatentTrainer(Trainer):
         )
         if len(self.games) > 1:
             for game, played in self.played:
-                rewards = [episode.reward for episode in played if episode.segment is not None]
+                rewards = [episode.reward for episode in played if episode.error is None]
                 metrics[f"collector_iter/{game.name}/reward_mean"] = mean(rewards)
         return metrics
 

@@ -45,9 +45,9 @@ class Trust:
     def observe(self, episodes: Sequence[Played]) -> None:
         """Take in a step's episodes; failed ones are left out."""
         for episode in episodes:
-            if episode.segment is None:
+            if episode.error is not None:
                 continue
-            returns = list(episode.segment.rewards)
+            returns = list(episode.rewards)
             for turn in reversed(range(len(returns) - 1)):
                 returns[turn] += self._discount * returns[turn + 1]
             is_start = len(self._start) < _START_EPISODES

@@ -1,9 +1,10 @@
 """Plays many episodes at once: reads each state, searches, and chooses a command.
 
-A command's score is the logit of its backed-up value, less a penalty for each fruitless repeat.
-An optional prior adds its log-probabilities. While exploring, the command is drawn from a softmax
-of the scores, or now and then uniformly. Where wins are rare, half of the episodes also seek
-commands that lead to rare sentences. Where gains are rare too, the others do not shun losses.
+    score(a) = logit(Q(a)) + w log(policy(a)) - penalties for repeats and refusals
+
+Q is the value backed up in the episode's graph, as a share of the range of returns. The policy
+does not count where a plan decides. Training is ε-greedy around a softmax of the scores. In a fixed
+game the kept graph explores, and a held-out episode follows the best known route.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from pz_agents.acting.root_prior import ActionScores, RootPrior
 from pz_agents.errors import AgentError
 from pz_agents.planner.checks import check_searchable
 from pz_agents.planner.graph import Edge, Graph, Node
+from pz_agents.planner.kept_graph import KeptGraph, Route, checksum
+from pz_agents.planner.notes import describe_move
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.search import (
@@ -29,6 +32,7 @@ from pz_agents.planner.search import (
     expand_in_model,
     learned_reward,
     search,
+    search_breadth_first,
 )
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.reader.memory import History, State
@@ -36,20 +40,41 @@ from pz_agents.search.tree import Floats
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.textenv import TextEnv
 
-_TEMPERATURE = 0.1
-_REPEAT_PENALTY = 0.5
-_REPEAT_PENALTY_WITH_MEMORY = 0.03
-"""With memory the same observation is another state, in which the same command may be right."""
+_UNIFORM_SHARE = 0.05
+"""Mixed into the policy, so that no command is ruled out."""
+
+_SPREADS = (0.2, 1.5)
+"""The least and the greatest range of scores that the temperature is relative to."""
+
+_TIE_BREAK = 1e-6
+
+
+@dataclass(slots=True)
+class Exploration:
+    """How a training episode explores. The defaults are those of a held-out episode.
+
+    value_floor: lower values count as this one.
+    uses_policy: half of the episodes do without, so that the policy does not only imitate itself.
+    optimism: the level at which it follows the kept graph; None: it does not.
+    is_greedy: whether it has so far played as a held-out episode would, but for the temperature.
+    """
+
+    epsilon: float = 0.0
+    seeks_novelty: bool = False
+    value_floor: float = -math.inf
+    uses_policy: bool = True
+    optimism: int | None = None
+    is_greedy: bool = True
 
 
 @dataclass(slots=True, eq=False)
 class Play:
     """An episode that is being played.
 
-    arrival: the state after the last command, until it is added to the graph.
-    repeats: how often each command was played without a reward, by observation.
-    turns, epsilon, seeks_novelty: the turn limit and the exploration of a training episode.
-    value_floor: lower values count as this one.
+    states: [L + 1] as the networks read them. The last is in the graph once ``node`` is its node.
+    route: the turns of the best known route that it is still to follow.
+    repeats: how often each command was played without a gain, by observation.
+    refused: the commands that were invalid since the last valid one.
     """
 
     episode: Episode
@@ -57,21 +82,23 @@ class Play:
     graph: Graph
     node: Node
     score: float
-    arrival: State | None = None
+    states: list[State]
+    route: Route
+    exploration: Exploration = field(default_factory=Exploration)
     repeats: Counter[tuple[str, str]] = field(default_factory=Counter)
-    turns: int = 0
-    epsilon: float = 0.0
-    seeks_novelty: bool = False
-    value_floor: float = -math.inf
+    refused: set[str] = field(default_factory=set)
+    has_moved: bool = False
 
-    def follow_last_command(self) -> None:
-        """Add the last step to the graph. Only now is it known whether the episode has ended."""
-        episode, state = self.episode, self.arrival
-        if state is None:
+    def follow_last_command(self, *, is_deterministic: bool) -> None:
+        """Move to the last state's node. Only now is it known whether the episode has ended."""
+        episode = self.episode
+        if not self.has_moved:
             return
-        child = None if episode.terminated else self.graph.visit(state, tuple(episode.lists[-1]))
-        self.node.edges[episode.commands[-1]] = Edge(episode.rewards[-1], child, is_real=True)
-        self.node, self.arrival = child or self.node, None
+        listed = tuple(episode.lists[-1])
+        child = None if episode.terminated else self.graph.visit(self.states[-1], listed)
+        if is_deterministic:
+            self.node.edges[episode.commands[-1]] = Edge(episode.rewards[-1], child, is_real=True)
+        self.node, self.has_moved = child or self.node, False
 
 
 class PlannerActor(PriorActor):
@@ -83,6 +110,7 @@ class PlannerActor(PriorActor):
 
     Attributes:
         finished: the training episodes that have ended, with their graphs.
+        kept_graph: what training episodes explore by, in a fixed game.
     """
 
     def __init__(
@@ -100,6 +128,7 @@ class PlannerActor(PriorActor):
         self._plays: dict[int, Play] = {}
         self._steps: dict[int, tuple[TextEnv | None, float]] = {}
         self.finished: list[Play] = []
+        self.kept_graph: KeptGraph | None = None
 
     def note_step(self, slot: int, env: TextEnv | None, reward: float) -> None:
         """Keep a slot's environment and last reward for ``position``."""
@@ -110,45 +139,60 @@ class PlannerActor(PriorActor):
     ) -> Position:
         """Add a turn to the slot's episode, and return where the slot is."""
         moment = self._moment(slot, observation, info, before)
-        commands, score = moment.commands, float(info["score"])
+        commands, score, settings = moment.commands, float(info["score"]), self._settings
         if before is None:
-            if self._settings.search == "environment":
-                check_searchable(self._steps[slot][0], self._settings)
-            profile = self._policy.profile
-            instruction = moment.instruction if self._settings.read_instruction else ""
-            history, graph = (
-                History(instruction, profile.common, remembers=profile.remembers),
-                Graph(),
-            )
+            if settings.search == "environment":
+                check_searchable(self._steps[slot][0], settings)
+            instruction = moment.instruction if settings.read_instruction else ""
+            history, graph = self._policy.view.begin(instruction), Graph()
             node = graph.visit(history.observe(observation, commands), commands)
             episode = Episode(instruction, [observation], [commands])
-            self._plays[slot] = Play(episode, history, graph, node, score)
+            route = self._policy.route if settings.search == "model" else []
+            self._plays[slot] = Play(episode, history, graph, node, score, [node.state], route)
         else:
-            play = self._plays[slot]
+            play, command = self._plays[slot], self._texts.string(before)
             reward = learned_reward(self._steps[slot][1], score - play.score)
             play.score = score
-            self._advance(play, self._texts.string(before), reward, observation, commands)
-        # The collector's segments are not learned from, so states get no numbers.
+            play.refused = set() if info.get("valid", True) else {*play.refused, command}
+            self._advance(play, command, reward, observation, commands)
+        # The planner learns from texts, so its states get no numbers.
         return Position(slot, 0, tuple(map(self._texts.intern, commands)), before, moment)
 
     def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
         """Draw how a training episode explores."""
-        play, profile = self._plays[position.slot], self._policy.profile
-        play.turns = turns
-        play.epsilon = stream.uniform(0, 2) * min(0.15, 0.7 / profile.turns)
-        play.seeks_novelty = profile.is_sparse and stream.random() < 0.5
-        if profile.is_sparse and profile.lacks_gains and not play.seeks_novelty:
+        play, profile, tuning = (
+            self._plays[position.slot],
+            self._policy.profile,
+            self._policy.tuning,
+        )
+        how = play.exploration
+        how.epsilon = stream.uniform(0, 2) * min(
+            tuning.epsilon, tuning.random_turns / profile.turns
+        )
+        how.seeks_novelty = profile.is_sparse and stream.random() < tuning.novelty_share
+        if profile.is_sparse and profile.lacks_gains and not how.seeks_novelty:
             # Where failed attempts are punished, the critic learns to make none before one wins.
-            play.value_floor = -profile.low
+            how.value_floor = -profile.low if tuning.ignore_losses else -math.inf
+        how.uses_policy = stream.random() < 0.5
+        how.is_greedy = not profile.is_sparse
+        if self.kept_graph is not None:
+            # A third returns to some turn of the best route and explores there, as in Go-Explore.
+            how.optimism = (0, 1, None)[stream.integers(3)]
+            end = int(stream.integers(2 * len(play.route) + 1)) if how.optimism is None else 0
+            play.route = play.route[:end]
 
     def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
-        """Keep a training episode that has ended."""
-        play = self._plays[position.slot]
-        play.episode.terminated, play.episode.won = terminated, won
-        if terminated or len(play.episode.commands) >= play.turns:
-            play.follow_last_command()
-            self.finished.append(play)
+        """Note whether the game has ended the episode."""
+        episode = self._plays[position.slot].episode
+        episode.terminated, episode.won = bool(terminated), won
         return True
+
+    def finish(self, position: Position) -> None:
+        """Keep a training episode that has ended."""
+        play, policy = self._plays[position.slot], self._policy
+        play.follow_last_command(is_deterministic=policy.profile.is_deterministic)
+        play.episode.keep_states(policy.view, play.states)
+        self.finished.append(play)
 
     def choose(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
@@ -156,39 +200,69 @@ class PlannerActor(PriorActor):
         """Search from all positions at once; each has a slot and a random stream of its own."""
         policy, settings = self._policy, self._settings
         plays = [self._plays[position.slot] for position in positions]
-        for play in plays:
-            play.follow_last_command()
-        roots = [
-            Root(
-                play.graph,
-                play.node,
-                play.history,
-                self._steps[position.slot][0],
-                is_training=self._explore,
-            )
-            for play, position in zip(plays, positions, strict=True)
-        ]
-        policy.judge(play.node for play in plays)
+        roots = []
+        for play, position in zip(plays, positions, strict=True):
+            play.follow_last_command(is_deterministic=policy.profile.is_deterministic)
+            if play.route and play.route[0][0] != checksum(play.episode.observations[-1]):
+                play.route = []
+            if not play.route:
+                env = self._steps[position.slot][0]
+                roots.append(Root(play.graph, play.node, play.history, env, self._explore))
+        policy.evaluate(play.node for play in plays)
         if settings.search == "environment" and not policy.profile.remembers:
             search(policy, roots, expand_in_environment, settings.expansions)
-        elif settings.search == "model" and policy.can_imagine:
+        elif settings.search == "model" and policy.profile.can_imagine:
             search(policy, roots, expand_in_model, settings.expansions)
+        elif settings.search == "breadth-first" and policy.profile.can_imagine:
+            search_breadth_first(policy, roots, settings.expansions)
         opinions = self.ask_prior(positions, streams)
         return list(map(self._choose, plays, positions, opinions, streams))
 
     def score_commands(self, play: Play, commands: Sequence[str], opinion: ActionScores) -> Floats:
         """Return [A] the scores of the commands at the root; the highest is played."""
-        node, profile = play.node, self._policy.profile
-        penalty = _REPEAT_PENALTY_WITH_MEMORY if profile.remembers else _REPEAT_PENALTY
-        scores = []
-        for command in commands:
-            value = max(node.backed_up(command, profile.discount), play.value_floor)
-            share = profile.normalize(value)
-            score = math.log((share + 0.01) / (1.01 - share))
-            if play.seeks_novelty:
-                score += math.log(node.novelty[command] + 0.01)
-            scores.append(score - penalty * play.repeats[play.episode.observations[-1], command])
-        return np.array(scores) + (0.0 if opinion.scores is None else opinion.scores)
+        node, how = play.node, play.exploration
+        profile, tuning = self._policy.profile, self._policy.tuning
+        values = [max(node.backed_up(name, profile.discount), how.value_floor) for name in commands]
+        shares = np.array([profile.normalize(value) for value in values])
+        scores = np.log((shares + 0.01) / (1.01 - shares))
+        if how.seeks_novelty:
+            scores += np.log([node.novelty[command] + 0.01 for command in commands])
+        if how.uses_policy and node.prior and not (node.is_searched and profile.is_deterministic):
+            prior = np.array([node.prior[command] for command in commands])
+            prior = (1 - _UNIFORM_SHARE) * prior + _UNIFORM_SHARE / len(prior)
+            scores += tuning.policy_weight * np.log(prior)
+        penalty = tuning.repeat_penalty_with_memory if profile.remembers else tuning.repeat_penalty
+        scores -= self._penalize(play, commands, penalty)
+        return scores + (0.0 if opinion.scores is None else opinion.scores)
+
+    def _penalize(self, play: Play, commands: Sequence[str], per_repeat: float) -> Floats:
+        """Return [A] the penalties. Where rewards are dense, a repeat needs no gain to be right."""
+        observation, policy = play.episode.observations[-1], self._policy
+        per_repeat *= not policy.profile.is_dense
+        return np.array(
+            [
+                per_repeat * play.repeats[observation, command]
+                + policy.tuning.refusal_penalty * (command in play.refused)
+                for command in commands
+            ]
+        )
+
+    def _follow_kept_graph(self, play: Play, commands: Sequence[str]) -> list[bool] | None:
+        """Return which commands the route or the kept graph allows; None if neither decides."""
+        if play.route:
+            (_, command), play.route = play.route[0], play.route[1:]
+            return [name == command for name in commands] if command in commands else None
+        if self.kept_graph is None or play.exploration.optimism is None:
+            return None
+        gains = sum(reward > 0 for reward in play.episode.rewards)
+        key = (play.node.state.observation, frozenset(commands), gains)
+        known = self.kept_graph.find_values(key, play.exploration.optimism)
+        if known is None:
+            return None
+        # The graph does not change within a step, so a repeat is penalized by any value's range.
+        values = np.array([known[command] for command in commands])
+        values -= self._penalize(play, commands, 1.0) * (np.ptp(values) + _TIE_BREAK)
+        return list(values >= values.max() - _TIE_BREAK / 2)
 
     def _advance(
         self, play: Play, command: str, reward: float, observation: str, commands: tuple[str, ...]
@@ -203,26 +277,34 @@ class PlannerActor(PriorActor):
         episode.observations.append(observation)
         episode.lists.append(commands)
         play.history.add_command(command, reward)
-        play.arrival = play.history.observe(observation, commands)
+        play.states.append(play.history.observe(observation, commands))
+        play.has_moved = True
 
     def _choose(
         self, play: Play, position: Position, opinion: ActionScores, stream: np.random.Generator
     ) -> Choice:
-        profile = self._policy.profile
+        profile, node, how = self._policy.profile, play.node, play.exploration
         if not profile.remembers:
             play.graph.back_up(profile.discount, profile.low)
-        commands = position.moment.commands
+        commands, route = position.moment.commands, play.route
         scores = self.score_commands(play, commands, opinion)
-        noise = 1e-6  # breaks ties
+        allowed = self._follow_kept_graph(play, commands)
+        temperature = _TIE_BREAK
         if self._explore:
-            spread = min(max(float(np.ptp(scores)), 0.2), 1.5)
-            noise = 1e6 if stream.random() < play.epsilon else _TEMPERATURE * spread
-        place = int(np.argmax(scores + noise * stream.gumbel(size=len(scores))))
-        statistics = {"searched": float(commands[place] in play.node.edges)}
+            temperature = self._policy.tuning.temperature * float(
+                np.clip(np.ptp(scores), *_SPREADS)
+            )
+        if self._explore and not route and stream.random() < how.epsilon:
+            scores, temperature, how.is_greedy = np.zeros(len(commands)), 1.0, False
+        elif allowed is not None:
+            scores = np.where(allowed, scores, -np.inf)
+        place = int(np.argmax(scores + temperature * stream.gumbel(size=len(scores))))
+        is_searched = node.is_searched or allowed is not None
         return Choice(
             command=position.commands[place],
             policy=np.zeros(0),
-            value=play.node.backed_up(commands[place], profile.discount),
-            statistics=statistics | prior_metrics(opinion, None),
+            value=node.backed_up(commands[place], profile.discount),
+            statistics={"searched": float(is_searched)} | prior_metrics(opinion, None),
             thoughts=self._thoughts(opinion),
+            notes={} if self._explore else describe_move(node, commands[place], route, profile),
         )

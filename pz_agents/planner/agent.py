@@ -9,6 +9,7 @@ from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.config import parse_settings
 from pz_agents.planner.actor import PlannerActor
 from pz_agents.planner.policy import Policy
+from pz_agents.planner.prior import TextFeatures
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
@@ -19,7 +20,7 @@ class PlannerAgent(ActorAgent):
 
     Args:
         folder: of a run, finished or not, or of its policy.
-        search: ``model``, ``none`` or ``environment``; None: as in training.
+        search: ``model``, ``none``, ``environment`` or ``breadth-first``; None: as in training.
         expansions: most new edges of a search; None: as in training.
         slots: most episodes alive at once.
 
@@ -48,9 +49,13 @@ class PlannerAgent(ActorAgent):
         changes = {"search": search, "expansions": expansions}
         values = stored.model_dump() | {key: new for key, new in changes.items() if new is not None}
         settings = parse_settings(type(stored), values, "the planner's arguments")
-        policy, texts = Policy(settings), Texts()
+        policy, texts = Policy(settings, self._load_features(settings)), Texts()
         policy.load(place)
         super().__init__(texts, lambda _: self._new_actor(policy, settings, slots), slots=slots)
+
+    def _load_features(self, settings: PlannerSettings) -> TextFeatures | None:
+        """Return the frozen model that the policy head reads, in a subclass that has one."""
+        return None
 
     def _new_actor(self, policy: Policy, settings: PlannerSettings, slots: int) -> PlannerActor:
         return PlannerActor(policy, self._texts, settings, slots=slots, explore=False)

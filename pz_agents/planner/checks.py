@@ -10,15 +10,15 @@ from pz_envs.errors import ConfigError
 from pz_envs.textenv import TextEnv
 
 
-def check_environment(settings: PlannerSettings) -> None:
-    """Raise a ``ConfigError`` if the environment lists no commands, or may not be searched."""
-    made = make_env(settings.env, purpose="train", admissible_commands=True, **settings.env_kwargs)
+def check_environment(name: str, settings: PlannerSettings) -> None:
+    """Raise a ``ConfigError`` if the game ``name`` lists no commands, or may not be searched."""
+    made = make_env(name, purpose="train", admissible_commands=True, **settings.env_kwargs)
     with contextlib.closing(made) as env:
         if env.reset(seed=0)[1]["admissible_commands"] is None:
             raise ConfigError(
-                f"the planner chooses from a list of commands, and {settings.env} lists none. "
+                f"the planner chooses from a list of commands, and {name} lists none. "
                 "Return them as `admissible_commands` at every turn, or train a language model, "
-                f"which writes its replies: pz-agents train --env {settings.env} --preset auto "
+                f"which writes its replies: pz-agents train --env {name} --preset auto "
                 "--model mini"
             )
         if settings.search == "environment":

@@ -1,31 +1,61 @@
-"""The critic: what each command is worth in a state, and whether it is listed there."""
+"""The critic: each command's Q-value and novelty, whether it is listed, and the policy."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
 import torch
 from torch import Tensor, nn
 
+from pz_agents.planner.prior import PolicyHead, Vectors, log_softmax_by_state
 from pz_agents.reader.encoding import Batch
+from pz_agents.reader.memory import State
 from pz_agents.reader.network import Reader
 from pz_agents.reader.sparse import Sparse
 
 
-class Judgement(NamedTuple):
-    """Logits [C] for each command.
+class Inputs(NamedTuple):
+    """B states with C commands.
 
-    value: of its discounted return, within the range of the game's returns.
-    novelty: of how rare the sentences are that it leads to.
-    listed: of whether the state lists it.
+    listed: [C] 1 or 0, or NaN where it is not known whether the state lists the command.
+    tries: [C, 4] of ``count_tries``.
+    dropout: given in training.
+    """
+
+    batch: Batch
+    listed: np.ndarray
+    tries: Tensor | None = None
+    vectors: Vectors | None = None
+    dropout: np.random.Generator | None = None
+
+
+class Outputs(NamedTuple):
+    """[C] for each command.
+
+    value: the logit of its Q-value, within the range of the game's returns.
+    novelty: the logit of its discounted count-based bonuses.
+    listed: the logit of whether the state lists it.
+    log_prior: its log-probability under the policy head; uniform where there is none.
     read: [C, D] the reader's features, for ``RewardHead``.
     """
 
     value: Tensor
     novelty: Tensor
     listed: Tensor
+    log_prior: Tensor
     read: Tensor
+
+
+def count_tries(states: Sequence[State], lists: Sequence[Sequence[str]]) -> Tensor:
+    """Return [C, 4]: for both counts of ``State.tries``, whether it is above 0, and its log."""
+    rows: list[Sequence[int]] = []
+    for state, commands in zip(states, lists, strict=True):
+        tries = {command: counts for command, *counts in state.tries}
+        rows += [tries.get(command, (0, 0)) for command in commands]
+    counts = torch.from_numpy(np.array(rows, np.float32))
+    return torch.cat([counts.sign(), counts.log1p()], 1)
 
 
 class RewardHead(nn.Module):
@@ -61,17 +91,31 @@ class Critic(nn.Module):
         nn.init.zeros_(self.values.weight)
         nn.init.constant_(self.values.bias, -1.5)
         self.rewards = RewardHead(2 * width)
+        self.policy: PolicyHead | None = None
+        self.tries: nn.Linear | None = None
 
-    def forward(self, batch: Batch, listed: np.ndarray) -> Judgement:
-        """Judge the batch's commands; ``listed`` [C] is 1 or 0, or NaN where it is not known."""
-        read = self.reader(batch).commands
+    def add_tries(self) -> None:
+        """Add the weights that read ``Inputs.tries``."""
+        self.tries = nn.Linear(4, self.own.in_features, bias=False)
+
+    def forward(self, inputs: Inputs) -> Outputs:
+        """Return the outputs for the batch's commands."""
+        batch, listed = inputs.batch, inputs.listed
+        read, owners = self.reader(batch).commands, torch.from_numpy(batch.owners)
+        if self.tries and inputs.tries is not None:
+            read = read + self.tries(inputs.tries)
         commands = read.relu()
         logits = self.listed(commands)[:, 0]
-        counted = np.flatnonzero(np.where(np.isnan(listed), logits.detach().numpy() > 0, listed))
-        means = _state_means(commands, batch, counted)
-        others = self.others(means).index_select(0, torch.from_numpy(batch.owners))
-        value, novelty = self.values(commands + (self.own(commands) + others).relu()).unbind(1)
-        return Judgement(value, novelty, logits, read)
+        is_listed = np.where(np.isnan(listed), logits.detach().numpy() > 0, listed)
+        means = _state_means(commands, batch, np.flatnonzero(is_listed))
+        others = self.others(means).index_select(0, owners)
+        features = commands + (self.own(commands) + others).relu()
+        value, novelty = self.values(features).unbind(1)
+        preferences = torch.zeros(len(read))
+        if self.policy:
+            preferences = self.policy(features, owners, inputs.vectors, inputs.dropout)
+        log_prior = log_softmax_by_state(preferences, owners, torch.from_numpy(is_listed > 0))
+        return Outputs(value, novelty, logits, log_prior, read)
 
 
 def _state_means(commands: Tensor, batch: Batch, counted: np.ndarray) -> Tensor:

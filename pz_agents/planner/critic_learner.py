@@ -1,8 +1,8 @@
-"""Trains the critic on new episodes, on old ones that it judges anew, and on what was imagined.
+"""Trains the critic and the policy head on new episodes, reanalysed old ones and imagined states.
 
-Without memory the game is taken as deterministic, and targets are the values backed up in an
-episode's graph. With memory it may have chance, where a maximum over samples would be too high.
-Then targets are the returns of Q*(lambda) (Harutyunyan et al. 2016), and regression averages them:
+In a deterministic game, targets are the Q-values backed up in an episode's graph. With memory or
+chance, a maximum over samples would be too high. Then targets are the returns of Q*(lambda)
+(Harutyunyan et al. 2016), and regression averages them:
 
     G_t = r_t + discount (max_a Q(s_t+1, a) + lambda (G_t+1 - Q(s_t+1, a_t+1)))
 """
@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import torch
 from numpy.typing import NDArray
+from torch import Tensor
 from torch.nn import functional
 
 from pz_agents.algorithms.losses import Loss
@@ -25,21 +26,22 @@ from pz_agents.learner.batching import Step
 from pz_agents.planner.fitting import AveragingUpdater, draw_batch
 from pz_agents.planner.graph import Edge, Graph, Node, discount_for
 from pz_agents.planner.policy import BATCH_TOKENS, Policy
+from pz_agents.planner.prior import find_imitation_bar, find_useful_turns
+from pz_agents.planner.profile import Profile
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.reader.encoding import encode
 from pz_agents.reader.memory import State
 from pz_agents.reader.tokens import Tokens
 
-_TRACE = 0.85
-"""Lambda to the power of the mean episode length, for values: a late reward reaches turn 1."""
-
 _NOVELTY_DISCOUNT = 0.8
-_FULL_SURPRISE = 0.15
-"""Below this mean of the new episodes' largest errors, the critic takes fewer updates."""
+_NOVELTY_LOSS = _LIST_LOSS = 0.5
+"""Scales of these losses; that of the Q-values is 1."""
 
-_IMAGINED_STEPS = 4
-"""Training steps for which the results of a search stay targets."""
+_POLICY_ERROR = 0.3
+"""What a wrong policy counts for in an example's priority; a wrong value counts for up to 1."""
+
+_FULL_ERROR = 0.15
+"""Below this mean of the new episodes' largest errors, the critic takes fewer updates."""
 
 
 class Example(NamedTuple):
@@ -47,9 +49,10 @@ class Example(NamedTuple):
 
     values: discounted returns. novelties: from 0 to 1.
     is_real: whether ``commands`` were listed by the environment.
-    error: the largest difference to the critic's opinion; for values, as a share of their range.
+    error: its priority, the largest error of the critic; for values, as a share of their range.
     weight: the importance weight of its episode.
     rewards: immediate ones, squashed to 0..1.
+    best: the command that the policy head imitates, if any.
     """
 
     state: State
@@ -60,6 +63,7 @@ class Example(NamedTuple):
     error: float
     weight: float = 1.0
     rewards: Mapping[str, float] = {}
+    best: str | None = None
 
 
 def lambda_returns(
@@ -94,7 +98,7 @@ def balance_decisions(
 
 
 class CriticLearner(AveragingUpdater):
-    """Fits the critic to targets with cross-entropy, the surprising ones more often.
+    """Fits the critic to targets with cross-entropy and prioritized replay.
 
     Attributes:
         imagined: the examples that the searches of each recent step gave.
@@ -108,7 +112,7 @@ class CriticLearner(AveragingUpdater):
         self.imagined: list[list[Example]] = []
 
     def add_searches(self, graphs: Iterable[Graph]) -> None:
-        """Keep the backed-up values of the nodes that have imagined edges."""
+        """Keep the backed-up values and the best command of the nodes that have imagined edges."""
         profile, examples = self._policy.profile, []
         for graph in graphs:
             nodes = [
@@ -117,85 +121,92 @@ class CriticLearner(AveragingUpdater):
                 if any(not edge.is_real for edge in node.edges.values())
             ]
             if nodes:
-                self._policy.judge(node for node in graph.nodes.values() if node.is_real)
+                self._policy.evaluate(node for node in graph.nodes.values() if node.is_real)
                 graph.back_up(profile.discount, profile.low)
-                examples += [self._example(node, self._backed_up(node), {}) for node in nodes]
-        self.imagined = [*self.imagined, examples][-_IMAGINED_STEPS:]
+            for node in nodes:
+                values = self._backed_up(node)
+                best = max(values, key=values.__getitem__, default=None)
+                is_best = len(values) > 1 and max(values.values()) >= node.value
+                example = self._example(node, values, {})
+                examples.append(example._replace(best=best) if is_best else example)
+        steps = self._policy.tuning.imagined_steps
+        self.imagined = [*self.imagined, examples][-steps:] if steps else []
 
     def learn(
         self,
         episodes: Sequence[Episode],
-        new: int,
+        played: Mapping[Episode, Graph],
+        played_with: Profile,
         timeouts: set[Episode],
         random: np.random.Generator,
     ) -> dict[str, float]:
         """Take the updates of one training step and return their metrics.
 
-        ``episodes`` is the whole replay, whose last ``new`` episodes were just played. The last
-        step of each of ``timeouts`` is left out.
+        Args:
+            episodes: the whole replay, which ends with those just played.
+            played: the graphs of these; the critic is not asked again about their states.
+            played_with: the profile that their values are in.
+            timeouts: the episodes whose last step is left out.
+            random: draws episodes, batches and dropout.
         """
         settings, profile = self._settings, self._policy.profile
+        chosen = self._choose_episodes(episodes, len(played), random)
+        paths = {episode: self._rebuild(episode, episode in timeouts) for episode in chosen}
+        if played_with.has_chance == profile.has_chance:
+            for episode, graph in played.items():
+                _copy_outputs(graph, played_with, paths[episode][0], profile)
+        self._policy.evaluate(node for _, nodes in paths.values() for node in nodes)
         counts: Counter[Tokens] | None = None
         if profile.is_sparse:
-            counts = Counter(chain.from_iterable(chain.from_iterable(e.news for e in episodes)))
-        chosen = self._choose_episodes(episodes, new, random)
-        paths = {episode: self._rebuild(episode, episode in timeouts) for episode in chosen}
-        self._policy.judge(node for _, nodes in paths.values() for node in nodes)
+            shown = chain.from_iterable(episode.new_sentences for episode in episodes)
+            counts = Counter(chain.from_iterable(shown))
         examples = [] if profile.remembers else list(chain.from_iterable(self.imagined))
-        surprises = []
+        largest, bar = [], find_imitation_bar(episodes)
         for episode, (graph, nodes) in paths.items():
             own = self._reanalyse(episode, graph, nodes, counts, chosen[episode])
-            surprises.append(max((example.error for example in own), default=0.0))
-            examples += own
-        surprise = sum(surprises[:new]) / new
-        effort = 1.0 if profile.is_sparse else min(max(surprise / _FULL_SURPRISE, 0.2), 1.0)
+            largest.append(max((example.error for example in own.values()), default=0.0))
+            if self._policy.tuning.policy_loss and sum(episode.rewards) >= bar:
+                self._add_imitation(episode, nodes, own)
+            examples += own.values()
         if not examples:
             return {}
-        errors = np.array([example.error for example in examples])
-        sizes = np.array([example.state.size + 3 * len(example.commands) for example in examples])
-        # In a game of chance, only fully corrected priorities leave the mean unbiased.
-        correction, losses = 1.0 if profile.remembers else 0.5, []
-        emphasis = balance_decisions(examples, chosen) if profile.remembers else 1.0
-        for _ in range(math.ceil(settings.updates * effort)):
-            rows, weights = draw_batch(errors, sizes, settings.batch_size, random, emphasis)
-            batch = [examples[row] for row in rows]
-            weights = (weights * [example.weight for example in batch]) ** correction
-            losses.append(self.update((batch, weights, random)))
-        return {"train/critic_loss": sum(losses) / len(losses), "train/critic_error": surprise}
+        error = sum(largest[: len(played)]) / len(played)
+        effort = 1.0 if profile.is_sparse else min(max(error / _FULL_ERROR, 0.2), 1.0)
+        balances = profile.remembers and self._policy.tuning.balance_decisions
+        emphasis = balance_decisions(examples, chosen) if balances else 1.0
+        loss = self._fit(examples, emphasis, math.ceil(settings.updates * effort), random)
+        return {"train/critic_loss": loss, "train/critic_error": error}
 
     def microbatch_loss(self, step: Step, indices: NDArray[np.intp]) -> Loss:
-        """Return the weighted cross-entropy of values, novelties, lists and rewards."""
+        """Return the sum of the losses of values, novelties, lists, the policy and rewards."""
         examples, weights, random = step.rows[0]
-        policy, profile = self._policy, self._policy.profile
-        lists = [policy.widen(example.commands) for example in examples]
+        policy, profile, tuning = self._policy, self._policy.profile, self._policy.tuning
+        lists = [policy.add_candidates(example.state, example.commands) for example in examples]
         rows = [
-            (
-                profile.normalize(example.values[command])
-                if command in example.values
-                else math.nan,
-                example.novelties.get(command, math.nan),
-                place < len(example.commands),
-                example.is_real and bool(profile.candidates),
-                example.rewards.get(command, math.nan),
-            )
+            (example, place, command)
             for example, commands in zip(examples, lists, strict=True)
             for place, command in enumerate(commands)
         ]
-        table = np.array(rows)
-        batch = encode([example.state for example in examples], lists, policy.words, dropout=random)
-        *logits, read = self.module(batch, table[:, 2])
-        counts = np.column_stack([~np.isnan(table[:, :2]), table[:, 3]])
-        shares = counts * weights[batch.owners, None] / np.maximum(counts.sum(0), 1) * [1, 0.5, 0.5]
-        loss = functional.binary_cross_entropy_with_logits(
-            torch.stack(logits, 1),
-            torch.from_numpy(np.nan_to_num(table[:, :3])).float(),
-            torch.from_numpy(shares).float(),
-            reduction="sum",
-        )
-        if len(known := np.flatnonzero(~np.isnan(table[:, 4]))):
-            guesses = self.module.rewards(read, batch)[known]
-            rewards = torch.from_numpy(table[known, 4]).float()
-            loss = loss + functional.binary_cross_entropy_with_logits(guesses, rewards)
+        listed = np.array([place < len(example.commands) for example, place, _ in rows], float)
+        inputs = policy.read([example.state for example in examples], lists, listed, random)
+        out, weights = self.module(inputs), weights[inputs.batch.owners]
+
+        def gather(name: str) -> np.ndarray:
+            return np.array([getattr(row, name).get(command, np.nan) for row, _, command in rows])
+
+        values = np.clip((gather("values") - profile.low) / (profile.high - profile.low), 0, 1)
+        loss = _cross_entropy(out.value, values, weights)
+        if profile.is_sparse:
+            loss = loss + _NOVELTY_LOSS * _cross_entropy(out.novelty, gather("novelties"), weights)
+        if profile.candidates:
+            known = np.where([example.is_real for example, _, _ in rows], listed, np.nan)
+            loss = loss + _LIST_LOSS * _cross_entropy(out.listed, known, weights)
+        best = [row for row, (example, _, command) in enumerate(rows) if command == example.best]
+        if tuning.policy_loss and best:
+            loss = loss - tuning.policy_loss * out.log_prior[best].sum() / len(examples)
+        if tuning.reward_loss and any(example.rewards for example in examples):
+            guesses = self.module.rewards(out.read, inputs.batch)
+            loss = loss + tuning.reward_loss * _cross_entropy(guesses, gather("rewards"), 1.0)
         return Loss(loss, {})
 
     def plain_examples(self) -> list[Any]:
@@ -209,6 +220,25 @@ class CriticLearner(AveragingUpdater):
             for rows in plain
         ]
 
+    def _fit(
+        self,
+        examples: Sequence[Example],
+        emphasis: NDArray[np.float64] | float,
+        updates: int,
+        random: np.random.Generator,
+    ) -> float:
+        """Take ``updates`` updates and return their mean loss."""
+        errors = np.array([example.error for example in examples])
+        sizes = np.array([example.state.size + 3 * len(example.commands) for example in examples])
+        # In a game of chance, only fully corrected priorities leave the mean unbiased.
+        correction, losses = 0.5 if self._policy.profile.is_deterministic else 1.0, []
+        for _ in range(updates):
+            rows, weights = draw_batch(errors, sizes, self._settings.batch_size, random, emphasis)
+            batch = [examples[row] for row in rows]
+            weights = (weights * [example.weight for example in batch]) ** correction
+            losses.append(self.update((batch, weights, random)))
+        return sum(losses) / len(losses)
+
     def _choose_episodes(
         self, episodes: Sequence[Episode], new: int, random: np.random.Generator
     ) -> dict[Episode, float]:
@@ -216,11 +246,11 @@ class CriticLearner(AveragingUpdater):
 
         The sample has about as many states as the updates take. Rare returns are drawn more often.
         """
-        settings, profile = self._settings, self._policy.profile
+        settings, profile, view = self._settings, self._policy.profile, self._policy.view
         old, chosen = episodes[: len(episodes) - new], dict.fromkeys(episodes[-new:], 1.0)
         if not old:
             return chosen
-        size = np.mean([state.size for episode in chosen for state in self._states(episode)])
+        size = np.mean([state.size for episode in chosen for state in episode.states(view)])
         states = settings.updates * min(settings.batch_size, BATCH_TOKENS / float(size))
         returns = np.array([sum(episode.rewards) for episode in old])
         odds = np.abs(returns - returns.mean())
@@ -231,15 +261,11 @@ class CriticLearner(AveragingUpdater):
             chosen[old[row]] = chances.mean() / chances[row]
         return chosen
 
-    def _states(self, episode: Episode) -> list[State]:
-        profile = self._policy.profile
-        return episode.states(profile.common, remembers=profile.remembers)
-
     def _rebuild(self, episode: Episode, is_timeout: bool) -> tuple[Graph, list[Node]]:
         """Return the graph of an episode's real steps, and its nodes turn by turn."""
         graph, count = Graph(), len(episode.observations) - episode.terminated
-        nodes = []
-        for state, listed in zip(self._states(episode)[:count], episode.lists, strict=False):
+        nodes, states = [], episode.states(self._policy.view)
+        for state, listed in zip(states[:count], episode.lists, strict=False):
             earlier = graph.nodes[state].commands if state in graph.nodes else ()
             nodes.append(graph.visit(state, tuple(dict.fromkeys((*earlier, *listed)))))
         for turn in range(len(episode.commands) - is_timeout):
@@ -254,37 +280,48 @@ class CriticLearner(AveragingUpdater):
         nodes: Sequence[Node],
         counts: Mapping[Tokens, int] | None,
         weight: float,
-    ) -> list[Example]:
-        """Return the examples of a judged episode; ``counts``: in how many episodes news occur."""
+    ) -> dict[Node, Example]:
+        """Return an evaluated episode's examples; ``counts``: the episodes that have a sentence."""
         profile, commands = self._policy.profile, episode.commands
         novelties: dict[Node, dict[str, float]] = {node: {} for node in nodes}
         if counts is not None:
             bonuses = [
-                (1 - _NOVELTY_DISCOUNT) * max((counts[new] ** -0.5 for new in news), default=0.0)
-                for news in episode.news
+                (1 - _NOVELTY_DISCOUNT) * max((counts[one] ** -0.5 for one in new), default=0.0)
+                for new in episode.new_sentences
             ]
             guesses = [node.novelty for node in nodes]
             targets = lambda_returns(bonuses, commands, guesses, _NOVELTY_DISCOUNT)
             for node, command, target in zip(nodes, commands, targets, strict=False):
                 novelties[node][command] = min(max(target, 0.0), 1.0)
-        if profile.remembers:
-            # A state holds its turn, so the one at the turn limit is never trained. Bootstrapping
-            # from it would make waiting look valuable.
-            guesses = [node.q for node in nodes[: len(commands)]]
-            lam = _TRACE ** (1 / profile.turns)
-            targets = lambda_returns(episode.rewards, commands, guesses, profile.discount, lam)
-            turns = zip(nodes, commands, targets, strict=False)
-            values = {node: {command: target} for node, command, target in turns}
-        else:
+        if profile.is_deterministic:
             graph.back_up(profile.discount, profile.low)
             values = {node: self._backed_up(node) for node in nodes}
-        return [
-            self._example(node, known, novelties[node])._replace(
+        else:
+            # A state with memory holds its turn, so the one at the turn limit is never trained.
+            # Bootstrapping from it would make waiting look valuable.
+            guesses = [node.q for node in (nodes[: len(commands)] if profile.remembers else nodes)]
+            lam = self._policy.tuning.trace ** (1 / profile.turns)
+            targets = lambda_returns(episode.rewards, commands, guesses, profile.discount, lam)
+            values = {node: {} for node in nodes}
+            for node, command, target in zip(nodes, commands, targets, strict=False):
+                values[node][command] = target
+        return {
+            node: self._example(node, known, novelties[node])._replace(
                 weight=weight, rewards=self._squash_rewards(node)
             )
             for node, known in values.items()
             if known
-        ]
+        }
+
+    def _add_imitation(
+        self, episode: Episode, nodes: Sequence[Node], examples: dict[Node, Example]
+    ) -> None:
+        """Give the examples of one of the best episodes the commands that were played."""
+        for turn in find_useful_turns(episode, remembers=self._policy.profile.remembers):
+            node, command = nodes[turn], episode.commands[turn]
+            if example := examples.get(node):
+                error = max(example.error, _POLICY_ERROR * (1 - node.prior[command]))
+                examples[node] = example._replace(best=command, error=error)
 
     def _squash_rewards(self, node: Node) -> dict[str, float]:
         """Return the targets of the auxiliary reward loss, where returns add up noisy rewards."""
@@ -308,3 +345,21 @@ class CriticLearner(AveragingUpdater):
         misses = (abs(novelty - node.novelty[key]) for key, novelty in novelties.items())
         error = max([error / (profile.high - profile.low), *misses])
         return Example(node.state, node.commands, values, novelties, node.is_real, error)
+
+
+def _copy_outputs(source: Graph, old: Profile, target: Graph, new: Profile) -> None:
+    """Give the nodes of ``target`` the critic's outputs in ``source``, in the range of ``new``."""
+    scale = (new.high - new.low) / (old.high - old.low)
+    for state, node in target.nodes.items():
+        known = source.nodes.get(state)
+        if known is not None and known.q.keys() == set(node.commands):
+            node.q = {command: new.low + (q - old.low) * scale for command, q in known.q.items()}
+            node.novelty, node.prior = known.novelty, known.prior or dict.fromkeys(known.q, 0.0)
+
+
+def _cross_entropy(logits: Tensor, targets: np.ndarray, weights: np.ndarray | float) -> Tensor:
+    """Return the weighted mean binary cross-entropy over the targets that are not NaN."""
+    is_known = ~np.isnan(targets)
+    shares = torch.from_numpy(is_known * weights / max(is_known.sum(), 1)).float()
+    known = torch.from_numpy(np.nan_to_num(targets)).float()
+    return functional.binary_cross_entropy_with_logits(logits, known, shares, reduction="sum")

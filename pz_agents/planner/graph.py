@@ -14,20 +14,24 @@ from typing import NamedTuple
 from pz_agents.reader.memory import State
 
 _MAX_SWEEPS = 40
-_LOSS_DISCOUNT = 0.99
+LOSS_DISCOUNT = 0.99
 
 
 def discount_for(value: float, discount: float) -> float:
     """Return the discount of a value. A loss is hardly discounted, or delaying it would pay."""
-    return discount if value > 0 else max(discount, _LOSS_DISCOUNT)
+    return discount if value > 0 else max(discount, LOSS_DISCOUNT)
 
 
 class Edge(NamedTuple):
-    """What a command leads to; ``child`` is None where the episode ends."""
+    """What a command leads to; ``child`` is None where the episode ends, and at a chance node.
+
+    likeliest: the most likely next state of a chance node.
+    """
 
     reward: float
     child: Node | None
     is_real: bool = False
+    likeliest: State | None = None
 
 
 @dataclass(slots=True, eq=False)
@@ -36,7 +40,8 @@ class Node:
 
     commands: the listed ones. In a state that was only imagined, the critic predicts them.
     is_real: the environment has shown it. is_sure: its commands are known or surely predicted.
-    q, novelty: the critic's opinion of each command; empty until it was asked.
+    q, novelty, prior: the critic's outputs for each command; empty until it was asked.
+    is_searched: the search has given it an edge.
     withheld: commands whose result the model is unsure of.
     snapshot: the environment's state, in a search of the true environment.
     """
@@ -47,6 +52,8 @@ class Node:
     is_sure: bool = False
     q: dict[str, float] = field(default_factory=dict)
     novelty: dict[str, float] = field(default_factory=dict)
+    prior: dict[str, float] = field(default_factory=dict)
+    is_searched: bool = False
     edges: dict[str, Edge] = field(default_factory=dict)
     withheld: set[str] = field(default_factory=set)
     value: float = 0.0
@@ -56,7 +63,7 @@ class Node:
         """Return the value of a command, by its edge if it has one."""
         if command not in self.edges:
             return self.q[command]
-        reward, child, _ = self.edges[command]
+        reward, child, _, _ = self.edges[command]
         return reward + discount_for(child.value, discount) * child.value if child else reward
 
 
@@ -70,7 +77,7 @@ class Graph:
         """Return the node of a state that the environment has shown."""
         node = self.imagine(state, commands)
         if set(node.commands) != set(commands):
-            node.q = {}
+            node.q, node.prior = {}, {}
         node.commands, node.is_real, node.is_sure = commands, True, True
         return node
 
@@ -87,7 +94,7 @@ class Graph:
         for node in reversed(self.nodes.values()):
             value = lowest
             for command, q in node.q.items():
-                reward, child, _ = node.edges.get(command) or (q, None, False)
+                reward, child, _, _ = node.edges.get(command) or (q, None, False, None)
                 if child is not None:
                     inner.append((node, reward, child))
                 elif reward > value:
@@ -104,11 +111,12 @@ class Graph:
 
 
 def find_frontier(
-    root: Node, count: int, discount: float, optimism: float
+    root: Node, count: int, discount: float, optimism: float, policy_share: float = 0.0
 ) -> list[tuple[Node, str]]:
     """Return the ``count`` most promising commands without an edge that ``root`` leads to.
 
     A command promises the rewards on the way to it, plus its value and ``optimism``, discounted.
+    As in PUCT, ``policy_share`` of the optimism is scaled by the command's prior, against the best.
     Commands that promise less than a known way to the episode's end are left out.
     """
     level, seen, weight, best_end = [(root, 0.0)], {root}, 1.0, -math.inf
@@ -116,11 +124,13 @@ def find_frontier(
     while level:
         deeper = []
         for node, gained in level:
+            top = max(node.prior.values(), default=1.0)
             for command, q in node.q.items():
                 edge = node.edges.get(command)
                 if edge is None:
                     if command not in node.withheld:
-                        promise = gained + min(q, weight * q) + weight * optimism
+                        share = 1 - policy_share * (1 - node.prior.get(command, top) / top)
+                        promise = gained + min(q, weight * q) + weight * optimism * share
                         frontier.append((promise, -len(frontier), node, command))
                 elif edge.child is None:
                     best_end = max(best_end, gained + min(edge.reward, weight * edge.reward))
@@ -130,3 +140,22 @@ def find_frontier(
         level, weight = deeper, weight * discount
     best = heapq.nlargest(count, frontier)
     return [(node, command) for promise, _, node, command in best if promise > best_end]
+
+
+def find_shallowest(root: Node) -> list[tuple[Node, str]]:
+    """Return the commands without an edge nearest to ``root``; none once a win is known."""
+    level, seen = [root], {root}
+    frontier: list[tuple[Node, str]] = []
+    while level:
+        edges = [edge for node in level for edge in node.edges.values()]
+        if any(edge.child is None and edge.reward > 0 for edge in edges):
+            return []
+        frontier = frontier or [
+            (node, command)
+            for node in level
+            for command in node.q
+            if command not in node.edges and command not in node.withheld
+        ]
+        level = list(dict.fromkeys(e.child for e in edges if e.child and e.child not in seen))
+        seen.update(level)
+    return frontier

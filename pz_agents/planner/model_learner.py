@@ -1,15 +1,16 @@
 """Trains the world model, tests it on each step's new episodes first, and gives it up if it fails.
 
-A prediction of a new step is right, wrong or withheld. The search uses no outcome whose sure
-predictions were often wrong. The better the model is, the fewer updates it takes.
+A prediction of a new step is right, wrong or withheld. The search uses chance nodes only while
+new steps are among their branches. The better the model is, the fewer updates it takes.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 import numpy as np
 import torch
@@ -21,11 +22,14 @@ from pz_agents.planner.fitting import AveragingUpdater, draw_batch
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.replay import Steps
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.planner.world_model import SURE, Transition
+from pz_agents.planner.world_model import Transition
 
 _GOOD_ACCURACY = 0.8
 _PATIENCE = 5
 """Steps without progress after which a model below ``_GOOD_ACCURACY`` is given up."""
+
+_MIN_COVERAGE = 0.7
+"""The share of new steps that their chance nodes must have foreseen."""
 
 _MIN_EVENTS = 60
 """So many steps with a gain or an end must have been seen before they count by themselves."""
@@ -37,15 +41,17 @@ class Record:
 
     accuracies: of its most likely predictions, at each training step.
     events: the number of tested steps with a gain or an end.
-    right, sure: decaying counts of its sure predictions, by the name of the predicted outcome.
     misses: the share of the last new steps that were wrong or withheld.
     """
 
     accuracies: list[float] = field(default_factory=list)
     events: int = 0
-    right: dict[str, float] = field(default_factory=dict)
-    sure: dict[str, float] = field(default_factory=dict)
     misses: float = 1.0
+
+    @classmethod
+    def of(cls, plain: Mapping[str, Any]) -> Record:
+        """Return the record that was stored as ``plain``; pz 0.4.0 stored more."""
+        return cls(plain["accuracies"], plain["events"], plain["misses"])
 
     @property
     def has_failed(self) -> bool:
@@ -71,24 +77,18 @@ class ModelLearner(AveragingUpdater):
         """Predict steps that were not trained on yet, and return the counts to log."""
         policy, record = self._policy, self.record
         counts = Counter(right=0, wrong=0, withheld=0)
-        record.right = {name: count * 0.7 for name, count in record.right.items()}
-        record.sure = {name: count * 0.7 for name, count in record.sure.items()}
         hits: dict[bool, list[bool]] = {False: [], True: []}
+        covered = []
         for step, guess in zip(steps, policy.predict([step[:2] for step in steps]), strict=True):
             is_right = (guess.outcome, guess.after) == (step.outcome, step.after)
+            is_sure = policy.is_sure(guess)
+            if guess.chance and not is_sure:
+                is_right = guess.chance.covers(step)
+                covered.append(is_right)
             hits[step.after is None or step.reward > 0].append(is_right)
-            counts[
-                "withheld" if not policy.is_sure(guess) else "right" if is_right else "wrong"
-            ] += 1
-            if guess.probability > SURE:
-                name = str(guess.outcome)
-                record.right[name] = record.right.get(name, 0.0) + is_right
-                record.sure[name] = record.sure.get(name, 0.0) + 1
-        policy.classes.distrusted = [
-            outcome
-            for outcome in policy.classes.outcomes
-            if record.right.get(str(outcome), 0) + 2 < 0.85 * (record.sure.get(str(outcome), 0) + 2)
-        ]
+            counts["withheld" if not is_sure else "right" if is_right else "wrong"] += 1
+        if covered:
+            policy.classes.trusts_chance = sum(covered) >= _MIN_COVERAGE * len(covered)
         record.events += len(hits[True])
         kinds = hits.values() if record.events >= _MIN_EVENTS else [hits[False] + hits[True]]
         record.accuracies.append(min((sum(kind) / len(kind) for kind in kinds if kind), default=0))
@@ -102,10 +102,11 @@ class ModelLearner(AveragingUpdater):
         self._policy.classes.extend(transitions)
         errors = np.array([episode.losses[turn] for episode, turn in steps.places])
         sizes = np.array([step.state.size for step in transitions])
-        losses = []
+        # With chance, only fully corrected priorities leave the probabilities unbiased.
+        correction, losses = 1.0 if self._policy.profile.has_chance else 0.5, []
         for _ in range(math.ceil(settings.updates * min(0.2 + 10 * self.record.misses, 1))):
             rows, weights = draw_batch(errors, sizes, settings.batch_size, random)
-            losses.append(self.update(([transitions[row] for row in rows], np.sqrt(weights))))
+            losses.append(self.update(([transitions[row] for row in rows], weights**correction)))
             errors[rows] = np.minimum(self._losses, 5)
         for (episode, turn), error in zip(steps.places, errors.tolist(), strict=True):
             episode.losses[turn] = error
@@ -114,6 +115,7 @@ class ModelLearner(AveragingUpdater):
     def microbatch_loss(self, step: Step, indices: NDArray[np.intp]) -> Loss:
         """Return the weighted negative log-likelihood of the step's transitions."""
         transitions, weights = step.rows[0]
-        losses = self.module.measure_losses(transitions, self._policy.words, self._policy.classes)
+        batch = self._policy.read_steps([transition[:2] for transition in transitions])
+        losses = self.module.measure_losses(transitions, batch, self._policy.classes)
         self._losses = losses.detach().numpy()
         return Loss(losses @ torch.from_numpy(weights / weights.sum()).float(), {})

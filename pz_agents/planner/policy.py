@@ -1,4 +1,4 @@
-"""All that plays: the critic, the world model, their vocabulary, and the profile of the game."""
+"""The networks for inference, with their vocabulary and the profile of the game."""
 
 from __future__ import annotations
 
@@ -13,13 +13,18 @@ import torch
 from torch import nn
 
 from pz_agents.acting.policy_files import load_weights
-from pz_agents.planner.critic import Critic
+from pz_agents.planner.critic import Critic, Inputs, count_tries
 from pz_agents.planner.graph import Node
-from pz_agents.planner.replay import Profile
+from pz_agents.planner.kept_graph import Route
+from pz_agents.planner.prior import PolicyHead, TextFeatures
+from pz_agents.planner.profile import Profile
+from pz_agents.planner.replay import View
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.planner.world_model import SURE, Classes, Prediction, WorldModel
-from pz_agents.reader.encoding import encode
+from pz_agents.planner.tuning import WITHOUT_LATER_MECHANISMS
+from pz_agents.planner.world_model import Classes, Prediction, WorldModel
+from pz_agents.reader.encoding import Batch, encode
 from pz_agents.reader.memory import State
+from pz_agents.reader.network import BoardWeights
 from pz_agents.reader.vocabulary import Vocabulary
 from pz_agents.training._run_files import read_json, write_json
 from pz_envs.errors import DataError
@@ -32,83 +37,167 @@ _Item = TypeVar("_Item")
 
 
 class Policy(nn.Module):
-    """The networks with what they need to read a game. Learners average their weights into it."""
+    """The networks with what they need to read a game. Learners average their weights into it.
 
-    def __init__(self, settings: PlannerSettings) -> None:
+    Args:
+        features: a frozen model for the policy head; it is neither trained nor saved.
+
+    Attributes:
+        route: the best episode of a fixed game; else empty.
+        is_legacy: whether the networks are those of pz 0.4.0.
+    """
+
+    def __init__(self, settings: PlannerSettings, features: TextFeatures | None = None) -> None:
         super().__init__()
-        with torch.random.fork_rng(devices=[]):
-            torch.manual_seed(derive_seed(settings.seed, "weights"))
-            self.critic = Critic(settings.width, settings.layers)
-            self.model = WorldModel(settings.width, settings.layers)
+        self._settings, self.features = settings, features
         self.words, self.classes = Vocabulary(), Classes()
         self.profile = Profile(remembers=settings.memory == "always")
+        self.route: Route = []
+        self._build(is_legacy=False)
 
     @property
-    def can_imagine(self) -> bool:
-        """Whether the world model may be searched."""
-        profile = self.profile
-        return profile.knows_lists and profile.turns > 1 and not profile.remembers
+    def view(self) -> View:
+        """How episodes become states."""
+        profile, room = self.profile, self.tuning.revealed_tokens
+        return View(profile.common, profile.remembers, profile.drops_messages, room)
 
-    def widen(self, commands: Sequence[str]) -> tuple[str, ...]:
+    @property
+    def trusts_chance(self) -> bool:
+        """Whether the search may use chance nodes."""
+        return self.profile.has_chance and self.classes.trusts_chance
+
+    def add_candidates(self, state: State, commands: Sequence[str]) -> tuple[str, ...]:
         """Return the commands that the critic reads in a state that lists ``commands``."""
-        return tuple(dict.fromkeys((*commands, *self.profile.candidates)))
+        return tuple(dict.fromkeys((*commands, *self.profile.find_candidates(state))))
+
+    def read(
+        self,
+        states: Sequence[State],
+        lists: Sequence[Sequence[str]],
+        listed: np.ndarray,
+        dropout: np.random.Generator | None = None,
+    ) -> Inputs:
+        """Return the critic's inputs; see there for ``listed``."""
+        batch = self._encode(states, lists, dropout=dropout)
+        tries = count_tries(states, lists) if self.profile.remembers else None
+        return Inputs(batch, listed, tries, self.features and self.features(states, lists), dropout)
+
+    def read_steps(self, steps: Sequence[tuple[State, str]]) -> Batch:
+        """Return the world model's input: each state with its command."""
+        states, commands = zip(*steps, strict=True)
+        return self._encode(states, [(command,) for command in commands], hears_commands=True)
 
     @torch.inference_mode()
-    def judge(self, nodes: Iterable[Node | None]) -> None:
+    def evaluate(self, nodes: Iterable[Node | None]) -> None:
         """Ask the critic about the nodes without values; in imagined ones also for the list."""
-        profile = self.profile
         asked = [node for node in dict.fromkeys(nodes) if node is not None and not node.q]
         for part in _split(asked, [node.state.size + 3 * len(node.commands) for node in asked]):
-            lists = [self.widen(node.commands) for node in part]
+            lists = [self.add_candidates(node.state, node.commands) for node in part]
             listed: list[float] = []
             for node, commands in zip(part, lists, strict=True):
-                if node.is_real or not profile.candidates:
+                if node.is_real or not self.profile.candidates:
                     listed += [place < len(node.commands) for place in range(len(commands))]
                 else:
                     listed += [math.nan] * len(commands)
-            batch = encode([node.state for node in part], lists, self.words)
-            judgement = torch.stack(self.critic(batch, np.array(listed, float))[:3], 1).sigmoid()
-            rows = zip(judgement.tolist(), listed, strict=True)
+            out = self.critic(
+                self.read([node.state for node in part], lists, np.array(listed, float))
+            )
+            shares = torch.stack([out.value, out.novelty, out.listed], 1).sigmoid().tolist()
+            rows = zip(shares, out.log_prior.exp().tolist(), listed, strict=True)
             for node, commands in zip(part, lists, strict=True):
-                probability = 1.0
-                for command, ((value, novelty, guess), known) in zip(commands, rows, strict=False):
-                    share = guess if math.isnan(known) else known
-                    probability *= max(share, 1 - share)
-                    if share > 0.5:
-                        node.q[command] = profile.low + value * (profile.high - profile.low)
-                        node.novelty[command] = novelty
-                node.commands, node.is_sure = tuple(node.q), bool(node.q) and probability > SURE
+                self._fill(node, zip(commands, rows, strict=False))
 
     def predict(self, steps: Sequence[tuple[State, str]]) -> list[Prediction]:
-        """Return the world model's most likely result of each command in its state."""
-        parts = _split(steps, [state.size for state, _ in steps])
-        return [row for part in parts for row in self.model.predict(part, self.words, self.classes)]
+        """Return the world model's prediction for each command in its state."""
+        model, has_chance = self.model, self.profile.has_chance
+        return [
+            prediction
+            for part in _split(steps, [state.size for state, _ in steps])
+            for prediction in model.predict(part, self.read_steps(part), self.classes, has_chance)
+        ]
 
     def is_sure(self, prediction: Prediction) -> bool:
-        """Return whether the search may use a prediction."""
-        return prediction.probability > SURE and prediction.outcome not in self.classes.distrusted
+        """Return whether the search may take a prediction as certain."""
+        return prediction.probability > self.tuning.confidence
 
     def save(self, folder: Path) -> None:
         """Write ``model.pt`` and ``planner.json``."""
-        parts = {"words": self.words.state(), "classes": self.classes.state()}
-        write_json(folder / "planner.json", {"profile": dataclasses.asdict(self.profile), **parts})
+        state = {
+            "profile": dataclasses.asdict(self.profile),
+            "words": self.words.state(),
+            "classes": self.classes.state(),
+            "route": self.route,
+            "is_legacy": self.is_legacy,
+        }
+        write_json(folder / "planner.json", state)
         torch.save(self.state_dict(), folder / "model.pt")
 
     def load(self, folder: Path) -> None:
-        """Read what ``save`` wrote.
+        """Read what ``save`` wrote. The networks may be new objects afterwards.
 
         Raises:
             DataError: a file is missing or damaged.
         """
-        load_weights(self, folder)
         state = read_json(folder / "planner.json")
         try:
             self.words, self.classes = Vocabulary(state["words"]), Classes(state["classes"])
-            profile = Profile(**state["profile"])
-            common, candidates = tuple(map(tuple, profile.common)), tuple(profile.candidates)
+            self.profile = Profile.of(state["profile"])
+            self.route = [(shown, command) for shown, command in state.get("route", ())]
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise DataError(f"{folder / 'planner.json'} is damaged: {error!r}") from None
-        self.profile = dataclasses.replace(profile, common=common, candidates=candidates)
+        if state.get("is_legacy", True):
+            self._build(is_legacy=True)
+        load_weights(self, folder)
+
+    def _build(self, *, is_legacy: bool) -> None:
+        settings, width = self._settings, self._settings.width
+        changes = WITHOUT_LATER_MECHANISMS if is_legacy else {}
+        self.is_legacy, self.tuning = is_legacy, settings.tuning.model_copy(update=changes)
+        with torch.random.fork_rng(devices=[]):
+            torch.manual_seed(derive_seed(settings.seed, "weights"))
+            self.critic = Critic(width, settings.layers)
+            self.model = WorldModel(width, settings.layers)
+            if self.tuning.policy_loss:
+                frozen_width = self.features.width if self.features else 0
+                self.critic.policy = PolicyHead(2 * width, frozen_width)
+            if self.tuning.count_tries:
+                self.critic.add_tries()
+            if self.tuning.board_features:
+                self.critic.reader.board = BoardWeights(width)
+                self.model.reader.board = BoardWeights(width)
+
+    def _encode(
+        self,
+        states: Sequence[State],
+        lists: Sequence[Sequence[str]],
+        *,
+        hears_commands: bool = False,
+        dropout: np.random.Generator | None = None,
+    ) -> Batch:
+        return encode(
+            states,
+            lists,
+            self.words,
+            hears_commands=hears_commands,
+            dropout=dropout,
+            finds_equations=self.tuning.equations,
+            reads_boards=self.tuning.board_features and self.profile.has_chance,
+        )
+
+    def _fill(
+        self, node: Node, rows: Iterable[tuple[str, tuple[list[float], float, float]]]
+    ) -> None:
+        """Give a node the critic's outputs for the commands that it lists, or is predicted to."""
+        low, high, probability = self.profile.low, self.profile.high, 1.0
+        node.prior = {}
+        for command, ((value, novelty, guess), prior, known) in rows:
+            share = guess if math.isnan(known) else known
+            probability *= max(share, 1 - share)
+            if share > 0.5:
+                node.q[command] = low + value * (high - low)
+                node.novelty[command], node.prior[command] = novelty, prior
+        node.commands = tuple(node.q)
+        node.is_sure = bool(node.q) and probability > self.tuning.confidence
 
 
 def _split(items: Sequence[_Item], sizes: Sequence[int]) -> Iterator[Sequence[_Item]]:

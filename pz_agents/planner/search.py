@@ -1,4 +1,9 @@
-"""Best-first search: adds edges to the graphs of many episodes at once, in a few batches."""
+"""Best-first search: adds edges to the graphs of many episodes at once, in a few batches.
+
+A prediction that is sure becomes an edge to its next state. In a game with chance, any other may
+become a chance node: its value is the expectation of the critic's values of the possible next
+states (expectimax of depth one).
+"""
 
 from __future__ import annotations
 
@@ -6,9 +11,17 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from pz_agents.planner.graph import Edge, Graph, Node, find_frontier
+from pz_agents.planner.graph import (
+    Edge,
+    Graph,
+    Node,
+    discount_for,
+    find_frontier,
+    find_shallowest,
+)
 from pz_agents.planner.policy import Policy
-from pz_agents.reader.memory import History
+from pz_agents.planner.world_model import Chance
+from pz_agents.reader.memory import History, State
 from pz_envs.textenv import TextEnv
 
 _WAVES = 6
@@ -16,9 +29,6 @@ _WAVES = 6
 
 _SHORT_WAVES = 2
 """Batches in a training episode whose graph is large already."""
-
-_OPTIMISM = 0.1
-"""Added to untried commands, as a share of the range of returns. A blank critic goes by depth."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -40,8 +50,8 @@ Expand = Callable[[Policy, Sequence[Expansion]], list[Edge | None]]
 
 def search(policy: Policy, roots: Sequence[Root], expand: Expand, expansions: int) -> None:
     """Try up to about ``expansions`` new edges from each root, the most promising first."""
-    profile, waves = policy.profile, min(_WAVES, expansions)
-    count, optimism = math.ceil(expansions / waves), _OPTIMISM * (profile.high - profile.low)
+    profile, tuning, waves = policy.profile, policy.tuning, min(_WAVES, expansions)
+    count, optimism = math.ceil(expansions / waves), tuning.optimism * (profile.high - profile.low)
     short = {root for root in roots if root.is_training and len(root.graph.nodes) > expansions}
     for wave in range(waves):
         if wave == _SHORT_WAVES:
@@ -49,22 +59,33 @@ def search(policy: Policy, roots: Sequence[Root], expand: Expand, expansions: in
         tried = [
             (root, node, command)
             for root in roots
-            for node, command in find_frontier(root.node, count, profile.discount, optimism)
+            for node, command in find_frontier(
+                root.node, count, profile.discount, optimism, tuning.policy_in_search
+            )
         ]
-        if not tried:
-            return
-        roots = list(dict.fromkeys(root for root, _, _ in tried))
-        edges = expand(policy, tried)
-        policy.judge(edge.child for edge in edges if edge)
-        for (_, node, command), edge in zip(tried, edges, strict=True):
-            if edge and (edge.child is None or edge.child.is_sure):
-                node.edges[command] = edge
-            else:
-                node.withheld.add(command)
+        roots = _add_edges(policy, tried, expand)
+
+
+def search_breadth_first(policy: Policy, roots: Sequence[Root], expansions: int) -> None:
+    """The control: search the model level by level until a win, and give no state a value.
+
+    ``expansions`` limits the edges of a whole episode.
+    """
+    while roots:
+        tried = []
+        for root in roots:
+            nodes = root.graph.nodes.values()
+            left = expansions - sum(len(node.edges) + len(node.withheld) for node in nodes)
+            tried += [(root, *pair) for pair in find_shallowest(root.node)[: max(left, 0)]]
+        going_on = _add_edges(policy, tried, expand_in_model)
+        for root in roots:
+            for node in root.graph.nodes.values():
+                node.q, node.prior = dict.fromkeys(node.q, 0.0), {}
+        roots = going_on
 
 
 def expand_in_model(policy: Policy, tried: Sequence[Expansion]) -> list[Edge | None]:
-    """Return the edges that the world model is sure of.
+    """Return the edges that the world model is sure of, and chance nodes.
 
     Training withholds predicted defeats: the player would avoid them, so a win that the model takes
     for a defeat would never be corrected.
@@ -72,15 +93,28 @@ def expand_in_model(policy: Policy, tried: Sequence[Expansion]) -> list[Edge | N
     steps = list(dict.fromkeys((node.state, command) for _, node, command in tried))
     predictions = dict(zip(steps, policy.predict(steps), strict=True))
     edges: list[Edge | None] = []
+    chances: dict[int, Chance] = {}
     for root, node, command in tried:
         prediction = predictions[node.state, command]
         is_defeat = prediction.after is None and prediction.reward <= 0
-        if policy.is_sure(prediction) and not (is_defeat and root.is_training):
-            candidates = policy.profile.candidates or node.commands
-            child = prediction.after and root.graph.imagine(prediction.after, candidates)
+        is_withheld = is_defeat and root.is_training and policy.tuning.withhold_defeats
+        if policy.is_sure(prediction) and not is_withheld:
+            after = prediction.after
+            child = after and root.graph.imagine(after, _list_candidates(policy, after, node))
             edges.append(Edge(prediction.reward, child))
         else:
+            if prediction.chance and policy.trusts_chance:
+                chances[len(edges)] = prediction.chance
             edges.append(None)
+    leaves = {
+        after: Node(after, _list_candidates(policy, after, tried[number][1]))
+        for number, chance in chances.items()
+        for _, after in chance.branches
+    }
+    policy.evaluate(leaves.values())
+    for number, chance in chances.items():
+        _, node, command = tried[number]
+        edges[number] = _average(policy, chance, leaves, node.q[command])
     return edges
 
 
@@ -94,9 +128,9 @@ def expand_in_environment(policy: Policy, tried: Sequence[Expansion]) -> list[Ed
             continue
         root.node.snapshot = present = env.snapshot()
         score = env.restore(node.snapshot)[1]["score"]
-        observation, reward, terminated, _, info = env.step(command)
+        observation, reward, terminated, truncated, info = env.step(command)
         child = None
-        if not terminated:
+        if not (terminated or truncated):
             commands = tuple(dict.fromkeys(info["admissible_commands"] or ("look",)))
             child = root.graph.visit(root.history.observe(observation, commands), commands)
             child.snapshot = child.snapshot or env.snapshot()
@@ -108,3 +142,29 @@ def expand_in_environment(policy: Policy, tried: Sequence[Expansion]) -> list[Ed
 def learned_reward(reward: float, score_gain: float) -> float:
     """Return a step's reward or, where that is 0, its gain in score: some games give only one."""
     return float(reward or score_gain)
+
+
+def _add_edges(policy: Policy, tried: Sequence[Expansion], expand: Expand) -> list[Root]:
+    """Expand commands, and return the roots that had any."""
+    edges = expand(policy, tried) if tried else []
+    policy.evaluate(edge.child for edge in edges if edge)
+    for (_, node, command), edge in zip(tried, edges, strict=True):
+        if edge and (edge.child is None or edge.child.is_sure):
+            node.edges[command], node.is_searched = edge, True
+        else:
+            node.withheld.add(command)
+    return list(dict.fromkeys(root for root, _, _ in tried))
+
+
+def _list_candidates(policy: Policy, state: State, parent: Node) -> tuple[str, ...]:
+    return policy.profile.find_candidates(state) or parent.commands
+
+
+def _average(policy: Policy, chance: Chance, leaves: dict[State, Node], q: float) -> Edge:
+    """Return a chance node as an edge without a child, whose reward is its whole value."""
+    value, weight = chance.reward, policy.tuning.chance_weight
+    for probability, after in chance.branches:
+        best = max(leaves[after].q.values(), default=q)
+        value += probability * discount_for(best, policy.profile.discount) * best
+    likeliest = chance.branches[0][1] if chance.branches else None
+    return Edge(weight * value + (1 - weight) * q, None, likeliest=likeliest)

@@ -7,9 +7,13 @@ from typing import Any, ClassVar, Literal
 from pydantic import Field
 
 from pz_agents.acting.settings import PlaySettings
+from pz_agents.planner.tuning import Tuning
 from pz_envs.catalog import find
 
-Search = Literal["model", "none", "environment"]
+Search = Literal["model", "none", "environment", "breadth-first"]
+
+STEPS = 30
+"""The steps of a run that is not told how many to take."""
 
 MAX_TURNS = 50
 """The highest turn limit that a run takes without being told to."""
@@ -20,14 +24,26 @@ class PlannerSettings(PlaySettings):
 
     own_algorithm: ClassVar[str] = "planner"
 
+    free: ClassVar[frozenset[str]] = PlaySettings.free | {"stop_early"}
+
     algorithm: str = "planner"
     """The training algorithm."""
 
-    steps: int = Field(default=30, ge=1)
+    envs: tuple[str, ...] = ()
+    """Further games that the same networks play and learn, with the same `env_kwargs`."""
+
+    start_from: str = ""
+    """The folder of another planner, whose weights this one begins with; its game may differ."""
+
+    steps: int = Field(default=STEPS, ge=1)
     """Training steps; each collects episodes and learns from them."""
 
+    stop_early: bool = False
+    """Whether a run of at most 30 steps ends once it wins nearly all episodes that it plays without
+    exploration. It is on where `steps` is not given."""
+
     episodes_per_step: int = Field(default=32, ge=1)
-    """Episodes collected a step."""
+    """Episodes collected a step, of each game."""
 
     slots: int = Field(default=32, ge=1)
     """Episodes alive at once; their searches are one batch."""
@@ -40,11 +56,12 @@ class PlannerSettings(PlaySettings):
 
     search: Search = "model"
     """Where to search: in the learned `model`; `none`, the control; or in the true `environment`,
-    a reference that takes extra steps and needs a fully observed environment with snapshots."""
+    a reference that takes extra steps and needs a fully observed environment with snapshots.
+    `breadth-first` is a control that searches the model without the critic's values."""
 
     expansions: int = Field(default=32, ge=1)
     """New edges that the search tries before each move, about. A training episode tries fewer once
-    its graph has as many states."""
+    its graph has as many states. With `breadth-first`, the edges of a whole episode."""
 
     memory: Literal["auto", "always", "never"] = "auto"
     """Whether the critic reads earlier turns. `auto`: once the observation alone fails to explain
@@ -68,8 +85,21 @@ class PlannerSettings(PlaySettings):
     capacity: int = Field(default=4096, ge=1)
     """Episodes that the replay keeps; the oldest are forgotten."""
 
+    tuning: Tuning = Tuning()
+    """The numbers of the planner's mechanisms, e.g. `tuning.epsilon`."""
+
+    @property
+    def games(self) -> tuple[str, ...]:
+        """All games, each once."""
+        return tuple(dict.fromkeys((self.env, *self.envs)))
+
+    def identity(self) -> dict[str, Any]:
+        """Return the settings that weights depend on."""
+        return super().identity() | {"stop_early": self.stop_early}
+
     @classmethod
     def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:
+        values = {"stop_early": "steps" not in values, **values}
         if "max_turns" in values or not isinstance(values.get("env"), str):
             return values
         return {**values, "max_turns": min(find(values["env"]).max_turns, MAX_TURNS)}

@@ -1,8 +1,6 @@
 """The planner's training step: play, test the world model, measure the game, update both networks.
 
-A run begins without memory. It takes to memory for good once the observation fails to explain the
-game: the same command had different results in the same observation, or the world model stopped
-improving while still poor. From then on only the critic learns and plays.
+``diagnosis.py`` decides whether the game needs memory, and whether it is searched.
 """
 
 from __future__ import annotations
@@ -14,34 +12,42 @@ from typing import Any, ClassVar
 
 import torch
 
+from pz_agents.acting.collector import Played
+from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.trainer import ActingTrainer
 from pz_agents.cpu.heap import keep_freed_memory
-from pz_agents.planner.actor import PlannerActor
+from pz_agents.planner.actor import PlannerActor, Play
 from pz_agents.planner.agent import PlannerAgent
 from pz_agents.planner.checks import check_environment
 from pz_agents.planner.critic_learner import CriticLearner
+from pz_agents.planner.diagnosis import diagnose
+from pz_agents.planner.kept_graph import KeptGraph, find_best_route, is_fixed
 from pz_agents.planner.model_learner import ModelLearner, Record
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.replay import (
-    Episode,
-    Steps,
-    find_common_sentences,
-    find_steps,
-    measure_profile,
-)
-from pz_agents.planner.settings import PlannerSettings
+from pz_agents.planner.prior import TextFeatures
+from pz_agents.planner.profile import Profile
+from pz_agents.planner.replay import Episode, find_steps
+from pz_agents.planner.settings import STEPS, PlannerSettings
+from pz_agents.reader.memory import MAX_INSTRUCTION_TOKENS, MAX_OBSERVATION_TOKENS
 from pz_agents.training._run_files import read_json, read_tensors, write_json, write_tensors
-from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
+from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 
-_MIN_CONTRADICTIONS = 3
+_STEADY_STEPS = 4
+_STEADY_EPISODES = 48
+_STEADY_WINS = 0.99
+"""A run has converged when it won this share of so many greedy episodes, over so many steps."""
 
 _logger = logging.getLogger(__name__)
 
 
 class PlannerTrainer(ActingTrainer):
-    """Trains the planner, on the CPU."""
+    """Trains the planner, on the CPU.
+
+    Attributes:
+        greedy_wins: for each step, how many episodes were played without exploration, and won.
+    """
 
     Settings: ClassVar[Any] = PlannerSettings
 
@@ -52,20 +58,28 @@ class PlannerTrainer(ActingTrainer):
     def __init__(self, settings: PlannerSettings, folder: Path, resumed: Path | None) -> None:
         torch.set_num_threads(settings.threads)
         keep_freed_memory()
-        self.policy = Policy(settings)
+        self.policy = Policy(settings, self._load_features(settings))
+        if resumed:
+            self.policy.load(resumed / "policy")
+        elif settings.start_from:
+            _start_from(self.policy, settings)
         self.critic_learner = CriticLearner(self.policy, settings)
         self.model_learner = ModelLearner(self.policy, settings)
         self.episodes: list[Episode] = []
+        self.greedy_wins: list[list[int]] = []
+        self._collecting: list[PlannerActor] = []
+        self._has_warned = False
+        super().__init__(settings, folder, resumed, Texts())
         if resumed:
             self._load(resumed)
-        super().__init__(settings, folder, resumed, Texts())
 
     @staticmethod
     def check(settings: Any, *, plays: bool = True) -> None:
-        """Also raise where the environment lists no commands, or may not be searched."""
+        """Also raise where an environment lists no commands, or may not be searched."""
         ActingTrainer.check(settings, plays=plays)
         if plays:
-            check_environment(settings)
+            for env in settings.games:
+                check_environment(env, settings)
 
     @staticmethod
     def player(folder: Path, **kwargs: Any) -> PlannerAgent:
@@ -74,8 +88,21 @@ class PlannerTrainer(ActingTrainer):
 
     def collect(self, step: int) -> None:
         """Play the step's episodes."""
-        self._collecting.finished.clear()
+        for actor in self._collecting:
+            actor.finished.clear()
         super().collect(step)
+
+    def has_converged(self) -> bool:
+        """Return whether the last steps won nearly every episode without exploration."""
+        recent = self.greedy_wins[-_STEADY_STEPS:]
+        if (
+            not self.settings.stop_early
+            or self.settings.steps > STEPS
+            or len(recent) < _STEADY_STEPS
+        ):
+            return False
+        played, won = map(sum, zip(*recent, strict=True))
+        return bool(played >= _STEADY_EPISODES and won >= _STEADY_WINS * played)
 
     def save(self, folder: Path) -> None:
         """Also write the policy, both learners and the replay."""
@@ -87,65 +114,120 @@ class PlannerTrainer(ActingTrainer):
             "episodes": [episode.plain() for episode in self.episodes],
             "imagined": self.critic_learner.plain_examples(),
             "record": dataclasses.asdict(self.model_learner.record),
+            "greedy_wins": self.greedy_wins,
         }
         write_json(folder / "replay.json", replay, separators=(",", ":"))
 
     def _load(self, resumed: Path) -> None:
-        self.policy.load(resumed / "policy")
         learners, replay = read_tensors(resumed / "learner.pt"), read_json(resumed / "replay.json")
         self.critic_learner.load_tensors(learners["critic"])
         self.model_learner.load_tensors(learners["model"])
         self.episodes = [Episode(**plain) for plain in replay["episodes"]]
         self.critic_learner.load_examples(replay["imagined"])
-        self.model_learner.record = Record(**replay["record"])
+        self.model_learner.record = Record.of(replay["record"])
+        self.greedy_wins = replay.get("greedy_wins", [])
+        self._update_kept_graph()
+
+    def _load_features(self, settings: PlannerSettings) -> TextFeatures | None:
+        """Return the frozen model that the policy head reads, in a subclass that has one."""
+        return None
 
     def _actor(self, *, explore: bool, **unused: Any) -> PlannerActor:
-        settings = self.settings
         texts = self.texts if explore else Texts()  # an evaluation changes nothing that is saved
-        actor = PlannerActor(self.policy, texts, settings, slots=settings.slots, explore=explore)
+        actor = self._new_actor(texts, explore=explore)
         if explore:
-            self._collecting = actor
+            self._collecting.append(actor)
         return actor
 
-    def _learn_from(self, segments: list[Segment], step: int) -> dict[str, float]:
-        settings, policy, plays = self.settings, self.policy, self._collecting.finished
-        new = [play.episode for play in plays][-settings.capacity :]
-        if not new:
+    def _new_actor(self, texts: Texts, *, explore: bool) -> PlannerActor:
+        settings = self.settings
+        return PlannerActor(self.policy, texts, settings, slots=settings.slots, explore=explore)
+
+    def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
+        settings, policy = self.settings, self.policy
+        plays = [play for actor in self._collecting for play in actor.finished][
+            -settings.capacity :
+        ]
+        if not plays:
             return {}
-        random = generator(settings.seed, "learn", step)
-        self.critic_learner.add_searches(play.graph for play in plays)
+        new, random = (
+            {play.episode: play.graph for play in plays},
+            generator(settings.seed, "learn", step),
+        )
+        self._warn_of_cut_text(plays)
+        self.critic_learner.add_searches(new.values())
         self.episodes = [*self.episodes, *new][-settings.capacity :]
-        common, remembers = find_common_sentences(self.episodes), policy.profile.remembers
-        metrics: dict[str, float] = {}
-        steps, timeouts = None, set()
-        if not remembers and any(len(episode.commands) > 1 for episode in self.episodes):
-            steps = find_steps(self.episodes, common)
-            metrics |= self._test_model(steps, new)
-            remembers = self._needs_memory(steps, step)
-        policy.words.add(episode.words() for episode in new)
-        policy.profile = measure_profile(self.episodes, common, remembers=remembers)
-        if steps is not None and not remembers:
+        before, metrics = policy.profile, self._test_model(list(new))
+        policy.profile, steps = diagnose(self.episodes, policy, self.model_learner.record, settings)
+        policy.words.add(episode.words(policy.view) for episode in new)
+        if steps is not None and not policy.profile.no_search:
             metrics |= self.model_learner.learn(steps, random)
-            timeouts = set(filter(steps.is_timeout, self.episodes))
-        metrics |= self.critic_learner.learn(self.episodes, len(new), timeouts, random)
+        timeouts = set(filter(steps.is_timeout, self.episodes)) if steps else set()
+        metrics |= self.critic_learner.learn(self.episodes, new, before, timeouts, random)
+        had_route = policy.route
+        metrics |= self._update_kept_graph()
+        self._count_greedy_wins(plays, is_route_steady=had_route == policy.route)
+        if policy.profile.no_search not in ("", before.no_search):
+            how = "uses memory and " if policy.profile.remembers else ""
+            what = (
+                "searches only its kept graph"
+                if "train/kept_states" in metrics
+                else "does not search"
+            )
+            _logger.info(
+                "step %d: %s, so the planner %s%s", step, policy.profile.no_search, how, what
+            )
         updates = self.critic_learner.updates + self.model_learner.updates
-        return metrics | {"train/updates": float(updates), "train/memory": float(remembers)}
+        return metrics | {
+            "train/updates": float(updates),
+            "train/memory": float(policy.profile.remembers),
+        }
 
-    def _test_model(self, steps: Steps, new: list[Episode]) -> dict[str, float]:
-        """Test the world model on the distinct steps of the ``new`` episodes."""
-        fresh = set(new)
-        pairs = zip(steps.transitions, steps.places, strict=True)
-        return self.model_learner.test([step for step, (episode, _) in pairs if episode in fresh])
+    def _test_model(self, new: list[Episode]) -> dict[str, float]:
+        """Test the world model on the distinct steps of episodes that it was not trained on."""
+        profile = self.policy.profile
+        if profile.remembers or profile.no_search or all(len(e.commands) == 1 for e in new):
+            return {}
+        return self.model_learner.test(find_steps(new, self.policy.view).transitions)
 
-    def _needs_memory(self, steps: Steps, step: int) -> bool:
-        """Return whether the observation has failed to explain the game, and log why."""
-        if self.settings.memory != "auto" or self.settings.search == "environment":
-            return False
-        if steps.contradictions >= _MIN_CONTRADICTIONS:
-            reason = "the same command had different results in the same observation"
-        elif self.model_learner.record.has_failed:
-            reason = "the world model cannot predict the game from its observations"
-        else:
-            return False
-        _logger.info("step %d: %s, so the planner uses memory and does not search", step, reason)
-        return True
+    def _update_kept_graph(self) -> dict[str, float]:
+        """Build the graph and the best route of a fixed game from the replay; return metrics."""
+        policy, graph = self.policy, None
+        may_keep = policy.tuning.kept_graph and self.settings.search == "model"
+        if may_keep and self.episodes and is_fixed(self.episodes):
+            graph = KeptGraph(self.episodes, policy.view, policy.profile)
+        policy.route = [] if graph is None else find_best_route(self.episodes)
+        for actor in self._collecting:
+            actor.kept_graph = graph
+        return {} if graph is None else {"train/kept_states": float(len(graph))}
+
+    def _count_greedy_wins(self, plays: list[Play], *, is_route_steady: bool) -> None:
+        """Add a step to ``greedy_wins``. A fixed game is won while its winning route stays."""
+        wins = [play.episode.won for play in plays if play.exploration.is_greedy]
+        if self.policy.route:
+            wins = [is_route_steady and any(episode.won for episode in self.episodes)] * len(plays)
+        self.greedy_wins.append([len(wins), int(sum(wins))])
+
+    def _warn_of_cut_text(self, plays: list[Play]) -> None:
+        if not self._has_warned and any(play.history.was_cut for play in plays):
+            self._has_warned = True
+            _logger.warning(
+                "the game's text is too long, and is shortened. Of an instruction the planner "
+                "reads %d tokens, at its start and end. Of an observation it reads %d: sentences "
+                "that share rare words with the commands or the instruction, then the last ones",
+                MAX_INSTRUCTION_TOKENS,
+                MAX_OBSERVATION_TOKENS,
+            )
+
+
+def _start_from(policy: Policy, settings: PlannerSettings) -> None:
+    """Load another planner. What it measured of its game is kept only if the game is the same."""
+    folder = policy_folder(Path(settings.start_from))
+    stored = read_settings(folder)
+    if not isinstance(stored, PlannerSettings):
+        raise ConfigError(f"`start_from`: {folder} is of {stored.algorithm}, not of the planner")
+    policy.load(folder)
+    policy.route = []
+    is_same = all(getattr(stored, key) == getattr(settings, key) for key in ("games", "memory"))
+    if not is_same:
+        policy.profile = Profile(remembers=settings.memory == "always")

@@ -2,13 +2,16 @@
 
 It classifies. Each token is kept or gets one of the edits seen so far, and each step has one of the
 outcomes seen so far. So a prediction has a probability, and is either right or wrong.
+
+With chance or an opponent, a step is taken as sure edits, which give the afterstate, and one of
+several others: a reply, a new tile.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -17,20 +20,20 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from pz_agents.planner.edits import Edit, apply_edits, find_edits
-from pz_agents.reader.encoding import Batch, encode
+from pz_agents.reader.encoding import Batch
 from pz_agents.reader.layout import Zone
 from pz_agents.reader.memory import State
 from pz_agents.reader.network import Reader
-from pz_agents.reader.vocabulary import Vocabulary
-
-SURE = 0.9
-"""The least probability of a prediction that the search uses."""
 
 _MAX_EDITS = 256
 _FEW_EDITS = 32
 """In a game with more edits than this, only those that recur get a class."""
 
 _MAX_OUTCOMES = 32
+
+_MAX_BRANCHES = 8
+_NEGLIGIBLE = 0.03
+_CERTAIN = 0.9
 
 Outcome = tuple[int, int, bool]
 """The reward's sign, its power of two, and whether the episode ends."""
@@ -58,13 +61,33 @@ class Transition(NamedTuple):
         return find_edits(self.state.observation, self.command, self.after.observation)
 
 
+class Chance(NamedTuple):
+    """A step's expected reward, and its next states with their probabilities, the likeliest first.
+
+    What the probabilities lack of 1 is that of the episode's end.
+    """
+
+    reward: float
+    branches: Sequence[tuple[float, State]]
+
+    def covers(self, step: Transition) -> bool:
+        """Return whether a step that was played is among the predicted results."""
+        if step.after is None:
+            return sum(probability for probability, _ in self.branches) < 1 - _NEGLIGIBLE
+        return any(after == step.after for _, after in self.branches)
+
+
 class Prediction(NamedTuple):
-    """The most likely result of a step; ``outcome`` is None where the model has no class for it."""
+    """The most likely result of a step; ``outcome`` is None where the model has no class for it.
+
+    chance: all likely results, where they were asked for and can be listed.
+    """
 
     outcome: Outcome | None
     reward: float
     after: State | None
     probability: float
+    chance: Chance | None = None
 
 
 class Classes:
@@ -72,15 +95,15 @@ class Classes:
 
     Attributes:
         rewards: the mean reward of each outcome.
-        distrusted: outcomes whose sure predictions were often wrong of late.
+        trusts_chance: whether new steps were among the branches of their chance nodes, of late.
     """
 
     def __init__(self, state: Mapping[str, Any] | None = None) -> None:
-        state = state or {"edits": (), "outcomes": (), "rewards": (), "distrusted": ()}
+        state = state or {"edits": (), "outcomes": (), "rewards": ()}
         self.edits: list[Edit] = [tuple(edit) for edit in state["edits"]]
         self.outcomes: list[Outcome] = [tuple(outcome) for outcome in state["outcomes"]]
         self.rewards: list[float] = list(state["rewards"])
-        self.distrusted: list[Outcome] = [tuple(outcome) for outcome in state["distrusted"]]
+        self.trusts_chance: bool = state.get("trusts_chance", False)
 
     def state(self) -> dict[str, Any]:
         """Return what the constructor takes, as plain values."""
@@ -97,8 +120,10 @@ class Classes:
         rewards: dict[Outcome, list[float]] = {outcome: [] for outcome in self.outcomes}
         for step in transitions:
             rewards.setdefault(step.outcome, []).append(step.reward)
+        means = dict(zip(self.outcomes, self.rewards, strict=True))
+        means |= {key: sum(seen) / len(seen) for key, seen in rewards.items() if seen}
         self.outcomes = list(rewards)[: _MAX_OUTCOMES - 1]
-        self.rewards = [sum(rewards[key]) / max(len(rewards[key]), 1) for key in self.outcomes]
+        self.rewards = [means[key] for key in self.outcomes]
 
 
 class WorldModel(nn.Module):
@@ -112,11 +137,9 @@ class WorldModel(nn.Module):
         self.edit = nn.Linear(width, _MAX_EDITS)
         nn.init.constant_(self.changes.bias, -2.0)
 
-    def measure_losses(
-        self, steps: Sequence[Transition], words: Vocabulary, classes: Classes
-    ) -> Tensor:
-        """Return [B]: the negative log-likelihood of each step."""
-        batch, tokens, outcomes = self._read(steps, words, classes)
+    def measure_losses(self, steps: Sequence[Transition], batch: Batch, classes: Classes) -> Tensor:
+        """Return [B]: the negative log-likelihood of each step; ``batch`` is of the steps."""
+        tokens, outcomes = self._read(batch, classes)
         numbers = {edit: number for number, edit in enumerate(classes.edits, 1)}
         starts = _observation_starts(batch)
         places, targets, wanted = [], [], []
@@ -146,10 +169,10 @@ class WorldModel(nn.Module):
 
     @torch.inference_mode()
     def predict(
-        self, steps: Sequence[tuple[State, str]], words: Vocabulary, classes: Classes
+        self, steps: Sequence[tuple[State, str]], batch: Batch, classes: Classes, has_chance: bool
     ) -> list[Prediction]:
-        """Return the most likely result of each command in its state."""
-        batch, tokens, outcomes = self._read(steps, words, classes)
+        """Return the most likely result of each command in its state; with chance, others too."""
+        tokens, outcomes = self._read(batch, classes)
         layout, starts = batch.layout, _observation_starts(batch)
         changes = self.changes(tokens)[:, 0]
         is_shown = layout.zone == Zone.OBSERVATION
@@ -179,16 +202,67 @@ class WorldModel(nn.Module):
                     probability = probs[row] * text_probs[row]
                     prediction = Prediction(outcome, reward, State(state[0], after), probability)
             predictions.append(prediction)
-        return predictions
+        if not has_chance:
+            return predictions
+        options = self._list_edits(batch, tokens, changes.sigmoid().numpy() * is_shown, classes)
+        rows = zip(predictions, steps, options, outcomes.softmax(1).tolist(), strict=True)
+        return [
+            prediction._replace(chance=_branch(*step, own, probabilities, classes))
+            for prediction, step, own, probabilities in rows
+        ]
 
-    def _read(
-        self, steps: Iterable[tuple[Any, ...]], words: Vocabulary, classes: Classes
-    ) -> tuple[Batch, Tensor, Tensor]:
-        """Return the batch of ``steps``, its tokens' features, and the logits of the outcomes."""
-        states, lists = zip(*((step[0], step[1:2]) for step in steps), strict=True)
-        batch = encode(states, lists, words, hears_commands=True)
+    def _list_edits(
+        self, batch: Batch, tokens: Tensor, changes: np.ndarray, classes: Classes
+    ) -> list[list[tuple[float, int, Edit]]]:
+        """Return for each step the probability, place and edit of every change that may occur."""
+        starts, places = _observation_starts(batch), np.flatnonzero(changes > _NEGLIGIBLE)
+        logits = self.edit(tokens[places])[:, : len(classes.edits) + 1]
+        joint = logits.softmax(1).numpy()[:, 1:] * changes[places, None]
+        options: list[list[tuple[float, int, Edit]]] = [[] for _ in starts]
+        for n, number in np.argwhere(joint > _NEGLIGIBLE).tolist():
+            row = batch.layout.text[places[n]]
+            place = int(places[n]) - starts[row]
+            options[row].append((float(joint[n, number]), place, classes.edits[number]))
+        return options
+
+    def _read(self, batch: Batch, classes: Classes) -> tuple[Tensor, Tensor]:
+        """Return the features of the tokens, and the logits of the outcomes."""
         tokens, commands = self.reader(batch)
-        return batch, tokens, self.outcome(commands.relu())[:, : len(classes.outcomes) + 1]
+        return tokens, self.outcome(commands.relu())[:, : len(classes.outcomes) + 1]
+
+
+def _branch(
+    state: State,
+    command: str,
+    options: Sequence[tuple[float, int, Edit]],
+    outcomes: Sequence[float],
+    classes: Classes,
+) -> Chance | None:
+    """Return a step's results if they are its certain edits and at most one other; else None.
+
+    ``outcomes`` are the probabilities of the classes of outcomes, that of any other first.
+    """
+    if outcomes[0] > 1 - _CERTAIN:
+        return None
+    known = list(zip(outcomes[1:], classes.outcomes, classes.rewards, strict=True))
+    reward = sum(probability * reward for probability, _, reward in known)
+    goes_on = sum(probability for probability, outcome, _ in known if not outcome[2])
+    if goes_on < _NEGLIGIBLE:
+        return Chance(reward, ())
+    certain = {place: edit for probability, place, edit in options if probability > _CERTAIN}
+    others = sorted((row for row in options if row[1] not in certain), key=lambda row: -row[0])
+    expected_edits = sum(row[0] for row in others)
+    if expected_edits >= 1.5:
+        return None
+    results = [(share, certain | {place: edit}) for share, place, edit in others[:_MAX_BRANCHES]]
+    results = results if expected_edits > 0.5 else [(1.0, certain)]
+    total, branches = sum(share for share, _ in results), []
+    for share, edits in results:
+        after = apply_edits(state.observation, command, edits)
+        if after is None:
+            return None
+        branches.append((goes_on * share / total, State(state.instruction, after)))
+    return Chance(reward, branches)
 
 
 def _observation_starts(batch: Batch) -> list[int]:

@@ -17,6 +17,7 @@ import numpy as np
 from pydantic import Field, NonNegativeFloat
 
 from pz_agents.acting.actor import Position
+from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.models import load_model
@@ -29,7 +30,6 @@ from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, make_prio
 from pz_agents.priorzero.prior_weights import PriorWeights
 from pz_agents.search.mcts import softmax
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
 
@@ -85,13 +85,10 @@ class GuidedPlannerActor(PlannerActor):
         super().begin(position, turns, stream)
         self._drawn[position.slot] = self._weights.draw(stream)
 
-    def arrive(self, position: Position, *, terminated: bool, won: bool) -> bool:
-        """Also note the return of a training episode that has ended."""
-        count = len(self.finished)
-        goes_on = super().arrive(position, terminated=terminated, won=won)
-        for play in self.finished[count:]:
-            self.returns.append((self._drawn[position.slot], sum(play.episode.rewards)))
-        return goes_on
+    def finish(self, position: Position) -> None:
+        """Also note the episode's return."""
+        super().finish(position)
+        self.returns.append((self._drawn[position.slot], sum(self.finished[-1].episode.rewards)))
 
     def ask_prior(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
@@ -146,7 +143,7 @@ class GuidedPlannerTrainer(PlannerTrainer):
     Settings: ClassVar[Any] = GuidedPlannerSettings
 
     settings: GuidedPlannerSettings
-    _collecting: GuidedPlannerActor
+    _collecting: list[GuidedPlannerActor]  # type: ignore[assignment]
 
     def __init__(self, settings: GuidedPlannerSettings, folder: Path, resumed: Path | None) -> None:
         self.prior = _load_prior(settings)
@@ -162,7 +159,8 @@ class GuidedPlannerTrainer(PlannerTrainer):
     def collect(self, step: int) -> None:
         """Play the step's episodes, with a prior that is as fresh as after a resume."""
         self.prior.clear_caches()
-        self._collecting.returns.clear()
+        for actor in self._collecting:
+            actor.returns.clear()
         super().collect(step)
 
     def save(self, folder: Path) -> None:
@@ -170,19 +168,15 @@ class GuidedPlannerTrainer(PlannerTrainer):
         super().save(folder)
         write_json(folder / "policy" / _WEIGHTS, self.weights.state())
 
-    def _actor(self, *, explore: bool, **unused: Any) -> GuidedPlannerActor:
-        texts, settings = self.texts if explore else Texts(), self.settings
-        options = {"slots": settings.slots, "explore": explore, "prior": self.prior}
-        actor = GuidedPlannerActor(self.policy, texts, settings, self.weights, **options)
-        if explore:
-            self._collecting = actor
-        else:
+    def _new_actor(self, texts: Texts, *, explore: bool) -> GuidedPlannerActor:
+        if not explore:
             self.prior.clear_caches()
-        return actor
+        options = {"slots": self.settings.slots, "explore": explore, "prior": self.prior}
+        return GuidedPlannerActor(self.policy, texts, self.settings, self.weights, **options)
 
-    def _learn_from(self, segments: list[Segment], step: int) -> dict[str, float]:
-        self.weights.observe(self._collecting.returns)
-        return super()._learn_from(segments, step) | {"train/prior_weight": self.weights.best}
+    def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
+        self.weights.observe([row for actor in self._collecting for row in actor.returns])
+        return super()._learn_from(episodes, step) | {"train/prior_weight": self.weights.best}
 
 
 def _load_prior(settings: GuidedPlannerSettings) -> LanguagePrior:

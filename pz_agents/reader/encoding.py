@@ -1,8 +1,8 @@
-"""Turns states and their commands into what the reader takes: features, and who hears whom.
+"""Turns states and their commands into the reader's graph: features of tokens, and edges.
 
-A token hears its neighbours in its line and column, its clause, sentence and line, the same word
-elsewhere, the larger and the smaller numbers, and the whole text. A command also hears the
-sentences that chains of shared words lead to.
+A token has edges from its neighbours in its line and column, its clause, sentence and line, the
+same word elsewhere, the larger and the smaller numbers, and the whole text. A command also has
+edges from the sentences that chains of shared words lead to.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from pz_agents.reader import numbers, vocabulary
+from pz_agents.reader.board import Board, describe_boards
 from pz_agents.reader.kernels import Ints, trace_paths
 from pz_agents.reader.layout import AGE_BITS, Layout, Mask, Units, Zone, expand_ranges
 from pz_agents.reader.memory import State
@@ -62,6 +63,7 @@ class Batch:
     wholes: [T] the whole that each token counts for: its text, B more in memory; else -1.
     commands: [C, T], to the commands. owners: [C] the text of each.
     paths: [C * PATHS, G], from the units that lie 1, 2, ... hops from a command.
+    board: more features of boards, where they were asked for.
     """
 
     layout: Layout
@@ -75,6 +77,7 @@ class Batch:
     commands: Sparse
     owners: Ints
     paths: Sparse
+    board: Board | None
 
 
 def encode(
@@ -84,6 +87,8 @@ def encode(
     *,
     hears_commands: bool = False,
     dropout: np.random.Generator | None = None,
+    finds_equations: bool = True,
+    reads_boards: bool = False,
 ) -> Batch:
     """Return the batch of ``states``, each with its list of commands.
 
@@ -93,6 +98,8 @@ def encode(
         words: gives the words their rows.
         hears_commands: whether a state's tokens hear its commands, which otherwise only listen.
         dropout: replaces rare words by the unknown word at random, so that matching is learned.
+        finds_equations: whether a number is marked if it is the sum or product of two others.
+        reads_boards: whether the features of ``board.py`` are added.
     """
     layout = Layout(states, lists)
     heard = layout.is_present | (layout.is_command & hears_commands)
@@ -100,7 +107,7 @@ def encode(
     if dropout is not None:
         rate = 0.6 * (1 - words.frequencies[rows]) ** 4
         rows = np.where(dropout.random(layout.stems)[layout.stem] < rate, 0, rows)
-    found = numbers.describe_numbers(layout)
+    found = numbers.describe_numbers(layout, finds_equations=finds_equations)
     pool, spread, sizes = _groups(layout, heard, found)
     tokens, count = np.arange(layout.size), sum(sizes)
     spread.append((tokens, count + layout.text, 1.0))
@@ -121,6 +128,7 @@ def encode(
         commands=Sparse.join([(command, members, lengths[command] ** -0.5)], len(lengths)),
         owners=layout.text[layout.commands],
         paths=Sparse.join(_paths(layout, command, members), len(lengths) * PATHS),
+        board=describe_boards(layout) if reads_boards else None,
     )
 
 
@@ -155,7 +163,7 @@ def _features(
 
 
 def _time_features(layout: Layout) -> list[Entries]:
-    """Return when each recollection occurred and how often, and tell commands the turn."""
+    """Return when each memory entry occurred and how often, and tell commands the turn."""
     at, past = FEATURE_ROWS, np.flatnonzero(layout.is_past)
     ages = layout.ages[layout.spans.of[past]]
     token, age = np.nonzero(ages[:, None] >> np.arange(_AGES) & 1)

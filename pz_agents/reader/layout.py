@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from pz_agents.reader.kernels import Ints
 from pz_agents.reader.memory import State
-from pz_agents.reader.tokens import RECORD, Kind, Tokens, pack, tokenize_line
+from pz_agents.reader.tokens import RECORD, Kind, Tokens, pack, tokenize_commands
 
 Mask = NDArray[np.bool_]
 
@@ -52,15 +52,15 @@ class Units:
 class Layout:
     """Where each token of a batch stands. A text is a state with its commands.
 
-    A span is an instruction, an observation, a recollection or a command. The recollections of one
-    turn make a line. A command is one clause, sentence and line.
+    A span is an instruction, an observation, a memory entry or a command. The entries of one turn
+    make a line. A command is one clause, sentence and line.
 
     Attributes:
         word, kind, value: [T] of each token; see ``tokens.RECORD``.
         text, zone: [T] of each token.
         is_present, is_past, is_command: [T] by zone.
         stem: [T] equal for the tokens of one text that match, from 0 to ``stems`` - 1.
-        ages: [spans] the bits of ``Recollection.ages``.
+        ages: [spans] the bits of ``MemoryEntry.ages``.
         turns: [B] the turn of each state.
         commands: [C] the first token of each command.
     """
@@ -77,7 +77,7 @@ class Layout:
             for tokens, ages, is_command in state.memory:
                 parts.append(tokens)
                 facts.append((number, Zone.PAST_SENTENCE + is_command, _limit_ages(ages)))
-            parts += map(tokenize_line, commands)
+            parts += tokenize_commands(tuple(commands))
             facts += [(number, Zone.COMMAND, 0)] * len(commands)
         records = np.frombuffer(b"".join(map(pack, parts)), RECORD)
         texts, zones, self.ages = np.array(facts, np.int64).T

@@ -2,7 +2,7 @@
 
 Memory is a fixed function of the history. It holds each earlier sentence and command once, with the
 turns at which it occurred. Over a limit of tokens, the sentences that share rare words with the
-present are kept first.
+present are kept first. What a command revealed, such as a recipe or a map, has a limit of its own.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Collection, Sequence
 from itertools import chain
 from typing import NamedTuple
 
+from pz_agents.reader.display import split_display
 from pz_agents.reader.tokens import (
     LINE_END,
     ROW_END,
@@ -27,8 +28,13 @@ MAX_OBSERVATION_TOKENS = 768
 MAX_INSTRUCTION_TOKENS = 256
 MAX_MEMORY_TOKENS = 128
 
+_MIN_MEMORY_TOKENS = 48
+"""What is left for the rest of the memory beside long revealed text."""
 
-class Recollection(NamedTuple):
+_MIN_REVEALED_TOKENS = 20
+
+
+class MemoryEntry(NamedTuple):
     """An earlier sentence or command.
 
     ages: bit n is set if it occurred n turns ago. A command has the age of the observation that
@@ -41,12 +47,17 @@ class Recollection(NamedTuple):
 
 
 class State(NamedTuple):
-    """All that the networks read but the commands. Without memory, ``turn`` is 0."""
+    """All that the networks read but the commands. Without memory, ``turn`` is 0.
+
+    tries: the commands that were played since the last gain, with how often that was from this list
+        of commands, and from this observation. Only states with memory have them.
+    """
 
     instruction: Tokens
     observation: Tokens
-    memory: tuple[Recollection, ...] = ()
+    memory: tuple[MemoryEntry, ...] = ()
     turn: int = 0
+    tries: tuple[tuple[str, int, int], ...] = ()
 
     @property
     def size(self) -> int:
@@ -55,20 +66,45 @@ class State(NamedTuple):
         return len(self.instruction) + len(self.observation) + remembered
 
 
+def is_revealing(new: Sequence[Tokens], before: Collection[str], after: Collection[str]) -> bool:
+    """Return whether a step showed much ``new`` text and left the list of commands as it was."""
+    return sum(map(len, new)) >= _MIN_REVEALED_TOKENS and set(before) == set(after)
+
+
 class History:
     """Turns one episode's observations into states, one after another.
 
     Args:
         common: sentences of the instruction to leave out, since every task has them.
         remembers: whether states have a memory.
+        drops_messages: whether states have only the display of an observation (``display.py``).
+        revealed_tokens: the room in memory for what commands revealed.
+
+    Attributes:
+        was_cut: whether the instruction or an observation was too long to be read whole.
     """
 
-    def __init__(self, instruction: str, common: Collection[Tokens], *, remembers: bool) -> None:
+    def __init__(
+        self,
+        instruction: str,
+        common: Collection[Tokens],
+        *,
+        remembers: bool,
+        drops_messages: bool = False,
+        revealed_tokens: int = 0,
+    ) -> None:
         sentences = [part for part in split_sentences(tokenize(instruction)) if part not in common]
-        self._instruction = tuple(chain.from_iterable(sentences))[:MAX_INSTRUCTION_TOKENS]
-        self._remembers = remembers
+        tokens, half = tuple(chain.from_iterable(sentences)), MAX_INSTRUCTION_TOKENS // 2
+        self.was_cut = len(tokens) > MAX_INSTRUCTION_TOKENS
+        self._instruction = tokens[:half] + tokens[-half:] if self.was_cut else tokens
+        self._remembers, self._drops_messages = remembers, drops_messages
+        self._revealed_tokens = revealed_tokens
         self._turn = 0
         self._ages: dict[tuple[Tokens, bool], int] = {}  # the most recent is last
+        self._revealed: set[Tokens] = set()
+        self._listed: frozenset[str] = frozenset()
+        self._shown: Tokens = ()
+        self._tries: dict[frozenset[str] | Tokens, Counter[str]] = {}
 
     def add_command(self, command: str, reward: float) -> None:
         """Note the command that was played, and the sign of its reward."""
@@ -78,31 +114,41 @@ class History:
         self._ages = {key: ages << 1 for key, ages in self._ages.items()}
         sign = ("<gain>",) if reward > 0 else ("<loss>",) if reward < 0 else ()
         self._note(tokenize_line(command)[:-1] + sign or (LINE_END,), is_command=True)
+        for situation in (self._listed, self._shown):
+            self._tries.setdefault(situation, Counter())[command] += 1
+        if reward > 0:
+            self._tries.clear()
 
     def observe(self, observation: str, commands: Sequence[str]) -> State:
         """Return the state in which ``observation`` is shown."""
-        tokens = tokenize(observation) or (LINE_END,)
+        tokens = split_display(observation, tuple(commands)).tokens if self._drops_messages else ()
+        tokens = tokens or tokenize(observation) or (LINE_END,)
         if len(tokens) > MAX_OBSERVATION_TOKENS:
-            tokens = self._shorten(tokens, commands)
+            tokens, self.was_cut = self._shorten(tokens, commands), True
         if not self._remembers:
             return State(self._instruction, tokens)
-        sentences = split_sentences(tokens)
-        shown = [_without_line_end(sentence) for sentence in sentences]
+        shown = [_without_line_end(sentence) for sentence in split_sentences(tokens)]
         memory = self._recall(tokens, set(shown), commands)
+        new = [sentence for sentence in shown if (sentence, False) not in self._ages]
+        if self._revealed_tokens and is_revealing(new, self._listed, commands):
+            self._revealed.update(new)
         for sentence in shown:
             self._note(sentence, is_command=False)
-        return State(self._instruction, tokens, memory, self._turn)
+        self._listed, self._shown = frozenset(commands), tokens
+        from_list, from_text = (self._tries.get(key, Counter()) for key in (self._listed, tokens))
+        tries = tuple((command, count, from_text[command]) for command, count in from_list.items())
+        return State(self._instruction, tokens, memory, self._turn, tries)
 
     def _note(self, tokens: Tokens, *, is_command: bool) -> None:
         self._ages[tokens, is_command] = self._ages.pop((tokens, is_command), 0) | 1
 
     def _recall(
         self, tokens: Tokens, shown: Collection[Tokens], commands: Sequence[str]
-    ) -> tuple[Recollection, ...]:
+    ) -> tuple[MemoryEntry, ...]:
         """Return the memory, without what was always shown and without earlier boards."""
         always, shows_board = (2 << self._turn) - 2, ROW_END in tokens
         memory = [
-            Recollection(part, ages, is_command)
+            MemoryEntry(part, ages, is_command)
             for (part, is_command), ages in self._ages.items()
             if not (ages == always and part in shown) and not (shows_board and part[-1] == ROW_END)
         ]
@@ -113,15 +159,21 @@ class History:
         for number, entry in enumerate(memory):
             is_first = entry.ages >> self._turn
             scores[number] += 1 / (entry.ages & -entry.ages).bit_length() + 0.5 * is_first
-        return tuple(memory[number] for number in _select(parts, scores, MAX_MEMORY_TOKENS))
+        revealed = [
+            n for n, part in enumerate(parts) if part in self._revealed and part not in shown
+        ]
+        kept = _select(parts, scores, revealed, self._revealed_tokens)
+        left = max(MAX_MEMORY_TOKENS - sum(len(parts[n]) for n in kept), _MIN_MEMORY_TOKENS)
+        kept += _select(parts, scores, [n for n in range(len(parts)) if n not in kept], left)
+        return tuple(memory[number] for number in sorted(kept))
 
     def _shorten(self, tokens: Tokens, commands: Sequence[str]) -> Tokens:
-        """Return the most relevant sentences of a text that is too long."""
+        """Return the most relevant sentences of a text that is too long; of equals, the last."""
         sentences = split_sentences(tokens)
         scores = _relevance(sentences, commands, self._instruction)
-        kept = _select(sentences, scores, MAX_OBSERVATION_TOKENS)
-        shortened = tuple(chain.from_iterable(sentences[number] for number in kept))
-        return shortened or tokens[:MAX_OBSERVATION_TOKENS]
+        kept = _select(sentences, scores, range(len(sentences))[::-1], MAX_OBSERVATION_TOKENS)
+        shortened = tuple(chain.from_iterable(sentences[number] for number in sorted(kept)))
+        return shortened or tokens[-MAX_OBSERVATION_TOKENS:]
 
 
 def _without_line_end(sentence: Tokens) -> Tokens:
@@ -142,11 +194,13 @@ def _relevance(
     return [max((weights[word] / counts[word] for word in words), default=0.0) for words in shared]
 
 
-def _select(sentences: Sequence[Tokens], scores: Sequence[float], limit: int) -> list[int]:
-    """Return, in their order, the places of the best sentences that fit into ``limit`` tokens."""
+def _select(
+    sentences: Sequence[Tokens], scores: Sequence[float], among: Sequence[int], limit: int
+) -> list[int]:
+    """Return the places ``among`` of the best sentences that fit into ``limit`` tokens."""
     kept = []
-    for number in sorted(range(len(sentences)), key=lambda number: -scores[number]):
+    for number in sorted(among, key=lambda number: -scores[number]):
         if len(sentences[number]) <= limit:
             kept.append(number)
             limit -= len(sentences[number])
-    return sorted(kept)
+    return kept

@@ -8,8 +8,9 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
+from pz_agents.reader.board import PATTERNS
 from pz_agents.reader.encoding import FEATURE_ROWS, FEATURES, GROUPS, NEIGHBOURS, PATHS, Batch
-from pz_agents.reader.sparse import group_maxima
+from pz_agents.reader.sparse import Sparse, group_maxima
 
 
 class Reading(NamedTuple):
@@ -47,6 +48,16 @@ class Layer(nn.Module):
         return tokens + heard.add_(self.bias).relu_()
 
 
+class BoardWeights(nn.Module):
+    """The weights for the features of ``board.py``, which a reader may be given as ``board``."""
+
+    def __init__(self, width: int) -> None:
+        super().__init__()
+        self.runs = nn.Parameter(0.3 * torch.randn(PATTERNS, width))
+        self.is_named = nn.Parameter(torch.randn(1, width))
+        self.cells = nn.Linear(width, 2 * width)
+
+
 class Reader(nn.Module):
     """Reads states with their commands.
 
@@ -70,10 +81,17 @@ class Reader(nn.Module):
         self.command = nn.Linear(width, 2 * width)
         self.whole = nn.Linear(2 * width, 2 * width, bias=False)
         self.paths = nn.Linear(PATHS * width, 2 * width, bias=False)
+        self.board: BoardWeights | None = None
 
     def forward(self, batch: Batch) -> Reading:
         """Return the features of the batch's tokens and commands."""
         layout, tokens = batch.layout, batch.features @ self.embeddings
+        board, weights = batch.board, self.board
+        if board and weights:
+            tokens = tokens + board.runs @ weights.runs
+            if self.condition is not None:
+                named = Sparse.join([(board.columns.columns, 0, 1.0)], layout.size)
+                tokens = tokens + named @ weights.is_named
         if self.condition is not None:
             told = self.condition(batch.commands @ tokens)
             tokens = tokens + told.index_select(0, torch.from_numpy(layout.text))
@@ -86,4 +104,6 @@ class Reader(nn.Module):
         if len(batch.paths.rows):
             reached = batch.paths @ (batch.pool @ tokens)
             commands = commands + self.paths(reached.view(len(commands), -1))
+        if board and weights:
+            commands = commands + board.columns @ weights.cells(tokens).relu() / 4
         return Reading(tokens, commands)

@@ -36,7 +36,7 @@ class Numbers(NamedTuple):
     is_larger: NDArray[np.bool_]
 
 
-def describe_numbers(layout: Layout) -> Numbers | None:
+def describe_numbers(layout: Layout, *, finds_equations: bool = True) -> Numbers | None:
     """Return the numbers of a batch; None if it has none."""
     tokens = np.flatnonzero(~np.isnan(layout.value))
     if not len(tokens):
@@ -47,7 +47,8 @@ def describe_numbers(layout: Layout) -> Numbers | None:
     gaps = values[first] - values[second]
     is_peer = _share_role(layout, tokens, first, second)
     equations = np.zeros((len(tokens), 4), np.float32)
-    mark_arithmetic(values, bounds, equations)
+    if finds_equations:
+        mark_arithmetic(values, bounds, equations)
     columns = [
         np.ones(len(tokens)),
         np.sign(values) * np.log1p(np.abs(values)) / 2,

@@ -16,9 +16,11 @@ from pz_agents.planner.edits import apply_edits, find_edits
 from pz_agents.planner.graph import Edge, Graph, find_frontier
 from pz_agents.planner.model_learner import Record
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.replay import Episode, find_common_sentences, find_steps, measure_profile
+from pz_agents.planner.profile import find_common_sentences, measure_profile
+from pz_agents.planner.replay import Episode, View, find_steps
 from pz_agents.planner.search import Root, expand_in_model
 from pz_agents.planner.settings import PlannerSettings
+from pz_agents.planner.tuning import Tuning
 from pz_agents.planner.world_model import Prediction
 from pz_agents.reader import memory
 from pz_agents.reader.encoding import PATHS, encode
@@ -178,9 +180,9 @@ def test_with_memory_waiting_until_the_turn_limit_is_worth_nothing():
     policy, waited = Policy(chosen), episode(["x"] * 3, ["a", "b"], [0, 0], terminated=False)
     learner = CriticLearner(policy, chosen)
     graph, nodes = learner._rebuild(waited, False)
-    policy.judge(nodes)
+    policy.evaluate(nodes)
     assert min(nodes[-1].q.values()) > 0
-    assert learner._reanalyse(waited, graph, nodes, None, 1.0)[-1].values == {"b": 0}
+    assert learner._reanalyse(waited, graph, nodes, None, 1.0)[nodes[1]].values == {"b": 0}
 
 
 def test_lambda_returns_charge_no_exploring_command_to_the_one_before():
@@ -191,8 +193,8 @@ def test_lambda_returns_charge_no_exploring_command_to_the_one_before():
 
 def test_another_result_of_the_same_step_is_a_contradiction_unless_time_ran_out():
     doors = [episode([cue, "door", "end"], ["a", "a"], [0, won]) for won, cue in enumerate("xy")]
-    assert find_steps(doors, ()).contradictions == 1
-    steps = find_steps([episode(["x", "x", "x", "late"], ["a"] * 3, [0, 0, -1])], ())
+    assert find_steps(doors, View()).contradictions == 1
+    steps = find_steps([episode(["x", "x", "x", "late"], ["a"] * 3, [0, 0, -1])], View())
     assert (steps.contradictions, steps.timeout) == (0, 3)
 
 
@@ -201,7 +203,7 @@ def test_the_profile_follows_the_game_s_instructions_returns_and_length():
         episode(["x"] * 21, ["a"] * 20, [0] * 19 + [900], instruction="Play. Find tea."),
         episode(["x", "y"], ["b"], [-100], instruction="Play. Find jam."),
     ]
-    profile = measure_profile(episodes, find_common_sentences(episodes), remembers=False)
+    profile = measure_profile(episodes, View(find_common_sentences(episodes)), Tuning())
     assert profile.common == (("play", ". "),)
     assert (profile.low, profile.high, profile.discount) == pytest.approx((-150, 950, 29 / 30))
 

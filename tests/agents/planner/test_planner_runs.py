@@ -65,11 +65,13 @@ def test_the_world_model_learns_to_predict_new_steps_and_is_searched(tmp_path):
 
 
 @pytest.mark.parametrize("game", [SOKOBAN, {"env": f"{GAMES / 'memory.py:Memory'}"}])
-def test_a_stopped_run_resumes_to_the_same_bytes(game, tmp_path, monkeypatch):
-    for module in ("policy", "model_learner"):  # so that a barely trained model is searched
-        monkeypatch.setattr(f"pz_agents.planner.{module}.SURE", 0.0 if module == "policy" else 2.0)
+def test_a_stopped_run_resumes_to_the_same_bytes(game, tmp_path):
     values = {"preset": "auto", **game, "steps": 3, "episodes_per_step": 12, "updates": 3}
-    settings = settings_of(values | {"expansions": 4}, "test")
+    searched = {
+        "expansions": 4,
+        "tuning": {"confidence": 0},
+    }  # although the model is barely trained
+    settings = settings_of(values | searched, "test")
 
     def stop(step, steps, metrics):
         if step == 2:

@@ -43,6 +43,7 @@ def wins(agent):
 def test_the_prior_plays_where_the_planner_knows_nothing_yet(tmp_path):
     language = {"model": "tiny", "kind": f"{__name__}:Knowing"}
     given = {"preset": "auto", "language": language, "steps": 1, "updates": 1}
+    given["tuning"] = {"policy_loss": 0}  # the policy head would imitate the prior at once
     policy = train(settings_of(SMALL | given), tmp_path)
     player = load_trainer("priorzero-planner").player
     assert wins(player(policy)) == 12 > wins(player(policy, prior_weight=0))

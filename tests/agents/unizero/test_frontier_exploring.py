@@ -207,7 +207,7 @@ def test_an_episode_ends_when_it_has_long_had_nothing_to_try(tmp_path):
         run = trainer(settings, tmp_path, None)
         run.collect(1)
         run.close()
-        return [len(played.segment.actions) for played in run._played]
+        return [len(played.choices) for played in run._played]
 
     assert lengths(99) == [20, 20, 20]
     assert lengths(4)[:4] == [20, 4, 4, 4]
@@ -225,4 +225,4 @@ def test_an_episode_ends_soon_after_the_horizon_of_the_best_path(tmp_path):
     run = trainer(settings, tmp_path, None)
     run.collect(1)
     run.close()
-    assert [len(played.segment.actions) for played in run._played][:3] == [200, 50, 50]
+    assert [len(played.choices) for played in run._played][:3] == [200, 50, 50]

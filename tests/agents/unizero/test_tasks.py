@@ -183,7 +183,7 @@ def episodes(wins, losses, *, foresees):
     rewards = [1.0] * wins + [0.0] * losses
     return [
         Played(
-            SimpleNamespace(rewards=(0.0, reward)),
+            rewards=(0.0, reward),
             values=(foresees * reward / 2, foresees * reward),
         )
         for reward in rewards

@@ -1,0 +1,109 @@
+"""The planner's numbers, in one block. A 0 or `false` switches a mechanism off, for ablations."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import Field
+
+from pz_agents.config import Settings
+
+_Share = Annotated[float, Field(ge=0, le=1)]
+_Weight = Annotated[float, Field(ge=0, allow_inf_nan=False)]
+
+
+class Tuning(Settings):
+    """The numbers of the planner's mechanisms. The defaults are meant for every game."""
+
+    epsilon: _Share = 0.15
+    """The highest mean ε of ε-greedy exploration. An episode draws its own, up to twice as much."""
+
+    random_turns: _Weight = 0.7
+    """In long episodes, ε is lowered to give this many random commands an episode."""
+
+    temperature: _Weight = 0.1
+    """Of the softmax that other training commands are drawn from, relative to the scores' range."""
+
+    novelty_share: _Share = 0.5
+    """While wins are rare, this share of the episodes follows a count-based bonus."""
+
+    ignore_losses: bool = True
+    """While gains are rare too, the other episodes do not avoid losses, so punished tries go on."""
+
+    repeat_penalty: _Weight = 0.5
+    """Taken from a command's score for each time it was played in this observation without gain."""
+
+    repeat_penalty_with_memory: _Weight = 0.03
+    """The same with memory, where an equal observation may be another state."""
+
+    refusal_penalty: _Weight = 5.0
+    """Taken from the score of a command that the game has just called invalid."""
+
+    min_horizon: float = Field(default=10, gt=1, allow_inf_nan=False)
+    """The discount is 1 - 1 / horizon, and the horizon is at least this."""
+
+    horizon_factor: _Weight = 1.5
+    """The horizon, as a multiple of the median turn of an episode's last gain."""
+
+    trace: _Share = 0.85
+    """λ of the Q*(λ) returns, to the power of the mean episode length."""
+
+    balance_decisions: bool = True
+    """With memory, a state is sampled less often the more its list of commands recurs."""
+
+    reward_loss: _Weight = 1.0
+    """Scale of the auxiliary loss that predicts immediate rewards, with memory."""
+
+    policy_loss: _Weight = 0.5
+    """Scale of the policy head's loss."""
+
+    policy_weight: _Weight = 0.3
+    """Weight of the policy's log-probability in a command's score, unless a plan decides."""
+
+    policy_in_search: _Share = 0.5
+    """The share of `optimism` that is handed out by the policy, as in PUCT."""
+
+    optimism: _Weight = 0.1
+    """Added to the value of a command that the search has not tried, as a share of the range."""
+
+    confidence: _Share = 0.9
+    """The least probability of a prediction that the search takes as certain."""
+
+    withhold_defeats: bool = True
+    """Training does not believe a predicted defeat, so that a wrong one gets corrected."""
+
+    imagined_steps: int = Field(default=4, ge=0)
+    """Training steps for which the search's values stay targets of the critic, as in Dyna."""
+
+    chance_weight: _Share = 0.5
+    """On a board with chance or an opponent, the weight of the expected value under the model
+    against the critic's Q-value. 0: such games are played with memory, without search."""
+
+    drop_messages: bool = True
+    """Whether messages beside a board are left out once they have been found to tell nothing."""
+
+    board_features: bool = True
+    """With chance, whether the networks read runs of equal cells and a command's column."""
+
+    equations: bool = True
+    """Whether a number is marked if it is the sum or the product of two others."""
+
+    known_commands: int = Field(default=512, ge=0)
+    """Most commands that are kept to be offered in imagined states whose text has their words."""
+
+    kept_graph: bool = True
+    """Whether a game with one start and no chance is searched in the graph of all its episodes."""
+
+    revealed_tokens: int = Field(default=192, ge=0)
+    """The room in memory for text that a command revealed, such as a recipe or a map."""
+
+    count_tries: bool = True
+    """With memory, whether the critic is told how often a command was played here without gain."""
+
+
+WITHOUT_LATER_MECHANISMS = {
+    **dict.fromkeys(("refusal_penalty", "policy_loss", "chance_weight"), 0.0),
+    **dict.fromkeys(("drop_messages", "board_features", "kept_graph", "count_tries"), False),
+    **dict.fromkeys(("known_commands", "revealed_tokens"), 0),
+}
+"""What a planner of pz 0.4.0 plays and learns with: its networks were not trained with more."""

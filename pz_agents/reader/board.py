@@ -1,0 +1,77 @@
+"""What the reader is told about boards: runs of equal cells, and the column that a command names.
+
+Runs are n-tuple features that the four directions share. A cell learns from one embedding that it
+would complete a line, which messages between neighbours would take many layers to tell it.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from pz_agents.reader.kernels import Ints
+from pz_agents.reader.layout import Layout, expand_ranges
+from pz_agents.reader.sparse import Entries, Sparse
+from pz_agents.reader.tokens import Kind
+
+PATTERNS = 509
+"""Rows of the embedding table that runs are hashed into."""
+
+_REACH = 3
+_DIRECTIONS = ((0, 1), (1, 0), (1, 1), (1, -1))
+
+
+class Board(NamedTuple):
+    """runs: [T, PATTERNS]. columns: [C, T], from the cells in line with a word of each command."""
+
+    runs: Sparse
+    columns: Sparse
+
+
+def describe_boards(layout: Layout) -> Board | None:
+    """Return the features of a batch's boards; None if it has none."""
+    lines = layout.lines
+    is_row = (layout.kind[lines.starts + lines.sizes - 1] == Kind.ROW_END)[lines.of]
+    cells = np.flatnonzero(is_row & layout.is_present & (layout.kind != Kind.ROW_END))
+    if not len(cells):
+        return None
+    runs = Sparse.join(_find_runs(layout, cells), layout.size)
+    return Board(runs, Sparse.join([_find_columns(layout, cells)], len(layout.commands)))
+
+
+def _find_runs(layout: Layout, cells: Ints) -> list[Entries]:
+    """Return for each cell and direction the runs that touch it; equal ones on both sides add."""
+    row, column = layout.lines.of[cells] + _REACH, layout.lines.place[cells] + _REACH
+    grid = np.zeros((len(layout.lines) + 2 * _REACH, column.max() + 1 + _REACH), np.int64)
+    grid[row, column] = own = layout.word[cells]
+
+    def measure(down: int, right: int) -> tuple[Ints, Ints]:
+        words = [grid[row + n * down, column + n * right] for n in range(1, _REACH + 1)]
+        return words[0], np.cumprod(words == words[0], 0).sum(0)
+
+    entries: list[Entries] = []
+    for down, right in _DIRECTIONS:
+        (ahead, length), (behind, other) = measure(down, right), measure(-down, -right)
+        joins = ahead == behind
+        for word, run in ((ahead, length + joins * other), (behind, ~joins * other)):
+            is_run = (word > 0) & (run > 0) & (run + (word == own) >= 2)
+            pattern = (word * 16 + np.minimum(run, 4) * 2 + (word == own)) % PATTERNS
+            entries.append((cells[is_run], pattern[is_run], 1.0))
+    return entries
+
+
+def _find_columns(layout: Layout, cells: Ints) -> Entries:
+    """Link each command to the cells of the column in which one of its words stands once."""
+    column = layout.text[cells] * (layout.lines.place.max() + 1) + layout.lines.place[cells]
+    column_of = np.full(layout.stems, -1)
+    is_label = np.bincount(layout.stem[cells])[layout.stem[cells]] == 1
+    column_of[layout.stem[cells[is_label]]] = column[is_label]
+    words = np.flatnonzero(layout.is_command & (column_of[layout.stem] >= 0))
+    order = np.argsort(column, kind="stable")
+    first, last = (
+        np.searchsorted(column[order], column_of[layout.stem[words]], side)  # type: ignore[call-overload]
+        for side in ("left", "right")
+    )
+    word, members = expand_ranges(first, last - first)
+    return np.searchsorted(layout.commands, words, "right")[word] - 1, cells[order[members]], 1.0
