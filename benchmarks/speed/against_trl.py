@@ -2,8 +2,8 @@
 
     python benchmarks/speed/against_trl.py [--steps N] [--tasks single multi] [--model NAME]
 
-single: GSM8K, 2 questions x 8 replies of at most 64 tokens.
-multi:  ALFWorld, 2 games x 4 episodes x 6 turns of at most 12 tokens.
+single: GSM8K, 1 question x 8 replies of at most 64 tokens.
+multi:  ALFWorld, 1 game x 4 episodes x 6 turns of at most 12 tokens.
 
 pz has its defaults. TRL has its fastest settings on a CPU: bfloat16 weights where the CPU has the
 instructions, fused AdamW, no recomputation, micro-batches of 4 rows, and in several turns a
@@ -32,7 +32,7 @@ TASKS: dict[str, dict[str, Any]] = {
     "multi": {"env": "pz/ALFWorld-v0", "group_size": 4, "max_turns": 6, "max_new_tokens": 12}
     | {"template": "brief"},
 }
-GROUPS = 2
+GROUPS = 1
 MICRO_BATCH = 4
 
 Prompts = list[tuple[int, list[int]]]
