@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 from collections.abc import Callable, Iterator
 
 _THREAD_NAME = "pz-turn"
@@ -69,14 +68,6 @@ class Interleaver:
             _current.group = self
             if self._closed:
                 raise _Closed
-
-
-def wait_for_turns(seconds: float) -> None:
-    """Wait at most so long for the threads of closed groups, whose requests may be under way."""
-    until = time.monotonic() + seconds
-    for thread in threading.enumerate():
-        if thread.name == _THREAD_NAME and thread.is_alive():
-            thread.join(max(until - time.monotonic(), 0.0))
 
 
 def let_others_run() -> contextlib.AbstractContextManager[None]:

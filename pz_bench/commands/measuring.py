@@ -11,12 +11,14 @@ from rich.console import Console
 from pz_agents.learner.memory import Machine
 from pz_agents.runtime import open_runtime, ray_runtime
 from pz_bench import runner, store
-from pz_bench.commands import notes, status
+from pz_bench.commands import api_notes, notes, status
 from pz_bench.commands.options import GPU_PRICE, OUT
+from pz_bench.matrix import Matrix
 from pz_bench.matrix.selection import Selection
 from pz_bench.matrix.suites import update_suite
-from pz_bench.runner.estimates import gate
+from pz_bench.runner.estimates import find_left, gate
 from pz_bench.runner.job import Job
+from pz_bench.runner.metering import UNITS, Allowance, open_allowance
 from pz_bench.runner.node import Node, find_node, fit_jobs
 from pz_envs._terminal import printable
 from pz_envs.platforms import count_cores
@@ -60,7 +62,10 @@ def measure_selection(
         warn(notes.list_warnings(cells))
         update_suite(runs, matrix, cells, others, by_hand=selection.by_hand)
         if owed:
-            with status.show_run(console, runs) as view:
+            with (
+                _allow(runs, matrix, owed, counted, 0.0 if on_cpu else gpu_price) as allowance,
+                status.show_run(console, runs) as view,
+            ):
                 runner.run_jobs(
                     runs,
                     owed,
@@ -69,10 +74,24 @@ def measure_selection(
                     launch=launch,
                     may_not=may_not,
                     node=node,
+                    allowance=allowance,
                 )
     summary = status.head(owed) if owed else _describe_done(cells)
-    console.print(printable(summary), markup=False, highlight=False, soft_wrap=True)
+    for line in (summary, *api_notes.describe_spending(runs, counted, matrix)):
+        console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
+    warn(api_notes.list_warnings(runs, owed))
     return cells
+
+
+def _allow(
+    runs: Path, matrix: Matrix, owed: Sequence[Job], counted: Sequence[Job], gpu_price: float
+) -> contextlib.AbstractContextManager[Allowance | None]:
+    """Return the allowance of a run; None without API models, or without limits for them."""
+    limits = matrix.limits.model_dump(include=set(UNITS), exclude_none=True)
+    if not limits or not any(map(api_notes.uses_api, owed)):
+        return contextlib.nullcontext()
+    left = find_left(runs, counted, matrix.limits, matrix.prices, gpu_price)
+    return open_allowance(runs, limits, left, matrix.prices)
 
 
 def _describe_done(cells: Sequence[Job]) -> str:

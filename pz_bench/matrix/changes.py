@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from pz_bench import store
 from pz_bench.cell import CellSpec, short_model
+from pz_bench.cell import identity as identify
 from pz_bench.cell.corrections import CORRECTIONS
-from pz_bench.runner import Job
+from pz_bench.runner import Job, unavailable
 from pz_bench.store.task_sets import describe_task_set, task_set
 from pz_envs._formats import NewerFormatError
-from pz_envs.errors import DataError
+from pz_envs._version import VERSION
+from pz_envs.errors import DataError, PzError
 from pz_envs.families import short_name
 
 _SHOWN_CHANGES = 4
+_PARENTS = {"spec.sft", "spec.trained_on"}
 _HASHES = {
     "agent": "the agent's code, or a file that it reads, changed",
     "model": "the model's files changed",
@@ -59,6 +63,35 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
             changes = min(candidates, key=lambda item: (*item[:2], len(item[2])))[2]
             more = len(changes) - _SHOWN_CHANGES
             job.changed = "; ".join(changes[:_SHOWN_CHANGES] + [f"{more} more"] * (more > 0))
+
+
+def find_superseded(
+    runs: Path, cells: Iterable[store.SuiteCell], others: Iterable[CellSpec]
+) -> set[str]:
+    """Return the ids of the finished ``cells`` whose settings would be measured otherwise today.
+
+    Cells of earlier releases are looked at, and those of ``others``, the unselected part of the
+    matrix. Libraries' versions and data files do not count: cells may come from other machines.
+    """
+    unselected = {spec.model_dump_json() for spec in others}
+    superseded, parents = set(), {}
+    for listed in cells:
+        if store.peek_status(runs, listed.id) != "done":
+            continue
+        cell = store.read_cell(store.cell_folder(runs, listed.id))
+        in_matrix = listed.spec.model_dump_json() in unselected
+        if task_set(cell) or not (in_matrix or cell.release != VERSION):
+            continue
+        parents[cell.id] = {cell.identity["spec"].get(key) for key in ("sft", "trained_on")}
+        with contextlib.suppress(PzError):  # what it names is not on this machine
+            old, new = dict(_flatten(cell.identity)), dict(_flatten(identify(listed.spec)))
+            counted = ("spec.", "corrections", *(("agent", "model") if in_matrix else ()))
+            keys = {key for key in (*old, *new) if key.startswith(counted)} - _PARENTS
+            if any(old.get(key) != new.get(key) for key in keys) and not unavailable(listed.spec):
+                superseded.add(cell.id)
+    while later := {key for key, ids in parents.items() if ids & superseded} - superseded:
+        superseded |= later
+    return superseded
 
 
 def list_changes(cell: store.CellResult, identity: Mapping[str, Any]) -> list[str]:

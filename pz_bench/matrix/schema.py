@@ -14,7 +14,8 @@ from pz_bench.cell import (
 )
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
-from pz_bench.runner.estimates import Limits, Price
+from pz_bench.prices import Price
+from pz_bench.runner.estimates import Limits
 
 
 class FurtherTests(Settings):

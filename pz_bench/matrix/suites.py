@@ -9,8 +9,9 @@ from pathlib import Path
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical
 from pz_bench.matrix import Matrix, label_cells
-from pz_bench.matrix.changes import table_key
+from pz_bench.matrix.changes import find_superseded, table_key
 from pz_bench.matrix.labels import Labels, tasks_of
+from pz_bench.prices import Price, price_of
 from pz_bench.runner import Job
 from pz_bench.store.task_sets import CURRENT_TASKS, task_set
 
@@ -31,6 +32,7 @@ def update_suite(
     """Write which cells the suite's table has.
 
     A finished cell that played other tasks is not replaced by its successor. It stays beside it.
+    One that this run does not select is marked if its settings would give another cell today.
 
     Args:
         runs: the store.
@@ -51,15 +53,19 @@ def update_suite(
     new = replace(new, question=matrix.question, answer=matrix.answer)
     new = replace(new, tables=matrix.tables, published=matrix.published)
     suite = store.merge_suite(old, new, part=bool(others))
-    # The cells that an earlier command ran get the matrix's labels of today too.
+    prices = {cell.id: cell.price for cell in (old.cells if old else ())}
+    # The cells that an earlier command ran get the matrix's labels and prices of today too.
     own = {spec.model_dump_json() for spec in (*(job.spec for job in jobs), *others)}
     labelled = (
-        _label(cell, labels.get(key, Labels()))
+        _price(_label(cell, labels.get(key, Labels())), matrix, prices.get(cell.id))
         if (key := cell.spec.model_dump_json()) in own
         else cell
         for cell in suite.cells
     )
-    suite = replace(suite, cells=_share_column_labels(tuple(labelled)))
+    planned = {job.id for job in jobs}
+    superseded = find_superseded(runs, (c for c in suite.cells if c.id not in planned), others)
+    marked = (replace(cell, superseded=cell.id in superseded) for cell in labelled)
+    suite = replace(suite, cells=_share_column_labels(tuple(marked)))
     ids, keys = {cell.id for cell in suite.cells}, {table_key(cell.spec) for cell in suite.cells}
     earlier = (
         cell
@@ -76,6 +82,13 @@ def update_suite(
 
 def _label(cell: store.SuiteCell, labels: Labels) -> store.SuiteCell:
     return replace(cell, row_label=labels.row, column_label=labels.column)
+
+
+def _price(cell: store.SuiteCell, matrix: Matrix, before: Price | None) -> store.SuiteCell:
+    """Return the cell with the matrix's price of its API model, else with the one that it had."""
+    if not (cell.spec.model or "").startswith("openai:"):
+        return cell
+    return replace(cell, price=price_of(cell.spec.model, matrix.prices) or before)
 
 
 def _share_column_labels(cells: Sequence[store.SuiteCell]) -> tuple[store.SuiteCell, ...]:

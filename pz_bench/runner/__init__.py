@@ -41,6 +41,7 @@ from pz_bench.runner.job import Job as Job
 from pz_bench.runner.job import State as State
 from pz_bench.runner.launcher import Launcher, visible_gpus
 from pz_bench.runner.launcher import start_cell as start_cell
+from pz_bench.runner.metering import Allowance, revoke_allowance
 from pz_bench.runner.node import Node, Schedule, need_of
 from pz_bench.runner.play_settings import find_outdated
 from pz_envs._version import VERSION
@@ -345,6 +346,7 @@ def run_jobs(
     launch: Launch | None = None,
     may_not: Callable[[Job], str | None] | None = None,
     node: Node | None = None,
+    allowance: Allowance | None = None,
 ) -> Board:
     """Measure every job that is ``owed`` and return how all of them stand.
 
@@ -357,6 +359,7 @@ def run_jobs(
         may_not: says why a job may not be started now, or not go on; it stays pending, with that
             reason.
         node: whose GPUs are dealt out to jobs that fit it (``fit_jobs``); None: one without GPUs.
+        allowance: what cells of API models may spend; they check it before every request.
 
     Raises:
         KeyboardInterrupt: after the children have saved their state and ended.
@@ -367,6 +370,7 @@ def run_jobs(
     launcher = Launcher(board.jobs)
     may_not, view = may_not or (lambda job: None), view or (lambda board, ended: None)
     pool = _Pool(runs, board, max(workers, 1), view, launch or launcher, may_not, schedule)
+    pool.allowance = allowance
     try:
         pool.run()
     finally:
@@ -407,6 +411,7 @@ class _Pool:
     launch: Launch
     may_not: Callable[[Job], str | None]
     schedule: Schedule
+    allowance: Allowance | None = None
     children: list[_Child] = field(default_factory=list)
     limits_checked: float = field(default_factory=time.monotonic)
 
@@ -440,6 +445,7 @@ class _Pool:
             return
         running = [child for child in self.children if not child.ended_for]
         reason = self.may_not(running[0].job) if running else None
+        reason = reason or (self.allowance.find_stop() if self.allowance else None)
         for child in running if reason else ():
             child.ended_for = reason
             child.terminate()
@@ -504,6 +510,9 @@ class _Pool:
         store.create_cell(self.runs, job.spec, job.parts)
         if store.read_cell(folder).status != "partial":
             store.reopen_cell(folder)
+        revoke_allowance(folder)
+        if self.allowance is not None and (job.spec.model or "").startswith("openai:"):
+            self.allowance.grant(folder, job.spec.model)
         job.state, job.began, job.attempts = "running", time.monotonic(), job.attempts + 1
         self.children.append(_Child(self.launch(folder, job), folder, job))
 

@@ -18,14 +18,12 @@ import os
 import shutil
 import signal
 import sys
-import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pz_agents._interleave import wait_for_turns
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.models import find_recipe_model, merge_adapter
 from pz_agents.training import checkpoint
@@ -35,6 +33,7 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, canonical, identity, training_settings
 from pz_bench.cell.contents import named_in_code, note_writes, texts_in
 from pz_bench.runner.cell_notes import collect_warnings, store_findings
+from pz_bench.runner.metering import meter_cell
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.play_settings import (
     agent_kwargs_of,
@@ -52,16 +51,12 @@ if TYPE_CHECKING:
     from pz_agents.protocols import Agent
 
 DONE, FAILED, LOCKED, TRAINED, INTERRUPTED = 0, 1, 75, 76, 130
-SPENDING = "spending.json"
 
 _STEPS = "steps.json"
 _ALONE = {"engines": 1, "colocate_all": False}
 _MODEL_CONCURRENCY = 32
 _CONCURRENCY = 8
 _LOCK_SECONDS = 3.0
-_SPENDING_SECONDS = 1.0
-_LAST_ANSWERS_SECONDS = 20.0
-"""How long a stopped cell waits for requests under way. The runner kills it after 30 s."""
 
 _logger = logging.getLogger(__name__)
 
@@ -90,49 +85,6 @@ class Progress:
         self._last = now
         values = {"phase": phase, "done": done, "total": total, "from": self._from}
         write_atomic(self._path, json.dumps(values | {"seconds": round(now - self._began, 3)}))
-
-
-def read_spending(folder: Path) -> tuple[int, int]:
-    """Return the tokens that a server has read and written for a cell; zeros without a server."""
-    try:
-        read, written = json.loads((folder / SPENDING).read_bytes())
-        return int(read), int(written)
-    except (OSError, ValueError, TypeError):
-        return 0, 0
-
-
-@contextlib.contextmanager
-def _spending_kept(folder: Path, model: LanguageModel | None) -> Iterator[None]:
-    """Write down every second what a served model has taken, so that a limit can end the cell.
-
-    What unfinished episodes took was paid for too, so it is added up over all processes. So were
-    the requests that are under way when the cell is stopped: their answers are waited for.
-    """
-    spent: Callable[[], tuple[int, int]] | None = getattr(model, "spent", None)
-    if spent is None:
-        yield
-        return
-    before, over = read_spending(folder), threading.Event()
-
-    def write() -> None:
-        values = [a + b for a, b in zip(before, spent(), strict=True)]
-        write_atomic(folder / SPENDING, json.dumps(values))
-
-    def keep() -> None:
-        while not over.wait(_SPENDING_SECONDS):
-            write()
-
-    thread = threading.Thread(target=keep, name="spending", daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        try:
-            wait_for_turns(_LAST_ANSWERS_SECONDS)
-        finally:
-            over.set()
-            thread.join()
-            write()
 
 
 def measure(folder: Path) -> int:
@@ -165,7 +117,7 @@ def measure(folder: Path) -> int:
                 with collect_warnings() as warnings:
                     agent, model = _player(spec, folder)
                     _begin_evaluation(spec, agent, folder)
-                    with _spending_kept(folder, model):
+                    with meter_cell(folder, model):
                         _evaluate(spec, agent, model, folder, progress)
                 store_findings(folder, warnings)
             except (ConfigError, DataError, AgentError, ModelError) as error:
@@ -348,6 +300,9 @@ def _evaluate(
         invalid_streak=spec.max_invalid_streak,
         repeats=spec.max_repeats,
     )
+    concurrency = _CONCURRENCY if spec.model is None else _MODEL_CONCURRENCY
+    if "openai:" in (spec.model or ""):
+        concurrency = max(concurrency, getattr(model, "concurrent_requests", 0))
     with contextlib.closing(store.EpisodeLog(folder)) as log:
         owed = [number for number in range(spec.episodes) if number not in log.numbers]
         progress("evaluate", spec.episodes - len(owed), spec.episodes)
@@ -358,7 +313,7 @@ def _evaluate(
             env_kwargs=env_kwargs_of(spec),
             limits=limits,
             seed=spec.seed,
-            concurrency=_CONCURRENCY if spec.model is None else _MODEL_CONCURRENCY,
+            concurrency=concurrency,
         )
         with contextlib.closing(trajectories):  # type: ignore[type-var]
             for trajectory in trajectories:

@@ -8,11 +8,11 @@ A done cell costs what its files say: tokens at the model's price, or GPU hours.
 costs its estimate, or what it has spent if that is more. A cell is started only while all of that
 and its own estimate fit the limits of the matrix. Estimates can be too low, so running cells are
 stopped as soon as what was really spent reaches a limit; they keep their episodes and stay pending.
+Cells of API models also check the limits before every request: see ``metering.py``.
 """
 
 from __future__ import annotations
 
-import fnmatch
 import heapq
 import inspect
 import math
@@ -28,13 +28,17 @@ from pz_agents.config import Settings
 from pz_agents.learner.memory import OBSERVATION_TOKENS, size_text
 from pz_agents.models import find_recipe_model
 from pz_agents.models._specs import PRETRAINED
+from pz_agents.models.metering import Spending
 from pz_agents.sdk.loading import BUILT_IN, load_object
 from pz_agents.training.settings import TrainSettings
 from pz_bench import store
 from pz_bench.cell import CellSpec, short_model, training_settings
 from pz_bench.cell.contents import texts_in
-from pz_bench.runner.cell_process import keeps_checkpoints, read_spending
+from pz_bench.prices import Price, price_of
+from pz_bench.prices import parse_price as parse_price
+from pz_bench.runner.cell_process import keeps_checkpoints
 from pz_bench.runner.job import Job, Need
+from pz_bench.runner.metering import UNITS, describe_stop
 from pz_bench.runner.node import Node, Schedule, model_of, need_of, parameters
 from pz_bench.runner.training_time import (
     DECODE_FLOPS,
@@ -42,6 +46,7 @@ from pz_bench.runner.training_time import (
     PREFILL_FLOPS,
     estimate_training,
 )
+from pz_bench.store.spending import read_spending
 from pz_envs.errors import ConfigError
 
 USED_TURNS = 0.5
@@ -273,14 +278,7 @@ def _hours(size: float, need: Need, reads: float, writes: float, learns: float) 
     return (sampling / max(need.engines, 1) + learning / max(need.ranks, 1)) / 3600
 
 
-class Price(Settings):
-    """Dollars for a million tokens of a model behind a server."""
-
-    read: float = pydantic.Field(ge=0)
-    """Dollars for a million tokens of prompts, which are counted anew in every request."""
-
-    write: float = pydantic.Field(ge=0)
-    """Dollars for a million tokens of replies."""
+_SLACK = 1 + 1e-9  # sums of fractions are not exact in the last digits
 
 
 class Limits(Settings):
@@ -308,40 +306,6 @@ class Cost(NamedTuple):
     hours: float = 0.0
 
 
-def price_of(model: str | None, prices: Mapping[str, Price]) -> Price | None:
-    """Return the price of the first glob of ``prices`` that names ``model``, None without one.
-
-    A model behind a server is matched as ``openai:NAME``, without its address, and as ``NAME``.
-    """
-    if model is None:
-        return None
-    name = model.partition("@")[0]
-    names = (name, name.rpartition(":")[2])
-    for glob, price in prices.items():
-        if any(fnmatch.fnmatchcase(name, glob) for name in names):
-            return price
-    return None
-
-
-def parse_price(text: str) -> tuple[str, Price]:
-    """Read ``MODEL=READ,WRITE``, dollars for a million tokens.
-
-    Raises:
-        ConfigError: it is not written so.
-    """
-    model, equals, numbers = text.rpartition("=")
-    try:
-        read, write = map(float, numbers.split(","))
-        if not equals or not model or min(read, write) < 0:
-            raise ValueError
-    except ValueError:
-        raise ConfigError(
-            f"--price {text}: write it as MODEL=READ,WRITE in dollars for a million tokens, "
-            "e.g. --price 'gpt-*=2.5,10'"
-        ) from None
-    return model, Price(read=read, write=write)
-
-
 def expected(spec: CellSpec, guess: Estimate, price: Price | None, gpu_price: float) -> Cost:
     """Return what a cell is estimated to cost; a priced model reads its whole context each turn."""
     turns = max(1.0, USED_TURNS * spec.max_turns)
@@ -350,7 +314,9 @@ def expected(spec: CellSpec, guess: Estimate, price: Price | None, gpu_price: fl
         # Turn k reads what the k turns before it added: the sum over k of an arithmetic row.
         reads = (reads + writes) * (turns + 1) / 2
     reads = min(reads, float(spec.episodes * spec.max_tokens)) if spec.model else 0.0
-    usd = _usd(reads, writes, guess.gpu_hours, price, gpu_price)
+    usd = guess.gpu_hours * gpu_price
+    if price is not None:
+        usd = (reads * price.read + writes * price.write) / 1e6
     return Cost(usd, reads + writes, spec.episodes * turns, guess.hours or 0.0)
 
 
@@ -363,14 +329,31 @@ def spent(runs: Path, job: Job, guess: Estimate, price: Price | None, gpu_price:
     if not (folder / store.CELL).exists():
         return Cost()
     finished = store.read_totals(folder)
-    asked = read_spending(folder)
-    reads, writes = max(finished.prompt_tokens, asked[0]), max(finished.sampled_tokens, asked[1])
+    billed = read_spending(folder) or Spending(finished.prompt_tokens, finished.sampled_tokens)
     cell = store.read_cell(folder)
     running = job.seconds if job.state == "running" else 0.0
     is_recorded = cell.gpu_seconds is not None and job.need.gpus
     gpu_seconds = (cell.gpu_seconds or 0.0) if is_recorded else guess.gpus * cell.seconds
-    usd = _usd(reads, writes, (gpu_seconds + guess.gpus * running) / 3600, price, gpu_price)
-    return Cost(usd, float(reads + writes), float(finished.turns), (cell.seconds + running) / 3600)
+    gpu_hours = (gpu_seconds + guess.gpus * running) / 3600
+    usd = gpu_hours * gpu_price if price is None else price.usd(billed)
+    tokens = float(billed.prompt_tokens + billed.sampled_tokens)
+    return Cost(usd, tokens, float(finished.turns), (cell.seconds + running) / 3600)
+
+
+def find_left(
+    runs: Path, jobs: Sequence[Job], limits: Limits, prices: Mapping[str, Price], gpu_price: float
+) -> dict[str, float]:
+    """Return the dollars and the tokens that ``jobs`` may still spend, where they are limited."""
+    kept = {job.id: job for job in jobs if not job.fresh}.values()
+    costs = [
+        spent(runs, job, estimate(job.spec), price_of(job.spec.model, prices), gpu_price)
+        for job in kept
+    ]
+    return {
+        unit: limit * _SLACK - math.fsum(getattr(cost, unit) for cost in costs)
+        for unit in UNITS
+        if (limit := getattr(limits, unit)) is not None
+    }
 
 
 def gate(
@@ -428,26 +411,20 @@ def gate(
             if other.state not in ("running", "owed"):
                 del started[other.id]
         total = costs if running else {**costs, job.id: cost(job, estimated=True)}
-        taken = (
-            "the study has taken" if running else "with this cell the study would have taken about"
-        )
         for unit, limit in wanted.items():
             amount = math.fsum(getattr(part, unit) for part in total.values())
-            if amount > limit * (1 + 1e-9):  # sums of fractions are not exact in the last digits
-                return f"{taken} {amount:,.4g} of {limit:,.4g} {unit}; raise the limit to go on"
+            if amount > limit * _SLACK and running:
+                return describe_stop(unit, limit)
+            if amount > limit * _SLACK:
+                return (
+                    f"with this cell the study would have taken about {amount:,.4g} of "
+                    f"{limit:,.4g} {unit}; raise the limit to go on"
+                )
         if not running:
             costs[job.id], started[job.id] = total[job.id], job
         return None
 
     return may_not
-
-
-def _usd(
-    reads: float, writes: float, gpu_hours: float, price: Price | None, gpu_price: float
-) -> float:
-    if price is not None:
-        return (reads * price.read + writes * price.write) / 1e6
-    return gpu_hours * gpu_price
 
 
 class Booking(NamedTuple):

@@ -35,6 +35,17 @@ def _amount(value: Callable[[Score], float | None]) -> Callable[[Score], Cell]:
     return lambda score: number(amount(value(score)), value(score))
 
 
+def dollars(usd: float | None) -> str:
+    """Return an amount of dollars; one below a dollar has four decimals."""
+    return ABSENT if usd is None else f"${usd:,.{2 if usd >= 1 else 4}f}"
+
+
+def _billed(title: str, meaning: str, value: Callable[[Score], int | None]) -> Column:
+    """Return a column that only tables with an API model have."""
+    header = Header(title, f"{meaning}, over all seeds")
+    return Column(header, _amount(value), lambda score: value(score) is not None)
+
+
 def _cut_episodes(score: Score) -> Cell:
     total = sum(part for _, part in score.truncated)
     parts = ", ".join(f"{limit} {percent(part)}" for limit, part in score.truncated)
@@ -105,6 +116,14 @@ COLUMNS = (
         Header("Prompt tokens", "Mean an episode, counted once a request"),
         _amount(lambda score: score.prompt_tokens),
     ),
+    Column(
+        Header("Dollars", "What the API has billed for all seeds, unfinished episodes included"),
+        lambda score: number(dollars(score.usd), score.usd),
+        lambda score: score.usd is not None,
+    ),
+    _billed("Requests", "Requests to the API", lambda score: score.requests),
+    _billed("Cached tokens", "Prompt tokens from the API's cache", lambda s: s.cached_tokens),
+    _billed("Reasoning tokens", "Sampled tokens spent on reasoning", lambda s: s.reasoning_tokens),
     Column(
         Header("Failed", "Failed episodes; each counts as 0"),
         lambda score: number(str(score.failures), score.failures),

@@ -53,6 +53,8 @@ def list_reasons(
     )
     if len({canonical(spec.model_dump(mode="json")) for spec in specs}) > 1:
         reasons.append("the seeds were run with different settings")
+    if any(cell.superseded for cell in cells):
+        reasons.append("measured with other defaults or files than the row has today; run it again")
     other_data = _other_data(cells, played)
     return [*reasons, other_data] if other_data else reasons
 

@@ -10,6 +10,7 @@ from typing import Literal
 
 import numpy as np
 
+from pz_agents.models.metering import Spending, sum_spending
 from pz_agents.rollout.evaluate import wilson
 from pz_bench import stats
 from pz_bench.scores.decoding import Choice, how_played
@@ -71,6 +72,8 @@ class Score:
     training seeds a statement about the algorithm needs. ``reward`` is the mean return.
     ``by_return`` says that ``value`` is the return, as a share of its column's range.
     ``searched`` is the share of moves that a planner's search chose; None for other players.
+    ``usd``, ``requests``, ``cached_tokens`` and ``reasoning_tokens`` are what an API model has
+    billed, summed over the seeds and with unfinished episodes. Without a price ``usd`` is None.
     """
 
     environment: str
@@ -157,6 +160,7 @@ def score(
         planned=max(cell.spec.episodes for cell in cells),
         max_turns=max(cell.spec.max_turns for cell in cells),
     )
+    result = _with_spending(result, [cell for cell in cells if cell.spending])
     if not episodes:
         return result
     values = matrix(cells, row.metric)
@@ -392,3 +396,18 @@ def _trained_mean(cells: Sequence[CellResult], name: str) -> float | None:
     values = [cell.train_metrics.get(name) for cell in cells if cell.train_metrics]
     known = [value for value in values if value is not None]
     return rounded(sum(known) / len(known)) if known else None
+
+
+def _with_spending(result: Score, billed: Sequence[CellResult]) -> Score:
+    """Return ``result`` with what an API model has billed for these cells."""
+    if not billed:
+        return result
+    total = sum_spending(cell.spending or Spending() for cell in billed)
+    dollars = [cell.usd for cell in billed if cell.usd is not None]
+    result = replace(result, usd=rounded(sum(dollars)) if len(dollars) == len(billed) else None)
+    if not total.requests:  # formats before 5 have only the tokens
+        return result
+    cached, reasoning = total.cached_tokens, total.reasoning_tokens
+    return replace(
+        result, requests=total.requests, cached_tokens=cached, reasoning_tokens=reasoning
+    )

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from pz_agents.config import parse_settings
+from pz_agents.models.metering import Spending
 from pz_bench.cell import CellSpec, cell_id, code_version
 from pz_bench.store.episodes import (
     EpisodeRecord,
@@ -51,7 +52,8 @@ class CellResult:
     the weights that played, ``start_weights`` of those that its training began with. All of these
     are empty in cells of earlier releases. ``row_label`` and ``column_label`` come from the suite,
     and are not in ``cell.json``. Neither is ``folders``: by path, the folder that a table shows
-    before a file's name, where it has several files of that name.
+    before a file's name, where it has several files of that name. Nor are ``spending``, which an
+    API model has billed, its ``usd`` at the suite's price, and the suite's mark ``superseded``.
     """
 
     spec: CellSpec
@@ -77,6 +79,9 @@ class CellResult:
     row_label: str = ""
     column_label: str = ""
     folders: Mapping[str, str] = field(default_factory=dict, repr=False)
+    spending: Spending | None = None
+    usd: float | None = None
+    superseded: bool = False
 
     @property
     def title(self) -> str:
@@ -142,6 +147,7 @@ def write_cell(folder: Path, cell: CellResult) -> None:
     """Write ``cell.json`` at once or not at all; episodes have a file of their own."""
     values = {item.name: getattr(cell, item.name) for item in fields(cell)}
     del values["episodes"], values["row_label"], values["column_label"], values["folders"]
+    del values["spending"], values["usd"], values["superseded"]
     values |= VERSIONED
     values |= {"spec": cell.spec.model_dump(mode="json"), "seconds": round(cell.seconds, 3)}
     write_atomic(folder / CELL, json.dumps(values, indent=2, sort_keys=True) + "\n")

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
+from typing import Any
 
 from pz_agents.config import parse_settings
 from pz_bench.cell import CellSpec
 from pz_bench.cell.places import is_replaced_by, with_paths_of
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
+from pz_bench.prices import Price
 from pz_bench.store.cells import (
     CellResult,
     Status,
@@ -25,6 +27,7 @@ from pz_bench.store.files import (
     cell_folder,
     parse_versioned,
 )
+from pz_bench.store.spending import read_spending
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 from pz_envs.files import write_atomic
 
@@ -35,7 +38,8 @@ class SuiteCell:
 
     ``added`` marks one that was run by hand beside the suite's matrix. ``reason`` and ``command``
     are set when it could not be run. The labels are the matrix's names for its row and its column;
-    empty where it gives none.
+    empty where it gives none. ``price`` is that of its API model. ``superseded``: its settings
+    would give another cell today, which has not been run.
     """
 
     id: str
@@ -45,6 +49,8 @@ class SuiteCell:
     command: str | None = None
     row_label: str = ""
     column_label: str = ""
+    price: Price | None = None
+    superseded: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +96,8 @@ def read_suite(runs: Path, name: str) -> Suite:
         values = parse_versioned(path.read_bytes(), path)
         for cell in values["cells"]:  # in place, so that not both forms of all are held
             cell["spec"] = parse_settings(CellSpec, cell["spec"], str(path))
+            if "price" in cell:
+                cell["price"] = parse_settings(Price, cell["price"], str(path))
         cells = tuple(SuiteCell(**cell) for cell in values["cells"])
         unselected = (
             parse_settings(CellSpec, spec, str(path)) for spec in values.get("unselected", ())
@@ -112,11 +120,7 @@ def read_suite(runs: Path, name: str) -> Suite:
 
 def write_suite(runs: Path, suite: Suite) -> None:
     """Write a suite's list of cells."""
-    cells = [
-        {item.name: getattr(cell, item.name) for item in fields(cell)}
-        | {"spec": cell.spec.model_dump(mode="json")}
-        for cell in suite.cells
-    ]
+    cells = list(map(_cell_values, suite.cells))
     unselected = [spec.model_dump(mode="json") for spec in suite.unselected]
     values = {
         "name": suite.name,
@@ -132,6 +136,15 @@ def write_suite(runs: Path, suite: Suite) -> None:
         **VERSIONED,
     }
     write_atomic(suite_path(runs, suite.name), json.dumps(values, indent=1, sort_keys=True) + "\n")
+
+
+def _cell_values(cell: SuiteCell) -> dict[str, Any]:
+    """Return a cell's entry in the file; a price and the mark stand only where there are any."""
+    values = {item.name: getattr(cell, item.name) for item in fields(cell)}
+    del values["price"], values["superseded"]
+    values |= {"price": cell.price.model_dump()} if cell.price else {}
+    values |= {"superseded": True} if cell.superseded else {}
+    return values | {"spec": cell.spec.model_dump(mode="json")}
 
 
 def merge_suite(old: Suite | None, new: Suite, *, part: bool = False) -> Suite:
@@ -180,9 +193,14 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
     if (folder / CELL).exists():
         result = read_result(folder)
         if result.status == "done" or cell.reason is None:
-            spec = with_paths_of(result.spec, cell.spec)
+            spending = read_spending(folder)
             return replace(
-                result, spec=spec, episodes=tuple(map(without_transcript, result.episodes))
+                result,
+                spec=with_paths_of(result.spec, cell.spec),
+                episodes=tuple(map(without_transcript, result.episodes)),
+                spending=spending,
+                usd=cell.price.usd(spending) if cell.price and spending else None,
+                superseded=cell.superseded,
             )
     status: Status = "partial" if cell.reason is None else "not_run"
     return CellResult(cell.spec, cell.id, status=status, reason=cell.reason, command=cell.command)

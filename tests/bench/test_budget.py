@@ -13,8 +13,9 @@ import pytest
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, cell_id
 from pz_bench.cli import main
-from pz_bench.runner import Job, cell_process, estimates
-from pz_bench.runner.estimates import Limits, Price, estimate
+from pz_bench.prices import Price, parse_price, price_of
+from pz_bench.runner import Job, estimates
+from pz_bench.runner.estimates import Limits, estimate
 from pz_envs.errors import ConfigError
 from tests.support.strict_server import StrictServer
 
@@ -41,16 +42,17 @@ def keep(runs, cell, state="done"):
 @pytest.mark.parametrize("glob", ["gpt-4o*", "openai:gpt-*", "*"])
 def test_a_model_behind_a_server_is_priced_by_its_name_without_the_address(glob):
     price = Price(read=1, write=2)
-    assert estimates.price_of(API, {"other": Price(read=9, write=9), glob: price}) == price
-    assert estimates.price_of(API, {"*localhost*": price}) is None
-    assert estimates.price_of(None, {"*": price}) is None
+    assert price_of(API, {"other": Price(read=9, write=9), glob: price}) == price
+    assert price_of(API, {"*localhost*": price}) is None
+    assert price_of(None, {"*": price}) is None
 
 
 def test_a_price_is_read_from_the_command_line():
-    assert estimates.parse_price("gpt-4.1*=2,8") == ("gpt-4.1*", Price(read=2, write=8))
+    assert parse_price("gpt-4.1*=2,8") == ("gpt-4.1*", Price(read=2, write=8))
+    assert parse_price("m=2,8,0.5")[1].cached == 0.5
     for wrong in ("gpt-4", "gpt-4=2", "=1,2", "gpt-4=a,b", "gpt-4=-1,2"):
         with pytest.raises(ConfigError, match="MODEL=READ,WRITE"):
-            estimates.parse_price(wrong)
+            parse_price(wrong)
 
 
 def test_the_command_line_s_price_wins_over_the_matrix_s_of_the_same_glob(tmp_path, capsys):
@@ -206,7 +208,6 @@ def test_cells_that_take_more_than_was_estimated_are_ended_together_at_the_limit
 
     ended = []
     monkeypatch.setattr(runner._Child, "terminate", terminate)
-    assert cell_process._SPENDING_SECONDS + runner._LIMITS_SECONDS <= 2, "it is seen soon"
     with StrictServer(hold, seconds=0.1, usage=usage) as server:
         specs = [
             CellSpec(

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from stored_samples import list_formats
 
+import pz_bench
 from pz_bench import report, store
 from pz_bench.cli import main
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
@@ -57,6 +58,22 @@ def test_finished_cells_are_not_measured_again(open_sample, capsys, release, ver
     assert listed(runs) == ids
     assert [files_in(runs / name) for name in ids] == before
     assert store.read_cell(runs / ids[0]).versions["pz-bench"] == version
+
+
+def test_an_unselected_cell_whose_id_is_no_longer_the_matrixs_is_not_ranked(open_sample):
+    def read_statuses():
+        board = pz_bench.load("mine", runs="runs").board
+        return {row.label: row.scores[0].status for row in board.rows}
+
+    open_sample("0f67a45")
+    assert main(RUN) == main([*RUN, "-a", "random"]) == 0
+    assert set(read_statuses().values()) == {"ranked"}
+    Path("mine.py").write_text(AGENT.replace("+", "-"))
+    assert main([*RUN, "-a", "random"]) == 0
+    assert read_statuses()["mine.py:up"] == "unranked"
+    Path("mine.py").write_text(AGENT)
+    assert main(RUN) == 0
+    assert read_statuses()["mine.py:up"] == "ranked"
 
 
 def test_cells_of_85e0d64_stay_in_their_table_beside_the_new_ones(open_sample, capsys):

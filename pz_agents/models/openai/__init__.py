@@ -6,7 +6,8 @@ what vLLM serves (``return_token_ids``), and what training needs. Without one, m
 played and not trained on. Tokens are counted as the server counts them.
 
 Requests run side by side; those that fail for a while are repeated, and a limit of rate is waited
-for. Seeds are sent, but whether equal seeds give equal samples is up to the server.
+for. Every try passes the model's ``meter``. Seeds are sent, but whether equal seeds give equal
+samples is up to the server.
 
 A spec reads ``openai:MODEL@URL?tokenizer=FOLDER&timeout=60``; the options are the fields of
 ``ServerSettings``. The key is taken from ``OPENAI_API_KEY``.
@@ -33,6 +34,7 @@ from pz_agents.config import Settings
 from pz_agents.errors import ModelError, NoAccessError
 from pz_agents.models._specs import parse_name
 from pz_agents.models.chat.tokenizer import ChatTokenizer
+from pz_agents.models.metering import Meter, Spending
 from pz_agents.models.openai.pieces import PieceTokenizer
 from pz_agents.models.openai.refusals import (
     NO_FILTERS,
@@ -48,7 +50,15 @@ from pz_agents.models.openai.refusals import (
     read_context,
     read_refusal,
 )
-from pz_agents.models.openai.replies import is_aborted, read_finish, read_reply, restore_stop
+from pz_agents.models.openai.replies import (
+    is_aborted,
+    read_finish,
+    read_reply,
+    read_tool_calls,
+    read_usage,
+    restore_stop,
+    write_as_command,
+)
 from pz_agents.models.protocol import (
     ChatModel,
     Completion,
@@ -68,6 +78,7 @@ _USUAL_CONTEXT = 32_768
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 0.5, 8.0
 _LONGEST_WAIT = 600.0
 """Seconds that a request waits between its tries, all together."""
+_OWN_FIELDS = frozenset({"model", "messages", "prompt", "stream", "n"})
 
 _logger = logging.getLogger(__name__)
 
@@ -92,6 +103,17 @@ class ServerSettings(Settings):
     `--logprobs-mode processed_logprobs`). Raw ones are kept only at temperatures 0 and 1."""
     enable_thinking: bool | None = None
     """The chat template's switch for thoughts; None leaves it as the template has it."""
+    reasoning_effort: str | None = pydantic.Field(None, min_length=1)
+    """How long a reasoning model thinks, such as `low` or `high`; None: it is not sent."""
+    extra_body: pydantic.Json[dict[str, Any]] | None = None
+    """More fields of every request, as a JSON object. They replace pz's fields of their name."""
+
+    @pydantic.field_validator("extra_body")
+    @classmethod
+    def _check_extra_body(cls, body: dict[str, Any] | None) -> dict[str, Any] | None:
+        if taken := sorted(_OWN_FIELDS.intersection(body or ())):
+            raise ValueError(f"`{taken[0]}` cannot be set: pz sends one request for each reply")
+        return body
 
 
 def openai_model(spec: str, *, device: str | None = None) -> OpenAIModel:
@@ -128,6 +150,9 @@ class OpenAIModel(ChatModel):
         url: base of the API, e.g. ``http://localhost:8000/v1``.
         settings: how to talk to the server.
 
+    Attributes:
+        meter: counts what the server bills; it may be replaced.
+
     Raises:
         ConfigError: the package ``openai`` is not installed.
         ModelError: the tokenizer folder cannot be read.
@@ -159,7 +184,10 @@ class OpenAIModel(ChatModel):
         self._context = settings.context
         self._density = 1.0  # the server's tokens for each id, at the longest prompt so far
         self._longest = 0
-        self._spent = Usage(0, 0)
+        self._extra_fields = settings.model_dump(include={"reasoning_effort"}, exclude_none=True)
+        self._extra_fields |= settings.extra_body or {}
+        self._warned: set[str] = set()
+        self.meter = Meter()
 
     @property
     def max_context(self) -> int:
@@ -170,7 +198,7 @@ class OpenAIModel(ChatModel):
 
     def spent(self) -> Usage:
         """Return what all requests so far have taken."""
-        return self._spent
+        return Usage(self.meter.total.prompt_tokens, self.meter.total.sampled_tokens)
 
     def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
         """Ask for one completion a request, in order; see ``LanguageModel``.
@@ -189,7 +217,7 @@ class OpenAIModel(ChatModel):
 
         def complete_in_turn(request: GenerateRequest) -> Completion:
             with self._free_requests:
-                return complete(request)
+                return self.meter.complete(request, functools.partial(complete, request))
 
         threads = min(self.concurrent_requests, len(requests))
         with let_others_run(), ThreadPoolExecutor(threads) as pool:
@@ -224,10 +252,25 @@ class OpenAIModel(ChatModel):
     def _complete(self, neutral: Mapping[str, float], request: GenerateRequest) -> Completion:
         ask = self._by_chat if self.chat is self._pieces else self._by_ids
         try:
-            return ask(request, {**neutral, **_sampling(request)})
+            completion = ask(request, {**neutral, **_sampling(request)})
         except _OutOfTokens:
             usage = self._count(None, request, request.max_new_tokens)
-            return Completion(_NO_IDS, _NO_LOG_PROBS, "", "length", self.version, usage)
+            completion = Completion(_NO_IDS, _NO_LOG_PROBS, "", "length", self.version, usage)
+        if completion.finish == "length" and not (completion.text or completion.tool_calls):
+            self._warn_once(
+                "%s spent all %d tokens of a reply on reasoning, and gave no answer. Raise "
+                "max_new_tokens: `--set agent_kwargs.max_new_tokens=8192` for pz-bench, "
+                "`--set max_new_tokens=8192` for pz-agents",
+                request.max_new_tokens,
+            )
+        return completion
+
+    def _warn_once(self, message: str, *values: object) -> None:
+        """Log ``message`` with the model's name and ``values``, the first time only."""
+        with self._lock:
+            if message not in self._warned:
+                self._warned.add(message)
+                _logger.warning(message, self.name, *values, stacklevel=2)
 
     def _by_ids(self, request: GenerateRequest, sampling: Mapping[str, Any]) -> Completion:
         stops = {self.end_of_turn_id, *request.stop_ids}
@@ -267,25 +310,35 @@ class OpenAIModel(ChatModel):
 
     def _by_chat(self, request: GenerateRequest, sampling: Mapping[str, Any]) -> Completion:
         messages = self._pieces.messages(request.prompt_ids)
+        tools = self._pieces.tools(request.prompt_ids)
+        offered = {"tools": tools} if tools else {}
         create = self._client.chat.completions.create
         if self._template_arguments:
             sampling = {**sampling, "chat_template_kwargs": self._template_arguments}
         while True:
             try:
-                answer = self._call(create, sampling, messages)
+                answer = self._call(create, sampling, messages, **offered)
                 break
             except _TooLong as error:
                 messages = self._drop_oldest(messages, request.max_new_tokens, error)
         choice = self._choice(answer, "message")
         finish = read_finish(choice)
         text, thought = read_reply(choice.message)
+        calls = read_tool_calls(choice.message)
         # A thought without a reply is no answer, unless the model cannot have thought at all: some
         # servers file all text before a closing tag as a thought.
-        if finish == "stop" and not text.strip() and self._settings.enable_thinking is False:
+        is_empty = finish == "stop" and not text.strip() and not calls
+        if is_empty and self._settings.enable_thinking is False:
             text, thought = thought, ""
         text = restore_stop(choice, text, request.stops)
-        usage = self._count(answer, request, len(self.encode(thought + text)))
-        return Completion(_NO_IDS, _NO_LOG_PROBS, text, finish, self.version, usage, thought)
+        arguments = "".join(call.arguments for call in calls)
+        usage = self._count(answer, request, len(self.encode(thought + text + arguments)))
+        if calls and not tools:
+            self._warn_once("%s calls tools, though none was offered; a call is read as its move")
+            text, calls = write_as_command(text, calls[0], messages), ()
+        return Completion(
+            _NO_IDS, _NO_LOG_PROBS, text, finish, self.version, usage, thought, tool_calls=calls
+        )
 
     def _prompt_log_probs(self, ids: list[int]) -> LogProbs:
         asked = {"max_tokens": 1, "temperature": 0.0, "prompt_logprobs": 0}
@@ -316,12 +369,18 @@ class OpenAIModel(ChatModel):
             ModelError: the server cannot be reached, refuses, or answers what cannot be read.
         """
         settings, tries = self._settings, _Tries(self._settings.retries)
+        # A field that the user has set is never changed or left out.
+        adaptable = {name: value for name, value in asked.items() if name not in self._extra_fields}
         while True:
             habits = self._habits
             if messages:
                 arguments["messages"] = habits.messages(messages)
+            self.meter.admit()
             try:
-                answer = create(model=self.name, extra_body=habits.fields(asked), **arguments)
+                answer = create(
+                    model=self.name, extra_body=self._fields(habits, asked), **arguments
+                )
+                self.meter.add(read_usage(answer))
                 failure = _failure_in(answer)
                 if failure is None:
                     return answer
@@ -329,6 +388,9 @@ class OpenAIModel(ChatModel):
             except self._openai.APIStatusError as error:
                 status, refusal = error.status_code, parse_refusal(error.response)
             except self._openai.APIConnectionError as error:
+                if type(error.__cause__).__name__ == "ReadTimeout":  # the server has got it
+                    size = len(arguments.get("prompt") or self.render(messages))
+                    self.meter.add(Spending(size, asked["max_tokens"], requests=1))
                 if tries.failures == settings.retries:
                     raise ModelError(self._unreachable(error)) from error
                 status, refusal = 503, Refusal(None, "")
@@ -344,8 +406,15 @@ class OpenAIModel(ChatModel):
                 raise _OutOfTokens(problem)
             elif (context := context_length(refusal)) is not None:
                 raise _TooLong(problem, context)
-            elif not self._learn(habits, habits.after(refusal, asked, messages)):
+            elif not self._learn(habits, habits.after(refusal, adaptable, messages)):
                 raise ModelError(problem)
+
+    def _fields(self, habits: Habits, asked: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the fields to send: those of ``asked`` that the server takes, and the user's."""
+        fields = habits.fields(asked)
+        if "max_completion_tokens" in self._extra_fields:
+            fields.pop("max_tokens", None)
+        return fields | self._extra_fields
 
     def _learn(self, habits: Habits, change: tuple[Habits, str] | None) -> bool:
         """Return whether there is another way to ask than with ``habits``, which were refused."""
@@ -373,21 +442,25 @@ class OpenAIModel(ChatModel):
                 self._density *= 1.25 * self.max_context / (size + new)
         first = int(messages[0]["role"] == "system")
         while len(messages) > first + 1:
-            messages = [*messages[:first], *messages[first + 2 :]]
+            later = messages[first + 2 :]
+            while later[1:] and later[0]["role"] != "user":  # results go with their call
+                later = later[1:]
+            if later and later[0]["role"] == "tool":
+                break
+            messages = [*messages[:first], *later]
             if len(self.render(messages)) + new <= self.max_context:
                 return messages
         raise error
 
     def _count(self, answer: Any, request: GenerateRequest, sampled: int) -> Usage:
-        """Return what a request took; ``sampled`` tokens where the server does not tell."""
-        size = len(request.prompt_ids)
-        told = getattr(answer, "usage", None)
-        read = getattr(told, "prompt_tokens", None) or size
-        # Some servers count thoughts in the total alone.
-        total = (getattr(told, "total_tokens", None) or 0) - read
-        usage = Usage(read, max(getattr(told, "completion_tokens", None) or 0, total) or sampled)
+        """Return what a request took, and count the tokens that ``answer`` did not tell."""
+        size, told = len(request.prompt_ids), read_usage(answer)
+        read = told.prompt_tokens or size
+        usage = Usage(read, told.sampled_tokens or sampled)
+        untold = (read - told.prompt_tokens, usage.sampled_tokens - told.sampled_tokens)
+        if any(untold):
+            self.meter.add(Spending(*untold, requests=int(answer is None)))
         with self._lock:
-            self._spent = Usage(*(a + b for a, b in zip(self._spent, usage, strict=True)))
             if self.chat is self._pieces and size > self._longest:
                 self._longest, self._density = size, max(read / size, 1.0)
         return usage

@@ -21,6 +21,7 @@ _LARGEST_SEED = 2**31 - 1
 _FEWEST_TOKENS = 16
 _NEARLY_GREEDY = 0.01
 _NOTHING = "(nothing)"
+_TOOL_KEYS = ("tool_calls", "tool_call_id")
 
 NO_FILTERS: Mapping[str, float] = {"top_k": -1, "repetition_penalty": 1.0, "min_p": 0.0}
 """Switches off what vLLM would else take from the model's ``generation_config.json``."""
@@ -108,16 +109,16 @@ class Habits:
     def messages(self, messages: Sequence[Message]) -> list[Message]:
         """Return the messages to send.
 
-        None is empty: many servers refuse such a message, and a model that spent all its tokens on
-        a thought has said nothing.
+        Only one with tool calls is empty: many servers refuse an empty message, and a model that
+        spent all its tokens on a thought has said nothing.
         """
-        said: list[Message] = [
-            {
-                "role": each["role"],
-                "content": each["content"] if each["content"].strip() else _NOTHING,
-            }
-            for each in messages
-        ]
+        said: list[Message] = []
+        for message in messages:
+            kept = {name: message[name] for name in _TOOL_KEYS if message.get(name)}
+            content = message.get("content") or ""
+            if not content.strip():
+                content = None if "tool_calls" in kept else _NOTHING
+            said.append({"role": message["role"], "content": content, **kept})
         if self.joins_system and len(said) > 1 and said[0]["role"] == "system":
             first, second, *rest = said
             both = f"{first['content']}\n\n{second['content']}"

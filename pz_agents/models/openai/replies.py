@@ -1,13 +1,20 @@
-"""Reads a choice of an OpenAI-compatible server: its text, its thoughts and how it ended."""
+"""Reads an OpenAI-compatible server's answer: text, thoughts, tool calls, ending and usage."""
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from pz_agents.models.chat.message import Message, ToolCall
+from pz_agents.models.metering import Spending
 from pz_agents.types import Finish
 
 _ABORTED = ("abort", "aborted", "error", "cancelled", "insufficient_system_resource")
+_REPLY_TAG = re.compile(r"</(action|answer)>")
+_MEANS_ANY_MOVE = re.compile(r"(?:.*_)?(?:act|action|step|play|command|cmd|answer|submit|input)")
+"""Names of tools and arguments that say nothing about the move."""
 
 
 def is_aborted(choice: Any) -> bool:
@@ -56,3 +63,56 @@ def restore_stop(choice: Any, text: str, stops: Sequence[str]) -> str:
     }
     last = max(opened, default=-1)
     return text + opened[last] if last >= 0 else text
+
+
+def read_tool_calls(message: Any) -> tuple[ToolCall, ...]:
+    """Return a reply's calls of functions, each with an id and with its arguments as JSON text."""
+    listed = getattr(message, "tool_calls", None)
+    calls = []
+    for number, call in enumerate(listed if isinstance(listed, list) else ()):
+        function = getattr(call, "function", None)
+        if name := getattr(function, "name", None):
+            arguments = getattr(function, "arguments", None) or "{}"
+            text = arguments if isinstance(arguments, str) else json.dumps(arguments)
+            calls.append(ToolCall(str(getattr(call, "id", "") or f"call_{number}"), name, text))
+    return tuple(calls)
+
+
+def write_as_command(text: str, call: ToolCall, messages: Sequence[Message]) -> str:
+    """Return the reply ``text`` with a tool call as its move, unless it has a move already.
+
+    ``act(command="go north")`` and ``go(direction="north")`` both become ``go north``, inside the
+    tag that ``messages`` ask for.
+    """
+    if _REPLY_TAG.search(text):
+        return text
+    try:
+        arguments = json.loads(call.arguments)
+    except (ValueError, RecursionError):
+        arguments = call.arguments
+    named = arguments if isinstance(arguments, dict) else {"": arguments}
+    words = [value for name, value in named.items() if _MEANS_ANY_MOVE.fullmatch(name)][:1]
+    if not words:
+        verb = [] if _MEANS_ANY_MOVE.fullmatch(call.name) else [call.name.replace("_", " ")]
+        words = [*verb, *named.values()]
+    command = " ".join(map(str, words))
+    if tags := _REPLY_TAG.findall(" ".join(str(each.get("content")) for each in messages)):
+        command = f"<{tags[0]}>{command}</{tags[0]}>"
+    return f"{text}\n{command}".strip()
+
+
+def read_usage(answer: Any) -> Spending:
+    """Return what an answer says that it took; 0 for each count that it does not tell."""
+
+    def count(*path: str) -> int:
+        value = getattr(answer, "usage", None)
+        for name in path:
+            value = getattr(value, name, None)
+        return value if isinstance(value, int) and value > 0 else 0
+
+    read = count("prompt_tokens")
+    # Some servers count thoughts in the total alone.
+    sampled = max(count("completion_tokens"), count("total_tokens") - read if read else 0)
+    cached = count("prompt_tokens_details", "cached_tokens") or count("prompt_cache_hit_tokens")
+    reasoning = count("completion_tokens_details", "reasoning_tokens")
+    return Spending(read, sampled, min(cached, read), min(reasoning, sampled), requests=1)

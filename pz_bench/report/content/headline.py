@@ -21,6 +21,7 @@ from pz_bench.report.content.cell_warnings import NO_UPDATE
 from pz_bench.report.content.ranking import is_of_models_only
 from pz_bench.report.content.short_names import name_heading
 from pz_bench.scores import Score
+from pz_bench.scores.columns import dollars
 from pz_bench.scores.returns import ReturnRange, is_users_game
 from pz_bench.texttable import (
     ABSENT,
@@ -206,6 +207,8 @@ def _headline_cell(board: Leaderboard, row: Row, column: Environment) -> Cell:
         notes.insert(0, f"{percent(score.success_rate)} % {SUCCESS}")
     if score.searched is not None:
         notes.append(f"{100 * score.searched:.0f} % {SEARCHED}")
+    if score.usd is not None:
+        notes.append(dollars(score.usd))
     if score.reward is not None and _only_returns_differ(board, column, score):
         notes.append(f"return {score.reward:z.4g}".replace("-", "−"))
     place = (

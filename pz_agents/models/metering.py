@@ -1,0 +1,50 @@
+"""Counts what the requests to an API model take, and lets their payer decide on each one."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from pz_agents.models.protocol import Completion, GenerateRequest
+
+
+class Spending(NamedTuple):
+    """Tokens as a server bills them, and the number of billed requests.
+
+    ``cached_tokens`` are part of ``prompt_tokens``, and ``reasoning_tokens`` of ``sampled_tokens``.
+    """
+
+    prompt_tokens: int = 0
+    sampled_tokens: int = 0
+    cached_tokens: int = 0
+    reasoning_tokens: int = 0
+    requests: int = 0
+
+
+def sum_spending(parts: Iterable[Spending]) -> Spending:
+    """Return the sum of each count."""
+    return Spending(*map(sum, zip(*parts, strict=True)))
+
+
+class Meter:
+    """Adds up spending. A subclass may hold back requests, or answer them from a log.
+
+    Its methods are called from several threads.
+    """
+
+    def __init__(self, total: Spending | None = None) -> None:
+        self.total = total or Spending()
+        self._lock = threading.RLock()
+
+    def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
+        """Return the completion of ``request``; ``ask`` gets it from the server."""
+        return ask()
+
+    def admit(self) -> None:
+        """Return when a request may be sent. It is called before every try."""
+
+    def add(self, spending: Spending) -> None:
+        """Count what a try has taken."""
+        with self._lock:
+            self.total = sum_spending((self.total, spending))

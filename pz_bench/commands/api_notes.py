@@ -1,0 +1,59 @@
+"""What ``run`` says after cells of API models: what they cost, and why they may have scored low."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from pz_agents.models.metering import sum_spending
+from pz_bench import store
+from pz_bench.matrix import Matrix
+from pz_bench.prices import price_of
+from pz_bench.runner.job import Job
+from pz_bench.store.spending import read_spending
+
+_STATED_LIMIT = re.compile(r"\b(\d{1,6}) (?:moves|turns|steps|guesses|attempts)\b")
+
+
+def uses_api(job: Job) -> bool:
+    """Return whether a cell's model is behind an OpenAI-compatible server."""
+    return (job.spec.model or "").startswith("openai:")
+
+
+def describe_spending(runs: Path, jobs: Sequence[Job], matrix: Matrix) -> Iterator[str]:
+    """Yield a line on what API models have billed for ``jobs``, in this and in earlier runs."""
+    billed = [
+        (spending, price_of(job.spec.model, matrix.prices))
+        for job in {job.id: job for job in jobs if uses_api(job)}.values()
+        if (spending := read_spending(store.cell_folder(runs, job.id)))
+    ]
+    if billed:
+        total = sum_spending(spending for spending, _ in billed)
+        dollars = [price.usd(spending) for spending, price in billed if price]
+        cost = f"${sum(dollars):,.4f}" if len(dollars) == len(billed) else "(no --price)"
+        yield (
+            f"API total: {cost} for {total.requests:,} requests, {total.prompt_tokens:,} prompt "
+            f"tokens ({total.cached_tokens:,} cached), {total.sampled_tokens:,} sampled tokens "
+            f"({total.reasoning_tokens:,} reasoning)"
+        )
+
+
+def list_warnings(runs: Path, jobs: Sequence[Job]) -> list[str]:
+    """Return the warnings of the finished cells of API models among ``jobs``, each once."""
+    warnings: list[str] = []
+    for job in jobs:
+        if job.state == "done" and uses_api(job):
+            cell = store.read_result(store.cell_folder(runs, job.id))
+            warnings += [*cell.warnings, *_check_stated_limit(cell)]
+    return list(dict.fromkeys(warnings))
+
+
+def _check_stated_limit(cell: store.CellResult) -> Iterator[str]:
+    """Yield a line if the game's instruction promises more turns than ``max_turns`` gives."""
+    stated = _STATED_LIMIT.search(cell.episodes[0].instruction) if cell.episodes else None
+    if stated and int(stated[1]) > cell.spec.max_turns:
+        yield (
+            f"{cell.spec.env} tells the model of {stated[0]}, but max_turns={cell.spec.max_turns} "
+            f"ends an episode sooner. For the game as it is stated: --set max_turns={stated[1]}"
+        )

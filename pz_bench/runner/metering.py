@@ -1,0 +1,226 @@
+"""Keeps the cells of a run within its limits of dollars and tokens, request by request.
+
+The processes of all cells append what each answer cost to one ledger, and read it before every
+request. Once a limit is passed they send no more, and the runner stops them. So a run passes its
+limit only by the requests that were open at that moment.
+
+A stopped cell waits for its open requests. It also logs each reply, so that its unfinished episodes
+are replayed without new requests when it resumes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import logging
+import os
+import signal
+import tempfile
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import asdict, dataclass, fields
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from pz_agents.errors import ModelError
+from pz_agents.models.chat.message import ToolCall
+from pz_agents.models.metering import Meter, Spending
+from pz_agents.models.protocol import Completion, GenerateRequest, Usage
+from pz_bench.prices import Price, price_of
+from pz_bench.store.spending import read_spending, write_spending
+from pz_envs.files import write_atomic
+
+UNITS = ("usd", "tokens")
+"""The limits that are checked before every request."""
+REPLIES = "replies.jsonl"
+
+_ALLOWANCE = "allowance.json"
+_POLL_SECONDS = 0.05
+_LAST_ANSWERS_SECONDS = 25.0
+"""How long a stopped cell waits for open requests. The runner kills it after 30 s."""
+
+_logger = logging.getLogger(__name__)
+
+
+def describe_stop(unit: str, limit: float) -> str:
+    """Return why running cells were stopped."""
+    return f"the study has reached its limit of {limit:,.4g} {unit}; raise the limit to go on"
+
+
+class Ledger:
+    """A file with a line for each answer in a run; ``left`` is what the run may spend, by unit."""
+
+    def __init__(self, path: Path, left: Mapping[str, float]) -> None:
+        self.path, self.left = path, dict(left)
+        self._sums = dict.fromkeys(UNITS, 0.0)
+        self._offset = 0
+
+    def add(self, usd: float, tokens: int) -> None:
+        """Append one answer's cost."""
+        with open(self.path, "ab", buffering=0) as file:
+            file.write(f"{usd!r} {tokens}\n".encode())
+
+    def find_exceeded(self) -> str | None:
+        """Return the unit of which all processes together have spent more than is left."""
+        with open(self.path, "rb") as file:
+            file.seek(self._offset)
+            *lines, _ = file.read().split(b"\n")
+        for line in lines:
+            self._offset += len(line) + 1
+            with contextlib.suppress(ValueError):  # appends of two machines can mix on NFS
+                for unit, amount in zip(UNITS, line.split(), strict=True):
+                    self._sums[unit] += float(amount)
+        return next((unit for unit, most in self.left.items() if self._sums[unit] > most), None)
+
+
+@dataclass(frozen=True, slots=True)
+class Allowance:
+    """The runner's side of a ledger, with the matrix's limits and prices."""
+
+    ledger: Ledger
+    limits: Mapping[str, float]
+    prices: Mapping[str, Price]
+
+    def grant(self, folder: Path, model: str | None) -> None:
+        """Tell the process of the cell in ``folder`` the ledger, and its model's price."""
+        price = price_of(model, self.prices) or Price(read=0, write=0)
+        values = {"ledger": self.ledger.path.name, "left": self.ledger.left}
+        write_atomic(folder / _ALLOWANCE, json.dumps(values | {"price": price.model_dump()}))
+
+    def find_stop(self) -> str | None:
+        """Return why no more requests are sent; None while they are."""
+        unit = self.ledger.find_exceeded()
+        return None if unit is None else describe_stop(unit, self.limits[unit])
+
+
+@contextlib.contextmanager
+def open_allowance(
+    runs: Path, limits: Mapping[str, float], left: Mapping[str, float], prices: Mapping[str, Price]
+) -> Iterator[Allowance]:
+    """Yield the allowance of a run in the store ``runs``; its ledger is deleted afterwards."""
+    runs.mkdir(parents=True, exist_ok=True)
+    handle, name = tempfile.mkstemp(prefix=".ledger-", dir=runs)
+    os.close(handle)
+    try:
+        yield Allowance(Ledger(Path(name), left), limits, prices)
+    finally:
+        os.unlink(name)
+
+
+def revoke_allowance(folder: Path) -> None:
+    """Delete what a run has granted to the cell in ``folder``."""
+    (folder / _ALLOWANCE).unlink(missing_ok=True)
+
+
+class CellMeter(Meter):
+    """Stores the spending and the replies of the cell in ``folder``, and keeps its allowance."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(read_spending(folder))
+        self.is_stopped = False
+        self._folder = folder
+        self._open = 0
+        self._logged = _read_replies(folder / REPLIES)
+        self._ledger: Ledger | None = None
+        self._price = Price(read=0, write=0)
+        if (path := folder / _ALLOWANCE).is_file():
+            granted = json.loads(path.read_bytes())
+            self._ledger = Ledger(folder.parent / granted["ledger"], granted["left"])
+            self._price = Price(**granted["price"])
+
+    def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
+        """Return the reply that an earlier process got for this request, else a new one."""
+        key = _key_of(request)
+        with self._lock:
+            if self._logged.get(key):
+                return self._logged[key].pop(0)
+            self._open += 1
+        try:
+            completion = ask()
+            line = json.dumps([key, asdict(completion)], default=np.ndarray.tolist)
+            with self._lock, open(self._folder / REPLIES, "a", encoding="ascii") as file:
+                file.write(f"\n{line}")  # so it does not join a line that a crash has torn
+            return completion
+        finally:
+            with self._lock:
+                self._open -= 1
+
+    def admit(self) -> None:
+        """Wait while a limit is passed: the runner then stops the cell.
+
+        Raises:
+            ModelError: the cell is stopped.
+        """
+        while not self.is_stopped:
+            with self._lock:
+                if self._ledger is None or self._ledger.find_exceeded() is None:
+                    return
+            time.sleep(_POLL_SECONDS)
+        raise ModelError("the cell is stopped, so it sends no more requests")
+
+    def add(self, spending: Spending) -> None:
+        """Count what a try has taken, in the cell's file and in the ledger."""
+        with self._lock:
+            super().add(spending)
+            write_spending(self._folder, self.total)
+            if self._ledger is not None:
+                tokens = spending.prompt_tokens + spending.sampled_tokens
+                self._ledger.add(self._price.usd(spending), tokens)
+
+    def close(self) -> None:
+        """Refuse further requests, and wait for the open ones."""
+        self.is_stopped = True
+        until = time.monotonic() + _LAST_ANSWERS_SECONDS
+        while self._open and time.monotonic() < until:
+            time.sleep(_POLL_SECONDS)
+        if self._open:
+            _logger.warning("%d requests had no answer yet, and are not counted", self._open)
+
+
+@contextlib.contextmanager
+def meter_cell(folder: Path, model: Any) -> Iterator[None]:
+    """Give an API model the cell's meter while the cell is evaluated."""
+    if not hasattr(model, "meter"):
+        yield
+        return
+    meter = model.meter = CellMeter(folder)
+
+    def stop(*_: object) -> None:
+        # Held requests must end before the main thread unwinds, because it may wait for them.
+        # A second signal must not cut short the wait for open ones.
+        if not meter.is_stopped:
+            meter.is_stopped = True
+            raise KeyboardInterrupt
+
+    with contextlib.ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            for number in (signal.SIGINT, signal.SIGTERM):
+                stack.callback(signal.signal, number, signal.signal(number, stop))
+        stack.callback(meter.close)
+        stack.callback(revoke_allowance, folder)
+        yield
+    (folder / REPLIES).unlink(missing_ok=True)
+
+
+def _key_of(request: GenerateRequest) -> str:
+    values = [getattr(request, item.name) for item in fields(request)]
+    return hashlib.sha256(json.dumps(values, default=lambda v: v.tolist()).encode()).hexdigest()
+
+
+def _read_replies(path: Path) -> dict[str, list[Completion]]:
+    """Return the logged replies by the key of their request. A broken line is asked for again."""
+    replies: dict[str, list[Completion]] = defaultdict(list)
+    for line in path.read_bytes().splitlines() if path.is_file() else ():
+        with contextlib.suppress(ValueError, TypeError, KeyError, RecursionError):
+            key, values = json.loads(line)
+            values["token_ids"] = np.asarray(values["token_ids"], np.int32)
+            values["log_probs"] = np.asarray(values["log_probs"], np.float32)
+            values["usage"] = Usage(*values["usage"])
+            values["tool_calls"] = tuple(ToolCall(*call) for call in values["tool_calls"])
+            replies[key].append(Completion(**values))
+    return replies
