@@ -149,6 +149,26 @@ class _Finder:
         return spec
 
 
+class _Builtins(dict[str, Any]):
+    """Python's built-ins with another ``__import__``.
+
+    Names that are added later, such as gettext's ``_``, and those that programs patch, are looked
+    up in ``builtins`` at every use. The rest is copied, because C code reads only real entries.
+    """
+
+    _PATCHED = ("input", "open", "print", "breakpoint", "_")
+
+    def __init__(self, importer: Any) -> None:
+        copied = {key: value for key, value in vars(builtins).items() if key not in self._PATCHED}
+        super().__init__(copied, __import__=importer)
+
+    def __missing__(self, name: str) -> Any:
+        return vars(builtins)[name]
+
+    def __contains__(self, name: object) -> bool:
+        return name in vars(builtins)
+
+
 class _Loader(SourceFileLoader):
     """Runs a module with an ``__import__`` that looks into ``folder`` first."""
 
@@ -159,7 +179,7 @@ class _Loader(SourceFileLoader):
         self._path_before: set[str] | None = None
 
     def exec_module(self, module: ModuleType) -> None:
-        vars(module)["__builtins__"] = {**vars(builtins), "__import__": self._import}
+        vars(module)["__builtins__"] = _Builtins(self._import)
         # Cached bytecode would hide an edit that keeps the size and the second of the last one.
         code = compile(Path(self.path).read_bytes(), self.path, "exec", dont_inherit=True)
         self._path_before = set(sys.path)

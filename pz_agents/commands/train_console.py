@@ -106,7 +106,7 @@ class StepConsole:
 def show_result(settings: Any, folder: Path, policy: Path) -> None:
     """Print the verdict of a finished run, and where its files are."""
     verdict, evaluation = read_verdict(folder), last_evaluation(folder)
-    if evaluation and (verdict is None or "alone" in evaluation):
+    if evaluation:
         typer.echo(f"{evaluation} ({settings.eval_episodes} episodes)")
     if verdict is not None:
         say(str(verdict))

@@ -8,6 +8,7 @@ releases get theirs from ``config.json``. Reading a record loads no model and ru
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 from collections.abc import Iterator, Mapping
@@ -26,6 +27,7 @@ from pz_agents.sdk.object_names import is_stored_object
 from pz_agents.sdk.sources import source_hash
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs.datasets import hash_content
+from pz_envs.errors import PzError
 from pz_envs.files import write_atomic
 
 FILE = "pz_play.json"
@@ -117,8 +119,13 @@ class PlayRecord(Settings):
     def file_kwargs(self, path: str) -> dict[str, Any]:
         """Return the arguments of ``Questions`` that the record decides for the file ``path``."""
         named = (kwargs for name, kwargs in self.files.items() if self._is_same_file(name, path))
+        namesakes = (
+            kwargs
+            for name, kwargs in self.files.items()
+            if Path(name).name == Path(path).name and _has_columns(Path(path), kwargs)
+        )
         asked = {} if self.instruction is None else {"instruction": self.instruction}
-        return {**next(named, {}), **asked}
+        return {**next(itertools.chain(named, namesakes), {}), **asked}
 
     def _is_same_env(self, recorded: str, env: str) -> bool:
         (before, _, old), (now, _, new) = recorded.rpartition(":"), env.rpartition(":")
@@ -135,6 +142,21 @@ class PlayRecord(Settings):
             return Path(recorded).name == Path(path).name
         has_moved = not os.path.exists(then.path) and Path(recorded) == Path(path)
         return has_moved or then.path == now.path or then.digest == now.digest
+
+
+def _has_columns(path: Path, named: Mapping[str, Any]) -> bool:
+    """Return whether a file's first row has the ``input`` and ``output`` that a run named."""
+    from pz_envs._records.columns import Columns
+    from pz_envs._records.record import RowError
+    from pz_envs._records.sources import read_rows
+
+    given = [named[key] for key in ("input", "output") if key in named]
+    names = [name for item in given for name in ([item] if isinstance(item, str) else item)]
+    try:
+        columns = Columns(next(read_rows(path.expanduser()), {}))
+        return bool([columns.resolve(name, "") for name in names])
+    except (PzError, RowError):  # whatever reads the file reports it
+        return False
 
 
 def _find_origin(name: str) -> Origin | None:

@@ -1,8 +1,8 @@
 """The model ``recipe:NAME``: built from a recipe when it is first needed, and kept in pz's cache.
 
-Its identity follows from the recipe and from the user's files that the recipe names, not from the
-weights. So a plan needs no model, and two machines give a cell the same id. Importing this loads
-no torch.
+Its identity follows from the recipe, from the user's files that the recipe or its code names, and
+from ``REVISION``, not from the weights. So a plan needs no model, and two machines give a cell the
+same id. Importing this loads no torch.
 """
 
 from __future__ import annotations
@@ -14,12 +14,18 @@ import os
 from pathlib import Path
 from typing import Any
 
+from pz_agents._legacy.recipe_defaults import FIRST_DEFAULTS
+from pz_agents.config import Settings
 from pz_agents.policy_records.play import PlayRecord
 from pz_agents.pretraining._recipe import Recipe, make_record, read_recipe
-from pz_agents.sdk.sources import source_hash
+from pz_agents.sdk.sources import named_paths, source_hash
 from pz_envs._caching import build_once
 from pz_envs.catalog import find
 from pz_envs.datasets import cache_dir, hash_content
+from pz_envs.files import write_atomic
+
+REVISION = 0
+"""Raise it when a change of the pretraining code gives a recipe other weights; a test notices."""
 
 _ONE_TURN_FAMILIES = ("countdown", "math")
 _USED_TURNS = 0.5
@@ -39,10 +45,8 @@ class KeptModel:
     def __init__(self, name: str) -> None:
         self.name = Path(name).stem
         self.recipe = read_recipe(name)
-        values = self.recipe.model_dump(
-            mode="json", exclude_defaults=True, exclude={"trial_episodes"}
-        )
-        text = json.dumps(_hash_files(values), sort_keys=True)
+        values = _hash_files(_list_changed(self.recipe))
+        text = json.dumps(values | ({"revision": REVISION} if REVISION else {}), sort_keys=True)
         self.identity = hashlib.sha256(f"recipe {text}".encode()).hexdigest()[:16]
 
     @property
@@ -77,7 +81,43 @@ class KeptModel:
         from pz_agents.pretraining._make import make_model
 
         _logger.warning("building the model of the recipe %s, once", self.name)
+        before = self._hash_named_files()
         make_model(self.recipe.model_copy(update={"trial_episodes": 0}), folder, _logger.info)
+        for (place, path), digest in self._hash_named_files().items():
+            if before.get((place, path)) != digest:  # such as a game's log
+                write_atomic(_output_note(place, path), "")
+
+    def _hash_named_files(self) -> dict[tuple[str, str], str]:
+        """Return the hash of each file that the code of a game or a teacher names."""
+        names = (name for part in self.recipe.demonstrations for name in (part.env, part.teacher))
+        places = filter(None, map(_users_code, names))
+        named = ((place, path) for place in places for path in named_paths(place))
+        return {key: hash_content(Path(key[1])) for key in named if os.path.isfile(key[1])}
+
+
+def _list_changed(settings: Settings) -> dict[str, Any]:
+    """Return the values that differ from the first defaults, so a new default gives a new id."""
+    values = settings.model_dump(mode="json", exclude_defaults=True, exclude={"trial_episodes"})
+    for name, value in settings:
+        if name in FIRST_DEFAULTS and value == FIRST_DEFAULTS[name]:
+            values.pop(name, None)
+        elif name in FIRST_DEFAULTS:
+            values.setdefault(name, value)
+        elif name == "demonstrations" and value:
+            values[name] = list(map(_list_changed, value))
+    return values
+
+
+def _users_code(name: str) -> str:
+    """Return the file or module of a game or a teacher that is not pz's; else an empty text."""
+    place = name.rpartition(":")[0]
+    return "" if place.startswith(("pz_envs.", "pz_agents.")) else place
+
+
+def _output_note(place: str, path: str) -> Path:
+    """Return the file in the cache which says that the code at ``place`` writes ``path``."""
+    key = f"recipe {os.path.realpath(place)}\n{os.path.realpath(path)}"
+    return cache_dir() / "written" / hashlib.sha256(key.encode()).hexdigest()
 
 
 def _hash_files(value: Any, key: str = "") -> Any:
@@ -88,9 +128,9 @@ def _hash_files(value: Any, key: str = "") -> Any:
         return [_hash_files(item, key) for item in value]
     if not isinstance(value, str):
         return value
-    place, colon, name = value.rpartition(":")
-    if colon and key in ("env", "teacher") and not place.startswith(("pz_envs.", "pz_agents.")):
-        return f"{source_hash(place) or place}:{name}"
+    if key in ("env", "teacher") and (place := _users_code(value)):
+        digest = source_hash(place, lambda path: _output_note(place, path).exists())
+        return f"{digest or place}:{value.rpartition(':')[2]}"
     path = os.path.expanduser(value)
     is_path = key == "data" or "/" in value or os.path.isfile(path)
     return hash_content(Path(path)) if is_path and os.path.exists(path) else value

@@ -26,7 +26,7 @@ from pz_agents.runtime import open_runtime
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.settings import RankSettings, TrainSettings
 from pz_agents.training.trainer import Trainer
-from pz_agents.training.weights_once import link_tree
+from pz_agents.training.weights_once import clone_tree
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.seeding import generator
@@ -60,7 +60,7 @@ class PriorZeroTrainer(LatentTrainer):
         Trainer.copy_policy(newest, target)
         language = trained_model(newest / "policy")
         if language is not None:
-            link_tree(language, target / FOLDER)
+            clone_tree(language, target / FOLDER)
 
     def collect(self, step: int) -> None:
         """Play the step's episodes, unless only the language model learns in this step."""

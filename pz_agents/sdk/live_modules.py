@@ -13,6 +13,7 @@ import contextlib
 import logging
 import re
 import sys
+import sysconfig
 from collections.abc import Iterator
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
@@ -20,6 +21,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from pz_agents._user_code import is_library_file, is_pz_module
+from pz_agents.sdk.imported_values import Variable, list_variables, warn_of_lost_changes
 from pz_agents.sdk.sources import source_files
 
 _SCALARS = (str, bytes, bool, int, float, type(None))
@@ -62,21 +64,40 @@ def source_place(module: ModuleType) -> str:
 def find_changes(modules: list[ModuleType]) -> list[Change]:
     """Return the changes in users' ``modules`` and in those that they import, imported ones first.
 
-    A warning names each module whose code is not that of its file.
+    Warnings name each module whose code is not that of its file, and each change that is lost.
     """
     files = {file for module in modules for file in source_files(source_place(module))}
     names = {file.name for file in files}
     changes: list[Change] = []
+    trees: dict[ModuleType, ast.Module] = {}
     for module in list(sys.modules.values()):
         file = vars(module).get("__file__") if isinstance(module, ModuleType) else None
         if not isinstance(file, str) or Path(file).name not in names:
             continue
         if module.__name__ != "__main__" and Path(file).resolve() in files:
             with contextlib.suppress(OSError, SyntaxError):  # loading the file reports it
-                tree = ast.parse(Path(file).read_bytes())
+                tree = trees[module] = ast.parse(Path(file).read_bytes())
                 _warn_if_edited(module, tree)
                 changes += _changes_in(module, module, tree, tree.body)
+    if trees:
+        warn_of_lost_changes(trees, [id(change.value) for change in changes], _main_cells())
     return changes
+
+
+def find_variables() -> dict[int, Variable]:
+    """Return the variables of users' modules by the id of their value, but those that were set."""
+    variables: dict[int, Variable] = {}
+    assigned, script = set(), _main_source()
+    installed = tuple(f"{sysconfig.get_path(name)}/" for name in ("stdlib", "purelib"))
+    # A module stands after those that it imports, so the first that has a value defines it.
+    for name, module in list(sys.modules.items()):
+        file = vars(module).get("__file__") if isinstance(module, ModuleType) else None
+        is_installed = str(file).startswith(installed)  # much quicker than `is_users`
+        if name != "__main__" and not is_installed and is_users(module):
+            assigned |= {id(vars(module).get(key)) for key in _assigned_by_main(module)}
+            for variable, value in list_variables(module, script):
+                variables.setdefault(id(value), variable)
+    return {key: variable for key, variable in variables.items() if key not in assigned}
 
 
 def _changes_in(
@@ -154,11 +175,15 @@ def may_be_changed(instance: Any) -> bool:
 
 
 def _main_source() -> str:
+    return "\n".join(_main_cells())
+
+
+def _main_cells() -> list[str]:
     main = vars(sys.modules["__main__"])
     if "_ih" in main:  # IPython's input history
-        return "\n".join(main["_ih"])
+        return list(main["_ih"])
     file = Path(main.get("__file__") or "")
-    return file.read_text("utf-8", "replace") if file.is_file() else ""
+    return [file.read_text("utf-8", "replace")] if file.is_file() else []
 
 
 def _assigned_by_main(scope: Any) -> set[str]:

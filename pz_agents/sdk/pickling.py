@@ -7,32 +7,42 @@ object and leaves these out.
 
 from __future__ import annotations
 
+import contextlib
 import dis
 import functools
 import hashlib
 import io
 import sys
-from collections.abc import Iterator
+import threading
+from collections.abc import Iterator, Mapping
 from pathlib import Path, PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar
 
 import cloudpickle
 
+from pz_agents.sdk.imported_values import Variable
+
 _SCALARS = (str, bytes, bool, int, float, complex, type(None), type(...))
 _CACHED = type(functools.cache(len))
 _SHARED_STATE = ("random", "numpy.random", "os", "sys")
 """Modules whose objects, such as the generator behind ``random.choice``, each process has anew."""
+_LOCKS = {type(make()): make for make in (threading.Lock, threading.RLock)}
+_GENERATORS = ("Random", "RandomState", "Generator")
 _BOOKKEEPING = ("__module__", "__doc__", "__firstlineno__", "__slotnames__", "__signature__")
 _LAYOUT = ("NOP", "PUSH_NULL", "EXTENDED_ARG")
 _JUMPS = frozenset((*dis.hasjrel, *dis.hasjabs))
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
-    """Also pickles cached functions, and makes a class anew wherever it is unpickled."""
+    """Also pickles cached functions and locks, and makes a class anew wherever it is unpickled.
 
-    def __init__(self, file: io.BytesIO) -> None:
+    ``by_name`` has, by their id, the values that are pickled as the name of their variable.
+    """
+
+    def __init__(self, file: io.BytesIO, by_name: Mapping[int, Variable] = {}) -> None:
         super().__init__(file, protocol=4)
+        self._by_name = by_name
         self.definitions: list[Any] = []
         """The classes and functions that were pickled by value."""
         self._shared = {
@@ -42,10 +52,17 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no 
             if name in ("environ", "stdout", "stderr") or _is_generators_method(value)
         }
 
+    def persistent_id(self, target: Any) -> tuple[ModuleType, str] | None:
+        """Return the module and the name of a value that is not copied."""
+        variable = self._by_name.get(id(target))
+        return None if variable is None else (variable.module, variable.name)
+
     def reducer_override(self, target: Any) -> Any:
         """Return how to make ``target`` again; NotImplemented leaves that to pickle."""
         if id(target) in self._shared:
             return self._shared[id(target)]
+        if type(target) in _LOCKS:
+            return _LOCKS[type(target)], ()
         if isinstance(target, _CACHED) and not is_importable(target):
             return _cache, (target.__wrapped__, target.cache_parameters())
         if isinstance(target, functools.cached_property):  # it holds a lock
@@ -88,10 +105,19 @@ class Fingerprint:
         functions: those that are pickled by value.
         texts: all strings and paths in it.
         trail: the variables that lead to the part being read; after an error, to its cause.
+        by_name: those of the ``variables`` that count by their name, by the id of their value.
     """
 
-    def __init__(self, home: Path, main: str = "__main__") -> None:
-        """Start a hash in which paths are relative to ``home``, and ``main`` counts by value."""
+    def __init__(
+        self, home: Path, main: str = "__main__", variables: Mapping[int, Variable] = {}
+    ) -> None:
+        """Start a hash in which paths are relative to ``home``, and ``main`` counts by value.
+
+        ``variables`` are those of imported modules, by the id of their value.
+        """
+        self.by_name: dict[int, Variable] = {}
+        self._variables = variables
+        self._locks = self._generators = 0
         self.modules: set[str] = set()
         self.imports: set[str] = set()
         self.functions: list[FunctionType] = []
@@ -108,7 +134,31 @@ class Fingerprint:
 
     def add(self, value: Any) -> None:
         """Add an object; raises what pickling it would."""
+        variable = self._variables.get(id(value))
+        if variable is None:
+            self._add_value(value)
+        elif id(value) in self.by_name or not self._try_value(value, variable.is_unseeded):
+            self.by_name[id(value)] = variable
+            self.add(("imported", variable.module, variable.name))
+
+    def _try_value(self, value: Any, is_unseeded: bool) -> bool:
+        """Add a value, unless a copy of it is impossible, is not the same, or differs by start."""
+        before, seen, trail = self._hash.copy(), len(self._seen), len(self.trail)
+        locks, generators, texts = self._locks, self._generators, set(self.texts)
+        with contextlib.suppress(Exception):  # foreign code: pickling may raise anything
+            self._add_value(value)
+            if self._locks == locks and (self._generators == generators or not is_unseeded):
+                return True
+        self._hash, self._locks, self._generators, self.texts = before, locks, generators, texts
+        del self.trail[trail:]
+        while len(self._seen) > seen:
+            self._seen.popitem()
+        return False
+
+    def _add_value(self, value: Any) -> None:
         kind = type(value)
+        self._locks += kind in _LOCKS
+        self._generators += kind.__name__ in _GENERATORS
         if kind is str or isinstance(value, PurePath):
             self.texts.add(text := str(value))
             is_home = f"{text}/".startswith(f"{self._home}/")
@@ -145,9 +195,9 @@ class Fingerprint:
 
     def _hash_apart(self, value: Any) -> str:
         whole, count = self._hash, len(self._seen)
-        self._hash = part = hashlib.sha256()
+        self._hash = hashlib.sha256()
         self.add(value)
-        self._hash = whole
+        part, self._hash = self._hash, whole
         while len(self._seen) > count:
             self._seen.popitem()
         return part.hexdigest()

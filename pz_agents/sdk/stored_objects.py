@@ -21,7 +21,13 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any
 
-from pz_agents.sdk.live_modules import find_changes, is_users, locate_module, source_place
+from pz_agents.sdk.live_modules import (
+    find_changes,
+    find_variables,
+    is_users,
+    locate_module,
+    source_place,
+)
 from pz_agents.sdk.pickling import Fingerprint, Pickler
 from pz_agents.sdk.sources import file_names, find_mentions, source_files, source_hash
 from pz_envs.errors import ConfigError
@@ -62,7 +68,7 @@ class LiveObject:
             ConfigError: a part of it cannot be pickled.
         """
         self._target, self._name, self._home = target, name, home
-        self.fingerprint = parts = Fingerprint(home)
+        self.fingerprint = parts = Fingerprint(home, variables=find_variables())
         with self._refusing():
             parts.add(target)
             self.changes = find_changes(self._users_modules())
@@ -94,7 +100,7 @@ class LiveObject:
         data = io.BytesIO()
         pickle.dump((_PYTHON, self._home, modules), data)
         with self._refusing():
-            pickler = Pickler(data)
+            pickler = Pickler(data, self.fingerprint.by_name)
             for change in self.changes:  # one by one: the next import may read this value
                 pickler.dump(tuple(change))
             pickler.dump(None)
@@ -221,6 +227,9 @@ class _Unpickler(pickle.Unpickler):
     def __init__(self, file: io.BytesIO, modules: dict[str, tuple[Path, str]]) -> None:
         super().__init__(file)
         self._modules = modules
+
+    def persistent_load(self, pid: tuple[ModuleType, str]) -> Any:
+        return getattr(*pid)
 
     def find_class(self, module: str, name: str) -> Any:
         if module == "__main__":

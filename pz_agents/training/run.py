@@ -27,6 +27,7 @@ from pz_agents._legacy.data_files import keep_stored_prompts
 from pz_agents._legacy.preset_rates import keep_stored_rate
 from pz_agents._legacy.r3l_defaults import keep_stored_defaults
 from pz_agents._legacy.run_settings import keep_trained_prior
+from pz_agents._legacy.stored_play import keep_stored_play
 from pz_agents.algorithms import load_trainer, pin_algorithm, short_name
 from pz_agents.errors import ModelError, PassTooLargeError, is_out_of_memory
 from pz_agents.interrupt import Interrupt
@@ -150,6 +151,7 @@ def _with_stored_defaults(settings: Any, folder: Path, resume: str) -> Any:
             if not hasattr(settings, "options"):
                 break
             settings = keep_stored_rate(saved, keep_auto_choices(saved, settings))
+            settings = keep_stored_play(saved, settings)
             options = keep_stored_defaults(saved, settings.options)
             is_same = options == settings.options
             return settings if is_same else settings.model_copy(update={"options": options})

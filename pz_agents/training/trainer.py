@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
-from pz_agents.training.weights_once import link_tree
+from pz_agents.training.weights_once import clone_tree
 from pz_agents.types import Trajectory
 from pz_envs.catalog import find
 
@@ -75,7 +75,7 @@ class Trainer:
     @staticmethod
     def copy_policy(newest: Path, target: Path) -> None:
         """Copy the policy of the checkpoint ``newest`` into the folder ``target``."""
-        link_tree(newest / "policy", target)
+        clone_tree(newest / "policy", target)
 
     @staticmethod
     def held_out_games(settings: Any) -> list[HeldOutGame]:

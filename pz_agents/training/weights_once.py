@@ -1,12 +1,13 @@
 """Keeps a run from storing the same weights several times.
 
 A checkpoint's training state leaves out the weights that its saved model holds exactly. The final
-``policy`` shares its large files with the last checkpoint through hard links, so either can be
-deleted or moved without harm to the other.
+``policy`` is a copy of the last checkpoint's. It shares their blocks on file systems with reflinks
+(Btrfs, XFS, ZFS). It is no hard link, because overwriting it would then destroy the checkpoint.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 from collections.abc import Iterator, Mapping
@@ -15,26 +16,23 @@ from typing import Any
 
 from pz_envs.errors import DataError
 
-LINKED_BYTES = 2**24
-"""Smaller files are copied: they cost little, and are the ones that people edit."""
-
 _IN_MODEL = "in the model's folder"
 
 
-def link_tree(source: Path, target: Path) -> None:
-    """Copy a folder into ``target``; large files become hard links where that is possible."""
-    shutil.copytree(source, target, dirs_exist_ok=True, copy_function=_link_or_copy)
+def clone_tree(source: Path, target: Path) -> None:
+    """Copy a folder into ``target``, with reflinks where the file system has them."""
+    shutil.copytree(source, target, dirs_exist_ok=True, copy_function=_clone_file)
 
 
-def _link_or_copy(source: str, target: str) -> None:
-    if os.path.getsize(source) >= LINKED_BYTES:
-        try:
-            os.link(source, target)
-        except OSError:  # a file system without links
-            pass
-        else:
-            return
-    shutil.copy2(source, target)
+def _clone_file(source: str, target: str) -> None:
+    left = os.path.getsize(source)
+    if copy_range := getattr(os, "copy_file_range", None):  # Linux makes reflinks in it
+        with contextlib.suppress(OSError), open(source, "rb") as old, open(target, "wb") as new:
+            while left and (copied := copy_range(old.fileno(), new.fileno(), left)):
+                left -= copied
+    if left or not os.path.exists(target):
+        shutil.copyfile(source, target)
+    shutil.copystat(source, target)
 
 
 def omit_saved(trained: Mapping[str, Any], model: Path) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from pz_agents.sdk.object_names import is_stored_object
 from pz_bench.cell import CellSpec
 from pz_bench.cell.contents import map_texts
 
-_PATH = re.compile(r"((?:vllm:|supervised:)*)(/.*\.py(?=:[\w.]+$)|/[^?]*)(.*)")
+_PATH = re.compile(r"((?:vllm:|supervised:|recipe:)*)(/.*\.py(?=:[\w.]+$)|/[^?]*)(.*)")
 _NAMING = ("algorithm", "env", "model", "env_kwargs", "agent_kwargs")
 
 

@@ -194,7 +194,68 @@ large, made, unsplit = functools.partial(Split, size=5), Plain(7), Split()
 
 def test_what_cannot_be_pickled_is_refused_by_name(notebook, tmp_path):
     with pytest.raises(ConfigError, match=r"`Game` cannot be sent.*It uses `WEIGHTS`"):
-        name_of(notebook("import threading\nWEIGHTS = threading.Lock()").Game, tmp_path)
+        name_of(notebook("WEIGHTS = (n for n in range(3))").Game, tmp_path)
+
+
+WORLD = """
+import queue, random, threading
+from concurrent.futures import ThreadPoolExecutor
+import numpy as np
+pool, guard, jobs = ThreadPoolExecutor(1), threading.RLock(), {"todo": queue.Queue()}
+noise, fixed = [np.random.default_rng()], (1, 2)
+"""
+USER = """
+import threading
+from named_world import fixed, guard, jobs, noise, pool
+class User:
+    lock = threading.Lock()
+    def __call__(self):
+        import named_world as w
+        with self.lock:
+            return [pool is w.pool, guard is w.guard, jobs is w.jobs, noise is w.noise, fixed]
+"""
+
+
+def test_imported_pools_locks_and_unseeded_generators_go_by_their_name(notebook, tmp_path):
+    Path("named_world.py").write_text(WORLD)
+    name = name_of(notebook(USER).User, tmp_path)
+    assert elsewhere(f"print(load_object({name!r})()())") == "[True, True, True, True, (1, 2)]"
+    del sys.modules["named_world"]  # as at another start
+    assert name_of(notebook(USER).User, tmp_path) == name
+
+
+def test_a_connection_that_the_script_has_put_into_a_module_is_refused(notebook, tmp_path):
+    Path("named_world.py").write_text("database = None\ndef ask():\n    return database\n")
+    main = notebook("import sqlite3, named_world\nnamed_world.database = sqlite3.connect('')")
+    with pytest.raises(ConfigError, match="It uses `database`"):
+        name_of(main.named_world.ask, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("cell", "lost"),
+    [
+        ("named_knobs.CFG.door = 'blue'", "named_knobs.CFG"),
+        ("from named_knobs import RATES\nRATES[1] = 2", "named_knobs.RATES"),
+        ("from named_knobs import RATES\nRATES *= 2", "named_knobs.RATES"),
+        (
+            "cfg = named_knobs.CFG\nfor key in ['door']:\n    setattr(cfg, key, 1)",
+            "named_knobs.CFG",
+        ),
+        ("named_knobs.CFG.rooms.append('hall')", "named_knobs.CFG"),
+        ("named_knobs.Maze.shape.size += 1", "Maze.shape"),
+        ("named_knobs.CFG = named_knobs.Box(door='blue')\nnamed_knobs.CFG.rooms = []", None),
+        ("own = named_knobs.Box()\nown.door = named_knobs.CFG.door", None),
+    ],
+)
+def test_a_change_inside_an_imported_object_is_named(notebook, tmp_path, caplog, cell, lost):
+    Path("named_knobs.py").write_text(
+        "import numpy as np\nfrom types import SimpleNamespace as Box\n"
+        "CFG, RATES = Box(door='red', rooms=[]), np.ones(3)\n"
+        "class Maze:\n    shape = Box(size=3)\n"
+        "def read():\n    return CFG.door, RATES, Maze.shape\n"
+    )
+    name_of(notebook(f"import named_knobs\n{cell}").named_knobs.read, tmp_path)
+    assert [f"`{lost}`" in text for text in caplog.messages] == [True] * bool(lost)
 
 
 def test_the_files_that_an_object_reads_count_in_its_hash(notebook, tmp_path):

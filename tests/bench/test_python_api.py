@@ -90,7 +90,10 @@ def test_a_sweep_of_partials_has_a_row_for_each_and_compares_them():
     ("matrix", "complaint"),
     [
         ([ROW], "a name, a path or a dictionary"),
-        ({"rows": [ROW | {"algorithms": [threading.Lock()]}]}, "cannot be sent to another process"),
+        (
+            {"rows": [ROW | {"algorithms": [threading.local()]}]},
+            "cannot be sent to another process",
+        ),
         ({"rows": [ROW | {"env_kwargs": {"words": {"a"}}}]}, "`env_kwargs.words` is a set"),
         ({"rows": [ROW | {"episode": 1}]}, "Did you mean `episodes`"),
         ("startr", "Did you mean `starter`"),

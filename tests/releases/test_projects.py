@@ -8,11 +8,13 @@ from pathlib import Path
 
 import pytest
 import torch
+from safetensors.torch import load_file
 from stored_samples import SAMPLES, list_formats
 from typer.testing import CliRunner
 
 import pz_bench
 from pz_agents.cli import app
+from pz_agents.cpu.features import has_bfloat16
 from pz_agents.pretraining.kept import KeptModel
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import draws_plots, settings_of, train
@@ -68,6 +70,16 @@ def test_a_planner_plays_as_it_did_and_goes_on_with_its_optimizer(name):
 def test_the_model_of_a_recipe_is_found_and_not_built_again(tmp_path, monkeypatch):
     monkeypatch.setenv("PZ_CACHE", str(tmp_path / "cache"))
     assert (KeptModel("./two.yaml").folder / "model.safetensors").is_file()
+
+
+@pytest.mark.skipif(has_bfloat16(), reason="the samples were trained in float32")
+def test_a_recipes_id_still_gives_the_same_weights(tmp_path, monkeypatch):
+    """If this fails after a change of pretraining, raise ``kept.REVISION``."""
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path / "empty"))
+    built = KeptModel("./two.yaml").build()
+    stored = Path("cache", *built.parts[-3:])
+    weights = [load_file(folder / "model.safetensors") for folder in (built, stored)]
+    torch.testing.assert_close(*weights, rtol=0, atol=1e-3)
 
 
 @needs_the_same_python

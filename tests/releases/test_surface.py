@@ -186,7 +186,7 @@ def test_every_setting_is_taken(release, tmp_path):
 def test_every_preset_matrix_agent_and_kind_of_model_is_known(release):
     for key in offered(release, "preset"):
         group, _, name = key.partition(":")
-        assert preset_names(name, "" if group == "common" else group)
+        assert name == "auto" or preset_names(name, "" if group == "common" else group)
     assert [key for key in offered(release, "matrix") if not has_field(Matrix, key)] == []
     assert offered(release, "matrix-name").keys() <= set(matrix_names())
     for name, detail in offered(release, "agent").items():

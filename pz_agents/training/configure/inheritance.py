@@ -27,7 +27,7 @@ def inherit_play(
         chosen: the user's own settings and those of the named presets. They stay.
         folder: of the run. One that has begun there keeps what it began with.
     """
-    recorded = _settings_of_record(record, settings)
+    recorded = settings_of_record(record, settings)
     if not recorded:
         return {}
     if folder is not None and (folder / "config.json").is_file():
@@ -46,12 +46,12 @@ def warn_of_other_play(
     record: PlayRecord, settings: TrainSettings, chosen: Mapping[str, Any]
 ) -> None:
     """Warn once if ``chosen`` settings differ from how the starting model was trained to play."""
-    recorded = _settings_of_record(record, settings)
+    recorded = settings_of_record(record, settings)
     if line := describe_differences(settings.model, _flatten(recorded), _flatten(chosen)):
         _logger.warning("%s", line)
 
 
-def _settings_of_record(record: PlayRecord, settings: TrainSettings) -> dict[str, Any]:
+def settings_of_record(record: PlayRecord, settings: TrainSettings) -> dict[str, Any]:
     """Return the settings of a run that ``record`` decides."""
     on_file = bool(settings.datasets) or settings.env == QUESTIONS_ENV
     recites = bool(settings.datasets) and imitates(settings.algorithm)  # always bare

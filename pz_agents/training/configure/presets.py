@@ -26,7 +26,7 @@ from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import ConfigError, did_you_mean
 
 NONE = "none"
-"""As the only preset name: take no preset, not even a matching one."""
+"""Among the preset names: take only the named presets, and none that matches."""
 
 AUTO = "auto"
 """The preset that is computed; see ``auto.py``. It has no table, and goes with any other."""
@@ -57,9 +57,7 @@ def preset_names(text: str, algorithm: str = "") -> list[str]:
     Raises:
         ConfigError: there is no preset of a name, or two are of one layer.
     """
-    given = [name.strip() for name in text.split(",") if name.strip()]
-    if given == [NONE]:
-        return []
+    given = [name.strip() for name in text.split(",") if name.strip() not in ("", NONE)]
     together = _group(algorithm).get("together", {})
     if algorithm in _WITH_AUTO:
         together = {AUTO: [], **together}
@@ -170,7 +168,7 @@ def resolve(*given: Mapping[str, Any]) -> dict[str, Any]:
         return values
     text = str(values.get("preset") or "")
     names = preset_names(text)
-    if text != NONE:
+    if NONE not in map(str.strip, text.split(",")):
         known = merge_settings(merge_presets(names), values)
         for layer, presets in layers().items():
             if not presets.keys() & set(names):

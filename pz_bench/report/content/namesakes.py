@@ -16,6 +16,8 @@ from pathlib import PurePath
 from typing import Any
 
 from pz_agents.models.files.folders import folder_label
+from pz_agents.sdk.object_names import is_stored_object
+from pz_bench.cell.contents import texts_in
 from pz_bench.cell.places import move_paths, paths_in
 from pz_bench.store import CellResult
 
@@ -33,9 +35,12 @@ def tell_apart(cells: Sequence[CellResult]) -> list[CellResult]:
         path: first.setdefault((folder_label(path), frozenset(contents[path]) or path), path)
         for path in sorted(contents)
     }
-    namesakes: dict[str, list[str]] = {}
+    # Each object of a script is stored in a file of its own, and its name tells it from the rest.
+    texts = (text for cell in cells for text in texts_in(cell.spec.model_dump()))
+    objects = dict(text.rsplit(":", 1) for text in texts if is_stored_object(text))
+    namesakes: dict[tuple[str, str | None], list[str]] = {}
     for path in first.values():
-        namesakes.setdefault(folder_label(path), []).append(path)
+        namesakes.setdefault((folder_label(path), objects.get(path)), []).append(path)
     folders = {
         path: folder
         for paths in namesakes.values()

@@ -3,6 +3,7 @@
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from pz_agents.models import find_recipe_model, load_model, model_identity
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.policy_records.trained_tasks import read_trained
-from pz_agents.pretraining import _make
+from pz_agents.pretraining import _make, kept
 from pz_agents.pretraining._chats import play_chats
 from pz_agents.pretraining._recipe import BUILT_IN, read_recipe
 from pz_agents.pretraining._teachers import blind_search, door_search, write_drills
@@ -173,6 +174,34 @@ def test_a_recipes_identity_follows_its_settings_and_files_and_not_its_place(spe
         source = {"env": "pz/NumberLine-v0", "teacher": f"{teacher}:play"}
         seen.add(identity("other.json", demonstrations=[source]))
     assert len(seen) == 2
+
+
+def test_a_recipes_identity_follows_what_its_teacher_reads_and_not_what_it_writes(
+    tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path / "cache"))
+    Path("moves").mkdir()
+    Path("teacher.py").write_text(
+        "def play(observation, info):\n    print(observation, file=open('seen.log', 'a'))\n"
+        "    return open(f'moves/{len(observation) % 1}.txt').read()\n"
+    )
+    source = {"env": "pz/NumberLine-v0", "teacher": "./teacher.py:play", "episodes": 4}
+    Path("own.json").write_text(json.dumps(SMALL | {"demonstrations": [source]}))
+    Path("moves/0.txt").write_text("+")
+    built = kept.KeptModel("./own.json").build()
+    assert Path("seen.log").is_file()
+    assert kept.KeptModel("./own.json").folder == built
+    Path("moves/0.txt").write_text("--")
+    assert kept.KeptModel("./own.json").folder != built
+
+
+def test_a_recipes_identity_follows_a_changed_default_and_the_codes_revision(spec, monkeypatch):
+    first = model_identity(spec)
+    monkeypatch.setitem(kept.FIRST_DEFAULTS, "mistakes", 0.5)  # as if the default had changed
+    second = model_identity(spec)
+    monkeypatch.setattr(kept, "REVISION", 1)
+    assert len({first, second, model_identity(spec)}) == 3
 
 
 def test_an_unknown_recipe_is_refused_with_the_nearest_name():

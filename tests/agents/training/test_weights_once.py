@@ -1,7 +1,5 @@
 """A finished run stores its weights once, and still goes on from them."""
 
-import shutil
-
 import torch
 from safetensors.torch import save_file
 
@@ -9,18 +7,15 @@ from pz_agents.training import weights_once
 from pz_agents.training.run import settings_of, train
 
 
-def test_a_run_with_shared_weights_extends_to_the_bytes_of_a_longer_one(
-    tmp_path, micro, monkeypatch
-):
-    monkeypatch.setattr(weights_once, "LINKED_BYTES", 2**15)
+def test_a_run_whose_policy_was_overwritten_extends_to_the_bytes_of_a_longer_one(tmp_path, micro):
     values = {"algorithm": "sft", "env": "pz/Countdown-v0", "model": str(micro), "max_turns": 1}
     values |= {"max_new_tokens": 24, "groups_per_step": 2, "schedule": "constant"}
     policy = train(settings_of(values | {"steps": 1}), tmp_path / "run")
     last, weights = tmp_path / "run/checkpoints/step_000001", policy / "model.safetensors"
-    assert weights.samefile(last / "policy/model.safetensors")
+    assert not weights.samefile(last / "policy/model.safetensors")
     assert (last / "training_state.pt").stat().st_size < weights.stat().st_size / 5
     first = weights.read_bytes()
-    shutil.rmtree(policy)
+    weights.write_bytes(b"other weights")
     train(settings_of(values | {"steps": 2}), tmp_path / "run")
     whole = train(settings_of(values | {"steps": 2}), tmp_path / "whole")
     assert first != weights.read_bytes() == (whole / "model.safetensors").read_bytes()
