@@ -17,9 +17,6 @@ export OMP_NUM_THREADS ?= 1
 export TOKENIZERS_PARALLELISM ?= false
 # Else every cell's process would compile again what the install left as source.
 unexport PYTHONDONTWRITEBYTECODE
-ifneq ($(wildcard ../shared/data),)
-export PZ_DATA ?= $(abspath ../shared/data)
-endif
 
 .PHONY: bench test test-all test-fast test-vllm test-docs docs figures lint ruff format clean install
 

@@ -86,13 +86,13 @@ class _PrintableFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         from pz_envs._terminal import printable
 
-        return printable(super().format(record))
+        return printable(f"{record.levelname.lower()}: {super().format(record)}")
 
 
 def main() -> None:
     """Run the command line; the entry point of the ``pz-agents`` script."""
     handler = logging.StreamHandler()
-    handler.setFormatter(_PrintableFormatter("%(levelname)s %(name)s: %(message)s"))
+    handler.setFormatter(_PrintableFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
     atexit.register(gc.freeze)  # else Python takes seconds to take torch's modules apart
     try:
@@ -135,6 +135,7 @@ def _options(
     **_help(
         "Train a model, or resume a run.",
         "train --algorithm planner --env pz/Sokoban-v0 --out runs/sokoban",
+        "train --out runs/sokoban --steps 60",
         "train --preset tiny-countdown --out runs/countdown",
         "train --algorithm sft --data chats.jsonl --model tiny --epochs 1 --out runs/sft",
         "train --algorithm grpo --data questions.csv --from runs/sft --steps 20 --out runs/rl",
@@ -210,7 +211,7 @@ def train(
     from pz_agents.commands.train_options import (
         choose_settings,
         explain_unknown_word,
-        gives_no_settings,
+        names_no_tasks,
     )
     from pz_agents.llm_rl.default_engine import add_default_engine
     from pz_agents.training.configure.loading import list_remarks
@@ -220,7 +221,7 @@ def train(
     if context.args:
         options = [option for parameter in context.command.params for option in parameter.opts]
         raise ConfigError(explain_unknown_word(context.args[0], algorithm, options))
-    if out is not None and gives_no_settings(context.params) and (home := find_working_folder(out)):
+    if out is not None and names_no_tasks(context.params) and (home := find_working_folder(out)):
         out = out.absolute()
         resume = os.path.abspath(resume) if resume not in ("auto", "never", "must") else resume
         say(f"working in {home}, where the run's relative paths lead", err=True)
@@ -666,14 +667,9 @@ def models(context: typer.Context) -> None:
 @app.command(**_help("List the agents and the training algorithms.", "agents"))
 def agents() -> None:
     """List the agents that --agent takes, and the training algorithms."""
-    from pz_agents.algorithms import ALGORITHMS, TRAINERS
-    from pz_agents.sdk.loading import BUILT_IN, agent_names
+    from pz_agents.commands.listing import list_agents
 
-    for name in agent_names():
-        print(f"{name:<16} {BUILT_IN.get(name, 'installed')}")
-    for name, place in {**ALGORITHMS, **TRAINERS}.items():
-        print(f"{name:<16} {place} (train)")
-    print("or your own: package.module:Name, path/file.py:Name, program:COMMAND, external:COMMAND")
+    print("\n".join(list_agents()))
 
 
 @app.command(**_help("Try whether a GPU, vLLM, Ray and wandb work.", "doctor", "doctor gpu vllm"))

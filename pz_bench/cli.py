@@ -72,6 +72,7 @@ def _read_main_options(
     epilog=examples(
         "run --matrix",
         "run -a ./my_agent.py:MyAgent -e pz/Countdown-v0 -n 20",
+        "run -a runs/sokoban -a random -n 50",
         "run -a zeroshot --model tiny --data questions.csv",
     )
 )
@@ -120,6 +121,7 @@ def run(
     """Measure the pending cells and write the leaderboard.
 
     Name a matrix (--matrix), or agents (-a) and their environments (-e) or questions (--data).
+    A trained run's folder is an agent too; without -e it plays the run's environment.
     With --matrix, the options -a, -e and --model select a part of it; -a and -e add what it
     lacks. Freely licensed games that are missing are downloaded first, unless PZ_OFFLINE=1.
     """

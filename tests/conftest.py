@@ -16,7 +16,6 @@ from hypothesis import HealthCheck, settings
 from startup import fork_server
 
 _REPOSITORY = Path(__file__).resolve().parents[1]
-_BESIDE = _REPOSITORY.parent / "shared" / "data"
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 # One cache for all runs of this checkout. Never the user's: it may hold downloaded data sets.
@@ -27,8 +26,6 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 os.environ.setdefault("RAY_worker_niceness", "0")
 _STARTUP = str(_REPOSITORY / "tests" / "support" / "startup")
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_STARTUP, os.environ.get("PYTHONPATH"))))
-if _BESIDE.is_dir():
-    os.environ.setdefault("PZ_DATA", str(_BESIDE))
 os.environ["PZ_OFFLINE"] = "1"
 
 # A shell starts background jobs with Ctrl-C ignored, and children inherit that; tests that

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import shlex
 import statistics
 import sys
 import time
@@ -19,6 +20,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from pz_agents.algorithms import imitates
 from pz_agents.commands.shared import say
 from pz_agents.methods import method_name
+from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import format_seconds, show_status
 from pz_agents.training.run_notes import WARNINGS, read_warnings
@@ -104,7 +106,7 @@ class StepConsole:
 
 
 def show_result(settings: Any, folder: Path, policy: Path) -> None:
-    """Print the verdict of a finished run, and where its files are."""
+    """Print the verdict of a finished run, where its files are, and what to do next."""
     verdict, evaluation = read_verdict(folder), last_evaluation(folder)
     if evaluation:
         typer.echo(f"{evaluation} ({settings.eval_episodes} episodes)")
@@ -116,6 +118,23 @@ def show_result(settings: Any, folder: Path, policy: Path) -> None:
     elif reason := explain_no_verdict(settings, folder):
         say(reason, err=True)
     typer.echo(f"policy: {policy}")
+    for purpose, command in _list_next_steps(settings, folder):
+        say(f"{purpose + ':':<13}{command}", err=True)
+
+
+def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
+    """Yield what can be done with a finished run, each with its command."""
+    run, agent = shlex.quote(str(folder)), getattr(settings, "agent", "zeroshot")
+    if datasets := getattr(settings, "datasets", ()):
+        yield "evaluate", f"pz-agents eval --model {run} --data {shlex.quote(datasets[0].path)}"
+    else:
+        yield "watch", f"pz-bench view {run}"
+        own = f"{shlex.quote(agent)} --model {run} -e {shlex.quote(settings.env)}"
+        yield "compare", f"pz-bench run -a {run if agent in BUILT_IN else own} -a random -n 50"
+    if getattr(settings, "schedule", None) not in ("linear", "cosine"):
+        yield "train on", f"pz-agents train --out {run} --steps {2 * settings.steps}"
+    if agent in BUILT_IN:
+        yield "in Python", f"pz_agents.sdk.load_agent({str(folder)!r})"
 
 
 @contextlib.contextmanager

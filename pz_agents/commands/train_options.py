@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from typing import Any
 from pz_agents.algorithms import ALGORITHMS, TRAINERS, is_algorithm, load_trainer, short_name
 from pz_agents.config import has_place, new_place, set_nested
 from pz_agents.config.files import read_settings_value, shorten
+from pz_agents.methods import METHODS
 from pz_envs.errors import ConfigError, PzError, did_you_mean
 
 _OPTIONS = (
@@ -55,23 +57,23 @@ def choose_settings(
 ) -> tuple[Any, Path]:
     """Return the settings and the folder of a run, given the options of ``train`` or ``plan``.
 
-    With nothing but ``out``, the settings are those that the run in ``out`` began with.
+    Where the options name no tasks, they change the settings of the run in ``out``.
 
     Raises:
         ConfigError: a setting does not exist or has a wrong value.
     """
     from pz_agents.policy_records.play import PlayRecord
-    from pz_agents.training.configure.loading import build_settings, read_settings
+    from pz_agents.training.configure.loading import build_settings, change_settings, read_settings
 
-    if out is not None and gives_no_settings(options) and (saved := read_settings(out)):
-        return saved, out
+    if out is not None and names_no_tasks(options) and (saved := read_settings(out)):
+        return change_settings(saved, _read_options(options, data_split="both")), out
     source = str(options["config"] or "train")
     given = _read_options(options, data_split="both")
     named = given.pop("out", None)
     folder = out or (Path(str(named)) if named else None)
     build = functools.partial(build_settings, source=source, from_run=from_run)
     if folder is None:
-        folder = Path(_default_folder(build(given, record=PlayRecord())))
+        folder = Path(_default_folder(build(given, record=PlayRecord()), given))
     if options["data"]:
         # A run that began on whole files, as all runs of earlier releases did, goes on with them.
         with contextlib.suppress(PzError):
@@ -83,11 +85,14 @@ def choose_settings(
     return build(given, folder=folder), folder
 
 
-def gives_no_settings(options: Mapping[str, Any]) -> bool:
-    """Return whether the options of ``train`` leave all settings to the run's ``config.json``."""
-    named = (options.get(name) for name in (*_OPTIONS, "config", "from_run"))
-    lists = (options.get("env"), options["data"], options["settings"])
-    return all(value is None for value in named) and not any(lists)
+def names_no_tasks(options: Mapping[str, Any]) -> bool:
+    """Return whether the options of ``train`` leave the tasks to the run's ``config.json``."""
+    from pz_agents.training.configure.presets import names_environment
+
+    if any(options.get(name) for name in ("config", "from_run", "env", "data")):
+        return False
+    given = parse_assignments(options["settings"], {"preset": options.get("preset")})
+    return given.keys().isdisjoint({"env", "datasets"}) and not names_environment(given["preset"])
 
 
 def _read_options(options: Mapping[str, Any], data_split: str) -> dict[str, Any]:
@@ -153,15 +158,22 @@ def _assign_to_datasets(values: Mapping[str, Any], assignment: str) -> dict[str,
     return {**values, "datasets": entries}
 
 
-def _default_folder(settings: Any) -> str:
+def _default_folder(settings: Any, given: Mapping[str, Any]) -> str:
     """Return a folder that names the run: its algorithm, environment or files, model and seed."""
     from pz_agents.training.configure.loading import read_settings
 
     algorithm = short_name(settings.algorithm).replace(".py:", "-").replace(":", "-")
     model = f"-{Path(settings.model).name}" if hasattr(settings, "model") else ""
+    if (name := given.get("algorithm")) in METHODS and name not in (
+        settings.algorithm,
+        "priorzero",
+    ):
+        algorithm, model = name, f"-{Path(given['model']).name}" if "model" in given else ""
 
     def named(tasks: str) -> str:
-        return f"runs/{algorithm}-{tasks}{model}-s{settings.seed}"
+        folder = f"runs/{algorithm}-{tasks}{model}-s{settings.seed}"
+        # Earlier releases left the colons in.
+        return folder if os.path.isdir(folder) else folder.replace(".py:", "-").replace(":", "-")
 
     by_env = named(settings.env.rpartition("/")[2])
     paths = [source.path for source in getattr(settings, "datasets", ())]

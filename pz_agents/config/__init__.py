@@ -16,6 +16,7 @@ from pz_agents.config.files import MAX_DEPTH, shorten
 from pz_envs.errors import ConfigError
 
 _MAX_PROBLEMS_SHOWN = 10
+_KNOWN = " Known: "
 
 
 class Settings(pydantic.BaseModel):
@@ -93,6 +94,12 @@ def parse_settings(kind: type[AnySettings], values: Mapping[str, Any], source: s
         parents = {p["loc"][:length] for p in problems for length in range(len(p["loc"]))}
         problems = [p for p in problems if p["type"] != "too_short" or p["loc"] not in parents]
         lines = [_explain(kind, problem, values) for problem in problems[:_MAX_PROBLEMS_SHOWN]]
+        # A list of known keys stands once, behind the last key that it is for.
+        lists = [line.partition(_KNOWN)[2] for line in lines]
+        lines = [
+            line.partition(_KNOWN)[0].removesuffix(".") if keys and keys in lists[n + 1 :] else line
+            for n, (line, keys) in enumerate(zip(lines, lists, strict=True))
+        ]
         if len(problems) > len(lines):
             lines.append(f"and {len(problems) - len(lines)} more problems")
         raise ConfigError(f"{source}: " + "; ".join(lines)) from None
@@ -226,7 +233,7 @@ def _explain(kind: type[Settings], problem: Any, values: Mapping[str, Any]) -> s
             return f"unknown key `{path}`{place}"
         known = _fields_at(kind, tuple(section))
         hint = _suggest_key(kind, section, shorten(str(key)), values)
-        return f"unknown key `{path}`.{hint} Known: {', '.join(known)}"
+        return f"unknown key `{path}`.{hint}{_KNOWN}{', '.join(known)}"
     if problem["type"] == "missing":
         if path == "steps":
             return "`steps` is missing; set it, e.g. --steps 100, or take the preset `quick`"

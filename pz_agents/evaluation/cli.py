@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -17,6 +16,9 @@ if TYPE_CHECKING:
     from pz_agents.policy_records.play import PlayRecord
     from pz_agents.protocols import Agent
     from pz_agents.types import Trajectory
+
+_SLOTS = 64
+"""Episodes that a trained method's agent has room for by default."""
 
 
 def evaluate(
@@ -31,7 +33,9 @@ def evaluate(
             "their answers, chats by the loss. --env-set takes split, input, output and skip.",
         ),
     ] = None,
-    agent: Annotated[str, typer.Option(help="Who plays; see `pz-agents agents`.")] = "zeroshot",
+    agent: Annotated[
+        str, typer.Option(help="Who plays, e.g. a run's folder; see `pz-agents agents`.")
+    ] = "zeroshot",
     model: Annotated[str, typer.Option(help=f"{MODEL_HELP} For agents that need one.")] = "tiny",
     episodes: Annotated[
         str | None,
@@ -61,17 +65,24 @@ def evaluate(
 
     A trained model plays as in its run's evaluations, unless an option says otherwise.
     """
+    from pz_agents.algorithms import TRAINERS
     from pz_agents.commands.train_options import parse_assignments
     from pz_agents.data import QUESTIONS_ENV
     from pz_agents.data.own_files import describe_split
     from pz_agents.evaluation.plan import default_env, find_record, find_trainer, plan_play
-    from pz_agents.sdk.loading import needs_model
+    from pz_agents.evaluation.trained import run_agent
+    from pz_agents.policy_records.runs import read_run_settings
+    from pz_agents.sdk.loading import is_run, needs_model
     from pz_envs.catalog import find
     from pz_envs.errors import ConfigError
 
     if env is not None and data is not None:
         raise ConfigError("eval needs one of --env and --data, e.g. --env pz/Countdown-v0")
     kwargs, env_kwargs = parse_assignments(settings), parse_assignments(env_settings)
+    if is_run(agent):
+        run, model = read_run_settings(agent) or {}, agent
+        agent = run["algorithm"] if run["algorithm"] in TRAINERS else run_agent(model)
+        kwargs = {**run.get("agent_kwargs", {}), **kwargs}
     if data is None and "folder" not in kwargs and (trainer := find_trainer(agent, model)):
         agent, kwargs = trainer, {**kwargs, "folder": model}
     policy, record = find_record(agent, model, kwargs)
@@ -98,7 +109,7 @@ def evaluate(
         say(note.text, err=True)
     for line in plan.lines:
         say(line, err=True)
-    player = _load_player(agent, model, record, plan.agent_kwargs, kwargs)
+    player = _load_player(agent, model, record, plan.agent_kwargs, kwargs, max(concurrency, _SLOTS))
     played = _play(player, env, count, plan, seed=seed, concurrency=concurrency)
     _report(played, policy, as_json)
 
@@ -129,24 +140,22 @@ def _measure_loss(model: str, chats: Mixture, count: int, as_json: bool) -> None
 
 
 def _load_player(
-    agent: str, spec: str, record: PlayRecord, kwargs: dict[str, Any], given: Mapping[str, Any]
+    agent: str,
+    spec: str,
+    record: PlayRecord,
+    kwargs: dict[str, Any],
+    given: Mapping[str, Any],
+    slots: int,
 ) -> Agent:
-    from pz_agents.algorithms import TRAINERS, load_trainer
+    from pz_agents.algorithms import TRAINERS
+    from pz_agents.evaluation.trained import load_trained
     from pz_agents.models import load_model
     from pz_agents.sdk.loading import agent_names, load_agent, needs_model
-    from pz_envs.errors import ConfigError
 
-    if agent in TRAINERS and agent not in agent_names() and "folder" in kwargs:
-        others = {name: value for name, value in kwargs.items() if name != "folder"}
-        try:
-            player: Agent = load_trainer(agent).player(
-                Path(kwargs["folder"]).expanduser(), **others
-            )
-        except TypeError as error:
-            if not others:
-                raise
-            raise ConfigError(f"--set {', '.join(others)}: {error}") from None
-        return player
+    if agent in TRAINERS and "folder" in kwargs:
+        kwargs = {"slots": slots, **kwargs}
+        if agent not in agent_names():
+            return load_trained(**kwargs)
     model = load_model(spec) if needs_model(agent) else None
     if model is not None and record.precision is not None:
         from pz_agents.llm_rl.collector import take_precision

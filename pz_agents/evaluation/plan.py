@@ -13,7 +13,7 @@ from typing import Any
 from pz_agents.algorithms import TRAINERS
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.evaluation import read_run
-from pz_agents.models.files.folders import holds_model, read_config
+from pz_agents.models.files.folders import holds_model
 from pz_agents.policy_records.play import (
     PlayRecord,
     describe_differences,
@@ -21,6 +21,7 @@ from pz_agents.policy_records.play import (
     read_run_record,
     spell_setting,
 )
+from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.sdk.loading import is_program, load_object, needs_model
 from pz_agents.training.inputs import find_working_folder
 from pz_envs.errors import ConfigError
@@ -45,16 +46,14 @@ def find_trainer(agent: str, model: str) -> str | None:
     The default agent plays the language model of a run of `priorzero` or `priorzero-ppo` that has
     trained one.
     """
-    folder = Path(model).expanduser()
-    if agent not in ("zeroshot", *TRAINERS) or not os.path.isfile(folder / "config.json"):
+    if agent not in ("zeroshot", *TRAINERS):
         return None
-    algorithm = str(read_config(folder / "config.json").get("algorithm"))
+    algorithm = str((read_run_settings(model) or {}).get("algorithm"))
     if algorithm not in TRAINERS:
         return None
     if agent in TRAINERS:
         return agent
-    has_language = algorithm in ("priorzero", "priorzero-ppo")
-    return None if has_language and holds_model(folder / "policy/language") else algorithm
+    return None if holds_model(Path(model).expanduser() / "policy/language") else algorithm
 
 
 def find_record(agent: str, model: str, agent_kwargs: Mapping[str, Any]) -> tuple[str, PlayRecord]:
@@ -109,13 +108,13 @@ def plan_play(
 ) -> PlayPlan:
     """Return how ``agent`` plays ``env`` with ``policy``. The other arguments are the user's."""
     on_file, play = env == QUESTIONS_ENV, record.in_env(env)
-    for_agent = _accepted(agent, record.agent_kwargs(on_file=on_file, evaluation=True))
+    for_agent = accepted_kwargs(agent, record.agent_kwargs(on_file=on_file, evaluation=True))
     for_env = record.file_kwargs(str(env_kwargs.get("path"))) if on_file else play.env_kwargs
     if on_file and {"template", "instruction"} & {*agent_kwargs, *env_kwargs}:
         # A bare prompt is a template and an instruction together.
         given = {"instruction": None} | {**agent_kwargs, **env_kwargs}
         recorded = {**for_agent, **for_env}
-        for_agent = _accepted(agent, record.agent_kwargs(evaluation=True))
+        for_agent = accepted_kwargs(agent, record.agent_kwargs(evaluation=True))
         for_env = {name: value for name, value in for_env.items() if name != "instruction"}
     else:
         given = {**agent_kwargs, **env_kwargs}
@@ -147,7 +146,7 @@ def plan_play(
     )
 
 
-def _accepted(agent: str, recorded: Mapping[str, Any]) -> dict[str, Any]:
+def accepted_kwargs(agent: str, recorded: Mapping[str, Any]) -> dict[str, Any]:
     """Return the recorded arguments that ``agent`` takes.
 
     All but ``zeroshot``, ``tools`` and programs keep their own temperature: some need several

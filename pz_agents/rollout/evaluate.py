@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Literal
 
 from pz_agents.protocols import Agent
-from pz_agents.rollout.episode import EpisodeSpec, MakeEnv
+from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.loop import run_episodes
 from pz_agents.types import Trajectory, drop_untold, share_cut
 from pz_envs import catalog
@@ -47,6 +47,7 @@ def play_held_out(
         make: makes the environment in place of the catalogue.
         first_seed: environment seed of episode 0, where ``make`` numbers its tasks itself.
         **options: of ``run_episodes``; the episodes do not depend on the ``seed`` among them.
+            ``limits`` and ``seed`` may be left out.
 
     Raises:
         ConfigError: the environment cannot be made so, ``all`` its tasks cannot be counted, or
@@ -63,7 +64,7 @@ def play_held_out(
     check_episodes(episodes if isinstance(episodes, int) else len(episodes))
     numbers = range(episodes) if isinstance(episodes, int) else episodes
     specs = list_held_out(env_id, numbers, first_seed)
-    return run_episodes(agent, specs, make_env=make, **options)
+    return run_episodes(agent, specs, make_env=make, **{"limits": Limits(), "seed": 0, **options})
 
 
 def check_episodes(count: int) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
+import os
 from collections.abc import Callable, Mapping, Sequence
 from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -53,6 +54,9 @@ BUILT_IN: Mapping[str, str] = {
 """Agents that come with the package."""
 
 
+_TRAINED = "pz_agents.evaluation.trained"
+"""The module that loads trained runs. It builds on this one."""
+
 _VERBS = ("look", "inventory", "wait", "north", "south", "east", "west", "up", "down")
 
 
@@ -70,6 +74,14 @@ def installed_agent(name: str) -> EntryPoint | None:
     return None if name in BUILT_IN or ":" in name else _installed().get(name)
 
 
+def is_run(spec: str) -> bool:
+    """Return whether ``spec`` is the folder of a training run, of its policy or of a checkpoint.
+
+    The name of an agent or an algorithm wins over a folder of that name.
+    """
+    return os.path.isdir(os.path.expanduser(spec)) and _load(f"{_TRAINED}:names_run")(spec) is True
+
+
 def load_agent(
     spec: str,
     *,
@@ -82,6 +94,7 @@ def load_agent(
         spec: a name of ``agent_names()``, ``"package.module:Name"``, ``"path/file.py:Name"``, or
             a command line after ``"program:"`` (``sdk/program.py``) or ``"external:"``
             (``sdk/external.py``). A function with a parameter ``base_url`` is a program too.
+            The folder of a training run gives the agent that the run has trained.
             A class or factory is called; a function whose two required parameters are the
             observation and the info dictionary is an agent by itself. ``:Name`` may be left out
             where the file has one agent.
@@ -276,6 +289,8 @@ def load_object(spec: str) -> Any:
 
 
 def _load_named(spec: str) -> Any:
+    if is_run(spec):
+        return functools.partial(_load(f"{_TRAINED}:load_trained"), spec)
     if spec in BUILT_IN:
         spec = BUILT_IN[spec]
     elif (installed := installed_agent(spec)) is not None:
@@ -286,7 +301,8 @@ def _load_named(spec: str) -> Any:
         known = agent_names()
         raise WrongAgentError(
             f"No agent `{spec}`.{did_you_mean(spec, known)} Known: {', '.join(known)}; "
-            "or give package.module:Name, path/file.py:Name, program:COMMAND or external:COMMAND"
+            "or give a run's folder, package.module:Name, path/file.py:Name, program:COMMAND or "
+            "external:COMMAND"
         )
     return _load(spec)
 

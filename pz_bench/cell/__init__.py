@@ -34,7 +34,8 @@ from pz_agents.models.files.folders import folder_label
 from pz_agents.policy_records.play import EnvPlay, PlayRecord, read_play_record, record_of_settings
 from pz_agents.rollout.evaluate import MAX_EPISODES
 from pz_agents.sdk._external import command_prefix
-from pz_agents.sdk.loading import agent_names, installed_agent, needs_model
+from pz_agents.sdk.loading import agent_names, installed_agent, is_run, needs_model
+from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import build_settings
 from pz_bench._legacy.ids import ID_VERSION, drop_new_defaults
 from pz_bench.cell.contents import (
@@ -55,6 +56,7 @@ from pz_bench.cell.corrections import find_corrections
 from pz_envs._editions import edition_of
 from pz_envs._version import PACKAGES
 from pz_envs.catalog import engine_module, find, rows
+from pz_envs.datasets import hash_content
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import short_name
 from pz_envs.files import sha256_file
@@ -164,11 +166,17 @@ class CellSpec(CellSettings):
     """`algorithm` names a user's training algorithm. Planning sets this, so that reports need not
     run the user's file."""
 
+    run_method: str = ""
+    """Where `algorithm` is the folder of a trained run, its method. Planning sets this, so that
+    reports need not read the folder."""
+
     @pydantic.model_serializer(mode="wrap")
     def _leave_out_source(self, dump: pydantic.SerializerFunctionWrapHandler) -> Any:
         """Write nothing about a source or a start that is not there: ids are made of this."""
         absent = [] if self.trained_on else ["trained_on", "best"]
-        absent += [name for name in ("sft", "own_algorithm") if not getattr(self, name)]
+        absent += [
+            name for name in ("sft", "own_algorithm", "run_method") if not getattr(self, name)
+        ]
         return {key: value for key, value in dump(self).items() if key not in absent}
 
     @property
@@ -208,6 +216,8 @@ class CellSpec(CellSettings):
         """Who plays, as a table shows it: an agent from a file by file name, not by folder."""
         if self.best:
             return f"{self.source.player} (best)"
+        if self.run_method:
+            return folder_label(self.algorithm)
         if self.sft:
             return f"sft+{algorithms.short_name(self.algorithm)}"
         if prefix := command_prefix(self.algorithm):
@@ -227,7 +237,7 @@ class CellSpec(CellSettings):
     def method(self) -> str:
         """``player`` under the name of the method that runs, whichever spelling selected it."""
         if self.algorithm not in algorithms.TRAINERS:
-            return self.player
+            return self.run_method or self.player
         name = methods.method_name(self._selection)
         if name != self.algorithm and methods.has_prior(self._selection) and not self._named_model:
             name += " with prior"
@@ -262,7 +272,9 @@ class CellSpec(CellSettings):
 
     @property
     def _named_model(self) -> str | None:
-        """The model that plays, or the prior that the training settings name."""
+        """The model or the run that plays, or the prior that the training settings name."""
+        if self.run_method:
+            return self.algorithm
         language = self.train.get("language")
         prior = language.get("model") if isinstance(language, Mapping) else self.train.get("model")
         return self.model or (str(prior) if prior else None)
@@ -338,6 +350,8 @@ def identity(spec: CellSpec) -> dict[str, Any]:
     installed = None if trained else installed_agent(spec.algorithm)
     settings = spec.model_dump(mode="json")
     settings["algorithm"] = command_prefix(spec.algorithm) or spec.algorithm.rpartition(":")[2]
+    if spec.run_method:
+        settings["algorithm"] = "run"
     settings["env"] = find(spec.env).name
     settings["model"] = spec.model and change_folder(spec.model, lambda folder: "")
     settings["env_kwargs"] = data_contents(spec.env, settings["env_kwargs"])
@@ -360,7 +374,9 @@ def identity(spec: CellSpec) -> dict[str, Any]:
         "first_env_seed": evaluation_seed(spec.env, 0),
         "model": None if spec.model is None else model_identity(spec.model),
         "data": _data(spec, envs),
-        "agent": _source_hash(spec.algorithm, spec.player, installed),
+        "agent": _policy_hash(spec.algorithm)
+        if spec.run_method
+        else _source_hash(spec.algorithm, spec.player, installed),
         "versions": versions,
     }
 
@@ -504,11 +520,11 @@ def uses_model(algorithm: str) -> bool:
 def check_algorithm(algorithm: str) -> None:
     """Raise ConfigError, with the nearest name, when ``algorithm`` is no agent and no trainer."""
     known = dict.fromkeys((*agent_names(), *algorithms.ALGORITHMS, *algorithms.TRAINERS))
-    if ":" not in algorithm and algorithm not in known:
+    if ":" not in algorithm and algorithm not in known and not is_run(algorithm):
         hint = did_you_mean(algorithm, known)
         raise ConfigError(
-            f"No algorithm `{algorithm}`.{hint} Known: {', '.join(known)}; or name your own as "
-            "package.module:Name or path/file.py:Name."
+            f"No algorithm `{algorithm}`.{hint} Known: {', '.join(known)}; or name a trained run's "
+            "folder, or your own as package.module:Name or path/file.py:Name."
         )
 
 
@@ -523,6 +539,14 @@ def _data(spec: CellSpec, envs: Sequence[str]) -> dict[str, str]:
             if digest not in played.values():
                 trained[f"{prefix} {name}"] = digest
     return played | trained
+
+
+def _policy_hash(run: str) -> str:
+    """Return the hash of what a run has trained, whatever else its folder holds."""
+    folder = Path(run)
+    if not (folder / "policy").is_dir():
+        folder = checkpoint.newest(folder / "checkpoints") or folder
+    return hash_content(folder / "policy" if (folder / "policy").is_dir() else folder)
 
 
 def _source_hash(algorithm: str, player: str, entry: EntryPoint | None) -> str | None:

@@ -27,7 +27,8 @@ AgentOption = Annotated[
         "--algorithms",
         "-a",
         metavar="NAME",
-        help="An agent or algorithm: a name, package.module:Name or file.py:Name. Several: a,b.",
+        help="An agent or algorithm: a name, a trained run's folder, package.module:Name or "
+        "file.py:Name. Several: a,b.",
     ),
 ]
 EnvOption = Annotated[

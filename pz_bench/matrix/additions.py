@@ -18,7 +18,7 @@ from pz_agents.training.configure.presets import merge_settings
 from pz_bench.cell import CellSpec, check_algorithm, uses_model
 from pz_bench.cell.contents import locate
 from pz_bench.matrix import Matrix, Row, expand, parse_matrix
-from pz_bench.matrix.expansion import match_names, rows_on
+from pz_bench.matrix.expansion import locate_agent, match_names, rows_on
 from pz_bench.matrix.names import is_glob, match_environments
 from pz_envs import catalog
 
@@ -46,7 +46,7 @@ def add_cells(
         ConfigError: a name is no algorithm or environment.
     """
     known_players, known_envs = {spec.algorithm for spec in cells}, {spec.env for spec in cells}
-    named = [locate(complete_name(name)) for name in algorithms if not is_glob(name)]
+    named = [locate_agent(name) for name in algorithms if not is_glob(name)]
     new_players = [name for name in named if name not in known_players]
     named_envs = [catalog.find(name).id for name in environments if not is_glob(name)]
     # An optional row's environment that is not here is the matrix's own.
@@ -139,9 +139,9 @@ def _lists_commands(env_id: str) -> bool:
 
 def _drop_foreign_kwargs(spec: CellSpec) -> CellSpec:
     """Return ``spec`` without the agent arguments that the matrix means for other agents."""
-    if spec.is_trained and spec.model is not None:
+    if (spec.is_trained or spec.run_method) and spec.model is not None:
         return spec
-    target = None if spec.is_trained else load_object(spec.algorithm)
+    target = None if spec.is_trained or spec.run_method else load_object(spec.algorithm)
     takes = inspect.signature(target).parameters if callable(target) else {}
     if any(item.kind is item.VAR_KEYWORD for item in takes.values()):
         return spec

@@ -38,6 +38,7 @@ from pz_bench.matrix.schema import (
     Row,
     SeededSettings,
 )
+from pz_bench.matrix.trained_runs import has_no_language_model, run_values
 from pz_bench.runner.node import model_of
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, did_you_mean
@@ -191,6 +192,11 @@ def select(
     return [spec for spec in cells if spec.model_dump_json() in chosen], others
 
 
+def locate_agent(name: str) -> str:
+    """Return an agent's name as cells have it: with the whole path of its file or run."""
+    return str(run_values(name).get("algorithm") or locate(complete_name(name)))
+
+
 def match_names(
     patterns: Sequence[str], known: set[str], *, environments: bool = False
 ) -> set[str]:
@@ -198,7 +204,10 @@ def match_names(
     matched = set() if patterns else set(known)
     for pattern in patterns:
         name = pattern if "*" in pattern or environments else complete_name(pattern)
-        matched |= {*fnmatch.filter(known, name), *(known & {name, locate(name)})}
+        matched |= {
+            *fnmatch.filter(known, name),
+            *(known & {name, locate(name), run_values(name).get("algorithm")}),
+        }
         if environments:
             matched |= known & match_environments([pattern], "--environments").keys()
     return matched
@@ -235,6 +244,7 @@ def _expand_row(matrix: Matrix, row: Row, where: str) -> Iterator[tuple[CellSpec
             values |= {"algorithm": algorithm, "env": env, "own_algorithm": is_own}
             if uses_model(algorithm):
                 values["model"] = model
+            values |= run_values(algorithm)
             if not trained:
                 values.pop("train", None)
             if not (trained and uses_model(algorithm)):
@@ -376,6 +386,11 @@ def _models(algorithm: str, models: Sequence[str], where: str) -> Sequence[str |
     if not models:
         raise ConfigError(
             f"{where}: `{algorithm}` needs a model; add e.g. models: [tiny] (or --model tiny)"
+        )
+    for model in filter(has_no_language_model, models):
+        raise ConfigError(
+            f"{where}: the run {model} has trained no language model. To let it play, name its "
+            "folder among the `algorithms`"
         )
     return models
 

@@ -29,6 +29,7 @@ from pz_bench.matrix.expansion import _needed_environments, has_models
 from pz_bench.matrix.loading import Overrides, spell_overrides
 from pz_bench.matrix.names import match_environments
 from pz_bench.matrix.suites import find_suite
+from pz_bench.matrix.trained_runs import move_runs, tasks_of_runs
 from pz_bench.runner.estimates import parse_price
 from pz_bench.store.own_files import describe_splits
 from pz_envs import catalog
@@ -126,6 +127,7 @@ def read_options(
         ConfigError: they do not say what to run, or a value is wrong.
     """
     agents, envs, models = map(_split_names, (agents, envs, models))
+    agents, models = move_runs(agents, models)
     changes = list(spell_overrides(overrides or ()))
     changes += [f"episodes={episodes}"] if episodes is not None else []
     changes += [f"seeds=[{seeds}]"] if seeds is not None else []
@@ -142,14 +144,14 @@ def read_options(
         loaded = loaded.model_copy(update={"name": suite or loaded.name})
         loaded, built_in = _with_costs(loaded, prices, max_usd), matrix in matrix_names()
         return Selection(loaded, agents, envs, models, overrides=changes, built_in=built_in)
-    if not agents or not (envs or data):
+    tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
+    tasks = [*tasks, *map(_tasks_of_file, data or ())] or tasks_of_runs(agents)
+    if not agents or not tasks:
         raise ConfigError(
             "say what to run: --matrix (the starter matrix), --matrix NAME or FILE, or "
             "-a AGENT with -e ENV or --data FILE, e.g. "
             "pz-bench run -a random -e pz/Countdown-v0 -n 5"
         )
-    tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
-    tasks += map(_tasks_of_file, data or ())
     rows = [{"algorithms": agents, "models": models, **row} for row in tasks]
     values = {"name": suite or "adhoc", "title": "By hand", "rows": rows}
     made = parse_matrix(values, changes, "the command line")

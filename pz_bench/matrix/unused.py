@@ -16,8 +16,7 @@ from pz_agents.data import QUESTIONS_ENV
 from pz_agents.methods import METHODS
 from pz_agents.sdk.loading import complete_name
 from pz_bench.cell import CellSettings, CellSpec, is_guided, is_trained, uses_model
-from pz_bench.cell.contents import locate
-from pz_bench.matrix.expansion import label_cells
+from pz_bench.matrix.expansion import label_cells, locate_agent
 from pz_bench.matrix.names import covers, is_glob, match_environments
 from pz_bench.matrix.schema import Exclude, Matrix
 from pz_envs import catalog
@@ -146,7 +145,7 @@ def list_missing_pairs(
 ) -> Iterator[str]:
     """Yield a line for each name of ``-a`` and ``-e``, or pair of them, that has no cell."""
     pairs = {(spec.algorithm, env) for spec in cells for env in (spec.env, spec.source.env)}
-    players = [locate(complete_name(name)) for name in algorithms if not is_glob(name)]
+    players = [locate_agent(name) for name in algorithms if not is_glob(name)]
     envs = [catalog.find(name).id for name in environments if not is_glob(name)]
     for player, env in itertools.product(players or [""], envs or [""]):
         if not any(player in ("", name) and env in ("", played) for name, played in pairs):

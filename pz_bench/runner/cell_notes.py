@@ -59,8 +59,8 @@ def store_findings(folder: Path, warnings: Sequence[str]) -> None:
         warnings = [*read_warnings(source / store.TRAIN), *warnings]
         # A checkpoint has seen fewer tasks than the whole run, if it knows its own.
         trained = read_trained(Path(model)) or read_trained(source / store.TRAIN)
-    elif model:
-        trained = read_trained(model)
+    elif model or spec.run_method:
+        trained = read_trained(model or Path(spec.algorithm))
     overlap = count_trained(trained, (_task_key(spec, episode) for episode in cell.episodes))
     is_seen = is_scored_on_training_data(spec) if trained is None else overlap.trained > 0
     store.write_cell(

@@ -518,6 +518,7 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
                 *_node_texts(line),
             )
         )
+    table, rows = rows, []
     owed = sum(line.job.state == "owed" for line in cells)
     sums = _sum_unfinished(found, gpu_price)
     further = f", with {sums['evaluations']} further evaluations" if sums["evaluations"] else ""
@@ -539,13 +540,15 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
             f"{sums['node_hours']:,.1f} hours; disk: {size_text(sums['peak_bytes'])} at most, "
             f"{size_text(sums['kept_bytes'])} at the end, {size_text(store.free_bytes(runs))} free"
         )
+        if sums["peak_bytes"] > store.free_bytes(runs):
+            rows.append(f"warning: {runs} has too little room; name a larger disk with --runs")
     plans = [line.job.memory for line in cells if line.job.memory and line.job.fits]
     if short := [plan.longest_row for plan in plans if not plan.fits_every_row]:
         rows.append(
             f"in {len(short)} cells (!) the longest episodes do not fit a rank and are not learned "
             f"from whole; rows of {min(short):,} tokens fit in all"
         )
-    return "\n".join([*rows, assumptions()])
+    return "\n".join([*rows, *table, assumptions()])
 
 
 def _node_texts(line: Line) -> list[str]:

@@ -12,9 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.data import QUESTIONS_ENV
+from pz_agents.evaluation.trained import run_agent
 from pz_agents.policy_records.play import (
     PlayRecord,
     read_play_record,
+    read_run_record,
     record_of_settings,
     spell_setting,
 )
@@ -34,14 +36,17 @@ def record_of(spec: CellSpec) -> PlayRecord:
     """Return how the model of a cell was trained to play; an empty record if pz does not know."""
     if spec.model is not None and spec.is_trained:
         return record_of_settings(training_settings(spec).resolved())
-    return read_play_record(spec.model if spec.algorithm in _PROMPTED else None)
+    if spec.run_method and spec.model is None:
+        return PlayRecord(environments=read_run_record(spec.algorithm).environments)
+    return read_play_record(spec.model if spec.algorithm in _PROMPTED or spec.run_method else None)
 
 
 def agent_kwargs_of(spec: CellSpec) -> dict[str, Any]:
     """Return the arguments of a cell's agent: the matrix's, over those of the record."""
     recorded = record_of(spec).agent_kwargs(on_file=spec.env == QUESTIONS_ENV)
     if recorded and not spec.is_trained:
-        takes = inspect.signature(load_object(spec.algorithm)).parameters
+        agent = run_agent(spec.algorithm) if spec.run_method else spec.algorithm
+        takes = inspect.signature(load_object(agent)).parameters
         recorded = {name: value for name, value in recorded.items() if name in takes}
     return {**recorded, **spec.agent_kwargs}
 
@@ -85,7 +90,7 @@ def describe_differences(specs: Sequence[CellSpec]) -> str | None:
 def _differences(spec: CellSpec) -> Iterator[str]:
     record = record_of(spec)
     recorded = record.agent_kwargs(on_file=spec.env == QUESTIONS_ENV)
-    if not recorded:
+    if not (recorded or spec.run_method):
         return
     played = {"choose": False, **agent_kwargs_of(spec), "max_turns": spec.max_turns}
     if spec.is_trained and "temperature" not in spec.train:  # a run evaluates greedily too

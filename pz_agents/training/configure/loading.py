@@ -210,6 +210,35 @@ def read_settings(folder: Path) -> Any:
     return parse_run_settings({**find_moved(read_json(path), folder), "preset": ""}, str(path))
 
 
+def change_settings(saved: Any, given: Mapping[str, Any]) -> Any:
+    """Return the settings of a stored run with those that are ``given`` now, such as more steps.
+
+    Whether the run can go on with them is checked when it is resumed.
+
+    Raises:
+        ConfigError: a setting does not exist or has a wrong value, or the algorithm is another.
+    """
+    changes, values = dict(given), saved.resolved()
+    if not changes:
+        return saved
+    method = method_name(values)
+    if name_algorithm(changes.pop("algorithm", method)) not in (method, saved.algorithm):
+        raise ConfigError(
+            f"this run is of {method}, not of {given['algorithm']}. Leave --algorithm out to go on "
+            "with it, or train into another folder"
+        )
+    if "model" in changes and has_place(type(saved), "language.model"):
+        set_nested(changes, "language.model", changes.pop("model"))
+    own = saved.own_algorithm
+    if names := preset_names(str(changes.pop("preset", "")), own):
+        base = merge_presets((), own)
+        named = merge_presets(names, own, values).items()
+        values = merge_settings(values, {key: new for key, new in named if new != base.get(key)})
+    if "epochs" in changes:
+        del values["steps"]
+    return parse_run_settings(merge_settings(values, changes), "train")
+
+
 def resolve_from(run: Path, given: Mapping[str, Any]) -> dict[str, Any]:
     """Return ``given`` with presets filled in, for a new run that begins with another's policy.
 

@@ -42,6 +42,13 @@ def names_auto(text: object) -> bool:
     return AUTO in (name.strip() for name in str(text or "").split(","))
 
 
+def names_environment(text: object) -> bool:
+    """Return whether one of the presets in ``text`` sets the environment."""
+    names = [name.strip() for name in str(text or "").split(",")]
+    together = _group("").get("together", {})
+    return any(part in layers()["env"] for name in names for part in together.get(name, [name]))
+
+
 def layers(algorithm: str = "") -> Mapping[str, Mapping[str, Mapping[str, Any]]]:
     """Return layer to name to preset, ``match`` included, in the order in which they apply.
 

@@ -317,7 +317,7 @@ def _variants(
     helped = {canonical(cell.spec.train) for cell in cells if _expert_reflects(cell)}
 
     def name_of(cell: CellResult) -> str:
-        name = with_folders(cell, cell.spec.method, cell.spec.algorithm)
+        name = cell.spec.run_method or with_folders(cell, cell.spec.method, cell.spec.algorithm)
         return f"{name} (expert reflector)" if canonical(cell.spec.train) in helped else name
 
     for name, group in group_cells(cells, name_of).items():

@@ -1,0 +1,29 @@
+"""Tells from a folder's files what was trained in it. Nothing is loaded, and no code is run."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+from pz_agents.models.files.folders import read_config
+
+
+def read_run_settings(folder: str | Path) -> dict[str, Any] | None:
+    """Return the settings of the run that ``folder`` is, or is the policy or a checkpoint of.
+
+    Returns:
+        None for any other folder, and for what is no folder.
+
+    Raises:
+        WrongModelError: its ``config.json`` is damaged.
+    """
+    path = Path(os.path.expanduser(folder))
+    above = [path.parent] if path.name == "policy" else []
+    is_checkpoint = path.parent.name == "checkpoints"
+    for place in (path, path / "policy", *above, *[path.parent.parent] * is_checkpoint):
+        if str(folder) and os.path.isfile(place / "config.json"):
+            settings = read_config(place / "config.json")
+            if "algorithm" in settings:
+                return settings
+    return None
