@@ -26,7 +26,9 @@ from pz_agents.planner.settings import PlannerSettings
 from pz_agents.reader.display import split_display
 
 _MIN_CONTRADICTIONS = 3
-_MIN_WRITABLE = 0.8
+_MIN_WRITABLE, _MAX_WRITTEN_TOKENS = 0.7, 16
+"""The world model is trained only if this share of the steps write at most so many tokens."""
+
 _SAMPLED_STEPS = 64
 _LIST_EPISODES = 96
 """From so many episodes on, unforeseen commands are no longer put down to a small replay."""
@@ -89,6 +91,7 @@ def _explain_useless_model(profile: Profile, steps: Steps, record: Record) -> st
     if record.has_failed:
         return _POOR
     sample = steps.transitions[:: len(steps.transitions) // _SAMPLED_STEPS + 1]
-    if sum(step.edits is not None for step in sample) < _MIN_WRITABLE * len(sample):
+    sizes = [sum(map(len, step.edits.values())) for step in sample if step.edits is not None]
+    if sum(size <= _MAX_WRITTEN_TOKENS for size in sizes) < _MIN_WRITABLE * len(sample):
         return _UNWRITABLE
     return "" if profile.knows_lists else _UNLISTED

@@ -145,15 +145,17 @@ def learned_reward(reward: float, score_gain: float) -> float:
 
 
 def _add_edges(policy: Policy, tried: Sequence[Expansion], expand: Expand) -> list[Root]:
-    """Expand commands, and return the roots that had any."""
+    """Expand commands, and return the roots that got an edge; the others' searches end."""
     edges = expand(policy, tried) if tried else []
     policy.evaluate(edge.child for edge in edges if edge)
-    for (_, node, command), edge in zip(tried, edges, strict=True):
+    grown = []
+    for (root, node, command), edge in zip(tried, edges, strict=True):
         if edge and (edge.child is None or edge.child.is_sure):
             node.edges[command], node.is_searched = edge, True
+            grown.append(root)
         else:
             node.withheld.add(command)
-    return list(dict.fromkeys(root for root, _, _ in tried))
+    return list(dict.fromkeys(grown))
 
 
 def _list_candidates(policy: Policy, state: State, parent: Node) -> tuple[str, ...]:
