@@ -74,7 +74,8 @@ class StepConsole:
         line = step_line(metrics, imitates=imitates(self._settings.algorithm))
         is_evaluated = any(name.startswith(("eval_", "evaluator_step/")) for name in metrics)
         if is_evaluated:
-            line += f" ({self._settings.eval_episodes} held-out)"
+            kind = "episodes" if metrics.get("eval_trained_tasks") else "held-out"
+            line += f" ({self._settings.eval_episodes} {kind})"
         self._seconds.append(metrics.get("seconds", 0.0))
         if (left := statistics.fmean(self._seconds) * (total - step)) >= 60:
             line += f" | {format_seconds(left)} left"

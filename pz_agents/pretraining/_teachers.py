@@ -1,4 +1,4 @@
-"""Teachers that show a task's skills and not its solution, so that RL has something to find.
+"""Teachers that show a task's skills and solve it only by chance, which leaves room for RL.
 
 Each is a function of the observation and the info, and draws from ``info["rng"]``. None of them
 reads ``expert_action``. A recipe names one by its key in ``TEACHERS``.
@@ -45,12 +45,19 @@ def blind_search(observation: str, info: Mapping[str, Any]) -> str | None:
     The search stops at a hit, and often gives up after a miss. A hit ends in ".", as the target
     does in the prompt, so that an induction head can check a try.
     """
+    return search_countdown(observation, info["rng"], _MOST_TRIES, _GIVE_UP)
+
+
+def search_countdown(
+    observation: str, rng: np.random.Generator, tries: int, give_up: float = 0.0
+) -> str | None:
+    """Return the reply of a blind search that stops after a miss with chance ``give_up``."""
     *numbers, target = _numbers_in(observation)
-    rng, lines, answer = info["rng"], [], None
-    for line, expression, value in itertools.islice(_tries(numbers, rng), _MOST_TRIES):
+    lines, answer = [], None
+    for line, expression, value in itertools.islice(_tries(numbers, rng), tries):
         lines.append(f"{line}." if value == target else f"{line} no")
         answer = expression
-        if value == target or rng.random() < _GIVE_UP:
+        if value == target or rng.random() < give_up:
             break
     return answer and "\n".join([*lines, answer])
 

@@ -50,6 +50,7 @@ BUILT_IN: Mapping[str, str] = {
     "webshop-rule": "pz_envs.webshop.expert:rule_agent",
     "first": "pz_agents.baselines.first_entry:FirstEntryAgent",
     "hand-rule": "pz_agents.baselines.hand_rule:HandRuleAgent",
+    "blind-search": "pz_agents.baselines.blind_search:BlindSearchAgent",
 }
 """Agents that come with the package."""
 

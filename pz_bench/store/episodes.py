@@ -11,6 +11,7 @@ from difflib import SequenceMatcher
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pz_agents.training.verdict.measures import is_clipped
 from pz_agents.types import Ids, Step, Trajectory
 from pz_bench.cell import canonical
 from pz_bench.store.files import (
@@ -274,7 +275,7 @@ class Totals(NamedTuple):
     prompt_tokens: int = 0
     sampled_tokens: int = 0
     rated: bool = False
-    """Whether shares can be given: there are episodes, and the environment tells a maximum."""
+    """Whether shares can be given: some score lies between 0 and a maximum that the game tells."""
 
 
 def read_totals(folder: Path) -> Totals:
@@ -299,5 +300,5 @@ def _add_episodes(folder: Path, size: int) -> Totals:
         sum(episode.turns for episode in episodes),
         sum(episode.prompt_tokens for episode in episodes),
         sum(episode.sampled_tokens for episode in episodes),
-        any(episode.max_score for episode in good) if good else bool(episodes),
+        any(e.max_score and not is_clipped(e) for e in good) if good else bool(episodes),
     )
