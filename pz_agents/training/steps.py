@@ -72,7 +72,7 @@ class Steps:
         self.stopper = Stopper(getattr(settings, "early_stopping", None), lines)
         rewards = [line["reward"] for line in lines if line.get("reward") is not None]
         self.rewards = deque(rewards, settings.save_every)
-        self.finished = self.done > 0 and (folder / checkpoint.FINISH).exists()
+        self.finished = self.done > 0 and self._is_finished()
         advice, is_imitation = Advice(settings), imitates(settings.algorithm)
         self.warnings = Warnings(imitates=is_imitation, advice=advice, given=warning_log.texts)
         self.warnings.recall(lines)
@@ -110,6 +110,11 @@ class Steps:
             _logger.warning(
                 "stopped early after step %d: %s", self.done, self.settings.early_stopping
             )
+        elif self.done < last and self.trainer.has_converged():
+            _logger.warning(
+                "stopped after step %d: the run has converged (`stop_early=false` goes on)",
+                self.done,
+            )
         elif self.interrupt.requested and self.done < last:
             raise self.interrupt.requested
         if reason := self.trainer.explain_no_update():
@@ -122,6 +127,9 @@ class Steps:
         if not self.interrupt.requested:
             with self.interrupt.allowed():
                 self.judge.end(self.done, self.trained)
+
+    def _is_finished(self) -> bool:
+        return (self.folder / checkpoint.FINISH).exists() or self.trainer.has_converged()
 
     def _ends(self) -> bool:
         return self.stopper.stopped or self.finished
@@ -147,7 +155,7 @@ class Steps:
     def _complete(self, metrics: dict[str, float]) -> None:
         """Evaluate step ``done`` if that is due, write its metrics, and save if that is due."""
         settings, step = self.settings, self.done
-        self.finished = (self.folder / checkpoint.FINISH).exists()
+        self.finished = self._is_finished()
         is_last = self.finished or step == settings.steps
         saves = is_last or step % settings.save_every == 0
         metrics["step"] = step

@@ -128,6 +128,10 @@ class Trainer:
         """Return why no weight has changed since the run began; empty if one has."""
         return ""
 
+    def has_converged(self) -> bool:
+        """Return whether the run is to end after the last step that was learned."""
+        return False
+
     def can_interrupt(self) -> bool:
         """Return whether ``undo_step`` would succeed if ``learn`` were interrupted just now."""
         return False
