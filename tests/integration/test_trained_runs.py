@@ -84,7 +84,7 @@ def test_options_change_the_stored_settings(command, options, code, cause):
 def test_a_run_is_an_agent_in_python(folder):
     played = list(play_held_out(load_agent(folder), LINE, 2))
     assert [episode.error for episode in played] == [None, None]
-    assert {step.action for episode in played for step in episode.steps} <= {"+", "-"}
+    assert all(step.valid for episode in played for step in episode.steps)
 
 
 def test_eval_takes_a_run_as_its_agent_at_any_concurrency(command):
