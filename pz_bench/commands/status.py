@@ -29,6 +29,7 @@ from rich.style import Style
 from rich.text import Text
 
 from pz_bench import store
+from pz_bench.store.progress import phase_seconds_left
 from pz_bench.store.task_sets import task_set
 from pz_bench.texttable import Fitted
 from pz_envs._formats import NewerFormatError
@@ -37,11 +38,13 @@ from pz_envs.errors import DataError
 
 if TYPE_CHECKING:
     from pz_bench.runner import Board, Job, View
+    from pz_bench.runner.time_left import TimeLeft
 
 _TAIL_BYTES = 16_384
 _FRAME_SECONDS = 0.5
 _END_LINES = 10
 _FIRST_LINE_SECONDS = 10.0
+_PAUSE_SHARE = 0.125
 _LONGEST_PAUSE_SECONDS = 300.0
 _STYLES = {
     "running": "bold", "done": "green", "failed": "red", "not_run": "yellow", "locked": "yellow"
@@ -163,8 +166,11 @@ def show_run(console: Console, runs: Path) -> Iterator[View]:
 
     The list is gone when the block ends.
     """
+    from pz_bench.runner.time_left import TimeLeft
+
+    time_left = TimeLeft()
     if not console.is_terminal:
-        yield _Lines(console)
+        yield _Lines(console, time_left)
         return
     drawn = 0.0
     with Live(console=console, auto_refresh=False, transient=True) as live:
@@ -174,7 +180,8 @@ def show_run(console: Console, runs: Path) -> Iterator[View]:
             if time.monotonic() - drawn < _FRAME_SECONDS:
                 return
             entries = [Entry(store.SuiteCell(job.id, job.spec), job.state) for job in board.jobs]
-            live.update(frame(runs, entries, max(console.height - 5, 3)), refresh=True)
+            cells = frame(runs, entries, max(console.height - 6, 3))
+            live.update(Group(_total_text(time_left(board.jobs)), cells), refresh=True)
             drawn = time.monotonic()
 
         yield show
@@ -187,8 +194,8 @@ class _Lines:
     so that a long training fills no log.
     """
 
-    def __init__(self, console: Console) -> None:
-        self._console = console
+    def __init__(self, console: Console, time_left: TimeLeft) -> None:
+        self._console, self._time_left = console, time_left
         self._began = time.monotonic()
         self._now = 0.0
         self._printed: float | None = None
@@ -206,11 +213,11 @@ class _Lines:
         if not running:
             return
         job, last = max(running, key=lambda job: job.seconds), self._printed or 0.0
-        pause = min(max(_FIRST_LINE_SECONDS, last), _LONGEST_PAUSE_SECONDS)
+        pause = min(max(_FIRST_LINE_SECONDS, _PAUSE_SHARE * last), _LONGEST_PAUSE_SECONDS)
         if self._now - last >= pause or (self._printed is None and job.trains):
             done, total = job.progress.get("done"), job.progress.get("total")
             text = f": {job.progress['phase']} {done}/{total}" if job.progress else ": starting"
-            left = _duration(_seconds_left(job.progress))
+            left = _duration(phase_seconds_left(job.progress))
             self._print(board, job, f"{text}, {left} left" if left else text)
 
     def _print(self, board: Board, job: Job, detail: str) -> None:
@@ -218,15 +225,14 @@ class _Lines:
         settled = len(board.jobs) - counts["owed"] - counts["running"]
         text = f"{store._state_name(job.state):7} {job.title} ({job.seconds:.1f} s){detail}"
         line = f"[{settled}/{len(board.jobs)}] {text}"
+        if len(board.jobs) > 1 and (total := _total_text(self._time_left(board.jobs))):
+            line += f" | {total}"
         self._console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
         self._printed = self._now
 
 
-def _seconds_left(progress: Mapping[str, Any]) -> float | None:
-    """Return what is left of a cell's phase at the speed so far; None before it has a speed."""
-    done, total, since = (int(progress.get(key, 0)) for key in ("done", "total", "from"))
-    seconds = float(progress.get("seconds", 0.0))
-    return seconds * (total - done) / (done - since) if done > since and seconds > 0 else None
+def _total_text(seconds: float | None) -> str:
+    return "" if seconds is None else f"about {_duration(seconds)} left in all"
 
 
 def _counts(cells: Sequence[Entry]) -> dict[str, dict[str, int]]:
@@ -330,7 +336,7 @@ def read_status(runs: Path, entry: Entry) -> CellStatus:
         phase=str(progress.get("phase", "")),
         done=done,
         total=total,
-        seconds_left=_seconds_left(progress),
+        seconds_left=phase_seconds_left(progress),
         score=played.score_norm / played.episodes if played.rated else None,
         success=played.successes / played.episodes if played.rated else None,
         seconds=known.seconds,

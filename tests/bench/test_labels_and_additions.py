@@ -1,6 +1,7 @@
 """Labels of rows and columns, cells that ``-a`` and ``-e`` add, and progress in a pipe."""
 
 import io
+import itertools
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from pz_bench.commands import status
 from pz_bench.matrix import expand, label_cells, load_matrix
 from pz_bench.matrix.selection import Selection, read_options
 from pz_bench.matrix.suites import update_suite
+from pz_bench.runner.time_left import TimeLeft
 from pz_envs.errors import ConfigError
 
 LINE, CARDS, SUMS = "pz/NumberLine-v0", "pz/EZPoints-v0", "pz/Countdown-v0"
@@ -129,5 +131,21 @@ def test_a_pipe_gets_progress_at_growing_intervals(tmp_path):
             view(runner.Board([job]), None)
     lines = text.getvalue().splitlines()
     steps = [int(line.split("train ")[1].partition("/")[0]) for line in lines]
-    assert steps == [0, 10, 20, 40, 80, 160, 320, 620, 920]
-    assert lines[-1].endswith("train 920/1000, 1:20 left")
+    pauses = [later - step for step, later in itertools.pairwise(steps)]
+    assert (pauses == sorted(pauses), pauses[0], len(lines) < 35) == (True, 10, True)
+    assert max(pause for step, pause in zip(steps, pauses, strict=False) if step < 240) <= 30
+    assert lines[8].endswith("train 80/1000, 15:20 left")
+
+
+def test_the_time_left_counts_pending_cells_at_the_speed_so_far(tmp_path):
+    jobs = runner.plan(tmp_path, expand(load_matrix({"rows": TRAINED, "seeds": [0, 1, 2, 3]})))
+    time_left = TimeLeft()
+    assert time_left(jobs) is None
+    for job in jobs[:2]:
+        job.state, job.seconds = "running", 25.0
+        job.progress = {"phase": "train", "done": 1, "total": 4, "seconds": 25.0}
+    assert time_left(jobs) == pytest.approx(75 + 100)  # two at once, and two of 100 s to come
+    text = io.StringIO()
+    with status.show_run(Console(file=text, force_terminal=False), Path()) as view:
+        view(runner.Board(jobs), None)
+    assert "2:55 left in all" in text.getvalue()

@@ -1,0 +1,49 @@
+"""How long a run of several cells will still take.
+
+A running cell is judged by its own speed. For a pending one the plan's estimate is taken, scaled by
+how the cells so far compare with their estimates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pz_bench.runner.estimates import estimate
+from pz_bench.runner.job import Job
+from pz_bench.store.progress import phase_seconds_left
+
+_START_SECONDS = 2.0
+"""What even the smallest cell takes. It is also the estimate of a cell whose speed is unknown."""
+
+
+class TimeLeft:
+    """Estimates the seconds until the last of a run's jobs ends."""
+
+    def __init__(self) -> None:
+        self._planned: dict[str, float] = {}
+        self._most_running = 1
+
+    def __call__(self, jobs: Sequence[Job]) -> float | None:
+        """Return the seconds; None until a job has a speed, and when none is left."""
+        running = [job for job in jobs if job.state == "running"]
+        pending = [job for job in jobs if job.state == "owed" and not job.reason]
+        self._most_running = max(self._most_running, len(running))
+        known = {job.id: 0.0 for job in jobs if job.state == "done"}
+        for job in running:
+            if (seconds := phase_seconds_left(job.progress)) is not None:
+                known[job.id] = seconds
+        if not known or not (running or pending):
+            return None
+        timed = [job for job in jobs if job.id in known]
+        scale = sum(job.seconds + known[job.id] for job in timed) / sum(map(self._plan, timed))
+        left = [
+            known.get(job.id, max(scale * self._plan(job) - job.seconds, 0.0))
+            for job in (*running, *pending)
+        ]
+        return max(sum(left) / self._most_running, *left)
+
+    def _plan(self, job: Job) -> float:
+        if job.id not in self._planned:
+            hours = estimate(job.spec, need=job.need).hours or 0.0
+            self._planned[job.id] = 3600 * hours + _START_SECONDS
+        return self._planned[job.id]
