@@ -16,7 +16,6 @@ from typing import Any
 
 from pz_envs._caching import locked_cache
 from pz_envs._gateway import Connection, Long, Ref
-from pz_envs._gateway import Overdue as Overdue
 from pz_envs._jvm import JavaEngine, JavaProcess, SharedProcess
 from pz_envs.errors import EnvError
 
