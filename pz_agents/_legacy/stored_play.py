@@ -41,7 +41,7 @@ def keep_stored_play(saved: Mapping[str, Any], settings: Any) -> Any:
 
 def keep_last_env(options: Mapping[str, Any], out: Path | None) -> Mapping[str, Any]:
     """Return the options of ``train`` with only the last ``--env``, if the run in ``out`` had."""
-    envs = options.get("env") or ()
+    envs = options.get("env") or []
     if isinstance(envs, str) or len(set(envs)) < 2 or options.get("resume") == "never":
         return options
     if out is None or not (out / "config.json").is_file():

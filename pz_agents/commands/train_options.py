@@ -62,11 +62,13 @@ def choose_settings(
     Raises:
         ConfigError: a setting does not exist or has a wrong value.
     """
+    from pz_agents._legacy.stored_play import keep_last_env
     from pz_agents.policy_records.play import PlayRecord
     from pz_agents.training.configure.loading import build_settings, change_settings, read_settings
 
     if out is not None and names_no_tasks(options) and (saved := read_settings(out)):
         return change_settings(saved, _read_options(options, data_split="both")), out
+    options = keep_last_env(options, out)
     source = str(options["config"] or "train")
     given = _read_options(options, data_split="both")
     named = given.pop("out", None)

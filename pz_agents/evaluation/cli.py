@@ -48,7 +48,10 @@ def evaluate(
         int | None,
         typer.Option(help="Most turns of an episode. [default: the run's, else 100]", min=1),
     ] = None,
-    concurrency: Annotated[int, typer.Option(help="Episodes alive at once.", min=1)] = 16,
+    concurrency: Annotated[
+        int | None,
+        typer.Option(help="Episodes alive at once. [default: 16, or an API model's]", min=1),
+    ] = None,
     settings: Annotated[
         list[str],
         typer.Option("--set", metavar="KEY=VALUE", help="An agent option, e.g. temperature=0.7."),
@@ -109,9 +112,19 @@ def evaluate(
         say(note.text, err=True)
     for line in plan.lines:
         say(line, err=True)
+    concurrency = concurrency or _default_concurrency(model)
     player = _load_player(agent, model, record, plan.agent_kwargs, kwargs, max(concurrency, _SLOTS))
     played = _play(player, env, count, plan, seed=seed, concurrency=concurrency)
     _report(played, policy, as_json)
+
+
+def _default_concurrency(model: str) -> int:
+    """Return 16, or as many episodes as an API model may have open requests."""
+    if not model.startswith("openai:"):
+        return 16
+    from pz_agents.models.openai import parse_spec
+
+    return max(parse_spec(model)[2].concurrency, 16)
 
 
 def _read_count(episodes: str) -> int | None:

@@ -62,7 +62,7 @@ def warn_of_lost_changes(
         sent: the ids of the values that go along with the object.
         cells: the source of the script, or of each cell of the notebook.
     """
-    script = []
+    script: list[ast.AST] = []
     for cell in cells:
         with contextlib.suppress(SyntaxError, ValueError):
             script += ast.walk(ast.parse(cell))
@@ -73,7 +73,8 @@ def warn_of_lost_changes(
     read |= {node.attr for node in (*nodes, *script) if isinstance(node, ast.Attribute)}
     for module in trees:
         classes = [value for value in vars(module).values() if inspect.isclass(value)]
-        for scope in (module, *(kind for kind in classes if kind.__module__ == module.__name__)):
+        scopes: list[Any] = [kind for kind in classes if kind.__module__ == module.__name__]
+        for scope in (module, *scopes):
             for name, value in vars(scope).items():
                 if id(value) in changed and name in read and _is_instance(value):
                     changed.remove(id(value))

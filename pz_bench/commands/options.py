@@ -109,7 +109,9 @@ FreshOption = Annotated[
 PriceOption = Annotated[
     list[str] | None,
     typer.Option(
-        "--price", metavar="MODEL=READ,WRITE", help="Dollars for a million tokens of a model."
+        "--price",
+        metavar="MODEL=READ,WRITE",
+        help="Dollars for a million tokens of a model. A third number prices cached prompt tokens.",
     ),
 ]
 GpusOption = Annotated[

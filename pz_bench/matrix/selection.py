@@ -30,7 +30,7 @@ from pz_bench.matrix.loading import Overrides, spell_overrides
 from pz_bench.matrix.names import match_environments
 from pz_bench.matrix.suites import find_suite
 from pz_bench.matrix.trained_runs import move_runs, tasks_of_runs
-from pz_bench.runner.estimates import parse_price
+from pz_bench.prices import parse_price
 from pz_bench.store.own_files import describe_splits
 from pz_envs import catalog
 from pz_envs._fetching import fetch_if_free

@@ -35,7 +35,6 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, short_model, training_settings
 from pz_bench.cell.contents import texts_in
 from pz_bench.prices import Price, price_of
-from pz_bench.prices import parse_price as parse_price
 from pz_bench.runner.cell_process import keeps_checkpoints
 from pz_bench.runner.job import Job, Need
 from pz_bench.runner.metering import UNITS, describe_stop

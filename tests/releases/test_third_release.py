@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from pz_agents.commands.train_options import choose_settings
 from pz_agents.models import tiny_folder
 from pz_agents.policy_records.play import PlayRecord, write_play_record
 from pz_agents.training import run
@@ -60,6 +61,18 @@ def test_a_script_resumes_a_run_that_took_nothing_from_its_models_record(caplog)
     check_stored(Path("run/config.json"), resumed, Path("run"))
     assert resumed.resolved() == began.resolved()
     assert "`choose`" in caplog.text
+
+
+@pytest.mark.parametrize("algorithm", ["grpo", "graph"])
+def test_a_run_that_took_the_last_of_two_envs_goes_on_with_it(algorithm):
+    def choose(*envs, **options):
+        given = {"algorithm": algorithm, "steps": 2, "data": [], "config": None, "settings": []}
+        return choose_settings(given | {"env": envs, **options}, Path("run"))[0]
+
+    run.write_settings(Path("run"), began := choose(LINE))
+    assert choose(BOXES, LINE) == began
+    if algorithm == "grpo":
+        assert choose(BOXES, LINE, resume="never").env == BOXES
 
 
 def test_none_beside_a_named_preset_turns_off_the_matching_ones():

@@ -258,8 +258,8 @@ class OpenAIModel(ChatModel):
             completion = Completion(_NO_IDS, _NO_LOG_PROBS, "", "length", self.version, usage)
         if completion.finish == "length" and not (completion.text or completion.tool_calls):
             self._warn_once(
-                "%s spent all %d tokens of a reply on reasoning, and gave no answer. Raise "
-                "max_new_tokens: `--set agent_kwargs.max_new_tokens=8192` for pz-bench, "
+                "the model `%s` spent all %d tokens of a reply on reasoning, and gave no answer. "
+                "Allow more: `--set agent_kwargs.max_new_tokens=8192` for pz-bench, "
                 "`--set max_new_tokens=8192` for pz-agents",
                 request.max_new_tokens,
             )
@@ -334,7 +334,9 @@ class OpenAIModel(ChatModel):
         arguments = "".join(call.arguments for call in calls)
         usage = self._count(answer, request, len(self.encode(thought + text + arguments)))
         if calls and not tools:
-            self._warn_once("%s calls tools, though none was offered; a call is read as its move")
+            self._warn_once(
+                "the model `%s` calls tools, though none was offered. A call is read as its move"
+            )
             text, calls = write_as_command(text, calls[0], messages), ()
         return Completion(
             _NO_IDS, _NO_LOG_PROBS, text, finish, self.version, usage, thought, tool_calls=calls
