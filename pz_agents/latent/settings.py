@@ -20,6 +20,9 @@ from pz_agents.worldmodel.network import NetworkSettings
 from pz_agents.worldmodel.replay import ReplaySettings
 from pz_envs.errors import ConfigError
 
+_TERMS = ("absorbing", "imagined_weight", "policy_over")
+"""Settings of `learner` that add a term to UniZero's loss. Cell ids have them only where set."""
+
 
 class LatentSettings(PlaySettings):
     """What a run with a world model depends on."""
@@ -95,6 +98,11 @@ class LatentSettings(PlaySettings):
                     f"`{name}` has no effect with `tasks`, which has its own search: see "
                     f"`tasks.depth`. Leave `{name}` out, and take the preset `tasks`"
                 )
+        if self.tasks and (terms := self._terms_in_use()):
+            raise ConfigError(
+                f"`learner.{terms[0]}` has no effect with `tasks`, which has its own loss; "
+                "leave it out"
+            )
         return self
 
     @pydantic.model_validator(mode="after")
@@ -120,8 +128,15 @@ class LatentSettings(PlaySettings):
         """Return the settings that weights depend on, in the sections that cell ids have."""
         values = super().identity()
         learner = values["learner"]
+        for name in set(_TERMS).difference(self._terms_in_use()):
+            del learner[name]
         learner["loss"] = {name: learner.pop(name) for name in LOSS_SETTINGS}
         return values
+
+    def _terms_in_use(self) -> list[str]:
+        """Return those of the loss's optional terms that are on."""
+        fields = LearnerSettings.model_fields
+        return [name for name in _TERMS if getattr(self.learner, name) != fields[name].default]
 
     @pydantic.model_validator(mode="before")
     @classmethod

@@ -51,7 +51,10 @@ from pz_envs.seeding import derive_seed, generator
 Alter = Callable[[list[Segment]], list[Segment]]
 
 
-_LOSSES = ("total", "latent", "reward", "value", "policy", "outcome", "imagined_value")
+_LOSSES = (
+    *("total", "latent", "reward", "value", "policy", "outcome"),
+    *("imagined_value", "imagined_reward"),
+)
 
 
 class LatentTrainer(Trainer):

@@ -28,6 +28,7 @@ from pz_agents.search.mcts import (
     root_statistics,
     visit_policy,
 )
+from pz_agents.search.tree import Floats
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.texts import Texts
@@ -130,6 +131,13 @@ class Actor(SearchActor):
                     prior=prior.copy(),
                     statistics=root_statistics(prior, visits) | prior_metrics(opinion, visits),
                     thoughts=self._thoughts(opinion),
+                    notes={"values": _q_values(positions[number], visits, result.q[at])},
                 )
             )
         return choices
+
+
+def _q_values(position: Position, visits: Floats, q: Floats) -> dict[str, float]:
+    """Return the Q-value of each command that the search visited."""
+    commands = position.moment.commands
+    return {commands[place]: round(float(q[place]), 4) for place in np.flatnonzero(visits).tolist()}

@@ -6,6 +6,9 @@ weights: importance weights of prioritised replay times whatever the caller give
 bootstrap values come from one pass of the target network over the whole window, so that every
 bootstrap has the context it would have had in play.
 
+Three optional terms train what the search reads below its root, as MuZero's unrolled loss does:
+``absorbing``, ``imagined_weight`` and ``policy_over`` of ``LearnerSettings``.
+
 The optimizer is AdamW with weight decay on matrices only; the target network follows by an
 exponential mean after every update. Products run in bfloat16 where the machine is quick at it, or
 else in 16-bit integers on one thread of an x86 CPU; weights and losses stay in float32. The blocks
@@ -98,6 +101,18 @@ class LearnerSettings(Settings):
 
     target_rate: float = Field(default=0.05, gt=0, le=1)
     """Share of the new weights that the target network takes over after every update."""
+
+    absorbing: bool = False
+    """Train on the steps after a game's end too, as MuZero does: whatever is played, the state
+    stays, and reward and value are 0. Without it, the value of a final state is never trained."""
+
+    imagined_weight: float = Field(default=0.0, ge=0)
+    """Weight of the value and reward losses on predicted latents, which are what the search reads
+    below its root. 0: the heads are trained on real observations only."""
+
+    policy_over: Literal["admissible", "all"] = "admissible"
+    """The commands in the policy's softmax. With ``all`` (those of the batch, as in MuZero) it
+    learns which are admissible, so that the search imagines no others below its root."""
 
 
 class WorldModelLearner(Updater):
@@ -241,21 +256,35 @@ def loss(model: WorldModel, target: WorldModel, batch: Batch, settings: LearnerS
     latents, wanted = value_targets(target, batch, settings)
     horizon = wanted.shape[1]
     alive, rewards = batch.alive[:, :horizon], batch.rewards[:, :horizon]
+    action_at = batch.action_at[:, :horizon]
+    if settings.absorbing:
+        absorbed = batch.terminated[:, None] & (alive == 0)
+        # Any command will do after the end: each window takes the first one of its neighbour.
+        action_at = torch.where(absorbed, action_at[:, :1].roll(1, 0), action_at)
+        alive = alive + absorbed
     seen = model.encode_observations_at(batch.observations, batch.observation_at[:, :horizon])
     tokens = model.encode_actions(batch.actions)
-    needed = alive.bool()[..., None].expand(-1, -1, 2)
-    known, imagined = model(seen, tokens[batch.action_at[:, :horizon]], needed)
+    played, needed = tokens[action_at], alive.bool()[..., None].expand(-1, -1, 2)
+    known, imagined = model(seen, played, needed)
     next_latents = model.normalise(model.latent_head(imagined))
     value_logits = model.value_head(known)
+    reward_target, value_target = two_hot(rewards), two_hot(wanted)
     per_step = {
         "latent": latent_distance(
             next_latents, latents[:, 1 : horizon + 1], model.settings.latent_norm
         ),
-        "reward": cross_entropy(model.reward_head(imagined), two_hot(rewards)),
-        "value": cross_entropy(value_logits, two_hot(wanted)),
+        "reward": cross_entropy(model.reward_head(imagined), reward_target),
+        "value": cross_entropy(value_logits, value_target),
     }
-    policy, entropy, logits = policy_loss(model, known, tokens, batch)
+    policy, entropy, logits = policy_loss(
+        model, known, tokens, batch, over_all=settings.policy_over == "all"
+    )
     per_step |= {"policy": policy, "entropy": entropy}
+    if settings.imagined_weight:
+        predicted = torch.cat([seen[:, :1], next_latents[:, :-1]], dim=1)
+        after_latent, after_action = model(predicted, played, needed)
+        per_step["imagined_value"] = cross_entropy(model.value_head(after_latent), value_target)
+        per_step["imagined_reward"] = cross_entropy(model.reward_head(after_action), reward_target)
     steps = alive.sum(1).clamp(min=1)
     parts = {
         name: (batch.weights * (value * alive).sum(1) / steps).mean()
@@ -268,6 +297,11 @@ def loss(model: WorldModel, target: WorldModel, batch: Batch, settings: LearnerS
         + settings.policy_weight * parts["policy"]
         - settings.entropy_weight * parts["entropy"]
     )
+    if settings.imagined_weight:
+        total = total + settings.imagined_weight * (
+            settings.value_weight * parts["imagined_value"]
+            + settings.reward_weight * parts["imagined_reward"]
+        )
     with torch.no_grad():
         errors = (expectation(value_logits) - wanted).abs()
         priorities = (errors * alive).sum(1) / steps + 1e-6
@@ -320,24 +354,32 @@ def latent_distance(
 
 
 def policy_loss(
-    model: WorldModel, known: torch.Tensor, tokens: torch.Tensor, batch: Batch
+    model: WorldModel,
+    known: torch.Tensor,
+    tokens: torch.Tensor,
+    batch: Batch,
+    *,
+    over_all: bool = False,
 ) -> tuple[torch.Tensor, torch.Tensor, torch.Tensor]:
     """Return cross-entropy to the visits [B, H], entropy [B, H] and all logits [P].
 
-    Steps have as many commands as they have: a softmax over ragged rows.
+    Steps have as many commands as they have: a softmax over ragged rows. With ``over_all``
+    the cross-entropy's softmax is over all commands of the batch, and the entropy's is not.
     """
     rows = known.shape[0] * known.shape[1]
     at, shares = batch.policy_row, batch.policy_share
     query = model.policy_head(known).flatten(0, 1)
     keys = model.policy_keys(tokens)
-    logits = (query @ keys.T)[at, batch.policy_action].float() / known.shape[-1] ** 0.5
+    every = (query @ keys.T).float() / known.shape[-1] ** 0.5
+    logits = every[at, batch.policy_action]
     if len(batch.policy_prior):
         logits = logits + batch.policy_prior
     most = logits.new_full((rows,), -torch.inf).scatter_reduce(0, at, logits.detach(), "amax")
     shifted = logits - most[at]
     sums = logits.new_zeros(rows).index_add(0, at, shifted.exp())
     log_probs = shifted - sums.log()[at]
-    cross = logits.new_zeros(rows).index_add(0, at, -shares * log_probs)
+    learned = logits - every.logsumexp(1)[at] if over_all else log_probs
+    cross = logits.new_zeros(rows).index_add(0, at, -shares * learned)
     entropy = logits.new_zeros(rows).index_add(0, at, -log_probs.exp() * log_probs)
     shape = known.shape[:2]
     return cross.view(shape), entropy.view(shape), logits.detach()

@@ -23,6 +23,7 @@ from pz_agents.training.configure.auto import choose_automatically, describe_cho
 from pz_agents.training.configure.default_rate import describe_low_rate
 from pz_agents.training.configure.inheritance import inherit_play, warn_of_other_play
 from pz_agents.training.configure.presets import (
+    CPU,
     PLANNER,
     merge_presets,
     merge_settings,
@@ -37,6 +38,9 @@ from pz_envs.errors import ConfigError
 _logger = logging.getLogger(__name__)
 
 _CODE = ("env", "agent", "reward_function", "eval_metrics")
+
+_CPU_WIDTH = 64
+"""Width of the latent world model in the preset `cpu`."""
 
 
 def settings_of(values: Mapping[str, Any], source: str = "settings") -> Any:
@@ -59,8 +63,23 @@ def list_remarks(settings: Any) -> list[str]:
     """Return what to tell the user about settings that they did not give."""
     if isinstance(settings, TrainSettings):
         return list(filter(None, (describe_choices(settings), describe_low_rate(settings))))
+    if method_name(settings.resolved()) in ("unizero", "priorzero"):
+        return list(filter(None, [_describe_mcts_size(settings)]))
     is_auto = names_auto(settings.preset)
     return [f"preset auto chose: algorithm={settings.algorithm}, with its defaults"] * is_auto
+
+
+def _describe_mcts_size(settings: Any) -> str:
+    """Return a line that names the preset `cpu` to a run that has it or needs it."""
+    import torch
+
+    names = set(preset_names(settings.preset, settings.own_algorithm))
+    if CPU in names:
+        return f"preset {CPU}: small sizes that learn on a CPU. The paper's: --preset standard"
+    has_gpu = settings.device != "cpu" and torch.cuda.device_count()
+    if has_gpu or "smoke" in names or settings.network.embed <= _CPU_WIDTH:
+        return ""
+    return f"{settings.algorithm} learns slowly without a GPU in these sizes. Take --preset {CPU}"
 
 
 def build_settings(

@@ -34,6 +34,9 @@ AUTO = "auto"
 PLANNER = "planner"
 """The algorithm that `auto` means without a language model."""
 
+CPU = "cpu"
+"""The size in which the latent MCTS learns on a CPU."""
+
 _WITH_AUTO = ("", PLANNER, METHODS[PLANNER].guided)
 
 
@@ -142,12 +145,17 @@ def fill_from_presets(
     Args:
         values: settings; ``preset`` has the names. Where an algorithm with presets of its own is
             given none, and the environment variable ``DEBUG_MODE`` is 1 or true, it is ``debug``.
+            Otherwise a latent MCTS that is not given ``steps`` either takes ``cpu``.
         algorithm: whose presets these are.
         sections: settings with settings in them, which are filled one by one; others are whole.
     """
     text = values.get("preset")
     if text is None and os.environ.get("DEBUG_MODE", "").lower() in ("1", "true"):
         text = "debug" if "debug" in layers(algorithm).get("size", {}) else ""
+        values = {**values, "preset": text}
+    is_plain = text is None and values.keys().isdisjoint({"steps", "tasks", "frontier"})
+    if is_plain and CPU in layers(algorithm).get("size", {}):
+        text = CPU
         values = {**values, "preset": text}
     preset = merge_presets(preset_names(str(text or ""), algorithm), algorithm, values)
     inner = {key: value for key, value in values.items() if key in sections}

@@ -21,6 +21,7 @@ from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
 from pz_agents.sdk.loading import load_agent
 from pz_agents.training import checkpoint
+from pz_agents.training.configure.loading import list_remarks, settings_of
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import train
 from pz_agents.types import Episode
@@ -281,6 +282,7 @@ def test_the_agent_plays_what_was_evaluated(tmp_path):
         for step in played[0].steps:
             visits, prior = step.notes["visits"], step.notes["prior"]
             assert visits.keys() == prior.keys() <= set(step.admissible_commands)
+            assert step.notes["values"].keys() == visits.keys()
             assert visits[step.action] == max(visits.values()) > 0
             assert 0.0 < sum(prior.values()) < 1.001
 
@@ -314,6 +316,17 @@ def test_delayed_episodes_are_learned_from_later_also_after_a_resume(tmp_path):
 def test_an_agent_without_a_trained_folder_says_how_to_train(tmp_path):
     with pytest.raises(ConfigError, match="pz-agents train --algorithm unizero"):
         UniZeroAgent(folder=str(tmp_path))
+
+
+@pytest.mark.parametrize("algorithm", ["unizero", "priorzero"])
+def test_the_preset_cpu_is_the_default_and_other_sizes_name_it(algorithm):
+    given = {"algorithm": algorithm, "env": "pz/NumberLine-v0", "device": "cpu"}
+    bare, paper = settings_of(given), settings_of(given | {"steps": 3})
+    assert bare == settings_of(given | {"preset": "cpu"})
+    assert bare.identity()["learner"]["absorbing"]
+    assert paper.network.embed >= 512
+    assert "absorbing" not in paper.identity()["learner"]
+    assert "--preset cpu" in list_remarks(paper)[0]
 
 
 def test_presets_are_laid_under_what_is_given():

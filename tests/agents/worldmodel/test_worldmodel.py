@@ -627,3 +627,52 @@ def test_alarms_name_what_is_beyond_its_bound():
     assert alarms({"policy_logit_max": 3.0, "latent_std": 0.5}) == []
     beyond = {"policy_logit_max": 9.0, "latent_std": 1e-3}
     assert alarms(beyond | {"latent_head_norm": 1.0}) == list(beyond)
+
+
+# What the search reads below its root
+
+
+def test_a_softmax_over_all_commands_adds_the_surprise_at_the_list():
+    texts = Texts(SMALL.buckets)
+    world = model(seed=1)
+    batch = batch_of(texts, segment(texts, [0.0, 0.0, 0.0]), horizon=3, windows=2)
+    tokens, known = world.encode_actions(batch.actions), torch.randn(2, 3, SMALL.embed)
+    listed, entropy, _ = policy_loss(world, known, tokens, batch)
+    every, same_entropy, _ = policy_loss(world, known, tokens, batch, over_all=True)
+    chances = policy_logits(world, known[0, 0], world.policy_keys(tokens)).softmax(0)
+    admissible = chances[batch.policy_action[batch.policy_row == 0]].sum()
+    torch.testing.assert_close(every[0, 0], listed[0, 0] - admissible.log())
+    torch.testing.assert_close(entropy, same_entropy)
+
+
+@pytest.mark.parametrize(("mended", "low", "high"), [(False, 3.0, math.inf), (True, 0.0, 1.0)])
+def test_the_search_learns_that_a_death_is_worth_nothing(mended, low, high):
+    texts = Texts(64)
+    room, grave, dig, jump = map(texts.intern, ("room", "grave", "dig", "jump"))
+    replay = Replay(texts, ReplaySettings(horizon=3, alpha=0.0))
+    lists, visits = ((dig, jump),) * 4, (np.full(2, 0.5),) * 4
+    played, rewards = (dig, dig, dig, jump), (5.0, 5.0, 5.0, 0.0)
+    replay.add(Segment((room, room, room, room, grave), played, rewards, lists, visits, True))
+    replay.add(Segment((room,) * 5, (dig,) * 4, (5.0,) * 4, lists, visits, False))
+    torch.manual_seed(0)
+    sizes = {"embed": 16, "layers": 1, "heads": 2, "context_steps": 1, "buckets": 64}
+    world = WorldModel(NetworkSettings(**sizes, dropout=0.0, unit_scale=True))
+    settings = LearnerSettings(
+        learning_rate=2e-2,
+        batch_windows=8,
+        precision="fp32",
+        latent_weight=1.0,
+        td_steps=2,
+        absorbing=mended,
+        imagined_weight=float(mended),
+    )
+    learner, random = WorldModelLearner(world, settings), np.random.default_rng(0)
+    for _ in range(60):
+        learner.learn(replay, random)
+    planner = Planner(SearchSettings(simulations=4, rule="gumbel"))
+    imagination = Imagination(world, texts, slots=1, nodes_per_tree=planner.nodes_per_tree)
+    imagination.observe([0], [room], [None])
+    roots, _ = imagination.roots([0], [(dig, jump)])
+    digging, jumping = planner.search(roots, imagination).q
+    assert digging > 8.0
+    assert low <= abs(jumping) < high
