@@ -2,25 +2,38 @@
 # episode. Every learner plays 960 episodes. Nothing was tuned on evaluated tasks.
 # The generated households are played by the runs that learned on ALFWorld, and BabyAI's 18 fixed
 # layouts by those that learned on other seeds.
+# `unizero` and `priorzero` with the preset `tasks` are the lookahead, without and with a prior.
 # It needs ALFWorld's games and WebShop's 1,000 products (pz-envs data get). The priors for
 # WebShop and BabyAI are built once from their recipes.
 name: new-tasks
-title: PriorZero and its parts on new tasks
-question: What do PriorZero's parts add on tasks that are new in every episode?
+title: The lookahead and its parts on new tasks
+question: What do the lookahead's parts add on tasks that are new in every episode?
 answer: >-
-  With pz's method "tasks" (hand-made features and a lookahead, not the paper's tree search), it
-  wins {priorzero, frozen @ ALFWorld unseen} % of ALFWorld's unseen games, which informed its
-  design; its language prior alone wins {prior alone @ ALFWorld unseen} %, and {prior and hand
-  rule @ ALFWorld unseen} % with a hand rule. The search adds {priorzero, frozen > priorzero,
-  frozen, no search @ WebShop-1000} points in WebShop but nothing clear on those games
-  ({priorzero, frozen ~ priorzero, frozen, no search @ ALFWorld unseen} %), where GRPO wins
-  {grpo, as in the study @ ALFWorld unseen} % after as many episodes.
+  The lookahead is a short search over hand-made features, with a language model as its prior. It
+  wins {lookahead @ ALFWorld unseen} % of ALFWorld's unseen games, which informed its design. Its
+  prior alone wins {prior alone @ ALFWorld unseen} %, and {prior and hand rule @ ALFWorld unseen} %
+  with a hand rule. GRPO wins {grpo, as in the study @ ALFWorld unseen} % after as many episodes.
+  The search adds {lookahead > lookahead, no search @ WebShop-1000} points in WebShop, and nothing
+  clear in ALFWorld ({lookahead ~ lookahead, no search @ ALFWorld unseen} %). With a fine-tuned
+  prior in the search it wins {lookahead, tuned prior in the search @ ALFWorld unseen} %.
 seeds: [0, 1, 2, 3, 4]
 defaults:
   episodes: all
   max_turns: 30
   max_repeats: 30
-controls: [prior and hand rule]
+controls: [prior and hand rule, "lookahead, while a copy of its prior is tuned"]
+tables:
+  - title: All tasks
+    columns: ["*"]
+    rows: [lookahead, "lookahead, no search", "lookahead, no prior", lookahead+ppo, grpo,
+           "lookahead, tuned prior in the search", "prior alone, tuned in the search", prior alone,
+           prior and hand rule]
+  - title: Training the language model in ALFWorld
+    columns: [ALFWorld seen, ALFWorld unseen]
+    rows: [lookahead, "prior alone, fine-tuned", "grpo, as in the study", prior alone]
+    note: >-
+      The fine-tuned prior is a copy that learned from the lookahead's search. That search kept
+      the frozen prior.
 rows:
   # ALFWorld.
   - &prior
@@ -46,13 +59,13 @@ rows:
       - {environments: [pz/ALFWorld-v0], env_kwargs: {split: valid_unseen}}
       - {environments: [pz/ALFWorld-v0], env_kwargs: {source: generated}}
   - &unizero
-    label: unizero
+    label: lookahead, no prior
     algorithms: [unizero]
     environments: [pz/ALFWorld-v0]
     train: &tasks {preset: tasks, eval_episodes: 0, save_every: 100}
     tests: *households
   - &frozen
-    label: priorzero, frozen
+    label: lookahead
     algorithms: [priorzero]
     models: [mini]
     environments: [pz/ALFWorld-v0]
@@ -60,16 +73,16 @@ rows:
     tests: *households
   - &no_search
     <<: *frozen
-    label: priorzero, frozen, no search
+    label: lookahead, no search
     train: {<<: *tasks, preset: "tasks,no-search", language_learner: null}
   - &tuned
     <<: *frozen
-    label: priorzero, tuned prior in the search
+    label: lookahead, tuned prior in the search
     train: {<<: *tasks, search_prior: trained}
     players: [{agent_kwargs: {mode: llm}, label: "prior alone, tuned in the search"}]
   - &ppo
     <<: *frozen
-    label: priorzero-ppo
+    label: lookahead+ppo
     algorithms: [priorzero-ppo]
     train: *tasks
   - &grpo
@@ -121,7 +134,7 @@ rows:
 
   # ALFWorld again. The search keeps the frozen prior, and a copy of it is fine-tuned.
   - <<: *frozen
-    label: priorzero, fine-tuned
+    label: lookahead, while a copy of its prior is tuned
     train: *tasks
     tests: [{environments: [pz/ALFWorld-v0], env_kwargs: {split: valid_unseen}}]
     players: [{agent_kwargs: {mode: llm}, label: "prior alone, fine-tuned"}]
@@ -143,13 +156,13 @@ adjust:
   - {env: pz/ALFWorld-v0, algorithm: unizero, seeds: [0, 1, 2]}
   - {algorithm: priorzero-ppo, seeds: [0]}
 claims:
-  - {row: "priorzero, frozen", against: unizero, source: What the prior adds}
-  - {row: "priorzero, frozen, no search", against: prior alone, source: What the features add}
-  - {row: "priorzero, frozen", against: "priorzero, frozen, no search", source: What the search adds}
-  - {row: "priorzero, fine-tuned", against: "priorzero, frozen", source: What fine-tuning adds}
-  - {row: "priorzero, tuned prior in the search", against: "priorzero, frozen"}
+  - {row: lookahead, against: "lookahead, no prior", source: What the prior adds}
+  - {row: "lookahead, no search", against: prior alone, source: What the features add}
+  - {row: lookahead, against: "lookahead, no search", source: What the search adds}
+  - {row: "lookahead, tuned prior in the search", against: lookahead,
+     source: What fine-tuning adds}
   - {row: "prior alone, fine-tuned", against: prior alone}
-  - {row: "priorzero, frozen", against: prior alone}
-  - {row: "priorzero, frozen", against: prior and hand rule}
-  - {row: "priorzero, frozen", against: grpo}
-  - {row: "priorzero, frozen", against: *fair_grpo}
+  - {row: lookahead, against: prior alone}
+  - {row: lookahead, against: prior and hand rule}
+  - {row: lookahead, against: grpo}
+  - {row: lookahead, against: *fair_grpo}
