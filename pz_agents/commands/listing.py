@@ -22,6 +22,7 @@ ABOUT = {
     "hand-rule": "adds a hand-written rule to a language model's log-probs",
     "mcts": "tree search in snapshots of the environment",
     "explore": "keeps an archive of game states, and returns to them",
+    "blind-search": "tries random expressions in Countdown; the control there",
     "webshop-rule": "a rule for WebShop",
     "grpo": "policy gradient; the baseline is the mean reward of a task's rollouts",
     "gigpo": "grpo with a further advantage for each turn",

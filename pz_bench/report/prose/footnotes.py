@@ -6,6 +6,7 @@ Each footnote stands once, and only under a table that needs it.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 
 from pz_bench import scores
@@ -38,6 +39,7 @@ MANY_CUT = 0.05
 """Share of cut replies or episodes from which a table warns."""
 
 _HARDLY_SEARCHED = 0.03
+_MOST_ALIKE = 5
 
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 _REFERENCES = {"random": "random acts at random", "expert": "expert plays the known solution"}
@@ -51,7 +53,11 @@ def notes(
     With ``is_complete`` the other columns are in tables like this one.
     """
     sentences = []
-    if len(columns) < len(board.columns) and not is_complete:
+    if board.parts:
+        sentences.append(
+            "Each titled table has its own ranks. The notes speak of all environments."
+        )
+    elif len(columns) < len(board.columns) and not is_complete:
         sentences.append(
             f"The first table shows {len(columns)} of {len(board.columns)} environments. Ranks use "
             "all of them."
@@ -283,12 +289,17 @@ def _mixed_code(board: Leaderboard) -> Iterator[str]:
 
 
 def _remarks(board: Leaderboard) -> Iterator[str]:
-    """Yield the cells' warnings; of a row's that differ only in numbers, the first in full."""
+    """Yield the cells' warnings; of a row's that differ only in numbers, the first in full.
+
+    A warning that comes with many different numbers stands once for all rows.
+    """
     kinds: dict[tuple[str, ...], list[Remark]] = {}
+    uses = Counter(_NUMBER.sub("0", remark.text) for remark in board.warnings)
     for remark in board.warnings:
         if not remark.text.startswith("Stand-in:"):  # the notes say so
-            rows = dict.fromkeys(row for row, _ in remark.places)
-            kinds.setdefault((_NUMBER.sub("0", remark.text), *rows), []).append(remark)
+            kind = _NUMBER.sub("0", remark.text)
+            rows = dict.fromkeys(row for row, _ in remark.places if uses[kind] <= _MOST_ALIKE)
+            kinds.setdefault((kind, *rows), []).append(remark)
     for first, *others in kinds.values():
         seeds = f", seed{'s' * (len(first.seeds) > 1)} {', '.join(map(str, first.seeds))}"
         more = f" ({len(others)} more with other numbers in {board.suite}.json)" if others else ""
