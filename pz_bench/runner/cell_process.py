@@ -371,6 +371,8 @@ def _take_next_cell(connection: Any) -> tuple[str, bool]:
             stream.flush()
             os.dup2(log.fileno(), stream.fileno())
     gc.collect()  # the last cell's model
+    if not gc.get_freeze_count():
+        gc.freeze()  # what is left is mostly modules, which each later collection would walk
     return folder, stays
 
 
