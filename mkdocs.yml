@@ -73,6 +73,7 @@ nav:
       - TextWorldExpress: envs/twx.md
       - TextArena: envs/textarena.md
       - FrozenLake: envs/frozenlake.md
+      - Vault: envs/vault.md
       - Sokoban: envs/sokoban.md
       - BabyAI: envs/babyai.md
       - Cards and numbers: envs/cards.md

@@ -120,7 +120,7 @@ def play_demo(
     messages: list[dict[str, Any]] = []
     if instruction:
         messages.append({"role": "system", "content": instruction})
-    corrections = []
+    corrections, total_reward = [], 0.0
     for turn, is_wrong in enumerate(wrong_turns):
         if teacher is None:
             command = right = env.teacher_action()
@@ -139,7 +139,8 @@ def play_demo(
             corrections.append({"turn": turn, "expert": right})
         messages += [{"role": "user", "content": observation}, reply]
         misplaced.append(command)
-        observation, _, terminated, truncated, info = env.step(command)
+        observation, reward, terminated, truncated, info = env.step(command)
+        total_reward += reward
         if terminated or truncated:
             break
     row = {
@@ -150,7 +151,7 @@ def play_demo(
         "messages": messages,
     }
     if teacher is not None or mistakes:
-        row["last_observation"] = observation
+        row |= {"last_observation": observation, "reward": total_reward}
     return {**row, "mistakes": corrections} if mistakes else row
 
 

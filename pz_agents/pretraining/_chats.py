@@ -37,6 +37,7 @@ def play_chats(
     advice: float,
     random: np.random.Generator,
     tasks: set[str] | None = None,
+    is_scored: bool = False,
 ) -> list[Chat]:
     """Let the expert play the episodes of ``source``, and return them as chats.
 
@@ -45,13 +46,14 @@ def play_chats(
         advice: chance that a turn shows the expert's command as advice.
         random: decides the advice, the reports and what a teacher draws.
         tasks: gets the key of each task that is played; see ``trained_tasks``.
+        is_scored: whether reports have the form `scored`, not `short`.
 
     Raises:
         ConfigError: the teacher is no function of the observation and info.
         DataError: the environment has no expert.
     """
     chats = []
-    teacher = _Tutor(_load_teacher(source.teacher), random) if source.teacher else None
+    teacher = _Tutor(_load_teacher(source.teacher), random, is_scored) if source.teacher else None
     with closing(make_env(source.env, purpose="train", **source.env_kwargs)) as env:
         for seed in range(source.episodes):
             demo = play_demo(
@@ -63,7 +65,7 @@ def play_chats(
                 show_expert=source.show_expert,
             )
             report = None if teacher is None else teacher.end(demo, source.reports, env.reply_tag)
-            chats.append(_to_chat(demo, source, advice, random, report))
+            chats.append(_to_chat(demo, source, advice, random, report, is_scored))
             seen = [message["content"] for message in demo["messages"] if message["role"] == "user"]
             if tasks is not None and seen:
                 tasks.add(task_key(source.env, demo["task_id"], seen[0]))
@@ -76,8 +78,8 @@ def play_chats(
 class _Tutor:
     """Gives a teacher its generator and last command, and keeps the turns for a report."""
 
-    def __init__(self, teacher: Teacher, random: np.random.Generator) -> None:
-        self._teacher, self._random = teacher, random
+    def __init__(self, teacher: Teacher, random: np.random.Generator, is_scored: bool) -> None:
+        self._teacher, self._random, self._is_scored = teacher, random, is_scored
         self._turns: list[tuple[str, Mapping[str, Any]]] = []
         self._last: str | None = None
 
@@ -96,11 +98,13 @@ class _Tutor:
         if demo["success"]:
             return _short_report.NOTHING_WRONG
         turn = int(self._random.integers(len(played)))
-        wrong = parse_reply(played[turn], tag).command
+        commands = [parse_reply(reply, tag).command or "" for reply in played]
+        wrong = commands[turn]
         for _ in range(_TRIES_FOR_ANOTHER_COMMAND):
             other = self._teacher(*turns[turn])
             if wrong and other and parse_reply(other, tag).command != wrong:
-                return _short_report.write_report(wrong, other)
+                quote = _short_report.quote_turn(commands, turn) if self._is_scored else wrong
+                return _short_report.write_report(quote, other)
         return None
 
 
@@ -117,6 +121,7 @@ def _to_chat(
     advice: float,
     random: np.random.Generator,
     report: str | None = None,
+    is_scored: bool = False,
 ) -> Chat:
     def taught(command: str) -> str:
         rewrites = source.rewrite.items()
@@ -142,11 +147,13 @@ def _to_chat(
 
     if demo.get("mistakes"):
         first = demo["mistakes"][0]
-        wrong = chat[turns[first["turn"]]]["content"]
+        played, turn = [chat[index]["content"] for index in turns], first["turn"]
+        wrong = _short_report.quote_turn(played, turn) if is_scored else played[turn]
         report = _short_report.write_report(wrong, taught(first["expert"]))
     elif "mistakes" in demo and demo["success"] and random.random() < _REPORTS_WITHOUT_MISTAKE:
         report = _short_report.NOTHING_WRONG
     if report is None:
         return chat
-    request = _short_report.request_report(shorten(demo["last_observation"]))
+    reward = demo["reward"] if is_scored else None
+    request = _short_report.request_report(shorten(demo["last_observation"]), reward)
     return [*chat, {"role": "user", "content": request}, {"role": "assistant", "content": report}]

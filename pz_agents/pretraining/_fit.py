@@ -173,7 +173,7 @@ def _config(tokenizer: Tokenizer, recipe: Recipe) -> Any:
         eos_token_id=tokenizer.token_to_id(END),
         pad_token_id=tokenizer.token_to_id(PAD),
         pz_template="brief",
-        pz_report="short",
+        pz_report=recipe.report,
         attn_implementation=_ATTENTION,
     )
 

@@ -50,7 +50,8 @@ def make_model(
     for index, source in enumerate(recipe.demonstrations):
         say(f"playing {source.episodes:,} episodes of {source.env}")
         random = generator(recipe.seed, "advice", index)
-        chats += play_chats(source, recipe.advice, random, tasks) * source.repeats
+        is_scored = recipe.report == "scored"
+        chats += play_chats(source, recipe.advice, random, tasks, is_scored) * source.repeats
     drills = write_drills(recipe.arithmetic_drills, generator(recipe.seed, "drills"))
     chats += [[{"role": "assistant", "content": text}] for text in drills]
 

@@ -84,6 +84,9 @@ class Recipe(Settings):
     """How often all chats are read."""
     advice: float = pydantic.Field(default=0.04, ge=0, le=1)
     """Chance that a turn comes with advice, so that the model learns to follow R3L's guidance."""
+    report: Literal["short", "scored"] = "short"
+    """The form of R3L's report that is taught. With `scored` the request states the reward, and a
+    report can blame a later use of a command."""
     vocabulary: int = pydantic.Field(default=1024, ge=300)
     """Vocabulary size, not counting phrases."""
     phrases: pydantic.NonNegativeInt | tuple[_Phrase, ...] = 200

@@ -24,7 +24,7 @@ def pretrain(
         typer.Option(
             metavar="FILE",
             help="`mini`, `mini-shop`, `babyai`, `shop`, `countdown`, `math`, `sokoban`, "
-            "`sokoban-expert`, `scienceworld`, or a YAML, TOML or JSON file.",
+            "`sokoban-expert`, `scienceworld`, `vault`, or a YAML, TOML or JSON file.",
         ),
     ] = None,
     assignments: Annotated[

@@ -20,7 +20,11 @@ _REPORT = re.compile(_short_report.write_report("(.+?)", "(.+)"), re.DOTALL)
 
 
 def report_prompt(
-    model: LanguageModel, episode: Trajectory, room: int, shorten: Callable[[str], Ids]
+    model: LanguageModel,
+    episode: Trajectory,
+    room: int,
+    shorten: Callable[[str], Ids],
+    tells_reward: bool = False,
 ) -> Ids:
     """Return the episode's last prompt and reply, followed by the request for a report.
 
@@ -29,8 +33,10 @@ def report_prompt(
         episode: a finished episode.
         room: most tokens of the prompt.
         shorten: gives a prompt that ends with a message and fits, where this one would not.
+        tells_reward: whether the request states the episode's return.
     """
-    request = _short_report.request_report(episode.final_observation)
+    reward = episode.reward if tells_reward else None
+    request = _short_report.request_report(episode.final_observation, reward)
     last = episode.steps[-1].sample if episode.steps else None
     if last is not None:
         asked = model.render([{"role": "user", "content": request}], continuation=True)
@@ -43,7 +49,7 @@ def report_prompt(
 def parse_short_report(text: str, episode: Trajectory) -> Report:
     """Return the report that ``text`` holds; its suggestion is the better command.
 
-    The pivot is the first step that played the wrong command.
+    The pivot is the first step that played the wrong command, after those that are quoted with it.
 
     Raises:
         ValueError: the text is no such report, or quotes a command that was not played.
@@ -56,10 +62,12 @@ def parse_short_report(text: str, episode: Trajectory) -> Report:
         raise ValueError("the report does not name a wrong command and a better one")
     wrong, better = (part.strip() for part in found.groups())
     played = [_command(step.action) for step in episode.steps]
-    if _command(wrong) not in played:
+    quote = [_command(part) for part in wrong.split(_short_report.AFTER)]
+    pivot = _short_report.find_turn(played, quote)
+    if pivot is None:
         raise ValueError(f"the report quotes {wrong!r}, which was not played")
     outcome: Verdict = "success_but_inefficient" if episode.success else "failure"
-    return Report(text, wrong, outcome, better, played.index(_command(wrong)))
+    return Report(text, wrong, outcome, better, pivot)
 
 
 def _command(reply: str) -> str:

@@ -69,10 +69,11 @@ class RetryOptions(Settings):
     message), or always in the first system message. A short report follows the pivot's
     observation in both cases. `none` is a control: the report gives only the pivot."""
 
-    report: Literal["auto", "json", "short"] = "auto"
+    report: Literal["auto", "json", "short", "scored"] = "auto"
     """The form of a report. `json` has five fields. `short` quotes the first wrong command and a
-    better one, which the retry reads after the pivot's observation. `auto` takes `short` where the
-    model's config.json has `"pz_report": "short"`, as that of `mini` has."""
+    better one, which the retry reads after the pivot's observation. `scored` is `short`, and its
+    request states the reward, as that of `json` does. `auto` takes the form that `pz_report` names
+    in the model's config.json (`short` for `mini`), else `json`."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -119,9 +120,11 @@ def reflect_retry(
     ended = [bases[spec.key] for spec in specs if bases[spec.key].status == "ok"]
     moments = recorder.moments
     form = options.report
-    is_short = (getattr(agent.model, "report_form", "json") if form == "auto" else form) == "short"
+    if form == "auto":
+        form = getattr(agent.model, "report_form", "json")
+    is_short = form in ("short", "scored")
     if reflector is None:
-        reflect = _reflect_briefly if is_short else _reflect
+        reflect = partial(_reflect_briefly, tells_reward=form == "scored") if is_short else _reflect
         reflections = reflect(agent, ended, moments, options, context.seed)
         _warn_if_unreadable(agent, reflections)
     else:
@@ -234,6 +237,7 @@ def _reflect_briefly(
     moments: Mapping[str, Sequence[Moment]],
     options: RetryOptions,
     seed: int,
+    tells_reward: bool,
 ) -> list[_Reflection]:
     """Return the model's own short reports, all sampled in one call."""
     model, temperature = agent.model, options.reflection_temperature
@@ -246,9 +250,10 @@ def _reflect_briefly(
         turn = replace(met[-1].turn, observation=request, info=info)
         return replay(agent, conversation, met, base.steps).prompt_ids(turn, tokens)
 
+    room = model.max_context - tokens
     requests = [
         GenerateRequest(
-            report_prompt(model, base, model.max_context - tokens, partial(shorten, base)),
+            report_prompt(model, base, room, partial(shorten, base), tells_reward),
             tokens,
             derive_seed(seed, "reflection", base.key),
             temperature,

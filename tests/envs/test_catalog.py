@@ -43,6 +43,7 @@ def test_the_table_holds_every_id_of_every_family() -> None:
         "twx": 10,
         "textarena": 5,
         "toytext": 1,
+        "vault": 1,
     }
     assert len({row.id for row in rows}) == len(rows)
     ids = {row.id for row in rows}

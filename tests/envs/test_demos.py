@@ -22,6 +22,7 @@ CHEAP = [
     "TWX-SimonSays",
     "Hanoi",
     "FrozenLake",
+    "Vault",
 ]
 """An environment of each family whose expert is quick."""
 

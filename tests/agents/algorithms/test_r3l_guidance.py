@@ -11,6 +11,7 @@ from pz_agents.errors import ModelError
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting import ZeroShot
 from pz_agents.prompting._short_reflection import parse_short_report
+from pz_agents.prompting._short_report import AFTER, find_turn, quote_turn
 from pz_agents.prompting.reflect_retry import pivot_of, reflect_retry
 from pz_agents.rollout import Limits, RolloutContext
 from pz_agents.training.run import _with_stored_defaults
@@ -152,6 +153,29 @@ def test_the_pivot_is_the_first_step_with_the_wrong_command():
     assert parse_short_report("wrong:\nRight\nbetter:\nleft", base).retry_from_step == 0
     assert parse_short_report("wrong:\nleft\nbetter:\nright", base).retry_from_step == 1
     assert parse_short_report("no mistake", base).trajectory_outcome == "success"
+
+
+def test_a_report_blames_a_later_use_of_a_command_by_the_command_before_it():
+    base = play(small_mind())["step1/task1/0"]
+    report = "wrong:\nright\nafter:\nnowhere\nbetter:\nleft"
+    assert parse_short_report(report, base).retry_from_step == 3
+    with pytest.raises(ValueError, match="not played"):
+        parse_short_report(report.replace("nowhere", "left"), base)
+
+
+def test_every_turn_has_a_quote_that_finds_it():
+    played = ["a", "a", "b", "a", "a", "a", "b"]
+    quotes = [quote_turn(played, turn).split(AFTER) for turn in range(len(played))]
+    assert [find_turn(played, quote) for quote in quotes] == list(range(len(played)))
+    assert quotes[:4] == [["a"], ["a", "a"], ["b"], ["a", "b"]]
+
+
+def test_the_request_for_a_scored_report_states_the_reward():
+    model = small_mind()
+    found = play(model, options={"report": "scored"})
+    asked = model.decode(found["step1/task1/reflection-0"].steps[0].sample.prompt_ids)
+    assert asked.endswith(f"Out.\nReward: {found['step1/task1/0'].reward:g}\nReflect.")
+    assert found[RETRY].success
 
 
 def test_the_option_overrides_the_models_form_of_report():

@@ -112,7 +112,8 @@ def test_the_door_search_reads_the_task_and_has_no_map(last, commands, expected)
 
 def test_no_built_in_recipe_asks_for_a_test_split():
     for name in BUILT_IN:
-        assert all("split" not in source.env_kwargs for source in read_recipe(name).demonstrations)
+        splits = {source.env_kwargs.get("split") for source in read_recipe(name).demonstrations}
+        assert splits <= {None, "practice"}
 
 
 @pytest.fixture
