@@ -411,6 +411,7 @@ class VllmModel(ChatModel):
         try:
             for path in adapter.glob("adapter_*"):
                 shutil.copy(path, files.name)
+            self._rename_adapter(Path(files.name))
             self._engine.llm.llm_engine.add_lora(request)
         except Exception as error:  # vLLM's own errors derive from Exception alone
             files.cleanup()
@@ -418,6 +419,18 @@ class VllmModel(ChatModel):
         if self._adapter_files is not None:
             self._adapter_files.cleanup()
         self._adapter, self._adapter_files = request, files
+
+    def _rename_adapter(self, folder: Path) -> None:
+        """Give the tensors of the adapter in ``folder`` the names that vLLM looks for."""
+        from peft.utils import load_peft_weights
+        from safetensors.torch import save_file
+
+        state = load_peft_weights(str(folder), device="cpu")
+        renamed = self._names.translate_adapter(state)
+        if renamed.keys() != state.keys():
+            # A copy, since the tensors are mapped from the file that is replaced.
+            tensors = {name: tensor.clone() for name, tensor in renamed.items()}
+            save_file(tensors, folder / "adapter_model.safetensors")
 
     def _renewed(self) -> int:
         self._engine.llm.reset_prefix_cache()

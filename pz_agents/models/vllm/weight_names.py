@@ -7,6 +7,7 @@ model (Qwen3.5), or have its experts fused into one tensor (Mixtral).
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,8 @@ from torch import Tensor
 from transformers.core_model_loading import revert_weight_conversion
 
 from pz_agents.errors import ModelError
+
+_ADAPTER_TENSOR = re.compile(r"(base_model\.model\.)(.+?)(\.lora_.+)")
 
 
 class WeightNames:
@@ -40,6 +43,7 @@ class WeightNames:
             and trained.config.get_text_config() is trained.config
         )
         self._plan: tuple[Any, dict[str, str], bool] | None = None
+        self._modules: dict[str, str] = {}
 
     def translate(self, state: Mapping[str, Tensor]) -> Mapping[str, Tensor]:
         """Return the tensors of ``state`` under vLLM's names.
@@ -51,6 +55,39 @@ class WeightNames:
         served, names, reverts = self._plan
         renamed = {names[name]: tensor for name, tensor in state.items()}
         return revert_weight_conversion(served, renamed) if reverts else renamed
+
+    def translate_adapter(self, state: Mapping[str, Tensor]) -> dict[str, Tensor]:
+        """Return the tensors of a LoRA adapter, each named after its module as vLLM names that.
+
+        vLLM ignores a tensor whose module it does not find, without a warning.
+
+        Raises:
+            ModelError: a module is not in the model, or vLLM has it in several parts.
+        """
+        renamed = {}
+        for name, tensor in state.items():
+            if parts := _ADAPTER_TENSOR.fullmatch(name):
+                if parts[2] not in self._modules:
+                    self._modules[parts[2]] = self._translate_module(parts[2])
+                name = f"{parts[1]}{self._modules[parts[2]]}{parts[3]}"
+            renamed[name] = tensor
+        return renamed
+
+    def _translate_module(self, module: str) -> str:
+        self._plan = self._plan or self._make_plan()
+        served, names, reverts = self._plan
+        name = names.get(f"{module}.weight", f"{module}.weight")
+        try:
+            weights = {name: served.get_parameter(name)}
+        except AttributeError:
+            weights = {}
+        found = [*(revert_weight_conversion(served, weights) if reverts and weights else weights)]
+        if len(found) != 1:
+            raise ModelError(
+                f"vLLM would ignore the adapter's `{module}`, which is not one module of "
+                f"{self._architecture} there. Train with `lora_rank=0`, or with `engines=0`"
+            )
+        return found[0].removesuffix(".weight")
 
     def _make_plan(self) -> tuple[Any, dict[str, str], bool]:
         """Return the served class, each tensor's name in it, and whether the files have others."""
