@@ -3,12 +3,18 @@
 Those releases put guidance into the first system message. `r3l` also took the weight of meta rows
 and the temperature of reflections from a draft of the paper. Their runs resume with these values,
 and their benchmark cells keep their ids under them.
+
+`distill` had only the loss `divergence=sampled` up to release 0.4.0. Its runs resume with that
+loss, and its cells keep their ids under it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
+
+from pz_envs.errors import PzError
 
 _GUIDANCE = {"guidance": "system"}
 
@@ -29,12 +35,26 @@ def fill_legacy_defaults(algorithm: str, options: Mapping[str, Any]) -> dict[str
 def keep_stored_defaults(saved: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
     """Return ``options`` with the defaults that a run began with; ``saved`` is its config.json."""
     stored = saved.get("options") or {}
+    if "teacher_model" in stored and "divergence" not in stored and _distils(saved):
+        return {"divergence": "sampled", **options}
     is_legacy = saved.get("algorithm") in _LEGACY and stored.get("defaults", "legacy") == "legacy"
     return {"defaults": "legacy", **options} if is_legacy else dict(options)
 
 
+def _distils(saved: Mapping[str, Any]) -> bool:
+    """Return whether a stored run's algorithm is `distill`, or one that a user built on it."""
+    from pz_agents.algorithms import load_algorithm
+
+    with suppress(PzError):
+        return hasattr(load_algorithm(str(saved.get("algorithm"))).defaults, "divergence")
+    return False
+
+
 def options_for_id(algorithm: str, options: Mapping[str, Any], max_turns: int) -> dict[str, Any]:
     """Return a user's options as a cell's id has them: as changes to the earlier defaults."""
+    if algorithm == "distill" and options.get("divergence") != "reverse":
+        # The exact loss is marked as a correction; see ``pz_bench.cell.corrections``.
+        return {name: value for name, value in options.items() if name != "divergence"}
     if algorithm not in _LEGACY:
         return dict(options)
     values = dict(options)

@@ -83,6 +83,7 @@ class Tokens:
     groups: [B] the number of each row's group, for losses that compare rollouts of one task.
     entropies: [B, T] of what each token was sampled from, with gradient; where asked for.
     rollout_log_probs: [B, T] as the sampler reported them; None: they are ``old_log_probs``.
+    divergences: [B, T] the exact KL to a teacher, with gradient; None where no row has a teacher.
     """
 
     log_probs: Tensor
@@ -94,6 +95,7 @@ class Tokens:
     groups: Tensor | None = None
     entropies: Tensor | None = None
     rollout_log_probs: Tensor | None = None
+    divergences: Tensor | None = None
 
 
 class Loss(NamedTuple):

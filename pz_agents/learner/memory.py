@@ -280,9 +280,10 @@ class _Run:
         self.reference = bool(getattr(options, "beta", 0.0) or settings.kl_reward) and not self.lora
         self.engine_bytes = int(settings.engine_share * machine.gpu_bytes)
         self.judge = shape_of(settings.reward_model).parameters if settings.reward_model else 0
+        self.teacher = 0  # the trainer's process has the only one
         with contextlib.suppress(WrongModelError):  # a teacher may be a server
             if teacher := getattr(options, "teacher_model", ""):
-                self.judge += (find_recipe_model(teacher) or shape_of(teacher)).parameters
+                self.teacher = (find_recipe_model(teacher) or shape_of(teacher)).parameters
         self.parks = self.offload and self.sleeps  # tried, and kept if the learner then fits
         if self.parks:
             tokens = max(self.row(settings.max_turns), self.micro_batch())
@@ -395,11 +396,13 @@ class _Run:
         players = settings.workers or int(settings.has_fleet or settings.batches_ahead > 0)
         copies = 0 if settings.engines else players + settings.sharded
         awake = settings.colocate_all and settings.batches_ahead > 0
+        logits = 14 * min(tokens * self.shape.vocabulary, LOGITS)
         return {
             **self.rank(tokens),
             "engine": self.engine_bytes * awake,
             "sampling": copies * sum(self.sampler(_SAMPLED_TOKENS, 0).values()),
-            "reward model" if settings.reward_model else "teacher": self.loaded * self.judge,
+            "reward model": self.loaded * self.judge,
+            "teacher": self.loaded * self.teacher + logits * bool(self.teacher),
         }
 
     def engine(self, context: int = 0) -> dict[str, int]:

@@ -39,8 +39,10 @@ from pz_agents.algorithms.losses import (
     rollout_weights,
 )
 from pz_agents.algorithms.rows import TrainRow, _allowed_table, episode_shares, rows_of
+from pz_agents.algorithms.targets import TaughtRow
 from pz_agents.learner.batching import Step
 from pz_agents.learner.devices import autocast_type, learning_device
+from pz_agents.learner.divergence import Divergences, pack_targets, unpack_targets
 from pz_agents.learner.engine_gap import ENGINE_GAP, check_engines, warn_of_gap
 from pz_agents.learner.logits import pick_in_chunks
 from pz_agents.learner.memory import advice, longest_row
@@ -158,7 +160,7 @@ def pack_rows(rows: Sequence[TrainRow], **arrays: Any) -> bytes:
     arrays["allowed_lengths"] = [len(row.allowed) for row in rows]
     arrays["choices"] = np.bytes_(json.dumps([row.choices for row in rows]))
     buffer = io.BytesIO()
-    np.savez(buffer, lengths=[len(row.ids) for row in rows], **arrays)
+    np.savez(buffer, lengths=[len(row.ids) for row in rows], **arrays, **pack_targets(rows))
     return buffer.getvalue()
 
 
@@ -179,7 +181,7 @@ def unpack_rows(packed: bytes) -> tuple[list[TrainRow], dict[str, NDArray[Any]]]
         )
         for ids, mask, log_probs, advantages, pairs, turns in zip(*columns, choices, strict=True)
     ]
-    return rows, arrays
+    return unpack_targets(rows, arrays), arrays
 
 
 def _split(values: NDArray[Any], lengths: NDArray[Any]) -> list[NDArray[Any]]:
@@ -195,6 +197,7 @@ def log_probs_of(
     *,
     entropy_gradient: bool = False,
     packed: bool = False,
+    divergences: Divergences | None = None,
 ) -> tuple[Tensor, Tensor]:
     """Return log-probs [B, L] of the sampled tokens (0 off the mask) and their entropies [N].
 
@@ -205,6 +208,7 @@ def log_probs_of(
         arithmetic: of the pass. The log-softmax is float32 whatever it is.
         entropy_gradient: the entropies keep their graph.
         packed: read the rows as a trie, without padding. Rows that chose whole commands always are.
+        divergences: takes the KL to a teacher from this pass.
     """
     if any(row.choices for row in batch.rows):
         return whole_log_probs(
@@ -214,6 +218,7 @@ def log_probs_of(
             temperature,
             arithmetic,
             entropy_gradient=entropy_gradient,
+            divergences=divergences,
         )
     ids, where = batch.ids[batch.mask], batch.predicting
     plain = head_is_plain(module)
@@ -229,6 +234,8 @@ def log_probs_of(
         chosen, entropy = pick_in_chunks(
             module, head, states, ids, temperature, entropy_gradient, batch.allowed
         )
+        if divergences is not None:
+            divergences.add_tokens(module, head, states, batch.mask.nonzero().cpu().numpy())
     return at_mask(chosen, batch.mask), entropy
 
 
@@ -535,7 +542,7 @@ class PolicyUpdater(RowUpdater):
             totals.shares = torch.from_numpy(step.shares[indices]).float().to(self.device)
         if step.first_pass and step.reference is not None:
             step.reference[batch.indices, : mask.shape[1]] = self._reference_log_probs(batch)
-        now, entropy = self._log_probs(batch, entropy_gradient=self._entropy_gradient)
+        now, entropy, divergences = self._log_probs(batch, is_trained=True)
         unscored = batch.log_probs == _UNSCORED
         batch = replace(batch, log_probs=torch.where(unscored, now.detach(), batch.log_probs))
         metrics: dict[str, Tensor] = {}
@@ -571,6 +578,7 @@ class PolicyUpdater(RowUpdater):
                 groups=batch.groups,
                 entropies=at_mask(entropy, mask) if self._entropy_gradient else None,
                 rollout_log_probs=batch.log_probs,
+                divergences=divergences,
             )
         )
         metrics["entropy"] = entropy.detach().sum() / max(totals.tokens, 1.0)
@@ -674,18 +682,25 @@ class PolicyUpdater(RowUpdater):
         return weight
 
     def _log_probs(
-        self, batch: MicroBatch, module: Any = None, *, entropy_gradient: bool = False
-    ) -> tuple[Tensor, Tensor]:
-        network = module or self.module
-        compute = partial(
-            log_probs_of,
-            network,
-            batch,
-            self.settings.temperature,
-            self._arithmetic,
-            entropy_gradient=entropy_gradient,
-            packed=self._packs,
-        )
+        self, batch: MicroBatch, module: Any = None, *, is_trained: bool = False
+    ) -> tuple[Tensor, Tensor, Tensor | None]:
+        """Return ``log_probs_of``, and in the pass that ``is_trained`` the KL to a teacher."""
+        network, temperature = module or self.module, self.settings.temperature
+        is_taught = is_trained and any(isinstance(row, TaughtRow) for row in batch.rows)
+        divergences = Divergences(batch.rows, batch.mask, temperature) if is_taught else None
+
+        def compute() -> tuple[Tensor, Tensor, Tensor | None]:
+            log_probs, entropies = log_probs_of(
+                network,
+                batch,
+                temperature,
+                self._arithmetic,
+                entropy_gradient=is_trained and self._entropy_gradient,
+                packed=self._packs,
+                divergences=divergences,
+            )
+            return log_probs, entropies, None if divergences is None else divergences.values
+
         return self.run(network, compute)
 
     @torch.no_grad()

@@ -21,6 +21,7 @@ from torch import Tensor
 
 from pz_agents.algorithms.losses import keep
 from pz_agents.algorithms.rows import TrainRow
+from pz_agents.learner.divergence import Divergences
 from pz_agents.learner.logits import pick_in_chunks
 from pz_agents.models._choices import Choices, shared_tokens
 from pz_agents.models._trie_scores import Arithmetic, score_tries
@@ -61,6 +62,7 @@ def whole_log_probs(
     arithmetic: Arithmetic,
     *,
     entropy_gradient: bool = False,
+    divergences: Divergences | None = None,
 ) -> tuple[Tensor, Tensor]:
     """Return log-probs [B, L] of the sampled tokens (0 off the mask) and their entropies [N].
 
@@ -74,6 +76,7 @@ def whole_log_probs(
         temperature: of sampling.
         arithmetic: of the pass.
         entropy_gradient: the entropies keep their graph.
+        divergences: takes the KL to a teacher from this pass.
     """
     turns = _list_turns(rows)
     is_free = np.zeros(tuple(mask.shape), np.bool_)
@@ -85,7 +88,10 @@ def whole_log_probs(
 
     predicting = [(row, column - 1) for row, column in free.tolist()]
     tokens, states, head = score_tries(module, [*map(tree_row, rows)], arithmetic, predicting)
-    log_probs, entropies = _choice_log_probs(tokens, turns, temperature)
+    log_probs, entropies, policies = _choice_log_probs(tokens, turns, temperature)
+    if divergences is not None:
+        divergences.add_commands(policies)
+        divergences.add_tokens(module, head, states, free)
     if len(free):
         ids = on_device([rows[row].ids[column] for row, column in free.tolist()])
         picked = pick_in_chunks(module, head, states, ids, temperature, entropy_gradient)
@@ -112,8 +118,13 @@ def _list_turns(rows: Sequence[TrainRow]) -> _Turns:
     return _Turns(np.concatenate(commands), np.array(shared), np.array(chosen))
 
 
-def _choice_log_probs(tokens: Tensor, layout: _Turns, temperature: float) -> tuple[Tensor, Tensor]:
-    """Return the log-probs [C] and entropies [C] of the chosen tokens, from all commands' [E]."""
+def _choice_log_probs(
+    tokens: Tensor, layout: _Turns, temperature: float
+) -> tuple[Tensor, Tensor, Tensor]:
+    """Return the chosen tokens' log-probs [C] and entropies [C], and log pi [T, K].
+
+    ``tokens`` [E] are the log-probs of all commands' tokens.
+    """
     commands, shared, turns, depths = (
         torch.as_tensor(values).to(tokens.device)
         for values in (layout.commands, layout.shared, *layout.chosen.T[2:])
@@ -125,4 +136,4 @@ def _choice_log_probs(tokens: Tensor, layout: _Turns, temperature: float) -> tup
         return torch.where(shared[turns] >= depths[:, None], scores[turns], _EXCLUDED).logsumexp(-1)
 
     entropies = -(scores.exp() * scores).sum(-1) / shared.amax(-1)
-    return mass(depths + 1) - mass(depths), entropies[turns]
+    return mass(depths + 1) - mass(depths), entropies[turns], scores

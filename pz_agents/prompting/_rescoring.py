@@ -19,12 +19,12 @@ def rescore(model: LanguageModel, samples: Sequence[Sample]) -> list[Sample]:
     The log-probs are those of temperature 1, and all come from one call. Free replies of which each
     prompt continues the last prompt and reply are one request.
     """
-    chains = list(_split_chains(samples))
-    answers = score_batch(model, [_request(chain) for chain in chains])
+    chains = list(split_chains(samples))
+    answers = score_batch(model, [request_scores(chain) for chain in chains])
     return [
         replace(sample, log_probs=np.array(log_probs, np.float32), temperature=1.0)
         for chain, scores in zip(chains, answers, strict=True)
-        for sample, log_probs in zip(chain, _read_scores(chain, scores), strict=True)
+        for sample, log_probs in zip(chain, read_scores(chain, scores), strict=True)
     ]
 
 
@@ -41,7 +41,7 @@ def _is_chosen(sample: Sample) -> bool:
     return bool(sample.allowed or sample.choices)
 
 
-def _split_chains(samples: Sequence[Sample]) -> Iterator[list[Sample]]:
+def split_chains(samples: Sequence[Sample]) -> Iterator[list[Sample]]:
     """Yield the samples that one request scores; a chosen reply is alone in its request."""
     chain: list[Sample] = []
     for sample in samples:
@@ -56,7 +56,7 @@ def _split_chains(samples: Sequence[Sample]) -> Iterator[list[Sample]]:
         yield chain
 
 
-def _request(chain: Sequence[Sample]) -> ScoreRequest:
+def request_scores(chain: Sequence[Sample]) -> ScoreRequest:
     """Return the request for a chain: its rest, or what a chosen reply was chosen among."""
     first = chain[0]
     if first.choices:
@@ -70,7 +70,7 @@ def _request(chain: Sequence[Sample]) -> ScoreRequest:
     ]
 
 
-def _read_scores(chain: Sequence[Sample], scores: Sequence[LogProbs]) -> list[LogProbs]:
+def read_scores(chain: Sequence[Sample], scores: Sequence[LogProbs]) -> list[LogProbs]:
     """Return the log-probs of each sample of a chain from the answer to its request."""
     first = chain[0]
     if first.choices:

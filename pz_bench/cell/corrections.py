@@ -14,6 +14,7 @@ from pz_agents.algorithms import base_name, imitates
 CORRECTIONS = {
     "graphgpo-epsilon": "GraphGPO now adds its authors' epsilon to the deviation, 1e-6",
     "imitation-choices": "imitation now learns the softmax over the admissible commands",
+    "distill-exact": "distill now minimises the exact KL, since the sampled one could collapse",
 }
 """What each correction changed, by its name in ids. Never rename one."""
 
@@ -32,5 +33,6 @@ def find_corrections(settings: Any) -> list[str]:
     applies = {
         "graphgpo-epsilon": base_name(name) == "graphgpo",
         "imitation-choices": imitates(name) and settings.choose and not settings.datasets,
+        "distill-exact": name == "distill" and settings.options.get("divergence") != "sampled",
     }
     return [correction for correction in CORRECTIONS if applies[correction]]

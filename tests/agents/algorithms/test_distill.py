@@ -4,8 +4,11 @@ from functools import cache
 
 import pytest
 import torch
+from torch.nn.functional import kl_div
 
+from pz_agents._legacy.r3l_defaults import keep_stored_defaults
 from pz_agents.algorithms import distill
+from pz_agents.algorithms.teacher import have_one_tokenizer, load_tokens
 from pz_agents.errors import ModelError
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.models import load_model
@@ -18,6 +21,7 @@ from pz_envs.errors import ConfigError
 from pz_envs.textenv import Outcome, TextEnv
 
 COMMANDS = ("go north", "go south", "take the lamp")
+FIRST_TURN = [{"role": "system", "content": "Go."}, {"role": "user", "content": "A hall."}]
 model = cache(load_model)
 
 
@@ -44,8 +48,7 @@ def relative(tmp_path_factory):
 
 
 def log_probs(scorer, prompt, reply, temperature=1.0):
-    logits = scorer.network(torch.tensor([[*prompt, *reply]])).logits[0, len(prompt) - 1 : -1]
-    return (logits / temperature).log_softmax(-1)[range(len(reply)), list(reply)]
+    return next_token_log_probs(scorer, prompt, reply, temperature)[range(len(reply)), list(reply)]
 
 
 def ids_of(scorer, text, ends=True):
@@ -57,19 +60,93 @@ def command_log_prob(scorer, prompt, command, temperature=1.0):
     return (torch.stack(sums) / temperature).log_softmax(0)[COMMANDS.index(command)]
 
 
-def learned_gradient(teacher, choose, turns):
-    """Return the episodes of a step, and the gradient that the learner takes from them."""
-    values = {"algorithm": "distill", "options": {"teacher_model": teacher}, "choose": choose}
+def learned_gradient(teacher, choose, turns, divergence="sampled", as_rank=False):
+    """Return the steps of some episodes, and the learner's gradient and loss on them."""
+    given = {"teacher_model": teacher, "divergence": divergence}
+    values = {"algorithm": "distill", "options": given, "choose": choose}
     settings = TrainSettings(env="hall", steps=1, temperature=3.0, **values)
-    options = distill.Options(teacher_model=teacher)
+    options = distill.Options(**given)
     agent = ZeroShot(model("mini"), 3.0, max_new_tokens=3, choose=choose)
     context = RolloutContext(agent, lambda _: Hall(), Limits(turns), 0, 4, 4, options)
     played = list(distill.program(context, [Task("hall", 0, "g")]))
     updater = PolicyUpdater(model("mini").network, settings)
     updater.module.zero_grad()
-    updater.accumulate(updater.step_rows(distill.credit(played, options).rows))
+    rows = updater.step_rows(distill.credit(played, options).rows)
+    loss = updater.accumulate(updater.unpack(updater.pack(rows)) if as_rank else rows).item()
     steps = [step for item in played for step in item.steps]
-    return steps, torch.cat([weight.grad.flatten() for weight in updater.module.parameters()])
+    gradient = torch.cat([weight.grad.flatten() for weight in updater.module.parameters()])
+    return steps, gradient, loss
+
+
+def next_token_log_probs(scorer, prompt, reply, temperature=1.0):
+    logits = scorer.network(torch.tensor([[*prompt, *reply]])).logits[0, len(prompt) - 1 : -1]
+    return (logits / temperature).log_softmax(-1)
+
+
+def assert_exact_kl(result, pairs, divergence):
+    """`pairs` are log pi and log q over the last axis; torch's own KL is the oracle."""
+    steps, found, loss = result
+    total = sum(
+        kl_div(*(pair if divergence == "forward" else pair[::-1]), reduction="sum", log_target=True)
+        for pair in ((own, taught.detach()) for own, taught in pairs)
+    )
+    expected = total / sum(len(step.sample.token_ids) for step in steps)
+    assert loss == pytest.approx(expected.item(), rel=1e-3)
+    parts = torch.autograd.grad(expected, list(model("mini").network.parameters()))
+    gradient = torch.cat([part.flatten() for part in parts])
+    assert (found - gradient).norm() < 1e-3 * gradient.norm()
+
+
+def command_policy(scorer, temperature=1.0):
+    prompt = scorer.render(FIRST_TURN).tolist()
+    sums = [log_probs(scorer, prompt, ids_of(scorer, text)).sum() for text in COMMANDS]
+    return (torch.stack(sums) / temperature).log_softmax(0)
+
+
+@pytest.mark.parametrize(("divergence", "as_rank"), [("forward", False), ("reverse", True)])
+def test_the_loss_is_the_exact_kl_over_the_commands_of_any_tokenizer(divergence, as_rank):
+    result = learned_gradient("tiny", "whole", 1, divergence, as_rank)
+    pair = command_policy(model("mini"), 3.0), command_policy(model("tiny"))
+    assert_exact_kl(result, [pair] * len(result[0]), divergence)
+
+
+@pytest.mark.parametrize(
+    ("divergence", "as_rank"), [("forward", False), ("reverse", False), ("forward", True)]
+)
+def test_the_loss_is_the_exact_kl_over_a_shared_vocabulary(
+    relative, divergence, as_rank, monkeypatch
+):
+    monkeypatch.setattr("pz_agents.learner.divergence.logit_rows", lambda _: 10)
+    result = learned_gradient(relative, False, 2, divergence, as_rank)
+
+    def pair(sample):
+        text = sample.prompt_ids.tolist(), sample.token_ids.tolist()
+        own = next_token_log_probs(model("mini"), *text, 3.0)
+        taught = next_token_log_probs(model(relative), *text)
+        if not as_rank:
+            return own, taught
+        order = taught.argsort(descending=True)  # ranks get 64 tokens, and the others as one
+        parts = (values.gather(1, order) for values in (own, taught))
+        return [torch.cat([p[:, :64], p[:, 64:].logsumexp(1, keepdim=True)], 1) for p in parts]
+
+    assert_exact_kl(result, [pair(step.sample) for step in result[0]], divergence)
+
+
+@pytest.mark.parametrize("shares_tokens", [True, False])
+def test_the_loss_is_the_exact_kl_over_the_allowed_tokens(relative, shares_tokens):
+    result = learned_gradient(relative if shares_tokens else "tiny", True, 1, "forward")
+    commands = [ids_of(model("mini"), text) for text in COMMANDS]
+    policy, pairs = command_policy(model("tiny")), []
+    for sample in (step.sample for step in result[0]):
+        prompt, reply = sample.prompt_ids.tolist(), sample.token_ids.tolist()
+        own = next_token_log_probs(model("mini"), prompt, reply, 3.0)
+        taught = next_token_log_probs(model(relative), prompt, reply)
+        for depth, allowed in enumerate(ids.tolist() for ids in sample.allowed):
+            begins = [[c[: depth + 1] == [*reply[:depth], t] for c in commands] for t in allowed]
+            masses = torch.stack([policy[row].logsumexp(0) for row in begins])
+            scores = taught[depth, allowed] if shares_tokens else masses
+            pairs.append((own[depth, allowed].log_softmax(0), scores.log_softmax(0)))
+    assert_exact_kl(result, pairs, "forward")
 
 
 def assert_gradient_of_kl(found, pairs, steps):
@@ -82,7 +159,7 @@ def assert_gradient_of_kl(found, pairs, steps):
 
 
 def test_a_teacher_with_the_same_tokenizer_grades_each_token(relative):
-    steps, found = learned_gradient(relative, False, turns=2)
+    steps, found, _ = learned_gradient(relative, False, turns=2)
     texts = [(step.sample.prompt_ids.tolist(), step.sample.token_ids.tolist()) for step in steps]
     pairs = [(log_probs(model("mini"), *t, 3.0), log_probs(model(relative), *t)) for t in texts]
     assert_gradient_of_kl(found, pairs, steps)
@@ -90,10 +167,9 @@ def test_a_teacher_with_the_same_tokenizer_grades_each_token(relative):
 
 @pytest.mark.parametrize("choose", [False, "whole"])
 def test_a_teacher_with_another_tokenizer_grades_whole_replies(choose):
-    steps, found = learned_gradient("tiny", choose, turns=1)
+    steps, found, _ = learned_gradient("tiny", choose, turns=1)
     student, teacher = model("mini"), model("tiny")
-    messages = [{"role": "system", "content": "Go."}, {"role": "user", "content": "A hall."}]
-    own, other = student.render(messages).tolist(), teacher.render(messages).tolist()
+    own, other = student.render(FIRST_TURN).tolist(), teacher.render(FIRST_TURN).tolist()
 
     def pair(step):
         if choose:
@@ -112,7 +188,7 @@ def test_a_teacher_with_another_tokenizer_grades_whole_replies(choose):
 
 @pytest.mark.parametrize("choose", [False, True, "whole"])
 def test_a_student_that_equals_its_teacher_has_nothing_to_learn(choose):
-    options = distill.Options(teacher_model="mini")
+    options = distill.Options(teacher_model="mini", divergence="sampled")
     agent = ZeroShot(model("mini"), max_new_tokens=3, choose=choose)
     context = RolloutContext(agent, lambda _: Hall(), Limits(3), 0, 2, 2, options)
     credit = distill.credit(list(distill.program(context, [Task("hall", 0, "g")])), options)
@@ -131,6 +207,34 @@ def test_a_run_nears_its_teacher_with_one_episode_a_task(relative, tmp_path):
     train(TrainSettings(env="pz/NumberLine-v0", learning_rate=3e-4, **values, **sizes), tmp_path)
     first, *_, last = read_metrics(tmp_path / "metrics.jsonl")
     assert last["teacher_kl"] < 0.5 * first["teacher_kl"]
+
+
+def test_playing_loads_no_teacher_and_learning_loads_one(monkeypatch):
+    loaded = []
+    monkeypatch.setattr(distill, "load_model", lambda name: loaded.append(name) or model(name))
+    options = distill.Options(teacher_model="tiny")
+    agent = ZeroShot(model("mini"), max_new_tokens=3, choose="whole")
+    context = RolloutContext(agent, lambda _: Hall(), Limits(2), 0, 2, 2, options)
+    played = list(distill.program(context, [Task("hall", 0, "g")]))
+    assert not loaded
+    for _ in range(2):
+        assert distill.credit(played, options).stats["exact_replies"] == 1
+    assert loaded == ["tiny"]
+
+
+def test_one_more_token_makes_another_tokenizer(relative):
+    other = load_tokens(relative)
+    assert have_one_tokenizer(model("mini"), other)
+    other.chat.tokenizer.add_tokens(["<think>"])
+    assert not have_one_tokenizer(model("mini"), other)
+
+
+def test_a_run_stored_with_the_sampled_loss_keeps_it():
+    options = {"teacher_model": "tiny"}
+    saved = {"algorithm": "distill", "options": options}
+    assert keep_stored_defaults(saved, options)["divergence"] == "sampled"
+    saved["options"] = options | {"divergence": "forward"}
+    assert keep_stored_defaults(saved, options) == options
 
 
 @pytest.mark.parametrize(
