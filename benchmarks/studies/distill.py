@@ -1,9 +1,9 @@
-"""Compares `distill` with GRPO at equal episodes: `mini` learns NumberLine, which it cannot play.
+"""Compares the losses of `distill`, and GRPO, on 120 episodes of Vault, which lists ten commands.
 
     python benchmarks/studies/distill.py [--seeds N]
 
-The teacher is `mini` after imitating the expert. Both methods have the same episodes, settings and
-two learning rates. Each cell is the greedy success on the same test episodes, in percent.
+The teacher is the start after imitating the expert. All methods have the same tasks and settings.
+Each figure is the greedy success on all test tasks, in percent.
 """
 
 from __future__ import annotations
@@ -18,17 +18,18 @@ from typing import Any
 from pz_agents.llm_rl.collector import Player
 from pz_agents.training.run import draws_plots, settings_of, train
 
+START = "recipe:vault"
 TASK = {
-    "env": "pz/NumberLine-v0",
-    "model": "mini",
+    "env": "pz/Vault-v0",
+    "model": START,
     "choose": "whole",
-    "max_turns": 5,
+    "learning_rate": 1e-3,
     "save_every": 1000,
+    "verdict_episodes": 0,
 }
-TEACHER = {"algorithm": "sft", "steps": 60, "groups_per_step": 16, "learning_rate": 1e-3}
-STUDENT = {"steps": 20, "groups_per_step": 4, "group_size": 4}
-RATES = (2e-4, 6e-4)
-TEST_EPISODES = 100
+TEACHER = {"algorithm": "sft", "steps": 20, "groups_per_step": 16, "group_size": 1}
+STUDENT = {"steps": 6, "groups_per_step": 5, "group_size": 4}
+TEST_EPISODES = 66
 
 
 def success(model: Path | str) -> float:
@@ -42,22 +43,26 @@ def trained(values: dict[str, Any], home: str) -> Path:
 
 
 def main() -> None:
-    """Print the success of the start, the teacher, and each method and rate."""
+    """Print the success of the start, the teacher, and each method."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--seeds", type=int, default=3)
+    parser.add_argument("--seeds", type=int, default=5)
     seeds = range(parser.parse_args().seeds)
     logging.disable(logging.WARNING)
     draws_plots.set(False)
     with tempfile.TemporaryDirectory() as home:
         teacher = trained(TEACHER, home)
-        print(f"start {success('mini'):.0f}, teacher {success(teacher):.0f}", flush=True)
-        methods = {"distill": {"teacher_model": str(teacher)}, "grpo": {}}
-        for rate in RATES:
-            for name, options in methods.items():
-                values = STUDENT | {"algorithm": name, "options": options, "learning_rate": rate}
-                wins = [success(trained(values | {"seed": seed}, home)) for seed in seeds]
-                listed = ", ".join(f"{share:.0f}" for share in wins)
-                print(f"{name}, rate {rate:g}: {statistics.mean(wins):.0f} ({listed})", flush=True)
+        print(f"start {success(START):.0f}, teacher {success(teacher):.0f}", flush=True)
+        methods: dict[str, dict[str, Any]] = {
+            f"distill, {divergence}": {
+                "algorithm": "distill",
+                "options": {"teacher_model": str(teacher), "divergence": divergence},
+            }
+            for divergence in ("forward", "reverse", "sampled")
+        }
+        for name, method in (methods | {"grpo": {"algorithm": "grpo"}}).items():
+            wins = [success(trained(STUDENT | method | {"seed": seed}, home)) for seed in seeds]
+            listed = ", ".join(f"{share:.0f}" for share in wins)
+            print(f"{name}: {statistics.mean(wins):.0f} ({listed})", flush=True)
 
 
 if __name__ == "__main__":
