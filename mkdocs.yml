@@ -87,6 +87,7 @@ nav:
   - Algorithms:
       - All algorithms: algorithms/index.md
       - R3L: algorithms/r3l.md
+      - Distillation: algorithms/distill.md
       - PPO: algorithms/ppo.md
       - Explore: algorithms/explore.md
       - The planner: algorithms/planner.md
