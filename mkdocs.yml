@@ -93,6 +93,7 @@ nav:
       - The planner: algorithms/planner.md
       - UniZero: algorithms/unizero.md
       - Frontier: algorithms/frontier.md
+      - Lookahead: algorithms/lookahead.md
       - PriorZero: algorithms/priorzero.md
       - PriorZero with PPO: algorithms/priorzero-ppo.md
       - Priors: algorithms/priors.md
