@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from pz_bench.cli import main
+from pz_bench.report.content.names import model_name
 from pz_bench.store.spending import SPENDING, read_spending
 from tests.support.strict_server import StrictServer
 
@@ -72,3 +73,8 @@ def test_a_cell_opens_as_many_requests_as_its_concurrency(run):
 def test_the_spending_of_format_4_is_read_and_a_broken_file_is_not(tmp_path, text, counts):
     (tmp_path / SPENDING).write_text(text)
     assert read_spending(tmp_path) == counts
+
+
+def test_a_models_name_in_a_table_has_its_reasoning_effort():
+    spec = "openai:m@http://127.0.0.1:9/v1?concurrency=4&reasoning_effort=low"
+    assert model_name(spec) == "openai:m?reasoning_effort=low"

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections import Counter
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -416,7 +417,10 @@ def _by_settings(cells: Sequence[CellResult]) -> dict[str, list[CellResult]]:
 
 def model_name(model: str | None) -> str | None:
     """Return the model as a table shows it: no server's address, no machine's folders."""
-    return None if model is None else short_model(model.partition("@")[0])
+    if model is None:
+        return None
+    effort = re.search(r"^openai:.*[?&](reasoning_effort=\w+)", model)
+    return short_model(model.partition("@")[0]) + (f"?{effort[1]}" if effort else "")
 
 
 def player_settings(cell: CellResult) -> dict[str, Any]:
