@@ -34,6 +34,7 @@ from pz_agents.latent.method import make_method
 from pz_agents.latent.policy_files import make_world_model
 from pz_agents.latent.replay_files import load_replay
 from pz_agents.latent.schedule import Schedule
+from pz_agents.latent.segments import make_segment
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.training._run_files import read_json, write_json, write_tensors
 from pz_agents.training.trainer import Trainer
@@ -41,7 +42,6 @@ from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.network import device_names
 from pz_agents.worldmodel.replay import Replay, Segment
-from pz_agents.worldmodel.segments import make_segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError

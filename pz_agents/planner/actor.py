@@ -231,21 +231,22 @@ class PlannerActor(PriorActor):
             prior = np.array([node.prior[command] for command in commands])
             prior = (1 - _UNIFORM_SHARE) * prior + _UNIFORM_SHARE / len(prior)
             scores += tuning.policy_weight * np.log(prior)
-        penalty = tuning.repeat_penalty_with_memory if profile.remembers else tuning.repeat_penalty
+        is_known = not profile.remembers or (profile.situation and tuning.count_tries)
+        penalty = tuning.repeat_penalty if is_known else tuning.repeat_penalty_with_memory
         scores -= self._penalize(play, commands, penalty)
         return scores + (0.0 if opinion.scores is None else opinion.scores)
 
     def _penalize(self, play: Play, commands: Sequence[str], per_repeat: float) -> Floats:
         """Return [A] the penalties. Where rewards are dense, a repeat needs no gain to be right."""
-        observation, policy = play.episode.observations[-1], self._policy
-        per_repeat *= not policy.profile.is_dense
-        return np.array(
-            [
-                per_repeat * play.repeats[observation, command]
-                + policy.tuning.refusal_penalty * (command in play.refused)
-                for command in commands
-            ]
-        )
+        profile, tuning = self._policy.profile, self._policy.tuning
+        repeats = [play.repeats[play.episode.observations[-1], command] for command in commands]
+        if profile.situation == "list" and tuning.count_tries:
+            tries = {command: count for command, count, _ in play.node.state.tries}
+            repeats = [tries.get(command, 0) for command in commands]
+        is_refused = np.array([command in play.refused for command in commands])
+        has_costs = profile.is_dense and (profile.lacks_gains or profile.situation != "list")
+        penalties: Floats = np.array(repeats) * (0.0 if has_costs else per_repeat)
+        return penalties + tuning.refusal_penalty * is_refused
 
     def _follow_kept_graph(self, play: Play, commands: Sequence[str]) -> list[bool] | None:
         """Return which commands the route or the kept graph allows; None if neither decides."""

@@ -8,7 +8,6 @@ read the vectors of a frozen model (``TextFeatures``).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import accumulate
 from typing import NamedTuple, Protocol
 
 import numpy as np
@@ -91,16 +90,14 @@ def find_imitation_bar(episodes: Sequence[Episode]) -> float:
 def find_useful_turns(episode: Episode, *, remembers: bool) -> list[int]:
     """Return the turns on the way to an episode's highest return, without those in loops.
 
-    A loop leads back to the same observation without a reward. With memory, where observations
+    A loop leads back to the same observation without progress. With memory, where observations
     hold the game's last answer, a list of commands that changes tells the situation better. A turn
     that revealed text is kept.
     """
-    totals = [round(total, 6) for total in accumulate(episode.rewards, initial=0.0)]
-    end = len(episode.commands) if episode.won else totals.index(max(totals))
+    end = len(episode.commands) if episode.won else episode.highs.index(episode.highs[-1])
     lists = [frozenset(listed) for listed in episode.lists[:end]]
     situations = lists if remembers and len(set(lists)) > 1 else episode.observations[:end]
-    gains = accumulate((reward > 0 for reward in episode.rewards), initial=0)
-    keys = list(zip(situations, gains, strict=False))
+    keys = list(zip(situations, episode.highs, strict=False))
     last_visit = {key: turn for turn, key in enumerate(keys)}
     turns, turn = set(), 0
     while turn < end:

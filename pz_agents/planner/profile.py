@@ -23,6 +23,7 @@ _EARLY_EPISODES = 64
 _RARE = 0.1
 _LIST_COVERAGE = 0.95
 _MESSAGE_CONFLICTS = 0.02
+_OTHER_RESULTS = 0.04
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +41,8 @@ class Profile:
     lacks_gains: whether positive rewards are rare.
     is_dense: whether rewards differ from turn to turn.
     reward_scale: the mean size of the rewards before an episode's last step; 0: there are none.
+    situation: with memory, what tells that a repeated command will do the same again: the same
+        `list` of commands, the same `observation`, or nothing.
     no_search: why the world model is not searched; empty if it is.
     """
 
@@ -58,6 +61,7 @@ class Profile:
     lacks_gains: bool = False
     is_dense: bool = False
     reward_scale: float = 0.0
+    situation: str = ""
     no_search: str = ""
 
     @classmethod
@@ -121,6 +125,7 @@ def measure_profile(episodes: Sequence[Episode], view: View, tuning: Tuning) -> 
         lacks_gains=sum(max(episode.rewards) > 0 for episode in recent) < few,
         is_dense=is_dense,
         reward_scale=statistics.fmean(early or [0]),
+        situation=_find_situation(recent) if view.remembers else "",
     )
 
 
@@ -160,6 +165,23 @@ def are_messages_idle(episodes: Sequence[Episode]) -> bool:
                 return False
             conflicts, before = conflicts + differs, shown.tokens
     return conflicts <= _MESSAGE_CONFLICTS * repeats
+
+
+def _find_situation(episodes: Sequence[Episode]) -> str:
+    """Return ``Profile.situation``, from the commands that were repeated without progress."""
+    for name in ("list", "observation"):
+        repeats = others = 0
+        for episode in episodes:
+            situations = map(frozenset, episode.lists) if name == "list" else episode.observations
+            results: dict[tuple[object, ...], str] = {}
+            steps = zip(situations, episode.commands, episode.highs, strict=False)
+            for step, after in zip(steps, episode.observations[1:], strict=True):
+                repeats += step in results
+                others += results.get(step, after) != after
+                results[step] = after
+        if others < _OTHER_RESULTS * repeats:
+            return name
+    return ""
 
 
 def _find_candidates(

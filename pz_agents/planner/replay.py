@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, fields
 from functools import cached_property
-from itertools import chain
+from itertools import accumulate, chain
 from typing import Any, NamedTuple
 
 from pz_agents.planner.graph import discount_for
@@ -86,6 +86,12 @@ class Episode:
             value = reward + discount_for(value, discount) * value
             low, high = min(low, value), max(high, value)
         return low, high
+
+    @cached_property
+    def highs(self) -> list[float]:
+        """[L + 1] the highest return so far. A gain that makes up for a loss is no progress."""
+        totals = accumulate(self.rewards, initial=0.0)
+        return [round(high, 6) for high in accumulate(totals, max)]
 
     @cached_property
     def changes_lists(self) -> bool:

@@ -174,7 +174,7 @@ class PlannerTrainer(ActingTrainer):
                 if "train/kept_states" in metrics
                 else "does not search"
             )
-            _logger.info(
+            _logger.warning(
                 "step %d: %s, so the planner %s%s", step, policy.profile.no_search, how, what
             )
         updates = self.critic_learner.updates + self.model_learner.updates

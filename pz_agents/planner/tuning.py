@@ -34,7 +34,7 @@ class Tuning(Settings):
     """Taken from a command's score for each time it was played in this observation without gain."""
 
     repeat_penalty_with_memory: _Weight = 0.03
-    """The same with memory, where an equal observation may be another state."""
+    """The same with memory, in a game where a repeated command may have another result."""
 
     refusal_penalty: _Weight = 5.0
     """Taken from the score of a command that the game has just called invalid."""
@@ -57,7 +57,7 @@ class Tuning(Settings):
     policy_loss: _Weight = 0.5
     """Scale of the policy head's loss."""
 
-    policy_weight: _Weight = 0.3
+    policy_weight: _Weight = 0.5
     """Weight of the policy's log-probability in a command's score, unless a plan decides."""
 
     policy_in_search: _Share = 0.5
@@ -98,7 +98,7 @@ class Tuning(Settings):
     """The room in memory for text that a command revealed, such as a recipe or a map."""
 
     count_tries: bool = True
-    """With memory, whether the critic is told how often a command was played here without gain."""
+    """With memory, whether the critic and the repeat penalty count tries by list of commands."""
 
 
 WITHOUT_LATER_MECHANISMS = {

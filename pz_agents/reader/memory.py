@@ -49,8 +49,8 @@ class MemoryEntry(NamedTuple):
 class State(NamedTuple):
     """All that the networks read but the commands. Without memory, ``turn`` is 0.
 
-    tries: the commands that were played since the last gain, with how often that was from this list
-        of commands, and from this observation. Only states with memory have them.
+    tries: the commands that were played since the return last reached a new high, with how often
+        that was from this list of commands, and from this observation. Only with memory.
     """
 
     instruction: Tokens
@@ -105,6 +105,7 @@ class History:
         self._listed: frozenset[str] = frozenset()
         self._shown: Tokens = ()
         self._tries: dict[frozenset[str] | Tokens, Counter[str]] = {}
+        self._deficit = 0.0  # how far the return is below its highest so far
 
     def add_command(self, command: str, reward: float) -> None:
         """Note the command that was played, and the sign of its reward."""
@@ -116,7 +117,9 @@ class History:
         self._note(tokenize_line(command)[:-1] + sign or (LINE_END,), is_command=True)
         for situation in (self._listed, self._shown):
             self._tries.setdefault(situation, Counter())[command] += 1
-        if reward > 0:
+        self._deficit -= reward
+        if self._deficit < -1e-9:
+            self._deficit = 0.0
             self._tries.clear()
 
     def observe(self, observation: str, commands: Sequence[str]) -> State:
