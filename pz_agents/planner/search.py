@@ -145,17 +145,21 @@ def learned_reward(reward: float, score_gain: float) -> float:
 
 
 def _add_edges(policy: Policy, tried: Sequence[Expansion], expand: Expand) -> list[Root]:
-    """Expand commands, and return the roots that got an edge; the others' searches end."""
+    """Expand commands, and return the roots whose search goes on.
+
+    These got an edge, and no chance node: its branches take a whole search's time.
+    """
     edges = expand(policy, tried) if tried else []
     policy.evaluate(edge.child for edge in edges if edge)
-    grown = []
+    grown, spent = [], set()
     for (root, node, command), edge in zip(tried, edges, strict=True):
         if edge and (edge.child is None or edge.child.is_sure):
             node.edges[command], node.is_searched = edge, True
             grown.append(root)
+            spent |= {root} if edge.likeliest else set()
         else:
             node.withheld.add(command)
-    return list(dict.fromkeys(grown))
+    return [root for root in dict.fromkeys(grown) if root not in spent]
 
 
 def _list_candidates(policy: Policy, state: State, parent: Node) -> tuple[str, ...]:
