@@ -10,7 +10,11 @@ answer: >-
   2.5e-4 | raft, 2.5e-4 | r3l, 2.5e-4 @ ALFWorld} % at the lower rate and {grpo, 7e-4 | gigpo,
   7e-4 | graphgpo, 7e-4 | dapo, 7e-4 | rloo, 7e-4 | ppo, 7e-4 | opmd, 7e-4 | opmd-reweight, 7e-4 |
   raft, 7e-4 | r3l, 7e-4 @ ALFWorld} % at the higher, from {mini @ ALFWorld} % before training.
-  The study takes the lower rate, which is the edge of this grid: still lower ones are untested.
+  Each row has one seed, so the gaps say little about the algorithms. The study takes the lower
+  rate, which is the edge of this grid: still lower ones are untested.
+tables:
+  - {title: ALFWorld, columns: [ALFWorld]}
+  - {title: Countdown, columns: [Countdown], note: The study's Countdown has another start.}
 seeds: [99]
 defaults:
   episodes: 140

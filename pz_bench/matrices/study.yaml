@@ -5,13 +5,47 @@ name: study
 title: RL algorithms on models of one million weights
 question: Which RL algorithm trains a small agent best, and does RL beat imitation?
 answer: >-
-  On ALFWorld's unseen games, which informed the design, ten algorithms tie at {grpo ~ gigpo ~
-  graphgpo ~ dapo ~ rloo ~ ppo ~ opmd ~ opmd-reweight ~ raft ~ r3l @ ALFWorld unseen} %, level with
-  a hand rule ({hand rule @ ALFWorld unseen} %) and probably below imitation ({more-sft | dagger @
-  ALFWorld unseen} %). From starts that never saw a solution, GRPO gains {grpo > zeroshot @
-  Countdown (3 numbers)} points in Countdown, {grpo > zeroshot @ Math (level 1)} in Math, {grpo >
-  zeroshot @ Sokoban (5 x 5)} in Sokoban and {grpo > zeroshot @ ScienceWorld (one task)} in
-  ScienceWorld, where it beats shuffled rewards by {grpo > grpo-shuffled @ ScienceWorld (one task)}.
+  No algorithm is clearly best. On ALFWorld's unseen games, nine RL algorithms tie at {grpo ~ gigpo
+  ~ dapo ~ rloo ~ ppo ~ opmd ~ opmd-reweight ~ raft ~ r3l @ ALFWorld unseen} %, and GRPO gains {grpo
+  > baselines @ ALFWorld unseen}. RL does not beat imitation there ({more-sft | dagger @ ALFWorld
+  unseen} %), or a hand rule ({hand rule @ ALFWorld unseen} %). Four other starts were built to
+  leave room for RL. They imitated weak teachers, which solved many tasks by chance. From these,
+  GRPO gains {grpo > baselines @ Math (level 1)} in Math, {grpo > baselines @ Sokoban (5 x 5)} in
+  Sokoban, on levels that training mostly had, and {grpo > baselines @ ScienceWorld (one task)} in
+  ScienceWorld. In Countdown it rises from {zeroshot @ Countdown (3 numbers)} to {grpo @ Countdown
+  (3 numbers)} %, which a blind search of seven tries also reaches ({blind search, 7 tries @
+  Countdown (3 numbers)} %).
+tables:
+  - title: ALFWorld
+    columns: [ALFWorld unseen, ALFWorld seen]
+    note: >-
+      The start, mini, imitated the expert. All rows choose among the admissible commands. The
+      unseen games informed the design. The nine algorithms, the start and shuffled rewards are of
+      the same code; the other rows are not.
+  - title: Countdown
+    columns: [Countdown (3 numbers)]
+    note: >-
+      The start imitated a blind search that gives up early. GRPO mostly learns not to give up:
+      its replies have about seven tries on average, and room for over twenty. Only GRPO, its start
+      and shuffled rewards are of the same code.
+  - title: Math
+    columns: [Math (level 1)]
+    note: >-
+      The start imitated random operations. Shuffled rewards damage it.
+      Only GRPO, its start and shuffled rewards are of the same code.
+  - title: ScienceWorld
+    columns: [ScienceWorld (one task)]
+    note: The start imitated a random search of the house. The rows are of releases 0.3 and 0.4.
+  - title: Sokoban
+    columns: [Sokoban (5 x 5)]
+    note: >-
+      The start imitated random moves. Most test levels occur in its pretraining, because the split
+      by position does not hold rooms out. The rows are of different code of release 0.3.
+  - title: WebShop
+    columns: [WebShop-1000]
+    note: >-
+      The start, mini-shop, imitated the expert. The shop's rule baseline wins about as often as
+      the best learner. The rows are of different code of release 0.3.
 seeds: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]
 defaults:
   episodes: all
@@ -20,7 +54,8 @@ defaults:
   train: {choose: whole, steps: 16, groups_per_step: 5, group_size: 4, max_turns: 20,
           learning_rate: 2.5e-4, schedule: linear, warmup_updates: 2, save_every: 100,
           max_new_tokens: 256}
-controls: [r3l without advice, dagger, hand rule, imitated solutions]
+controls: [r3l without advice, dagger, hand rule, imitated solutions, webshop-rule,
+           "blind search, 7 tries", "blind search, 20 tries"]
 rows:
   # The starting model plays greedily, so one seed says all.
   - &start
@@ -84,7 +119,7 @@ rows:
     train: {choose: true, steps: 30, groups_per_step: 8, group_size: 8, max_turns: 8,
             max_new_tokens: 32, learning_rate: 3.0e-4}
   - {<<: *shop, algorithms: [webshop-rule], models: [], agent_kwargs: {}, train: {}, seeds: [0]}
-  # The other columns start from a recipe that teaches the task's skills and not its solution.
+  # The other columns start from a recipe whose teacher solves tasks only by chance.
   # `imitated solutions` is a model that was pretrained on the expert's episodes instead.
   - &math
     label: "{algorithm}"
@@ -147,6 +182,12 @@ rows:
   # The starting model, with a bonus for the instruction's words and a penalty on repeats.
   - &rule {<<: *start, label: hand rule, algorithms: [hand-rule], agent_kwargs: {}}
   - {<<: *rule, column_label: ALFWorld unseen, env_kwargs: *unseen}
+  # The teacher of Countdown's start, without giving up.
+  - <<: [{label: "blind search, 7 tries", algorithms: [blind-search]}, *random, *countdown]
+  - <<:
+      - {label: "blind search, 20 tries", algorithms: [blind-search], agent_kwargs: {tries: 20}}
+      - *random
+      - *countdown
 # The published gaps are ALFWorld's success rates at 1.5B weights.
 claims:
   - &gigpo

@@ -216,7 +216,7 @@ def build(
 def _scale_returns(cells: Sequence[CellResult]) -> tuple[list[CellResult], dict[str, ReturnRange]]:
     """Return the cells in their order, and the range of each column that shows returns."""
     scaled: dict[int, CellResult] = {}
-    returns = {}
+    returns: dict[str, ReturnRange] = {}
     for name, column in group_cells(cells, column_namer(cells)).items():
         changed, span = scale_returns(column)
         scaled |= dict(zip(map(id, column), changed, strict=True))

@@ -15,6 +15,7 @@ from pz_agents.types import Trajectory
 Columns = Mapping[str, Sequence[float]]
 """One player's figures in one environment: for each measure, a value an episode."""
 
+_MEASURES: Sequence[str] = ("reward", "success", "score", "loss")
 _ROUNDING = 1e-6
 
 
@@ -57,7 +58,7 @@ def choose_measures(players: Sequence[Columns]) -> list[Columns]:
     """
     measured = [player for player in players if player]
     shared = set.intersection(*map(set, measured))
-    sources = {name: name for name in ("reward", "success", "score", "loss") if name in shared}
+    sources = {name: name for name in _MEASURES if name in shared}
     if "return" in shared:
         is_paid = any(any(player["return"]) for player in measured)
         reward = {"reward": "return" if is_paid else "points"}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import quote
 
@@ -134,7 +134,7 @@ def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -
             return any(_has_value(row, column) for column in columns)
         return any(row.score(column.name) or column.name in row.unselected for column in columns)
 
-    ranks = sorted({row.rank for row in board.rows if is_shown(row) and row.rank is not None})
+    ranks = {row.label: row.rank for row in board.rows if is_shown(row) and row.rank is not None}
     lines = (
         (
             _rank(row, ranks),
@@ -265,7 +265,7 @@ def _mark_few_seeds(board: Leaderboard, cell: Cell, members: Sequence[Score]) ->
     return cell if is_of_models_only(board.rows) else replace(cell, text=FEW_SEEDS_MARK + cell.text)
 
 
-def _rank(row: Row, ranks: Sequence[int]) -> Cell:
+def _rank(row: Row, ranks: Mapping[str, int]) -> Cell:
     """Return a row's place among the different ``ranks`` of the rows shown, so none is skipped."""
     if row.anchor:
         return Cell(REFERENCE, 1e6, "A reference: it shows the range and has no rank", "reference")
@@ -276,8 +276,9 @@ def _rank(row: Row, ranks: Sequence[int]) -> Cell:
     if row.rank is None:
         return Cell(ABSENT, 1e5, row.too_few or row.reason or "", "missing")
     title = f"Clearly ahead of {row.wins} of the {row.rivals} rows that it is compared with"
-    place = 1 + ranks.index(row.rank)
-    return Cell(f"{TIE_MARK if row.ties else ''}{place}", place, title, "value")
+    place = 1 + sorted(set(ranks.values())).index(row.rank)
+    mark = "" if ranks.keys().isdisjoint(row.ties) else TIE_MARK
+    return Cell(f"{mark}{place}", place, title, "value")
 
 
 def row_label(row: Row) -> Cell:
