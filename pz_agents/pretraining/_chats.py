@@ -78,7 +78,9 @@ def play_chats(
 class _Tutor:
     """Gives a teacher its generator and last command, and keeps the turns for a report."""
 
-    def __init__(self, teacher: Teacher, random: np.random.Generator, is_scored: bool) -> None:
+    def __init__(
+        self, teacher: Teacher, random: np.random.Generator, is_scored: bool = False
+    ) -> None:
         self._teacher, self._random, self._is_scored = teacher, random, is_scored
         self._turns: list[tuple[str, Mapping[str, Any]]] = []
         self._last: str | None = None
