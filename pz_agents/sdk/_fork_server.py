@@ -11,7 +11,6 @@ from __future__ import annotations
 import atexit
 import contextlib
 import gc
-import importlib
 import json
 import os
 import runpy
@@ -22,16 +21,12 @@ import threading
 import traceback
 from typing import Any, NoReturn
 
-_PRELOADED = ("openai", "openai.resources.chat", "openai.types.chat", "httpx", "httpcore", "httpx2")
-"""None of these reads the address or the key when it is imported. The user's modules might."""
-
 
 def main() -> None:
     """Serve runs until the input ends."""
     del sys.path[0]  # pz's own folder
-    for name in _PRELOADED:
-        with contextlib.suppress(Exception):  # a script that needs it reports what is wrong
-            importlib.import_module(name)
+    with contextlib.suppress(Exception):  # a script that needs it reports what is wrong
+        _preload()
     gc.freeze()
     woken, wake = os.pipe()
     os.set_blocking(wake, False)
@@ -55,6 +50,17 @@ def main() -> None:
     finally:
         for pid in children:
             _kill(pid)
+
+
+def _preload() -> None:
+    """Import all that a client of ``openai`` imports at its first use; nothing is sent.
+
+    The script's other modules are left to it: they might read the address when they are imported.
+    """
+    import openai
+
+    with openai.OpenAI(api_key="none") as client:
+        client.chat.completions  # noqa: B018
 
 
 def _start(run: dict[str, Any]) -> int:
@@ -95,7 +101,7 @@ def _run(run: dict[str, Any]) -> NoReturn:
         os.environ.update(run["variables"])
         sys.argv = run["argv"]
         sys.path.insert(0, os.path.dirname(os.path.realpath(sys.argv[0])))
-        code = _run_script(sys.argv[0])
+        code = _run_script(os.path.abspath(sys.argv[0]))
         threading._shutdown()  # type: ignore[attr-defined]
         atexit._run_exitfuncs()
         gc.collect()  # closes the files that the script has left open
@@ -107,14 +113,17 @@ def _run(run: dict[str, Any]) -> NoReturn:
 
 def _run_script(path: str) -> int:
     try:
-        runpy.run_path(os.path.abspath(path), run_name="__main__")
+        runpy.run_path(path, run_name="__main__")
     except SystemExit as error:
         if error.code is None or isinstance(error.code, int):
             return error.code or 0
         sys.stderr.write(f"{error.code}\n")
         return 1
-    except BaseException:
-        traceback.print_exc()
+    except BaseException as error:
+        frames = error.__traceback__
+        while frames is not None and frames.tb_frame.f_code.co_filename != path:
+            frames = frames.tb_next
+        traceback.print_exception(type(error), error, frames)
         return 1
     return 0
 

@@ -30,7 +30,7 @@ from pz_agents.serving.server import ModelServer, Session
 from pz_envs.seeding import derive_seed
 from pz_envs.web import LOOPBACK
 
-_PATIENCE_SECONDS = 2.0
+_PATIENCE_SECONDS = 5.0
 """A round begins without the other programs when none has sent a request for so long."""
 
 _POLL_SECONDS = 0.25

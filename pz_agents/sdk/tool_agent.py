@@ -16,9 +16,14 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from pz_agents._event_loop import wait_for
-from pz_agents.errors import AgentError, WrongAgentError
+from pz_agents.errors import AgentError, ModelError, WrongAgentError
 from pz_agents.models.chat.message import Message, ToolCall
-from pz_agents.models.protocol import GenerateRequest, LanguageModel, find_tool_calls
+from pz_agents.models.protocol import (
+    GenerateRequest,
+    LanguageModel,
+    find_tool_calls,
+    render_with_tools,
+)
 from pz_agents.models.remote import Batcher
 from pz_agents.sdk.recording import recorded_action, row_of
 from pz_agents.sdk.tools import Tool, describe_tools, load_tools, methods_of
@@ -76,8 +81,8 @@ class ToolAgent:
         max_calls: most replies in a turn. After them, or with a full context, the answer is empty.
 
     Raises:
-        WrongAgentError: a tool cannot be loaded or described, or an argument is out of range.
-        ModelError: the model's chat template would leave out the tools.
+        WrongAgentError: a tool cannot be loaded or described, an argument is out of range, or the
+            model's chat template would leave out the tools.
     """
 
     needs_admissible_commands = True
@@ -103,7 +108,10 @@ class ToolAgent:
         self._chats: dict[str, _Chat] = {}
         self._idle: list[list[Any]] = [[make() for make in self._classes]]
         self._schemas = describe_tools(self._tools_of(self._idle[0]))
-        Memory().render(model, [{"role": "user", "content": "?"}], describe_tools([act]))
+        try:
+            render_with_tools(model, [{"role": "user", "content": "?"}], describe_tools([act]))
+        except ModelError as error:
+            raise WrongAgentError(str(error)) from error
 
     def act(self, turns: Sequence[Turn]) -> list[Any]:
         """Return each turn's action, or its error; the model is asked for all turns at once."""
