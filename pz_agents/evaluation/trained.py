@@ -74,6 +74,11 @@ def _load_language_agent(
     from pz_agents.llm_rl.collector import take_precision
 
     agent = run_agent(folder)
+    if (tools := settings.get("agent_kwargs", {}).get("tools")) and "tools" not in kwargs:
+        raise ConfigError(
+            f"{folder} was trained with the tools {tools}. Their code is run only on request: "
+            "give the agent the option `tools`, e.g. --set tools=./my_tools.py"
+        )
     record, model = read_play_record(folder), model or load_model(folder)
     if record.precision is not None:
         take_precision(model, record)

@@ -425,7 +425,9 @@ class ReAct(ZeroShot):
         if not isinstance(template, Template):
             template = find_template(template or model.template)
         if template.system:
-            template = replace(template, system=_REACT_SYSTEM, reminder=_REACT_REMINDER)
+            rules = "{rules}" if template.by_family else template.system
+            system = _REACT_SYSTEM.replace("{rules}", rules)
+            template = replace(template, system=system, reminder=_REACT_REMINDER)
         super().__init__(model, temperature, max_new_tokens, template, history, top_p, top_k)
 
     def _take(self, turn: Turn, prompt: Ids, completion: Completion) -> Action:

@@ -129,7 +129,7 @@ class RolloutSample:
     def _describe(self, step: int, episode: Trajectory, advantage: float | None) -> dict[str, Any]:
         steps = episode.steps
         shown = steps if len(steps) <= _TURNS else (*steps[: _TURNS - 1], steps[-1])
-        first = steps[0].sample if steps else None
+        first = next(iter(steps[0].samples), None) if steps else None
         return {
             "step": step,
             "group": episode.group_id,
@@ -146,6 +146,11 @@ class RolloutSample:
                 {
                     "observation": _shorten(turn.observation),
                     "reply": _shorten(turn.action),
+                    **(
+                        {"tool_calls": _shorten(" ".join(calls))}
+                        if (calls := turn.notes.get("tool_calls"))
+                        else {}
+                    ),
                     "reward": turn.reward,
                     "valid": turn.valid,
                 }

@@ -256,3 +256,15 @@ def test_a_stopped_run_of_a_script_resumes_to_the_same_weights(runtime, vault, t
     assert metrics[1]["tool_calls"] > 1
     weights = (tmp_path / "cut" / "policy" / "model.safetensors").read_bytes()
     assert weights == (whole / "model.safetensors").read_bytes()
+
+
+def test_a_cells_id_follows_the_script_that_it_trains(tmp_path):
+    from pz_bench.cell import CellSpec
+
+    script = tmp_path / "solve.py"
+    train = {"agent": f"program:{sys.executable} {script}", "steps": 1}
+    ids = set()
+    for source in ("print(1)", "print(22)"):
+        script.write_text(source)
+        ids.add(CellSpec(algorithm="grpo", env="pz/NumberLine-v0", model="tiny", train=train).id)
+    assert len(ids) == 2
