@@ -24,6 +24,6 @@ def read_run_settings(folder: str | Path) -> dict[str, Any] | None:
     for place in (path, path / "policy", *above, *[path.parent.parent] * is_checkpoint):
         if str(folder) and os.path.isfile(place / "config.json"):
             settings = read_config(place / "config.json")
-            if "algorithm" in settings:
+            if isinstance(settings.get("algorithm"), str):
                 return settings
     return None

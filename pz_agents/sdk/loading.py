@@ -84,7 +84,7 @@ def is_run(spec: str) -> bool:
 
 
 def load_agent(
-    spec: str,
+    spec: str | os.PathLike[str],
     *,
     model: LanguageModel | None = None,
     kwargs: Mapping[str, Any] | None = None,
@@ -106,6 +106,7 @@ def load_agent(
         AgentError: no such name, file or attribute; it fails when called; it has no usable
             ``act``; it needs a model and there is none.
     """
+    spec = os.fspath(spec)
     target = load_object(spec)
     arguments = dict(kwargs or {})
     if _is_factory(target):

@@ -172,6 +172,14 @@ TABLES = (
 PUBLISHED = (PublishedRow(system="Theirs", source="A paper", scores={"EZPoints": 52.5}),)
 
 
+def test_a_table_is_written_where_the_lead_is_over_other_columns_too(play):
+    wins = {"grpo": 55, "raft": 20}
+    cells = [cell for env in (LINE, POINTS) for row in wins.items() for cell in play(*row, env)]
+    board = report.build(cells, "s", tables=TABLES)
+    assert len(board.leads[0].environments) == 2
+    assert "Cards" in report.to_latex(board)
+
+
 def test_each_of_a_matrix_s_tables_has_its_own_rows_and_ranks(play):
     wins = {LINE: {"grpo": 55, "raft": 54, "dapo": 20}, POINTS: {"grpo": 6, "raft": 48, "rloo": 60}}
     cells = [cell for env in wins for row in wins[env].items() for cell in play(*row, env)]

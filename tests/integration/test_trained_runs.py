@@ -79,7 +79,7 @@ def test_options_change_the_stored_settings(command, options, code, cause):
 
 
 @pytest.mark.parametrize(
-    "folder", ["explored", "explored/policy", "explored/checkpoints/step_000002", "language"]
+    "folder", ["explored", Path("explored/policy"), "explored/checkpoints/step_000002", "language"]
 )
 def test_a_run_is_an_agent_in_python(folder):
     played = list(play_held_out(load_agent(folder), LINE, 2))

@@ -461,6 +461,7 @@ class Leaderboard:
             rows=tuple(ranked),
             shared=part.shared,
             answer_columns=(),
+            leads=(),
             parts=(),
         )
 
