@@ -54,6 +54,7 @@ nav:
   - 从其他工具迁移: coming-from.zh.md
   - Guides:
       - Your own agent: guides/agent.md
+      - API models: guides/api-models.md
       - Train your own agent: guides/train-agent.md
       - Your own environment: guides/new-environment.md
       - Your own data and reward: guides/own-data.md
