@@ -29,7 +29,7 @@ class PresetListingCommand(TyperCommand):
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
         """Write the presets by layer and by algorithm, and then the examples."""
         # Read here, because `training.presets` takes a second to import.
-        text = (Path(__file__).parents[1] / "training/configure/presets.toml").read_text("utf-8")
+        text = (Path(__file__).parents[1] / "training/presets.toml").read_text("utf-8")
         table = tomllib.loads(text)
         rows = [("auto", "chooses the settings; without --model and --algorithm, the planner")]
         rows += [(layer, ", ".join(presets)) for layer, presets in table.pop("common").items()]

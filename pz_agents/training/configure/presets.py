@@ -1,7 +1,7 @@
 """Presets: settings that go together under a name; and files of settings.
 
-``presets.toml`` holds them by layer. A run takes at most one of each layer; later layers win over
-earlier ones, a configuration file over presets, and the command line over all. A file of
+``../presets.toml`` holds them by layer. A run takes at most one of each layer; later layers win
+over earlier ones, a configuration file over presets, and the command line over all. A file of
 Trinity-RFT is answered with the nearest command.
 """
 
@@ -213,7 +213,7 @@ def read_config(path: Path) -> dict[str, Any]:
 
 @functools.cache
 def _table() -> Mapping[str, Any]:
-    text = Path(__file__).with_name("presets.toml").read_text("utf-8")
+    text = (Path(__file__).parents[1] / "presets.toml").read_text("utf-8")
     table = tomllib.loads(text)
     lengths = table.pop("methods")
     for algorithm, group in table.items():
