@@ -52,6 +52,7 @@ def estimate(measure: str, values: Sequence[float], tasks: Sequence[str] = ()) -
 
     Wilson's has a trial for each task. Student's has the cluster-robust standard error.
     """
+    values = values[: len(tasks) or None]  # the start may have played more episodes
     mean = statistics.fmean(values)
     residuals = _sum_by_task((value - mean for value in values), tasks)
     count = len(residuals)
