@@ -154,6 +154,8 @@ class PlannerActor(PriorActor):
             reward = learned_reward(self._steps[slot][1], score - play.score)
             play.score = score
             play.refused = set() if info.get("valid", True) else {*play.refused, command}
+            if play.refused and self._policy.tuning.refusal_penalty:
+                reward = min(reward, 0.0)  # or it learns to forfeit a game for its partial credit
             self._advance(play, command, reward, observation, commands)
         # The planner learns from texts, so its states get no numbers.
         return Position(slot, 0, tuple(map(self._texts.intern, commands)), before, moment)
@@ -237,14 +239,14 @@ class PlannerActor(PriorActor):
         return scores + (0.0 if opinion.scores is None else opinion.scores)
 
     def _penalize(self, play: Play, commands: Sequence[str], per_repeat: float) -> Floats:
-        """Return [A] the penalties. Where rewards are dense, a repeat needs no gain to be right."""
+        """Return [A] the penalties. In a game of costs, a repeat needs no gain to be right."""
         profile, tuning = self._policy.profile, self._policy.tuning
         repeats = [play.repeats[play.episode.observations[-1], command] for command in commands]
         if profile.situation == "list" and tuning.count_tries:
             tries = {command: count for command, count, _ in play.node.state.tries}
             repeats = [tries.get(command, 0) for command in commands]
         is_refused = np.array([command in play.refused for command in commands])
-        has_costs = profile.is_dense and (profile.lacks_gains or profile.situation != "list")
+        has_costs = profile.is_dense and profile.lacks_gains
         penalties: Floats = np.array(repeats) * (0.0 if has_costs else per_repeat)
         return penalties + tuning.refusal_penalty * is_refused
 

@@ -26,7 +26,8 @@ Key = tuple[Tokens, frozenset[str], int]
 Route = list[tuple[int, str]]
 """The checksum of the observation, and the command, for each turn."""
 
-_DIVERGING_EPISODES = 0.02
+_MIN_REPEATING, _DIVERGING_EPISODES = 12, 0.02
+"""So many episodes must begin as an earlier one did, and at most this share may then differ."""
 
 
 def checksum(observation: str) -> int:
@@ -48,7 +49,7 @@ def is_fixed(episodes: Sequence[Episode]) -> bool:
             if tuple(result) != step[1:]:
                 diverging += 1
                 break
-    return repeating > 0 and diverging <= _DIVERGING_EPISODES * repeating
+    return repeating >= _MIN_REPEATING and diverging <= _DIVERGING_EPISODES * repeating
 
 
 def find_best_route(episodes: Sequence[Episode]) -> Route:

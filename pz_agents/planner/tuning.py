@@ -37,7 +37,8 @@ class Tuning(Settings):
     """The same with memory, in a game where a repeated command may have another result."""
 
     refusal_penalty: _Weight = 5.0
-    """Taken from the score of a command that the game has just called invalid."""
+    """Taken from the score of a command that the game has just called invalid. Unless this is
+    0, an invalid command also earns nothing, so that forfeiting for partial credit does not pay."""
 
     min_horizon: float = Field(default=10, gt=1, allow_inf_nan=False)
     """The discount is 1 - 1 / horizon, and the horizon is at least this."""

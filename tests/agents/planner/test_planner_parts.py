@@ -29,7 +29,7 @@ from pz_agents.reader.memory import History, State
 from pz_agents.reader.network import Reader
 from pz_agents.reader.numbers import describe_numbers
 from pz_agents.reader.sparse import Sparse, group_maxima
-from pz_agents.reader.tokens import split_sentences, tokenize
+from pz_agents.reader.tokens import split_sentences, tokenize, tokenize_commands
 from pz_agents.reader.vocabulary import Vocabulary
 
 
@@ -50,6 +50,13 @@ def episode(observations, commands, rewards, terminated=True, instruction=""):
         ("S . .\n. # G", "S|.|.|\r|.|#|G|\r"),
         ("north\nsouth", "north|\n|south|\n"),
         ("Moves: 12\n#.\n.#", "moves|:|12|\n|#|.|\r|.|#|\r"),
+        ("第417号红门。", "第|417|号|红|门|。 |\n"),
+        ("你有12金币。\n他有34金币。", "你|有|12|金|币|。 |\n|他|有|34|金|币|。 |\n"),
+        ("लाल दरवाज़ा", "लाल|दरवाज़ा|\n"),
+        ("⬜️🟥\n🟥⬜️", "⬜️|🟥|\r|🟥|⬜️|\r"),
+        ("a \x1b[31mred\x1b[0m door", "a|\x1b[31m|red|door|\n"),
+        ("\x1b[41mS\x1b[0mF\nHG", "\x1b[41mS|F|\r|H|G|\r"),
+        ("rnb\nppp\n...\nPPP", "r|n|b|\r|p|p|p|\r|.|.|.|\r|P|P|P|\r"),
     ],
 )
 def test_prose_is_read_by_words_and_boards_by_cells(text, tokens):
@@ -58,6 +65,19 @@ def test_prose_is_read_by_words_and_boards_by_cells(text, tokens):
 
 def test_a_full_stop_ends_a_sentence_and_a_dot_on_a_board_does_not():
     assert len(split_sentences(tokenize("It is dark. You wait.\n..@\n.#."))) == 4
+
+
+def test_commands_that_differ_only_in_case_keep_it():
+    assert [t[0] for t in tokenize_commands(("Bxc3", "bxc3", "Nf3"))] == ["Bxc3", "bxc3", "nf3"]
+
+
+def test_long_text_keeps_its_end():
+    log = "It was cold last week. " * 200 + "Now it is hot."
+    history = History(log, (), remembers=False)
+    state = history.observe(log, ("heat", "cool"))
+    assert "hot" in state.observation
+    assert "hot" in state.instruction
+    assert history.was_cut
 
 
 TEXTS = st.text(alphabet="ab 12.,#\n-é", max_size=40)

@@ -91,7 +91,7 @@ def test_a_stopped_run_resumes_to_the_same_bytes(game, tmp_path):
 
 def test_the_control_does_not_search_and_the_reference_searches_the_environment(tmp_path):
     (line,) = run(tmp_path, **SOKOBAN, steps=1, updates=1, search="none")
-    assert line["collector_iter/searched_mean"] < 0.5  # only steps that it had played before
+    assert line["collector_iter/searched_mean"] == 0
     assert success(tmp_path, "--set", "search=environment") > success(tmp_path) + 0.15
 
 
@@ -200,3 +200,40 @@ def test_a_reward_at_every_turn_is_learned_and_a_clipped_score_is_named(tmp_path
     verdict = read_verdict(tmp_path / "run")
     assert verdict.comparisons[0].after["success"].mean >= 0.9  # random play wins 1 of 256
     assert "above the game's maximum" in str(verdict)
+
+
+COSTS = """
+from pz_envs.textenv import Outcome, TextEnv
+
+class Game(TextEnv):
+    def _start(self, seed, options):
+        return self.show(0)
+
+    def _advance(self, command):
+        return self.show(-int(command))
+
+    def show(self, reward):
+        return Outcome("A road.", 0, reward, self._steps == 5, admissible_commands=("3", "1", "2"))
+"""
+
+
+def test_a_fixed_game_of_costs_is_solved_in_its_kept_graph(tmp_path, caplog):
+    (tmp_path / "game.py").write_text(COSTS)
+    values = {"env": f"{tmp_path}/game.py:Game", "steps": 2, "updates": 1, "verdict_episodes": 0}
+    first, last = run(tmp_path / "run", **values, eval_episodes=2)
+    assert first["reward"] < -8  # the game has no score, so its rewards are shown
+    assert last["evaluator_step/reward_mean"] == -5
+    assert last["evaluator_step/searched"] == 1
+    assert "kept graph" in caplog.text
+
+
+def test_a_run_stops_once_it_has_converged_and_another_starts_from_it(tmp_path):
+    chain = f"{GAMES / 'chain.py:Chain'}"
+    lines = run(tmp_path / "first", env=chain, verdict_episodes=0)
+    assert 4 < len(lines) < 15
+    assert run(tmp_path / "first", env=chain, verdict_episodes=0) == lines
+    values = {"steps": 1, "updates": 1, "start_from": str(tmp_path / "first")}
+    (line,) = run(tmp_path / "second", env=chain, envs=["pz/NumberLine-v0"], **values)
+    rewards = [value for name, value in line.items() if name.count("/") == 2]
+    assert (line["episodes"], len(rewards)) == (64, 2)
+    assert rewards[0] > 0.6  # random play wins a third of Chain
