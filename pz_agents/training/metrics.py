@@ -221,7 +221,8 @@ _UNLESS_ZERO = {
     "failed_episodes": "failed episodes {failed_episodes:.0f}",
     "failed_priors": "failed priors {failed_priors:.0f}",
     "cut": "cut {cut:.0%}",
-    "train/memory": "(memory, no search)",
+    "collector_iter/searched_mean": "searched {collector_iter/searched_mean:.0%}",
+    "train/memory": "(memory)",
 }
 _END = (
     *("{speed:.0f} tok/s", "eval {eval_success:.3f}", "eval {evaluator_step/reward_mean:.2f}"),

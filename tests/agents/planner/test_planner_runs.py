@@ -47,7 +47,7 @@ def test_auto_learns_a_small_game_and_eval_needs_only_the_run(game, steps, tmp_p
     monkeypatch.chdir(tmp_path)
     assert lines[-1]["train/memory"] == game.startswith("memory")
     assert success(tmp_path) >= 0.8  # random play wins a third, and one in sixteen
-    assert ("no search" in step_line(lines[-1])) == game.startswith("memory")
+    assert ("memory" in step_line(lines[-1])) == game.startswith("memory")
     played = CliRunner().invoke(cli.app, ["eval", "--model", str(tmp_path), "-n", "40"])
     assert f"Won {100 * success(tmp_path):.1f} % of episodes" in played.stderr
     assert played.stdout.startswith("episodes 40 ")
