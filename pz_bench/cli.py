@@ -401,7 +401,12 @@ def compare(
 
 
 @app.command(
-    epilog=examples("view grpo --failed", "view 3f2a:0", "view grpo gigpo --html episodes.html")
+    epilog=examples(
+        "view runs/my-run",
+        "view grpo --failed",
+        "view 3f2a:0",
+        "view grpo gigpo --html episodes.html",
+    )
 )
 def view(
     episode: Annotated[
@@ -424,18 +429,37 @@ def view(
     suite: options.SuiteOption = None,
     env: Annotated[
         str | None,
-        typer.Option("--env", "-e", metavar="COLUMN", help="Only this column: a heading or an id."),
+        typer.Option(
+            "--env",
+            "-e",
+            metavar="COLUMN",
+            help="Only this column, by heading or id; a run plays this environment.",
+        ),
     ] = None,
     training: Annotated[
         bool, typer.Option("--training", help="Show sampled training rollouts with advantages.")
     ] = False,
+    gif: Annotated[
+        Path | None,
+        typer.Option("--gif", metavar="FILE", help="Write an animation to this file instead."),
+    ] = None,
+    episodes: Annotated[
+        int, typer.Option("--episodes", "-n", metavar="N", min=1, help="Episodes that a run plays.")
+    ] = 8,
+    agent: Annotated[
+        str | None,
+        typer.Option("--agent", "-a", metavar="NAME", help="Your agent, for a run trained in it."),
+    ] = None,
+    overrides: options.SetOption = None,
 ) -> None:
-    """Show episodes and why they failed, or one episode turn by turn.
+    """Replay a trained run, or show episodes and why they failed.
 
-    NAME is a row's label, an agent, or the first letters of a cell's id; without it, the cell that
-    played last is shown. Two names also list the tasks that only one of them solves. Two episodes
-    are shown side by side.
+    NAME is a run's folder, a row's label, an agent, or the first letters of a cell's id; without
+    it, the cell that played last is shown. A run plays held-out episodes, and gets the page
+    replay.html. Two names also list the tasks that only one of them solves. Two episodes are shown
+    side by side, turn by turn.
     """
+    from pz_bench.commands import replay
     from pz_bench.commands import view as viewing
     from pz_bench.commands.notes import command
     from pz_bench.view import latest_cell, page
@@ -443,12 +467,27 @@ def view(
     from pz_envs.files import write_atomic
 
     names = episode or [latest_cell(runs, suite)]
-    shown = [viewing.select(runs, name, suite, env, failed_only=failed) for name in names]
+    folders = [replay.find_run(runs, name) for name in names]
+    if (agent or overrides) and not any(folders):
+        raise ConfigError(f"--agent and --set go with a run's folder, and `{names[0]}` is none")
+    shown = [
+        replay.play(
+            name, episodes, agent=agent, env=env, overrides=overrides or (), failed_only=failed
+        )
+        if folder
+        else viewing.select(runs, name, suite, env, failed_only=failed)
+        for name, folder in zip(names, folders, strict=True)
+    ]
     groups = [group for part in shown for group in part.groups]
     cells = [cell for group in groups for cell in group.cells]
     if html is not None:
-        write_atomic(html, page.to_html(groups))
+        write_atomic(html, page.to_html(groups, replay=any(folders)))
         _say(f"written: {html}")
+    elif gif is not None:
+        from pz_bench.view.animation import to_gif
+
+        write_atomic(gif, to_gif(cells))
+        _say(f"written: {gif}")
     elif inspect is not None:
         from pz_bench.store.inspect_log import to_inspect
 
@@ -463,6 +502,9 @@ def view(
     else:
         for part in viewing.render(shown, full=full, training=training):
             _console().print(part)
+        if folders[0] and not (shown[0].is_episode or training):
+            write_atomic(folders[0] / replay.PAGE, page.to_html(groups, replay=True))
+            _say(f"open in a browser: {folders[0] / replay.PAGE}")
         if not episode:
             _say(f"turn by turn: {command(runs, 'view', f'{names[0]}:0')}")
             _say(f"other cells:  {command(runs, 'status')}")

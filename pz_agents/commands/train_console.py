@@ -129,7 +129,8 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
     if datasets := getattr(settings, "datasets", ()):
         yield "evaluate", f"pz-agents eval --model {run} --data {shlex.quote(datasets[0].path)}"
     else:
-        yield "watch", f"pz-bench view {run}"
+        in_agent = f" -a {shlex.quote(agent)} -e {shlex.quote(settings.env)}"
+        yield "watch", f"pz-bench view {run}{'' if agent in BUILT_IN else in_agent}"
         own = f"{shlex.quote(agent)} --model {run} -e {shlex.quote(settings.env)}"
         yield "compare", f"pz-bench run -a {run if agent in BUILT_IN else own} -a random -n 50"
     if getattr(settings, "schedule", None) not in ("linear", "cosine"):

@@ -26,14 +26,14 @@ from pz_bench import store
 from pz_bench.store import CellResult, EpisodeRecord, commands_of, prompts_of
 from pz_bench.view import failures, page
 from pz_bench.view.failures import outcome as outcome
-from pz_bench.view.page import Group
+from pz_bench.view.page import Group, TurnView
 from pz_bench.view.page import read_reply as read_reply
+from pz_bench.view.thinking import Thinking
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, did_you_mean
 
 _FOLDED_WORDS = 24
 _FOLDED_COMMANDS = 6
-_MOST_VISITED = 8
 _BAR = 24
 _COLD = -4.0
 _MOST_TASKS = 10
@@ -259,11 +259,10 @@ def turn_by_turn(cell: CellResult, *, full: bool = False) -> RenderableType:
             parts.append(_text(page.NO_TRANSCRIPT, "yellow"))
             continue
         parts += [_panel(episode.instruction, "instruction")] if episode.instruction else []
-        turns = zip(
-            episode.steps, commands_of(episode.steps), prompts_of(episode.steps), strict=True
-        )
-        for number, (step, commands, prompt) in enumerate(turns):
-            observation, *reply = _step(number, step, commands, full)
+        steps, views = episode.steps, page.read_turns(episode)
+        turns = zip(steps, views, commands_of(steps), prompts_of(steps), strict=True)
+        for number, (step, turn, commands, prompt) in enumerate(turns):
+            observation, *reply = _step(number, step, turn, commands, full)
             is_shown = prompt is not None and (full or number == 0)
             seen = [_panel(prompt or "", "prompt, as the model saw it")] if is_shown else []
             parts += [observation, *seen, *reply]
@@ -287,9 +286,9 @@ def to_html(shown: Sequence[CellResult]) -> str:
 
 
 def _step(
-    number: int, step: Mapping[str, Any], commands: Sequence[str] | None, full: bool
+    number: int, step: Mapping[str, Any], turn: TurnView, commands: Sequence[str] | None, full: bool
 ) -> list[RenderableType]:
-    thought, action = read_reply(str(step["action"]))
+    thought, action, thinking = turn.thought, turn.command, turn.thinking
     parts: list[RenderableType] = [_panel(str(step["observation"]), f"turn {number}")]
     if commands is not None:
         parts.append(_commands(commands, action, full))
@@ -298,6 +297,7 @@ def _step(
         kept = words if full else words[:_FOLDED_WORDS]
         more = f" … ({len(words)} words)" if len(kept) < len(words) else ""
         parts.append(_text(f"  thinks: {' '.join(kept)}{more}", style="dim italic"))
+    parts += [_text(f"  calls {call}", style="dim") for call in thinking.tool_calls]
     if step.get("pieces"):
         parts.append(_heat(step["pieces"], step["log_probs"]))
     marks = [] if step["valid"] else ["not valid"]
@@ -310,9 +310,12 @@ def _step(
     if marks:
         line.append(printable(f"   {', '.join(marks)}"), style="yellow")
     parts.append(line)
-    visits = step.get("notes", {}).get("visits")
-    if isinstance(visits, Mapping):
-        parts.append(_visits(visits, step["notes"].get("prior", {}), action))
+    if thinking.options:
+        parts.append(_options(thinking, action))
+    if thinking.plan:
+        parts.append(_text(f"  plan: {' > '.join(thinking.plan)}", style="dim"))
+    if thinking.imagined and (full or not thinking.is_foreseen):
+        parts.append(_panel(thinking.imagined, "imagined next state"))
     return parts
 
 
@@ -328,23 +331,20 @@ def _commands(commands: Sequence[str], action: str, full: bool) -> Text:
     return line
 
 
-def _visits(visits: Mapping[str, int], prior: Mapping[str, float], action: str) -> Table:
-    """Return a bar for each of the most visited commands, the chosen one marked."""
+def _options(thinking: Thinking, action: str) -> Table:
+    """Return a bar for each of the best commands, the chosen one marked."""
     table = Table.grid(padding=(0, 1))
-    most = sorted(visits.items(), key=lambda item: -item[1])
-    for command, count in most[:_MOST_VISITED]:
-        if count > 0:
-            chosen = command == action
-            table.add_row(
-                Text("  ▸" if chosen else "   ", style="cyan"),
-                _text(command, style="bold cyan" if chosen else ""),
-                Text("█" * max(1, round(_BAR * count / most[0][1])), style="cyan"),
-                Text(str(count)),
-                Text(f"prior {prior[command]:.2f}" if command in prior else "", style="dim"),
-            )
-    left = [count for _, count in most[_MOST_VISITED:] if count > 0]
-    if left:
-        table.add_row("", Text(f"{len(left)} others", style="dim"), "", Text(str(sum(left))))
+    for option in thinking.options:
+        chosen = option.command == action
+        table.add_row(
+            Text("  ▸" if chosen else "   ", style="cyan"),
+            _text(option.command, style="bold cyan" if chosen else ""),
+            Text("█" * max(1, round(_BAR * option.bar)), style="cyan"),
+            Text(str(option.visits or "")),
+            Text(option.figures, style="dim"),
+        )
+    if thinking.others:
+        table.add_row("", Text(thinking.others, style="dim"))
     return table
 
 

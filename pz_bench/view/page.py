@@ -6,11 +6,13 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
+from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from pz_bench.store import COMMANDS, PROMPT, CellResult, EpisodeRecord, commands_of, prompts_of
 from pz_bench.view import failures
+from pz_bench.view.thinking import NOTES, Thinking, read_thinking
 from pz_envs.replies import parse_reply
 
 NO_TRANSCRIPT = "The store has only the scores of this episode: `pz-bench pack` left out its text."
@@ -43,14 +45,43 @@ def read_reply(text: str) -> tuple[str, str]:
     return re.sub(r"</?think>", "", thought, flags=re.IGNORECASE).strip(), command or text.strip()
 
 
-def to_html(groups: Sequence[Group]) -> str:
+class TurnView(NamedTuple):
+    """One turn as the viewers show it. ``thought`` is a language model's reasoning."""
+
+    observation: str
+    thought: str
+    command: str
+    thinking: Thinking
+    next_observation: str
+
+
+def read_turns(episode: EpisodeRecord) -> list[TurnView]:
+    """Return the turns of an episode that has its transcript."""
+    observations = [
+        *(str(step["observation"]) for step in episode.steps),
+        episode.final_observation,
+    ]
+    turns = []
+    for step, (observation, after) in zip(episode.steps, pairwise(observations), strict=True):
+        notes = step.get("notes", {})
+        thought, command = read_reply(str(step["action"]))
+        thought = thought or str(notes.get("thought", ""))  # a server may return it apart
+        thinking = read_thinking(notes, command, after)
+        turns.append(TurnView(observation, thought, command, thinking, after))
+    return turns
+
+
+def to_html(groups: Sequence[Group], *, replay: bool = False) -> str:
     """Return the page: why episodes failed, each episode, and the sample of training rollouts.
 
-    It makes no request; texts are put into it as data, never as markup.
+    It makes no request; texts are put into it as data, never as markup. With ``replay`` it opens
+    with one turn of the first episode, in place of all turns of the first failure.
     """
     tasks: dict[str, int] = {}  # a task's name is long, and stands once
     described = [_group_data(group, tasks) for group in groups]
-    data = json.dumps({"groups": described, "tasks": list(tasks)}, separators=(",", ":"))
+    data = json.dumps(
+        {"groups": described, "tasks": list(tasks), "replay": replay}, separators=(",", ":")
+    )
     # "<" as an escape: no text can end the script element it stands in.
     data = data.replace("<", "\\u003c")
     return Path(__file__).with_name("view.html").read_text("utf-8").replace("{{ data }}", data)
@@ -83,6 +114,18 @@ def episode_data(episode: EpisodeRecord) -> dict[str, Any]:
     return values
 
 
+def _page_data(episode: EpisodeRecord) -> dict[str, Any]:
+    """Return ``episode_data`` with each turn's ``thinking`` in place of those notes."""
+    values = episode_data(episode)
+    if not episode.scores_only:
+        for step, turn in zip(values["steps"], read_turns(episode), strict=True):
+            step["thinking"] = {
+                name: part for name, part in turn.thinking._asdict().items() if part
+            }
+            step["notes"] = {k: v for k, v in step.get("notes", {}).items() if k not in NOTES}
+    return values
+
+
 def _group_data(group: Group, tasks: dict[str, int]) -> Mapping[str, Any]:
     tallies = failures.count_tasks(group.counted).items()
     return {
@@ -92,7 +135,7 @@ def _group_data(group: Group, tasks: dict[str, int]) -> Mapping[str, Any]:
         "endings": failures.count_endings(group.counted),
         "tasks": [[tasks.setdefault(task, len(tasks)), *tally] for task, tally in tallies],
         "cells": [
-            {"id": cell.id, "title": cell.title, "episodes": list(map(episode_data, cell.episodes))}
+            {"id": cell.id, "title": cell.title, "episodes": list(map(_page_data, cell.episodes))}
             for cell in group.cells
         ],
         "rollouts": group.rollouts,

@@ -1,0 +1,98 @@
+"""``pz-bench view RUN``: a trained run plays a few held-out episodes, to be shown.
+
+They are played as ``pz-bench run -a RUN`` plays them, in a store that is deleted afterwards.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import tempfile
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from rich.console import Console
+
+from pz_agents.policy_records.runs import read_run_settings
+from pz_agents.training.run_notes import read_rollouts
+from pz_bench.commands import notes
+from pz_bench.commands.measuring import measure_selection
+from pz_bench.commands.sides import find_side
+from pz_bench.commands.view import Shown, select
+from pz_bench.matrix.selection import read_options
+from pz_envs.errors import ConfigError
+
+PAGE = "replay.html"
+"""The page in a run's folder that is written where no other file is named."""
+
+
+def find_run(runs: Path, reference: str) -> Path | None:
+    """Return the folder if ``reference`` is ``RUN`` or ``RUN:NUMBER``.
+
+    A bare name that the store ``runs`` knows means that row or cell, although a folder has it too.
+    """
+    name = _split(reference)[0]
+    if not os.path.isdir(os.path.expanduser(name)) or read_run_settings(name) is None:
+        return None
+    if os.sep not in name:
+        with contextlib.suppress(ConfigError):
+            find_side(runs, name)
+            return None
+    return Path(name).expanduser()
+
+
+def play(
+    reference: str,
+    episodes: int,
+    *,
+    agent: str | None = None,
+    env: str | None = None,
+    overrides: Sequence[str] = (),
+    failed_only: bool = False,
+) -> Shown:
+    """Play the run's first held-out episodes, and return them.
+
+    Args:
+        reference: a run's folder, and after a colon the one episode to return.
+        episodes: how many.
+        agent: the user's agent in which the run's language model plays.
+        env: the environment; None: those of the run.
+        overrides: ``path=value`` texts, as for ``pz-bench run --set``.
+        failed_only: leave out episodes that succeeded.
+
+    Raises:
+        ConfigError: the run cannot play so.
+    """
+    name, number = _split(reference)
+    run = os.path.abspath(os.path.expanduser(name))
+    if agent and env is None:
+        raise ConfigError(f"--agent {agent} needs the environment too: --env ID")
+    selection = read_options(
+        matrix=None, agents=[agent or run], envs=[env] if env else None, data=None,
+        episodes=str(max(episodes, int(number or 0) + 1)), models=[run] if agent else None,
+        seeds="0", overrides=overrides, suite="replay", prices=None,
+    )  # fmt: skip
+    with tempfile.TemporaryDirectory(prefix="pz-replay-") as folder:
+        runs = Path(folder)
+        jobs = measure_selection(selection, runs, Console(quiet=True), lambda lines: None)
+        if problem := next(notes.list_problems(runs, jobs), None):
+            raise ConfigError(f"{name} cannot be replayed. {problem.partition('  log: ')[0]}")
+        parts = [
+            select(runs, job.id + (f":{number}" if number else ""), failed_only=failed_only)
+            for job in jobs
+        ]
+    rollouts = tuple(read_rollouts(Path(run)))
+    groups = [
+        replace(group, row=name, rollouts=rollouts) for part in parts for group in part.groups
+    ]
+    return Shown(groups, is_episode=bool(number))
+
+
+def _split(reference: str) -> tuple[str, str]:
+    """Return the folder and the episode's number, which may be empty."""
+    numbered = re.fullmatch(r"(.+):(\d+)", reference)
+    if numbered is None or os.path.isdir(reference):
+        return reference, ""
+    return numbered[1], numbered[2]
