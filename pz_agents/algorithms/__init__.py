@@ -80,10 +80,13 @@ def is_algorithm(name: str) -> bool:
     """
     if name in ALGORITHMS or name in _pinned:
         return True
-    if ":" not in name or name.startswith("external:"):
+    if ":" not in name:
         return False
+    from pz_agents.sdk._external import command_prefix
     from pz_envs.catalog import load_object
 
+    if command_prefix(name):
+        return False
     try:
         return isinstance(load_object(name), Algorithm)
     except PzError:

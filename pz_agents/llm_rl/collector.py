@@ -69,6 +69,7 @@ class Player:
         self.record = record_of_settings(settings.resolved())
         self.environments = list_environments(settings)
         self.agent = self._agent(evaluation=False)
+        self._is_agent_closed = False
         # Kept for the whole run, so that a file that changes meanwhile changes no draw.
         self._mixture = functools.cache(partial(run_mixture, settings))
         self._kept = {
@@ -78,9 +79,9 @@ class Player:
         }
 
     def close(self) -> None:
-        """Close the environments and the agent."""
+        """Close the environments and the agent; the next batch makes them anew."""
         self._close_environments()
-        _close_agent(self.agent)
+        self._is_agent_closed = self._is_agent_closed or _close_agent(self.agent)
 
     def _close_environments(self) -> None:
         for kept in self._kept.values():
@@ -113,6 +114,8 @@ class Player:
         ``places`` are those of the tasks in the batch, from 0; None: all. Each task is played as if
         it were alone. The episodes are sorted by group and attempt.
         """
+        if self._is_agent_closed:
+            self.agent, self._is_agent_closed = self._agent(evaluation=False), False
         settings, size = self.settings, self.settings.groups_per_step
         weights = [environment.weight for environment in self.environments]
         tasks: dict[int, list[Task]] = {}
@@ -320,9 +323,11 @@ def needs_prompted_agent(settings: TrainSettings) -> bool:
     return has_teacher or isinstance(options, RetryOptions)
 
 
-def _close_agent(agent: Any) -> None:
-    if callable(getattr(agent, "close", None)):
+def _close_agent(agent: Any) -> bool:
+    """Close an agent that can be closed; return whether it was."""
+    if can_close := callable(getattr(agent, "close", None)):
         agent.close()
+    return can_close
 
 
 def take_precision(model: Any, settings: TrainSettings | PlayRecord) -> None:

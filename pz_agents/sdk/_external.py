@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import shutil
 
 from pz_agents.errors import AgentError
 
@@ -15,7 +16,8 @@ PROGRAM = "program:"
 
 def command_prefix(agent: str) -> str:
     """Return the prefix of an agent that is a command line; empty for any other name."""
-    if agent.startswith(PROGRAM) and agent.removeprefix(PROGRAM).isidentifier():
+    rest = agent.removeprefix(PROGRAM)
+    if agent.startswith(PROGRAM) and rest.isidentifier() and shutil.which(rest) is None:
         return ""  # an object of a module that is called `program`
     return next((prefix for prefix in (PREFIX, PROGRAM) if agent.startswith(prefix)), "")
 
