@@ -49,7 +49,8 @@ extra: {generator: false, polyfills: [assets/iframe-worker.js]}
 validation:
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}
 nav:
-  - Quick start: index.md
+  - Home: index.md
+  - Tutorial: tutorial.md
   - Coming from another tool: coming-from.md
   - 从其他工具迁移: coming-from.zh.md
   - Guides:
@@ -86,20 +87,21 @@ nav:
   - Agents and models:
       - Prompted agents: prompted.md
       - Models: models.md
-  - Algorithms:
-      - All algorithms: algorithms/index.md
-      - R3L: algorithms/r3l.md
-      - Distillation: algorithms/distill.md
-      - PPO: algorithms/ppo.md
-      - Explore: algorithms/explore.md
+  - Methods:
+      - Choosing a method: algorithms/index.md
+      - Training runs: algorithms/training.md
       - The planner: algorithms/planner.md
-      - UniZero: algorithms/unizero.md
-      - Frontier: algorithms/frontier.md
+      - Go-Explore: algorithms/go-explore.md
       - Lookahead: algorithms/lookahead.md
+      - UniZero: algorithms/unizero.md
       - PriorZero: algorithms/priorzero.md
       - PriorZero with PPO: algorithms/priorzero-ppo.md
       - Priors: algorithms/priors.md
-      - Training runs: algorithms/training.md
+      - RL for language models: algorithms/language-models.md
+      - PPO: algorithms/ppo.md
+      - R3L: algorithms/r3l.md
+      - Distillation: algorithms/distill.md
+      - Older methods: algorithms/older.md
   - Running at scale:
       - Scaling and memory: scaling.md
       - Stopping and resuming: reliability.md
@@ -119,9 +121,11 @@ nav:
       - Commands: reference/commands.md
       - Glossary: glossary.md
       - Limits: limits.md
-      - Architecture: architecture.md
       - Upgrading: upgrading.md
       - How to cite: cite.md
       - pz_envs: api/envs.md
       - pz_agents: api/agents.md
       - pz_bench: api/bench.md
+  - Development:
+      - Contributing: contributing.md
+      - Architecture: architecture.md

@@ -163,7 +163,7 @@ def _options_page(listed: Listed) -> list[str]:
         "Set an option with `--set options.NAME=VALUE`. Each is described under the first "
         "algorithm that has it; later ones list only their other defaults. `pz-agents train "
         "--print-config` lists all options of one algorithm. The formulas are in "
-        "[Algorithms](../algorithms/index.md).",
+        "[RL for language models](../algorithms/language-models.md).",
     ]
     for name in ALGORITHMS:
         defaults = load_algorithm(name).defaults
