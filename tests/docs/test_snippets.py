@@ -34,8 +34,8 @@ DOCS = [str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md")]
 PAGES = ["README.md", "README.zh.md", *DOCS]
 QUICK = {
     "README.md",
-    "README.zh.md",
     "docs/bench.md",
+    "docs/index.md",
     "docs/environments.md",
     "docs/envs/play.md",
     "docs/guides/agent.md",

@@ -1,10 +1,8 @@
-"""The two READMEs begin with the installation and say the same; tests/docs runs their snippets."""
+"""The READMEs say what pz is, and agree with each other; tests/docs runs their snippets."""
 
 import re
 from pathlib import Path
 
-from pz_agents.algorithms import load_algorithm
-from pz_agents.algorithms.check import check_algorithm
 from pz_envs import make_env
 
 ROOT = Path(__file__).parents[2]
@@ -17,10 +15,17 @@ def code(page):
     return [line.partition("#")[0].strip() for line in fences.splitlines()]
 
 
-def test_the_first_screen_installs_runs_and_tests():
-    screen = "\n".join(README.splitlines()[:24])
-    for command in ("git clone", "make bench", "make test", ".venv/bin/activate", "pip install ."):
+def test_the_first_screen_says_what_pz_is_and_how_to_set_it_up():
+    screen = README.partition("\n## ")[0]
+    for name in ("gym.make", "SDK", "MCTS", "OPMD", "RAFT", "API models", "pz-bench"):
+        assert name in screen
+    for command in ("make bench", "make test", ".venv/bin/activate", "pip install ."):
         assert command in screen
+
+
+def test_the_picture_is_under_a_megabyte():
+    (picture,) = re.findall(r"!\[.*\]\((.+)\)", README)
+    assert (ROOT / picture).stat().st_size < 1_000_000
 
 
 def test_the_make_targets_exist():
@@ -28,14 +33,20 @@ def test_the_make_targets_exist():
     assert set(re.findall(r"(?:^|`)make ([\w-]+)", README, re.MULTILINE)) <= set(targets)
 
 
-def test_the_game_can_be_won_and_the_algorithm_passes_the_check(tmp_path):
-    game, algorithm = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
-    (tmp_path / "game.py").write_text(game)
-    (tmp_path / "reinforce.py").write_text(algorithm)
-    env = make_env(f"{tmp_path / 'game.py'}:Doors")
-    env.reset(seed=1)
-    assert env.step("open green")[-1]["success"]
-    check_algorithm(load_algorithm(f"{tmp_path / 'reinforce.py'}:REINFORCE"))
+def test_the_tutorials_game_holds_tasks_out_and_can_be_won_within_its_turn_limit(tmp_path):
+    tutorial = (ROOT / "docs" / "tutorial.md").read_text("utf-8")
+    (game,) = re.findall(r"```python\n(.*?)```", tutorial, re.DOTALL)
+    (tmp_path / "garden.py").write_text(game)
+    name = f"{tmp_path / 'garden.py'}:Garden"
+    train, test = make_env(name, purpose="train"), make_env(name, purpose="eval")
+    assert set(train.tasks).isdisjoint(test.tasks)
+    limit = int(re.search(r"max_turns=(\d+)", tutorial)[1])
+    for seed in range(20):
+        test.reset(seed=seed)
+        down, right = (goal - start for start, goal in zip(test.player, test.goal, strict=True))
+        walk = ["down"] * down + ["up"] * -down + ["right"] * right + ["left"] * -right
+        assert len(walk) <= limit
+        assert [test.step(command) for command in walk][-1][-1]["success"]
 
 
 def test_the_chinese_page_has_the_same_commands_links_and_percentages():
