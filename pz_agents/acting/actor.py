@@ -292,7 +292,7 @@ class ActorAgent:
         if key not in self._slots:
             if not self._free:
                 raise AgentError(
-                    f"unizero has {len(self._slots)} slots and all are taken; give it more with "
+                    f"the agent has {len(self._slots)} slots and all are taken; give it more with "
                     "the argument `slots`, or play fewer episodes at once"
                 )
             self._slots[key] = self._free.pop()

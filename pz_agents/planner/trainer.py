@@ -145,15 +145,11 @@ class PlannerTrainer(ActingTrainer):
 
     def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
         settings, policy = self.settings, self.policy
-        plays = [play for actor in self._collecting for play in actor.finished][
-            -settings.capacity :
-        ]
+        finished = [play for actor in self._collecting for play in actor.finished]
+        plays, random = finished[-settings.capacity :], generator(settings.seed, "learn", step)
         if not plays:
             return {}
-        new, random = (
-            {play.episode: play.graph for play in plays},
-            generator(settings.seed, "learn", step),
-        )
+        new = {play.episode: play.graph for play in plays}
         self._warn_of_cut_text(plays)
         self.critic_learner.add_searches(new.values())
         self.episodes = [*self.episodes, *new][-settings.capacity :]
@@ -167,21 +163,10 @@ class PlannerTrainer(ActingTrainer):
         had_route = policy.route
         metrics |= self._update_kept_graph()
         self._count_greedy_wins(plays, is_route_steady=had_route == policy.route)
-        if policy.profile.no_search not in ("", before.no_search):
-            how = "uses memory and " if policy.profile.remembers else ""
-            what = (
-                "searches only its kept graph"
-                if "train/kept_states" in metrics
-                else "does not search"
-            )
-            _logger.warning(
-                "step %d: %s, so the planner %s%s", step, policy.profile.no_search, how, what
-            )
-        updates = self.critic_learner.updates + self.model_learner.updates
-        return metrics | {
-            "train/updates": float(updates),
-            "train/memory": float(policy.profile.remembers),
-        }
+        if settings.search == "model" and policy.profile.no_search not in ("", before.no_search):
+            _explain_no_search(step, policy.profile, has_graph="train/kept_states" in metrics)
+        metrics["train/updates"] = float(self.critic_learner.updates + self.model_learner.updates)
+        return metrics | {"train/memory": float(policy.profile.remembers)}
 
     def _test_model(self, new: list[Episode]) -> dict[str, float]:
         """Test the world model on the distinct steps of episodes that it was not trained on."""
@@ -218,6 +203,12 @@ class PlannerTrainer(ActingTrainer):
                 MAX_INSTRUCTION_TOKENS,
                 MAX_OBSERVATION_TOKENS,
             )
+
+
+def _explain_no_search(step: int, profile: Profile, *, has_graph: bool) -> None:
+    memory = "uses memory and " if profile.remembers else ""
+    search = "searches only its kept graph" if has_graph else "does not search"
+    _logger.warning("step %d: %s, so the planner %s%s", step, profile.no_search, memory, search)
 
 
 def _start_from(policy: Policy, settings: PlannerSettings) -> None:

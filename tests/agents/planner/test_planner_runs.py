@@ -167,6 +167,7 @@ class Game(TextEnv):
 def test_punished_attempts_go_on_while_nothing_is_won(tmp_path):
     (tmp_path / "game.py").write_text(PUNISHING)
     values = {"steps": 3, "episodes_per_step": 128, "max_turns": 2, "updates": 16}
+    values["tuning"] = {"kept_graph": False}  # the game is fixed, and would be explored there
     run(tmp_path / "run", env=f"{tmp_path}/game.py:Game", **values)
     last = list(read_episodes(tmp_path / "run"))[-128:]
     # Half of the episodes play at random. Epsilon alone would try in one of seven.
