@@ -6,7 +6,8 @@ may use it. A line before a fence says what else happens:
 
     <!-- not run: needs 8 GPUs -->        left out, with the reason
     <!-- runs as: the same, smaller -->   run as this instead
-    <!-- needs pz/Zork1-v0 -->            anywhere: the page is run where that can be played
+    <!-- needs pz/Zork1-v0 -->            run only where that can be played; before a blank line,
+                                          this holds for the whole page
 
 Pages under ``guides`` are followed in a copy of the three packages. ``make test-docs`` runs every
 page (``PZ_DOCS=all``), ``make test`` those that take seconds.
@@ -49,7 +50,7 @@ SHOWN = "text"
 MOST_NOT_RUN = 0.2
 
 _FENCE = re.compile(
-    r"(?:^<!-- (?P<how>not run|runs as): (?P<what>.+?) -->\n)?"
+    r"(?:^<!-- (?P<how>not run|runs as|needs):? (?P<what>.+?) -->\n)?"
     r"^```(?P<language>\w*)[^\n]*\n(?P<text>.*?)^```$",
     re.MULTILINE | re.DOTALL,
 )
@@ -111,7 +112,7 @@ def chosen() -> list[str]:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("page", chosen())
 def test_the_snippets_of_a_page_run_in_order(page: str, tmp_path: Path) -> None:
-    for env_id in re.findall(r"<!-- needs (\S+) -->", (ROOT / page).read_text("utf-8")):
+    for env_id in re.findall(r"<!-- needs (\S+) -->\n\n", (ROOT / page).read_text("utf-8")):
         why = missing(find(env_id))
         if why is not None:
             pytest.skip(why)
@@ -126,6 +127,8 @@ def test_the_snippets_of_a_page_run_in_order(page: str, tmp_path: Path) -> None:
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
     for snippet in snippets(page):
         if snippet.how == "not run":
+            continue
+        if snippet.how == "needs" and missing(find(str(snippet.what))) is not None:
             continue
         words = command(snippet, tmp_path)
         if words is None:
