@@ -93,6 +93,7 @@ class Critic(nn.Module):
         self.rewards = RewardHead(2 * width)
         self.policy: PolicyHead | None = None
         self.tries: nn.Linear | None = None
+        self.policy_trains_reader = True
 
     def add_tries(self) -> None:
         """Add the weights that read ``Inputs.tries``."""
@@ -111,6 +112,7 @@ class Critic(nn.Module):
         others = self.others(means).index_select(0, owners)
         features = commands + (self.own(commands) + others).relu()
         value, novelty = self.values(features).unbind(1)
+        features = features if self.policy_trains_reader else features.detach()
         preferences = torch.zeros(len(read))
         if self.policy:
             preferences = self.policy(features, owners, inputs.vectors, inputs.dropout)

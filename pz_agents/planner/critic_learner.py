@@ -228,10 +228,13 @@ class CriticLearner(AveragingUpdater):
         random: np.random.Generator,
     ) -> float:
         """Take ``updates`` updates and return their mean loss."""
+        profile = self._policy.profile
+        # A deep search lives on the values, and the policy's larger gradient delays their learning.
+        self.module.policy_trains_reader = not (profile.is_deterministic and profile.can_imagine)
         errors = np.array([example.error for example in examples])
         sizes = np.array([example.state.size + 3 * len(example.commands) for example in examples])
         # In a game of chance, only fully corrected priorities leave the mean unbiased.
-        correction, losses = 0.5 if self._policy.profile.is_deterministic else 1.0, []
+        correction, losses = 0.5 if profile.is_deterministic else 1.0, []
         for _ in range(updates):
             rows, weights = draw_batch(errors, sizes, self._settings.batch_size, random, emphasis)
             batch = [examples[row] for row in rows]

@@ -107,7 +107,7 @@ def measure_profile(episodes: Sequence[Episode], view: View, tuning: Tuning) -> 
     margin = 0.05 * (high - low)
     recent = episodes[-_RECENT_EPISODES:]
     early = [abs(reward) for episode in episodes for reward in episode.rewards[:-1] if reward]
-    few, is_dense = _RARE * len(recent), has_dense_rewards(episodes)
+    few, is_dense = _RARE * len(recent), _has_dense_rewards(episodes)
     turns = statistics.fmean(len(episode.commands) for episode in recent)
     lists = None if view.remembers else _find_candidates(episodes, view, tuning.known_commands)
     return Profile(
@@ -129,7 +129,7 @@ def measure_profile(episodes: Sequence[Episode], view: View, tuning: Tuning) -> 
     )
 
 
-def has_dense_rewards(episodes: Sequence[Episode]) -> bool:
+def _has_dense_rewards(episodes: Sequence[Episode]) -> bool:
     """Return whether, before the last turn, a quarter of the rewards differ from the usual one."""
     rewards = (episode.rewards[:-1] for episode in episodes[:_EARLY_EPISODES])
     counts = Counter(round(reward, 6) for reward in chain.from_iterable(rewards))
