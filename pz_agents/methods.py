@@ -96,6 +96,9 @@ def select_trainer(given: Mapping[str, Any], *, has_prior: bool = False) -> dict
     is_guided = has_prior or "model" in given or given.get("language") not in (None, "none")
     trainer = method.guided if is_guided or name == method.guided else None
     values = {**given, "algorithm": trainer or method.trainer}
+    language = given.get("language", {})
+    if name == "planner" and trainer and not has_prior and isinstance(language, Mapping):
+        values["language"] = {"kind": "auto", **language}
     if method.presets:
         named = [preset for preset in _presets(given) if preset not in (method.presets[0], "none")]
         values["preset"] = ",".join([method.presets[0], *named])

@@ -211,13 +211,13 @@ class PlannerActor(PriorActor):
                 env = self._steps[position.slot][0]
                 roots.append(Root(play.graph, play.node, play.history, env, self._explore))
         policy.evaluate(play.node for play in plays)
+        opinions = self.ask_prior(positions, streams)
         if settings.search == "environment" and not policy.profile.remembers:
             search(policy, roots, expand_in_environment, settings.expansions)
         elif settings.search == "model" and policy.profile.can_imagine:
             search(policy, roots, expand_in_model, settings.expansions)
         elif settings.search == "breadth-first" and policy.profile.can_imagine:
             search_breadth_first(policy, roots, settings.expansions)
-        opinions = self.ask_prior(positions, streams)
         return list(map(self._choose, plays, positions, opinions, streams))
 
     def score_commands(self, play: Play, commands: Sequence[str], opinion: ActionScores) -> Floats:

@@ -9,7 +9,7 @@ from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.config import parse_settings
 from pz_agents.planner.actor import PlannerActor
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.prior import TextFeatures
+from pz_agents.planner.prior import TextPrior
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
@@ -28,6 +28,9 @@ class PlannerAgent(ActorAgent):
         ConfigError: ``folder`` holds no trained planner, or an argument is out of range.
         DataError: what is there cannot be read.
     """
+
+    text_prior: TextPrior | None = None
+    """Set by a subclass with a pretrained model, before the networks are built."""
 
     def __init__(
         self,
@@ -49,13 +52,9 @@ class PlannerAgent(ActorAgent):
         changes = {"search": search, "expansions": expansions}
         values = stored.model_dump() | {key: new for key, new in changes.items() if new is not None}
         settings = parse_settings(type(stored), values, "the planner's arguments")
-        policy, texts = Policy(settings, self._load_features(settings)), Texts()
+        policy, texts = Policy(settings, self.text_prior), Texts()
         policy.load(place)
         super().__init__(texts, lambda _: self._new_actor(policy, settings, slots), slots=slots)
-
-    def _load_features(self, settings: PlannerSettings) -> TextFeatures | None:
-        """Return the frozen model that the policy head reads, in a subclass that has one."""
-        return None
 
     def _new_actor(self, policy: Policy, settings: PlannerSettings, slots: int) -> PlannerActor:
         return PlannerActor(policy, self._texts, settings, slots=slots, explore=False)

@@ -9,7 +9,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from pz_agents.planner.prior import PolicyHead, Vectors, log_softmax_by_state
+from pz_agents.planner.prior import PolicyHead, log_softmax_by_state
 from pz_agents.reader.encoding import Batch
 from pz_agents.reader.memory import State
 from pz_agents.reader.network import Reader
@@ -21,14 +21,13 @@ class Inputs(NamedTuple):
 
     listed: [C] 1 or 0, or NaN where it is not known whether the state lists the command.
     tries: [C, 4] of ``count_tries``.
-    dropout: given in training.
+    prior_logits: [C] of a ``TextPrior``.
     """
 
     batch: Batch
     listed: np.ndarray
     tries: Tensor | None = None
-    vectors: Vectors | None = None
-    dropout: np.random.Generator | None = None
+    prior_logits: Tensor | None = None
 
 
 class Outputs(NamedTuple):
@@ -113,9 +112,9 @@ class Critic(nn.Module):
         features = commands + (self.own(commands) + others).relu()
         value, novelty = self.values(features).unbind(1)
         features = features if self.policy_trains_reader else features.detach()
-        preferences = torch.zeros(len(read))
+        preferences = torch.zeros(len(read)) if inputs.prior_logits is None else inputs.prior_logits
         if self.policy:
-            preferences = self.policy(features, owners, inputs.vectors, inputs.dropout)
+            preferences = preferences + self.policy(features)
         log_prior = log_softmax_by_state(preferences, owners, torch.from_numpy(is_listed > 0))
         return Outputs(value, novelty, logits, log_prior, read)
 

@@ -161,7 +161,7 @@ class CriticLearner(AveragingUpdater):
             shown = chain.from_iterable(episode.new_sentences for episode in episodes)
             counts = Counter(chain.from_iterable(shown))
         examples = [] if profile.remembers else list(chain.from_iterable(self.imagined))
-        largest, bar = [], find_imitation_bar(episodes)
+        largest, bar = [], find_imitation_bar([sum(episode.rewards) for episode in episodes])
         for episode, (graph, nodes) in paths.items():
             own = self._reanalyse(episode, graph, nodes, counts, chosen[episode])
             largest.append(max((example.error for example in own.values()), default=0.0))

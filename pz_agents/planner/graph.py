@@ -41,6 +41,7 @@ class Node:
     commands: the listed ones. In a state that was only imagined, the critic predicts them.
     is_real: the environment has shown it. is_sure: its commands are known or surely predicted.
     q, novelty, prior: the critic's outputs for each command; empty until it was asked.
+    root_prior: where a language model was asked, its weights for the search in place of ``prior``.
     is_searched: the search has given it an edge.
     withheld: commands whose result the model is unsure of.
     snapshot: the environment's state, in a search of the true environment.
@@ -53,6 +54,7 @@ class Node:
     q: dict[str, float] = field(default_factory=dict)
     novelty: dict[str, float] = field(default_factory=dict)
     prior: dict[str, float] = field(default_factory=dict)
+    root_prior: dict[str, float] = field(default_factory=dict)
     is_searched: bool = False
     edges: dict[str, Edge] = field(default_factory=dict)
     withheld: set[str] = field(default_factory=set)
@@ -124,12 +126,13 @@ def find_frontier(
     while level:
         deeper = []
         for node, gained in level:
-            top = max(node.prior.values(), default=1.0)
+            prior = node.root_prior or node.prior
+            top = max(prior.values(), default=1.0)
             for command, q in node.q.items():
                 edge = node.edges.get(command)
                 if edge is None:
                     if command not in node.withheld:
-                        share = 1 - policy_share * (1 - node.prior.get(command, top) / top)
+                        share = 1 - policy_share * (1 - prior.get(command, top) / top)
                         promise = gained + min(q, weight * q) + weight * optimism * share
                         frontier.append((promise, -len(frontier), node, command))
                 elif edge.child is None:

@@ -16,7 +16,7 @@ from pz_agents.acting.policy_files import load_weights
 from pz_agents.planner.critic import Critic, Inputs, count_tries
 from pz_agents.planner.graph import Node
 from pz_agents.planner.kept_graph import Route
-from pz_agents.planner.prior import PolicyHead, TextFeatures
+from pz_agents.planner.prior import PolicyHead, TextPrior
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.replay import View
 from pz_agents.planner.settings import PlannerSettings
@@ -40,16 +40,16 @@ class Policy(nn.Module):
     """The networks with what they need to read a game. Learners average their weights into it.
 
     Args:
-        features: a frozen model for the policy head; it is neither trained nor saved.
+        text_prior: is added to the policy head's logits; it is neither trained nor saved here.
 
     Attributes:
         route: the best episode of a fixed game; else empty.
         is_legacy: whether the networks are those of pz 0.4.0.
     """
 
-    def __init__(self, settings: PlannerSettings, features: TextFeatures | None = None) -> None:
+    def __init__(self, settings: PlannerSettings, text_prior: TextPrior | None = None) -> None:
         super().__init__()
-        self._settings, self.features = settings, features
+        self._settings, self._text_prior = settings, text_prior
         self.words, self.classes = Vocabulary(), Classes()
         self.profile = Profile(remembers=settings.memory == "always")
         self.route: Route = []
@@ -80,7 +80,8 @@ class Policy(nn.Module):
         """Return the critic's inputs; see there for ``listed``."""
         batch = self._encode(states, lists, dropout=dropout)
         tries = count_tries(states, lists) if self.profile.remembers else None
-        return Inputs(batch, listed, tries, self.features and self.features(states, lists), dropout)
+        logits = self._text_prior(states, lists) if self._text_prior else None
+        return Inputs(batch, listed, tries, logits)
 
     def read_steps(self, steps: Sequence[tuple[State, str]]) -> Batch:
         """Return the world model's input: each state with its command."""
@@ -158,8 +159,7 @@ class Policy(nn.Module):
             self.critic = Critic(width, settings.layers)
             self.model = WorldModel(width, settings.layers)
             if self.tuning.policy_loss:
-                frozen_width = self.features.width if self.features else 0
-                self.critic.policy = PolicyHead(2 * width, frozen_width)
+                self.critic.policy = PolicyHead(2 * width)
             if self.tuning.count_tries:
                 self.critic.add_tries()
             if self.tuning.board_features:

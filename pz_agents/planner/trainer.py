@@ -24,7 +24,7 @@ from pz_agents.planner.diagnosis import diagnose
 from pz_agents.planner.kept_graph import KeptGraph, find_best_route, is_fixed
 from pz_agents.planner.model_learner import ModelLearner, Record
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.prior import TextFeatures
+from pz_agents.planner.prior import TextPrior
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.replay import Episode, find_steps
 from pz_agents.planner.settings import STEPS, PlannerSettings
@@ -55,10 +55,13 @@ class PlannerTrainer(ActingTrainer):
 
     settings: PlannerSettings
 
+    text_prior: TextPrior | None = None
+    """Set by a subclass with a pretrained model, before the networks are built."""
+
     def __init__(self, settings: PlannerSettings, folder: Path, resumed: Path | None) -> None:
         torch.set_num_threads(settings.threads)
         keep_freed_memory()
-        self.policy = Policy(settings, self._load_features(settings))
+        self.policy = Policy(settings, self.text_prior)
         if resumed:
             self.policy.load(resumed / "policy")
         elif settings.start_from:
@@ -127,10 +130,6 @@ class PlannerTrainer(ActingTrainer):
         self.model_learner.record = Record.of(replay["record"])
         self.greedy_wins = replay.get("greedy_wins", [])
         self._update_kept_graph()
-
-    def _load_features(self, settings: PlannerSettings) -> TextFeatures | None:
-        """Return the frozen model that the policy head reads, in a subclass that has one."""
-        return None
 
     def _actor(self, *, explore: bool, **unused: Any) -> PlannerActor:
         texts = self.texts if explore else Texts()  # an evaluation changes nothing that is saved

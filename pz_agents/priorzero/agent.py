@@ -8,6 +8,7 @@ from pz_agents.acting.root_prior import RootPrior
 from pz_agents.latent.agent import TrainedAgent
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.models import load_model
+from pz_agents.priorzero.learned_prior import LearnedPrior
 from pz_agents.priorzero.model_files import trained_model
 from pz_agents.priorzero.settings import GuidedSettings
 
@@ -23,5 +24,9 @@ class PriorZeroAgent(TrainedAgent):
             return None
         if mode == "wm" or (mode == "both" and settings.root.mode == "off"):
             return None
+        if settings.language.is_learned:
+            learned = LearnedPrior(settings.language)
+            learned.load_policy(policy)
+            return learned
         trained = None if mode == "both" and settings.has_frozen_copy else trained_model(policy)
         return settings.prior(load_model(str(trained or settings.language.model)))

@@ -8,6 +8,8 @@ from pz_agents.errors import ModelError
 from pz_agents.models import load_model
 from pz_agents.models.weights.adapters import ADAPTER_CONFIG
 from pz_agents.training import checkpoint
+from pz_agents.training.trainer import Trainer
+from pz_agents.training.weights_once import clone_tree
 
 FOLDER = "language"
 """Where a checkpoint keeps the language model; ``model`` in there is what ``load_model`` takes."""
@@ -22,6 +24,14 @@ def trained_model(policy: Path) -> Path | None:
         if folder.is_dir():
             return folder
     return None
+
+
+def copy_policy(newest: Path, target: Path) -> None:
+    """Copy the policy of the checkpoint ``newest``, and its language model, to ``target``."""
+    Trainer.copy_policy(newest, target)
+    language = trained_model(newest / "policy")
+    if language is not None:
+        clone_tree(language, target / FOLDER)
 
 
 def first_model(model: str, start: Path | None, folder: Path, *, resumed: bool) -> str:

@@ -27,14 +27,17 @@ _LIVE_CONVERSATIONS = 512
 class OwnPrompt:
     """The prompts and replies of ``model``, which was loaded from ``spec``.
 
+    Args:
+        template: in place of the model's own.
+
     Attributes:
         record: how the model plays here: its own template, choosing among whole commands.
         template: that template.
     """
 
-    def __init__(self, model: LanguageModel, spec: str) -> None:
+    def __init__(self, model: LanguageModel, spec: str, template: str | None = None) -> None:
         record = read_play_record(spec)
-        self.template = find_template(record.template or model.template)
+        self.template = find_template(template or record.template or model.template)
         self.record = record.model_copy(update={"template": self.template.name, "choose": "whole"})
         self._model = model
         self._conversations: dict[object, Conversation] = {}

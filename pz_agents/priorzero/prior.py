@@ -54,7 +54,11 @@ from pz_agents.search.mcts import entropy, softmax
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids, LogProbs
 from pz_envs.catalog import load_object
+from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed
+
+AUTO, LEARNED, RANDOM_WEIGHTS = "auto", "learned", "learned-random"
+"""The kinds that are no ``LanguagePrior``; see ``short_look.py`` and ``learned_prior.py``."""
 
 _MOST_REMEMBERED = 2**16
 """Most states whose scores a prior keeps, and most commands whose token ids it keeps."""
@@ -79,7 +83,9 @@ class LanguageSettings(Settings):
     """``score`` scores every command; ``reason`` does so after the model has thought aloud;
     ``generate`` lets the model write a ranked list; ``transcript`` scores behind a short prompt
     that the taught priors know; ``own`` asks a model as it plays, by its play record, and sets
-    `reduction` and `history` itself; ``path/file.py:Name`` is a prior of yours."""
+    `reduction` and `history` itself; ``learned`` trains a head on the frozen model's vectors, and
+    ``learned-random`` is its control with random weights; ``auto``, for the planner, takes ``own``
+    or ``learned`` after a short look; ``path/file.py:Name`` is a prior of yours."""
     reduction: Literal["mean", "sum"] = "mean"
     """A command's score: the mean of its tokens' log-probs, terminator included, or their sum."""
     history: int = Field(default=25, ge=0)
@@ -100,6 +106,11 @@ class LanguageSettings(Settings):
     def reasoning(self) -> bool:
         """Whether the model thinks aloud before its commands are scored."""
         return self.kind == "reason"
+
+    @property
+    def is_learned(self) -> bool:
+        """Whether the prior is a head on the model's vectors."""
+        return self.kind in (LEARNED, RANDOM_WEIGHTS)
 
     def as_asked(self) -> LanguageSettings:
         """Return these settings with what kind ``own`` decides for the model."""
@@ -127,8 +138,9 @@ class LanguageSettings(Settings):
     @field_validator("kind")
     @classmethod
     def _check_kind(cls, kind: str) -> str:
-        if kind not in PRIORS and ":" not in kind:
-            raise ValueError(f"a prior is {', '.join(PRIORS)} or path/file.py:Name")
+        known = (*PRIORS, LEARNED, RANDOM_WEIGHTS, AUTO)
+        if kind not in known and ":" not in kind:
+            raise ValueError(f"a prior is {', '.join(known)} or path/file.py:Name")
         return kind
 
 
@@ -480,8 +492,10 @@ def make_prior(model: LanguageModel, settings: LanguageSettings) -> LanguagePrio
     """Return the prior that ``settings.kind`` names.
 
     Raises:
-        ConfigError: it is in a file or module, and not to be found there.
+        ConfigError: it is in a file or module, and not to be found there; or only a run makes it.
     """
+    if settings.is_learned or settings.kind == AUTO:
+        raise ConfigError(f"a prior of kind `{settings.kind}` exists only in a training run")
     settings = settings.as_asked()
     prior: LanguagePrior = (PRIORS.get(settings.kind) or load_object(settings.kind))(
         model, settings

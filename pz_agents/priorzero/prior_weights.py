@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 
+from pz_agents.planner.graph import discount_for
 from pz_agents.search.tree import Floats
 
 _DECAY = 0.8
@@ -18,6 +19,14 @@ _DECAY = 0.8
 
 _UNIFORM_SHARE = 0.2
 """The share of episodes that take any weight, so that each stays measured."""
+
+
+def discounted_returns(rewards: Sequence[float], discount: float) -> list[float]:
+    """Return [L] the return from each turn on, as the planner discounts it."""
+    returns = [0.0]
+    for reward in reversed(rewards):
+        returns.append(reward + discount_for(returns[-1], discount) * returns[-1])
+    return returns[:0:-1]
 
 
 class PriorWeights:

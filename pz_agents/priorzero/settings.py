@@ -1,4 +1,4 @@
-"""Settings of PriorZero. The values of its paper are in ``training/configure/presets.toml``."""
+"""Settings of PriorZero. The values of its paper are in ``training/presets.toml``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pz_agents._legacy.run_settings import (
 )
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.models.protocol import LanguageModel
-from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings, make_prior
+from pz_agents.priorzero.prior import AUTO, LanguagePrior, LanguageSettings, make_prior
 from pz_agents.training.settings import RankSettings, WeightSettings
 from pz_envs.errors import ConfigError
 
@@ -55,6 +55,12 @@ class GuidedSettings(RankSettings, LatentSettings):
             )
         return self
 
+    @pydantic.model_validator(mode="after")
+    def _check_kind(self) -> Self:
+        if self.language and self.language.kind == AUTO:
+            raise ConfigError("language.kind=auto is the planner's. Take `own` or `learned`")
+        return self
+
     def identity(self) -> dict[str, Any]:
         """Return what weights depend on; ids have ``reason`` as ``score`` with `reasoning`."""
         values = super().identity()
@@ -67,7 +73,7 @@ class GuidedSettings(RankSettings, LatentSettings):
     @property
     def trains_language(self) -> bool:
         """Whether the language model learns at all."""
-        return self.language is not None and self.wm_llm_ratio < 1
+        return self.language is not None and not self.language.is_learned and self.wm_llm_ratio < 1
 
     @property
     def has_frozen_copy(self) -> bool:

@@ -15,7 +15,8 @@ from pz_agents.learner.ranks import Team
 from pz_agents.models import load_model, starting_model
 from pz_agents.policy_records.play import write_play_record
 from pz_agents.priorzero.agent import PriorZeroAgent
-from pz_agents.priorzero.model_files import FOLDER, first_model, trained_model
+from pz_agents.priorzero.learned_prior import LearnedPrior, episode_of
+from pz_agents.priorzero.model_files import FOLDER, copy_policy, first_model
 from pz_agents.priorzero.phases import Phases
 from pz_agents.priorzero.prior import LanguagePrior, OwnPromptPrior
 from pz_agents.priorzero.prior_trainer import PriorTrainer, SearchPriorTrainer
@@ -25,8 +26,6 @@ from pz_agents.priorzero.settings import GuidedSettings, PriorZeroSettings
 from pz_agents.runtime import open_runtime
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.settings import RankSettings, TrainSettings
-from pz_agents.training.trainer import Trainer
-from pz_agents.training.weights_once import clone_tree
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.seeding import generator
@@ -54,17 +53,13 @@ class PriorZeroTrainer(LatentTrainer):
         """Return the agent that plays what was learned, from a run's or a policy's folder."""
         return PriorZeroAgent(folder=str(folder), **kwargs)
 
-    @staticmethod
-    def copy_policy(newest: Path, target: Path) -> None:
-        """Copy the policy of the checkpoint ``newest``, and its language model, to ``target``."""
-        Trainer.copy_policy(newest, target)
-        language = trained_model(newest / "policy")
-        if language is not None:
-            clone_tree(language, target / FOLDER)
+    copy_policy = staticmethod(copy_policy)
 
     def collect(self, step: int) -> None:
         """Play the step's episodes, unless only the language model learns in this step."""
         self.played = []
+        if isinstance(self.prior, LearnedPrior):
+            self.prior.clear_caches()  # as after a resume
         if self.schedule.collects:
             super().collect(step)
 
@@ -73,7 +68,7 @@ class PriorZeroTrainer(LatentTrainer):
         try:
             return super().play_held_out(numbers)
         finally:
-            if isinstance(self.prior, LanguagePrior):
+            if isinstance(self.prior, LanguagePrior | LearnedPrior):
                 self.prior.clear_caches()
 
     def _update(self, step: int) -> dict[str, float]:
@@ -100,6 +95,10 @@ class PriorZeroTrainer(LatentTrainer):
             metrics = self._learn_world(step, due.world)
             metrics |= trainer.learn(draw() if examples is None else examples)
         self.schedule.record(due)
+        if isinstance(self.prior, LearnedPrior):
+            new = [episode_of(one) for _, played in self.played for one in played if one.choices]
+            contexts = [episode.instruction for episode in new]
+            metrics |= self.prior.learn(new, contexts, generator(settings.seed, "prior", step))
         if trainer is not None:
             self._ruin_check.after_step(learned=learns, is_last=step == settings.steps)
             self._warn_if_never_taught(step)
@@ -126,6 +125,8 @@ class PriorZeroTrainer(LatentTrainer):
     def save(self, folder: Path) -> None:
         """Write UniZero's state and the language model."""
         super().save(folder)
+        if isinstance(self.prior, LearnedPrior):
+            self.prior.save(folder)
         if self.prior_trainer is not None:
             self.prior_trainer.save(folder)
             if self._ruin_check.has_begun:
@@ -135,6 +136,8 @@ class PriorZeroTrainer(LatentTrainer):
 
     def _load(self, resumed: Path) -> Mapping[str, Sequence[int]]:
         commands = super()._load(resumed)
+        if isinstance(self.prior, LearnedPrior):
+            self.prior.load(resumed)
         if self.prior_trainer is not None:
             self.prior_trainer.load(resumed)
             if (resumed / _RUIN_CHECK).is_file():
@@ -147,6 +150,13 @@ class PriorZeroTrainer(LatentTrainer):
         settings = self.settings
         if settings.language is None:
             return
+        self.counters["failed_priors"] = 0
+        if settings.language.is_learned:
+            self.prior = learned = LearnedPrior(settings.language)
+            self.searches_with_prior = settings.root.mode != "off"
+            if start and not resumed:
+                learned.start_from(start)
+            return
         spec = settings.language.model
         spec = starting_model(spec) if settings.trains_language else spec
         source = first_model(spec, start, self.folder, resumed=resumed)
@@ -158,7 +168,6 @@ class PriorZeroTrainer(LatentTrainer):
         if settings.has_frozen_copy and trainer.asked:
             self.lone_prior = trainer.prior
             self.prior = settings.prior(load_model(settings.language.model))
-        self.counters["failed_priors"] = 0
         self.schedule = Phases(settings)
         self._ruin_check = RuinCheck(self._play_language_alone, trainer.rate_setting)
 

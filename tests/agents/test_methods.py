@@ -19,7 +19,7 @@ SPELLINGS = [
         {"algorithm": "priorzero", "model": "tiny", "preset": "tasks,no-search"},
     ),
     (
-        {"algorithm": "planner", "model": "tiny"},
+        {"algorithm": "planner", "model": "tiny", "language": {"kind": "own"}},
         {"algorithm": "priorzero", "model": "tiny", "preset": "auto"},
     ),
 ]
