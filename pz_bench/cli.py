@@ -143,8 +143,11 @@ def run(
     _warn(notes.list_stale(cells))
     _warn(notes.list_problems(runs, cells))
     if as_json:
-        names = ("title", "id", "state", "reason", "command", "changed", "stale", "outdated")
-        listed = [{name: getattr(cell, name) for name in names} for cell in cells]
+        names = ("id", "state", "reason", "command", "changed", "stale", "outdated")
+        listed = [
+            {"title": cell.spec._json_title(cell.title)} | {n: getattr(cell, n) for n in names}
+            for cell in cells
+        ]
         _print_json(
             {"suite": chosen.name, "cells": listed, "written": written, "problems": problems}
         )

@@ -92,7 +92,7 @@ def ls(runs: _Runs = _RUNS, as_json: _Json = False) -> None:
         cell = store.read_result(folder)
         row = {name: getattr(cell, name) for name in ("id", "status", "seconds", "reason", "code")}
         progress = {"episodes": len(cell.episodes), "of": cell.spec.episodes}
-        rows.append(row | progress | {"title": cell.spec.title})
+        rows.append(row | progress | {"title": cell.spec._json_title(cell.spec.title)})
     if as_json:
         typer.echo(json.dumps(rows, indent=1))
         return

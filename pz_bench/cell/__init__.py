@@ -265,10 +265,17 @@ class CellSpec(CellSettings):
         return self.title if edition is None else self._title_on(edition.name)
 
     def _title_on(self, env_name: str) -> str:
+        return f"{self._who(self.method, self._other_presets)} on {env_name}, seed {self.seed}"
+
+    def _json_title(self, title: str) -> str:
+        """Return ``title`` with the trainer's name and all presets, as programs have read it."""
+        shown = self._who(self.method, self._other_presets)
+        return title.replace(shown, self._who(self.player, self.train.get("preset")), 1)
+
+    def _who(self, name: str, presets: str | None) -> str:
         model = f" {short_model(self._named_model)}" if self._named_model else ""
-        preset = self._other_presets if self.algorithm in algorithms.TRAINERS else None
-        name = f"{self.method}{model} ({preset})" if preset else f"{self.method}{model}"
-        return f"{name} on {env_name}, seed {self.seed}"
+        has_presets = presets and self.algorithm in algorithms.TRAINERS
+        return f"{name}{model} ({presets})" if has_presets else f"{name}{model}"
 
     @property
     def _named_model(self) -> str | None:
