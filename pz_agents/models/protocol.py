@@ -326,7 +326,7 @@ class ChatModel:
     def parse_tool_calls(self, prompt_ids: Ids, token_ids: Ids, tools: Tools) -> ParsedReply | None:
         """Return the tool calls in the sampled ``token_ids``; None if there are none."""
         tool_format: ToolFormat | None = getattr(self.chat, "tool_format", None)
-        return tool_format and tool_format.parse(prompt_ids, token_ids, tools)
+        return tool_format.parse(prompt_ids, token_ids, tools) if tool_format else None
 
 
 def check_request(model: LanguageModel, request: GenerateRequest, advice: str = "") -> None:

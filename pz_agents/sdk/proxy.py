@@ -57,10 +57,8 @@ class RecordingProxy(ModelServer):
         self.sampling = Sampling()
         self._recordings: dict[str, Session] = {}
         self._changed = threading.Condition()
-        batches_itself = hasattr(model, "generate_async") or getattr(
-            model, "concurrent_requests", 0
-        )
-        self._in_rounds = in_rounds and not batches_itself
+        concurrent: int = getattr(model, "concurrent_requests", 0)
+        self._in_rounds = in_rounds and not (concurrent or hasattr(model, "generate_async"))
         super().__init__(model, host=host, port=port, sessions=self._recordings)
 
     def open(self, max_calls: int | None = None) -> Recording:

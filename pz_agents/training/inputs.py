@@ -136,9 +136,9 @@ def _hash_setting(setting: str, text: str) -> Iterator[tuple[str, _Input]]:
         policy = Path(text).expanduser() / "policy"
         yield setting, _Input(text, hash_content(policy if policy.is_dir() else policy.parent))
     elif files := _agent_files(setting, text):
-        for file in files:
-            digest = source_hash(file) if file.endswith(".py") else hash_content(Path(file))
-            yield f"{setting} {Path(file).name}", _Input(file, digest or "")
+        for word in files:
+            digest = source_hash(word) if word.endswith(".py") else hash_content(Path(word))
+            yield f"{setting} {Path(word).name}", _Input(word, digest or "")
     elif _names_model(setting):
         yield setting, _Input(text, model_identity(text))
     elif (code := _CODE.fullmatch(text)) and (file := _find_code(code[1])):
