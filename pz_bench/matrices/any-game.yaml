@@ -4,11 +4,22 @@ name: any-game
 title: One configuration in many games
 question: Does one configuration learn different games, and where does its search help?
 answer: >-
-  The planner wins {planner @ Sokoban 6×6} % of new Sokoban 6×6 levels; its search adds {planner >
-  planner without search @ Sokoban 6×6} points there, {planner > planner without search @ Sokoban,
-  two boxes} with two boxes, and nothing clear elsewhere. Of four games written blind, it learned
-  three at the first try (today: Planning {planner @ Planning} %, Chance {planner @ Chance} %,
-  Numbers {planner @ Numbers} %), and LateReward ({planner @ LateReward} %) only after a change.
+  The planner of the last release wins {planner @ Sokoban 6×6} % of Sokoban 6×6 levels, against
+  {planner without search @ Sokoban 6×6} % without its search. In ten of the sixteen columns it does
+  not search, so a tie with that control says nothing there.
+tables:
+  - title: Games that others designed
+    columns: [Sokoban 5×5, Sokoban 6×6, "Sokoban, two boxes", NumberLine, EZPoints, Blackjack,
+              BabyAI, ALFWorld with mini]
+    note: >-
+      These cells are of releases 0.3 and 0.4, and some controls are of an earlier release than the
+      planner beside them. The planner has changed since. "latent search" is a model of one layer
+      with two steps of context and little tuning; it is no result about UniZero.
+  - title: Tests of abilities
+    columns: [Rule, Memory, Prose, Chain, Planning, Chance, Numbers, LateReward]
+    note: >-
+      These small games were written for pz, and the planner was tuned on most of them. The cells
+      are of the same releases as above.
 seeds: [0, 1, 2]
 defaults: {episodes: 200, max_turns: 50, max_repeats: 50}
 controls: [planner without search, search in the true game]
