@@ -13,9 +13,9 @@ from pz_agents.policy_records.play import read_play_record
 from pz_agents.policy_records.trained_tasks import read_trained
 from pz_agents.pretraining import _make, kept
 from pz_agents.pretraining._chats import play_chats
-from pz_agents.pretraining._recipe import BUILT_IN, read_recipe
+from pz_agents.pretraining._recipe import BUILT_IN, Demonstrations, read_recipe
 from pz_agents.pretraining._teachers import blind_search, door_search, write_drills
-from pz_agents.prompting._short_report import NOTHING_WRONG
+from pz_agents.prompting._short_report import AFTER, NOTHING_WRONG
 from pz_bench import runner
 from pz_bench.cell import CellSpec
 from pz_bench.runner import estimates
@@ -108,6 +108,14 @@ def test_the_door_search_reads_the_task_and_has_no_map(last, commands, expected)
         "rng": np.random.default_rng(0),
     }
     assert door_search("", info) == expected
+
+
+def test_only_the_scored_form_teaches_the_reward_and_a_commands_later_use():
+    source = Demonstrations(env="pz/NumberLine-v0", episodes=40, mistakes=0.4)
+    for is_scored in (False, True):
+        chats = play_chats(source, 0.0, np.random.default_rng(0), is_scored=is_scored)
+        assert any("Reward: -1\n" in chat[-2]["content"] for chat in chats) == is_scored
+        assert any(AFTER in chat[-1]["content"] for chat in chats) == is_scored
 
 
 def test_no_built_in_recipe_asks_for_a_test_split():
