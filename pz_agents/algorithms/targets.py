@@ -58,7 +58,7 @@ class VocabularyTarget(NamedTuple):
 
     def chunks(self) -> Iterator[Tensor]:
         """Yield log q [M, V] of successive positions, few at a time."""
-        return map(self.head, self.states.split(max(LOGITS // self.vocabulary, 1)))
+        return map(self.head, torch.split(self.states, max(LOGITS // self.vocabulary, 1)))
 
     def shorten(self) -> TokenTarget:
         """Return the likeliest tokens of each position, and the others as one."""

@@ -183,7 +183,7 @@ def _grade_vocabulary(teacher: Any, replies: Sequence[Reply]) -> list[Grade]:
         where = 0, torch.from_numpy(np.concatenate(columns)).to(network.device)
         inputs = torch.from_numpy(ids).long()[None].to(network.device)
         states = (states_at if is_plain else logits_at)(network, where, input_ids=inputs).cpu()
-        for sample, own in zip(chain, states.split([*map(len, columns)]), strict=True):
+        for sample, own in zip(chain, torch.split(states, [*map(len, columns)]), strict=True):
             target = VocabularyTarget(own, head, teacher.vocabulary)
             log_probs = _pick_tokens(target, sample)
             # Without a plain head the states are the logits, which are too large to keep.

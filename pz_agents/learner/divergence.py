@@ -129,7 +129,8 @@ def pack_targets(rows: Sequence[TrainRow]) -> dict[str, NDArray[Any]]:
     for number, row in enumerate(rows):
         if isinstance(row, TaughtRow):
             for start, target in row.targets:
-                parts = target.shorten() if isinstance(target, VocabularyTarget) else target
+                listed = target.shorten() if isinstance(target, VocabularyTarget) else target
+                parts: Sequence[NDArray[Any]] = listed
                 arrays |= {f"{_PACKED}.{len(index)}.{n}": part for n, part in enumerate(parts)}
                 index.append((number, start, len(parts), row.is_reverse))
     return arrays | {_PACKED: np.array(index)} if index else {}

@@ -159,8 +159,9 @@ def pack_rows(rows: Sequence[TrainRow], **arrays: Any) -> bytes:
     arrays["allowed"] = np.concatenate([np.empty((0, 2), np.int32), *(row.allowed for row in rows)])
     arrays["allowed_lengths"] = [len(row.allowed) for row in rows]
     arrays["choices"] = np.bytes_(json.dumps([row.choices for row in rows]))
+    arrays |= pack_targets(rows)
     buffer = io.BytesIO()
-    np.savez(buffer, lengths=[len(row.ids) for row in rows], **arrays, **pack_targets(rows))
+    np.savez(buffer, lengths=[len(row.ids) for row in rows], **arrays)
     return buffer.getvalue()
 
 

@@ -87,7 +87,7 @@ class WeightNames:
                 f"vLLM would ignore the adapter's `{module}`, which is not one module of "
                 f"{self._architecture} there. Train with `lora_rank=0`, or with `engines=0`"
             )
-        return found[0].removesuffix(".weight")
+        return str(found[0]).removesuffix(".weight")
 
     def _make_plan(self) -> tuple[Any, dict[str, str], bool]:
         """Return the served class, each tensor's name in it, and whether the files have others."""
