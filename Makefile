@@ -1,4 +1,4 @@
-# make bench   install and run the starter matrix to a leaderboard
+# make bench   install and run the matrix quickstart to a leaderboard
 # make test    install, lint and run the tests;  make test-fast leaves the slow ones out
 # make test-all   the same with the sweeps, which repeat a test with more seeds and inputs
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
@@ -31,7 +31,7 @@ $(INSTALLED): constraints.txt tools/install.sh pz_envs/pyproject.toml pz_agents/
 	@touch $@
 
 bench: $(FOR_BENCH)
-	@$(BIN)/pz-bench run --matrix --out runs/leaderboards
+	@$(BIN)/pz-bench run --matrix quickstart --out runs/leaderboards
 
 # mypy uses one core, so it runs beside the tests. Either one fails the target.
 test: SELECTED := not sweep

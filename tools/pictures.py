@@ -47,7 +47,7 @@ def main() -> None:
     """Write the picture."""
     leaderboards = runpy.run_path(str(TOOLS / "leaderboards.py"))
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("suite", nargs="?", default="starter", choices=leaderboards["suites"]())
+    parser.add_argument("suite", nargs="?", default="quickstart", choices=leaderboards["suites"]())
     parser.add_argument("--out", type=Path, default=TOOLS.parent / "docs" / "images")
     given = parser.parse_args()
     browser = next(filter(None, map(shutil.which, BROWSERS)), None)

@@ -166,10 +166,9 @@ def _default_folder(settings: Any, given: Mapping[str, Any]) -> str:
 
     algorithm = short_name(settings.algorithm).replace(".py:", "-").replace(":", "-")
     model = f"-{Path(settings.model).name}" if hasattr(settings, "model") else ""
-    if (name := given.get("algorithm")) in METHODS and name not in (
-        settings.algorithm,
-        "priorzero",
-    ):
+    name = str(given.get("algorithm"))
+    # `priorzero` with `auto` has another trainer too, and its folder keeps that trainer's name.
+    if name in METHODS and name not in (settings.algorithm, "priorzero"):
         algorithm, model = name, f"-{Path(given['model']).name}" if "model" in given else ""
 
     def named(tasks: str) -> str:

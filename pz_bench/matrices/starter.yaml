@@ -1,5 +1,5 @@
-# What `make bench` runs: every kind of player on games of several turns, in about four minutes on
-# two cores. It needs no data. Zork I joins where its free release can be fetched.
+# What `--matrix` runs without a name: every kind of player on games of several turns. It needs no
+# data. Zork I joins where its free release can be fetched. The preset `tasks` is the lookahead.
 name: starter
 title: Starter
 question: What does a short training change?

@@ -196,6 +196,15 @@ def test_every_built_in_matrix_is_named_like_its_file_and_expands(name):
     assert expand(loaded)
 
 
+def test_the_quickstart_needs_no_data_and_its_rows_are_the_methods_that_they_name():
+    found = expand(load_matrix("quickstart"))
+    assert {"planner", "unizero", "priorzero", "grpo"} <= {cell.method for cell in found}
+    assert all(cell.method == cell.algorithm for cell in found)
+    assert {cell.model or "mini" for cell in found} == {"mini"}
+    households = [cell for cell in found if cell.env == "pz/ALFWorld-v0"]
+    assert {cell.env_kwargs["source"] for cell in households} == {"generated"}
+
+
 def test_the_starter_plays_four_games_that_need_no_data():
     found = expand(load_matrix("starter"))
     games = ("pz/ALFWorld-v0", "pz/WebShop-v0", "pz/NumberLine-v0", "pz/Sokoban-v0")
