@@ -13,6 +13,7 @@ from typing import Any, Literal
 import numpy as np
 from numpy.typing import NDArray
 
+from pz_envs._legacy.added_fields import added_from
 from pz_envs.textenv import TextEnv
 
 Ids = NDArray[np.int32]
@@ -86,6 +87,7 @@ class Turn:
     seed: int
 
 
+@added_from("other_samples")
 @dataclass(frozen=True, slots=True, eq=False)
 class Action:
     """An agent's answer to a turn: the text for the environment and how it came about.
@@ -101,6 +103,7 @@ class Action:
     reward: float | None = None
 
 
+@added_from("other_samples")
 @dataclass(frozen=True, slots=True, eq=False)
 class Step:
     """One turn as it happened: what was seen, what was said, what came of it.

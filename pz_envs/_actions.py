@@ -11,6 +11,8 @@ import gymnasium
 import numpy as np
 from gymnasium import spaces
 
+from pz_envs._legacy.text_actions import takes_text
+
 TOY_TEXT_ACTIONS = {
     "FrozenLakeEnv": ("left", "down", "right", "up"),
     "CliffWalkingEnv": ("up", "right", "down", "left"),
@@ -32,6 +34,8 @@ class Actions:
     def __init__(self, env: gymnasium.Env[Any, Any]) -> None:
         self._env = env
         self.space: Any = getattr(env, "action_space", None)
+        if not isinstance(self.space, spaces.Text) and takes_text(env):
+            self.space = spaces.Text(1)
         self.unnamed: str | None = None
         self._names: dict[str, int] | None = None
         self._listed: dict[str, Any] = {}

@@ -8,7 +8,7 @@ from typing import Any
 
 import gymnasium
 import numpy as np
-from gymnasium.wrappers import OrderEnforcing, PassiveEnvChecker
+from gymnasium.wrappers import OrderEnforcing, PassiveEnvChecker, TimeLimit
 
 from pz_envs.errors import EnvError
 from pz_envs.textenv import AdaptedEnv, Info, Outcome, TextEnv, World, text_env
@@ -16,10 +16,16 @@ from pz_envs.textenv import AdaptedEnv, Info, Outcome, TextEnv, World, text_env
 
 def as_text_env(env: gymnasium.Env[Any, Any]) -> TextEnv:
     """Return a ``TextEnv`` that plays as ``env`` does."""
-    while type(env) in (OrderEnforcing, PassiveEnvChecker) and isinstance(env.unwrapped, TextEnv):
-        env = env.env  # type: ignore[attr-defined]  # a TextEnv checks that itself
-    if isinstance(env, TextEnv):
-        return env
+    inner: Any = env
+    limits = []
+    while type(inner) in (OrderEnforcing, PassiveEnvChecker, TimeLimit):
+        limits += [inner._max_episode_steps] if type(inner) is TimeLimit else []
+        inner = inner.env
+    # A TextEnv does the work of these itself, so users get an object of their own class.
+    if isinstance(inner, TextEnv) and (not limits or type(inner).step is TextEnv.step):
+        if limits:
+            inner._time_limit_steps = min(inner._time_limit_steps, *limits)
+        return inner
     keeps_texts = getattr(env.unwrapped, "action_space", None) == getattr(env, "action_space", None)
     is_wrapped = isinstance(env.unwrapped, TextEnv) and keeps_texts
     return WrappedEnv(env) if is_wrapped else AdaptedEnv(env)
@@ -36,18 +42,33 @@ class WrappedEnv(TextEnv):
     def __init__(self, env: gymnasium.Env[Any, Any]) -> None:
         inner = text_env(env)
         super().__init__(reply_format=inner.reply_format, render_mode=inner.render_mode)
-        self._env, self._inner = env, inner
+        self._env = env
         for name in ("family", "reply_tag", "can_snapshot", "can_copy", "task_range"):
             setattr(self, name, getattr(inner, name))
         vars(self)["fully_observed"] = inner.fully_observed
         self._begun: tuple[int, Mapping[str, Any]] = (0, {})
         self._replies: list[str] = []
+        self._inner = inner
 
     def __getattr__(self, name: str) -> Any:
         """Offer the game's own attributes, as the bare environment does."""
-        if name.startswith("_"):
+        if name.startswith("__") or name == "_inner":
             raise AttributeError(name)
         return getattr(self._inner, name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        """Set the game's own attributes in the game."""
+        inner = vars(self).get("_inner")
+        is_own = name in vars(self) or hasattr(type(self), name) or inner is None
+        if is_own or not hasattr(inner, name):
+            super().__setattr__(name, value)
+        else:
+            setattr(inner, name, value)
+
+    @property
+    def unwrapped(self) -> TextEnv:
+        """The game without its wrappers."""
+        return self._inner
 
     def expert_action(self) -> str | None:
         """Return the inner expert's command."""
@@ -81,6 +102,9 @@ class WrappedEnv(TextEnv):
         """Close the wrappers and the environment."""
         self._env.close()
 
+    def _is_over(self) -> bool:
+        return self._outcome is None or self._outcome.terminated or self._outcome.truncated
+
     def _start(self, seed: int, options: Mapping[str, Any]) -> Outcome:
         return self._begin(self._given_seed, options)
 
@@ -89,7 +113,7 @@ class WrappedEnv(TextEnv):
         observation, info = self._env.reset(seed=seed, options=dict(options) or None)
         return self._outcome_of(observation, 0.0, False, False, info)
 
-    def _respond(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
+    def _read_and_advance(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
         """Pass the whole reply on: the inner environment reads it."""
         self._replies.append(reply)
         result = self._env.step(reply)
@@ -121,4 +145,4 @@ class WrappedEnv(TextEnv):
             raise EnvError("this snapshot was taken without the wrappers; take a new one") from None
         outcome = self._begin(seed, options)
         for reply in replies:
-            outcome, _ = self._respond(reply, outcome)
+            outcome, _ = self._read_and_advance(reply, outcome)

@@ -24,6 +24,7 @@ from numpy.typing import NDArray
 
 from pz_envs._actions import Actions
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
+from pz_envs._legacy.added_fields import added_from
 from pz_envs._rendering import render_text
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, EnvError, did_you_mean
@@ -83,6 +84,7 @@ class TextSpace(gymnasium.Space[str]):
         return f"TextSpace(max_length={self.max_length})"
 
 
+@added_from("truncated")
 @dataclass(frozen=True, slots=True)
 class Outcome:
     """What a family's engine reports after a start or a command.
@@ -116,7 +118,7 @@ class Outcome:
         ):
             object.__setattr__(self, "admissible_commands", tuple(map(_scalar, commands)))
         if self.extra and not _BUILT_IN.issuperset(map(type, self.extra.values())):
-            object.__setattr__(self, "extra", _without_scalars(self.extra))
+            object.__setattr__(self, "extra", _without_scalars(dict(self.extra)))
 
 
 def _scalar(value: Any) -> Any:
@@ -127,7 +129,7 @@ def _scalar(value: Any) -> Any:
 
 def _without_scalars(value: Any) -> Any:
     """Return ``value`` with Python's own numbers in place of NumPy's; arrays stay."""
-    if isinstance(value, Mapping):
+    if type(value) is dict:
         return {_scalar(key): _without_scalars(part) for key, part in value.items()}
     if type(value) in (list, tuple) and not _BUILT_IN.issuperset(map(type, value)):
         return type(value)(map(_without_scalars, value))
@@ -218,6 +220,9 @@ class TextEnv(gymnasium.Env[str, str]):
     """Whether ``copy.deepcopy`` and ``pickle`` take the whole engine along."""
     _reset_options: ClassVar[tuple[str, ...] | None] = ("index", "expert")
     """The options that ``reset`` takes; None takes any, as do all classes from outside pz_envs."""
+    _given_seed = 0
+    _time_limit_steps = math.inf
+    """The limit of a ``TimeLimit`` wrapper that ``make_env`` has taken off."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         """Let every family take NumPy's numbers as its constructor's arguments."""
@@ -243,7 +248,7 @@ class TextEnv(gymnasium.Env[str, str]):
         self._max_score = 1.0
         self._task_id = ""
         self._instruction = ""
-        self._seed = self._given_seed = 0
+        self._seed = 0
         self._seeds: EpisodeSeeds | None = None
         self._steps = 0
         self._outcome: Outcome | None = None
@@ -360,7 +365,9 @@ class TextEnv(gymnasium.Env[str, str]):
             raise EnvError(f"an action must be text (str); got {action!r:.60}")
         try:
             self._steps += 1
-            outcome, format_error = self._respond(action, last)
+            outcome, format_error = self._read_and_advance(action, last)
+            if self._steps >= self._time_limit_steps:
+                outcome = replace(outcome, truncated=True)
             self._outcome = outcome
             info = self._info(outcome, format_error=format_error)
             reward = float(outcome.reward)
@@ -481,7 +488,7 @@ class TextEnv(gymnasium.Env[str, str]):
 
     # Internals.
 
-    def _respond(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
+    def _read_and_advance(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
         """Return what follows a whole reply, and whether it broke the format."""
         read = parse_reply(reply, self.reply_tag, self.reply_format)
         if read.command != reply and (listed := last.admissible_commands):
@@ -489,9 +496,6 @@ class TextEnv(gymnasium.Env[str, str]):
         if read.command is None:
             return self._unreadable(last, f"Your reply could not be read: {read.problem}."), True
         return self._advance(read.command), read.problem is not None
-
-    def _is_over(self) -> bool:
-        return self._outcome is None or self._outcome.terminated or self._outcome.truncated
 
     def _check_options(self, options: Mapping[str, Any]) -> None:
         allowed = type(self)._reset_options

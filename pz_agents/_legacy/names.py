@@ -150,3 +150,11 @@ CALLS = {
     _TRAIN: "adapters:train",
     "pz_agents.worldmodel.network:Block.forward": "adapters:block_forward",
 }
+
+HASHED_MODULES = {
+    "pz_agents.search.mcts": "pz_agents.search.planner",
+    "pz_agents.acting.root_prior": "pz_agents.unizero.root_prior",
+    "pz_agents.training.configure.loading": "pz_agents.training.loading",
+    "pz_agents.training.configure.presets": "pz_agents.training.presets",
+}
+"""The names that modules keep in the hash of a script's object, so that its runs resume."""

@@ -10,6 +10,7 @@ loss, and its cells keep their ids under it.
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -39,6 +40,20 @@ def keep_stored_defaults(saved: Mapping[str, Any], options: Mapping[str, Any]) -
         return {"divergence": "sampled", **options}
     is_legacy = saved.get("algorithm") in _LEGACY and stored.get("defaults", "legacy") == "legacy"
     return {"defaults": "legacy", **options} if is_legacy else dict(options)
+
+
+def keep_sampled_divergence(defaults: Any) -> Any:
+    """Return the defaults of a user's algorithm; one built on `distill` keeps the sampled loss.
+
+    The exact losses leave the advantages at 0, so a loss of the user's would learn nothing.
+    """
+    owners = (
+        kind for kind in type(defaults).__mro__ if "divergence" in inspect.get_annotations(kind)
+    )
+    is_inherited = next(owners, object).__module__ == "pz_agents.algorithms.distill"
+    if not is_inherited or "divergence" in defaults.model_fields_set:
+        return defaults
+    return defaults.model_copy(update={"divergence": "sampled"})
 
 
 def _distils(saved: Mapping[str, Any]) -> bool:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from pz_agents._legacy.r3l_defaults import keep_sampled_divergence
 from pz_agents._user_code import is_pz_module, is_pz_object
 from pz_agents.algorithms.parts import Algorithm, Credit
 from pz_agents.algorithms.rows import TrainRow
@@ -58,7 +59,7 @@ def load_user_algorithm(name: str) -> Algorithm:
     namespace = load_object(f"{place}:__dict__")
     value = load_object(name) if attribute.partition(".")[0] in namespace else None
     if isinstance(value, Algorithm):
-        return guard_parts(value, name)
+        return guard_parts(value._replace(defaults=keep_sampled_divergence(value.defaults)), name)
     defined = algorithms_in(place)
     problem = (
         f"{place} has no `{attribute}`.{did_you_mean(attribute, defined)}"

@@ -344,7 +344,7 @@ def _replay(env: TextEnv, observation: str, resume: Resume) -> tuple[str, Info] 
     for step in resume.steps:
         if observation != step.observation:
             return None
-        observation, _, over, _, info = env.step(step.action)
-        if over:
+        observation, _, terminated, truncated, info = env.step(step.action)
+        if terminated or truncated:
             return None
     return (observation, info) if observation == resume.observation and info else None

@@ -142,9 +142,9 @@ def complete_name(spec: str) -> str:
     functions = [name for name, f in defined.items() if inspect.isfunction(f) and _is_plain(f)]
     clear = [name for name, value in defined.items() if callable(getattr(value, "act", None))]
     clear += [name for name in functions if "info" in _required(defined[name])[1].name]
-    clear += [name for name, value in defined.items() if _is_program_function(value)]
+    programs = [name for name, value in defined.items() if _is_program_function(value)]
     algorithms = [name for name, v in module.items() if _is_algorithm(v) and not is_pz_object(v)]
-    agents = list(dict.fromkeys(clear)) or algorithms or functions
+    agents = clear or algorithms or programs or functions
     if len(agents) == 1:
         return f"{spec}:{agents[0]}"
     if agents:
@@ -173,7 +173,8 @@ def _is_program_function(target: Any) -> bool:
     if not inspect.isfunction(inner):
         return False
     names = [parameter.name for parameter in _required(target)]
-    return "base_url" in names[1:] and names[0] != "model"
+    # A factory of an API's agent takes its address too, but begins with no task.
+    return "base_url" in names[1:] and names[0] not in ("model", "model_name", "api_key")
 
 
 def needs_model(spec: str) -> bool:

@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 
 import cloudpickle
 
+from pz_agents._legacy.names import HASHED_MODULES
 from pz_agents.sdk.imported_values import Variable
 
 _SCALARS = (str, bytes, bool, int, float, complex, type(None), type(...))
@@ -256,6 +257,7 @@ class Fingerprint:
 
 def _plain_name(module: str) -> str:
     """Return a module's name without the hash of its folder, which pz adds to users' files."""
+    module = HASHED_MODULES.get(module, module)
     if module.startswith("pz_file_"):
         return module.rpartition("_")[0]
     return module.partition(".")[2] if module.startswith("pz_folder_") else module

@@ -8,7 +8,8 @@ from typing import Literal
 import numpy as np
 
 from pz_bench import stats
-from pz_bench.store import CellResult
+from pz_bench.store import CellResult, EpisodeRecord
+from pz_envs.seeding import derive_seed
 
 ANCHORS = ("random", "expert")
 
@@ -132,7 +133,13 @@ def played_tasks(cell: CellResult) -> dict[str, str]:
     """Return the hashes of the cell's data files by name and its tasks by the instance's seed."""
     files = {f"{FILE_KEY}{name}": digest for name, digest in cell.data.items()}
     good = (episode for episode in cell.episodes if episode.status == "ok")
-    return files | {str(episode.env_seed): episode.task_id for episode in good}
+    return files | {str(e.env_seed): e.task_id for e in good if not _is_named_by_seed(e)}
+
+
+def _is_named_by_seed(episode: EpisodeRecord) -> bool:
+    """Return whether a task has the name that releases up to 0.4.0 gave a Gymnasium game's."""
+    name = episode.task_id
+    return name.isdigit() and name == str(derive_seed("gymnasium", episode.env_seed))
 
 
 def group_by_key(mappings: Iterable[Mapping[str, str]]) -> dict[str, list[str]]:

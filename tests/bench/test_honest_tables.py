@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 from rich.console import Console
 
-from pz_bench import report, store
+from pz_bench import report, scores, store
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.matrix import load_matrix
@@ -14,6 +14,7 @@ from pz_bench.matrix.expansion import expand
 from pz_bench.report.content.headline import first_tables, headline
 from pz_bench.report.prose import findings, footnotes
 from pz_bench.runner.play_settings import describe_differences
+from pz_envs.seeding import derive_seed
 
 OWN = "./casino.py:Casino"
 LINE, POINTS = "pz/NumberLine-v0", "pz/EZPoints-v0"
@@ -212,3 +213,15 @@ def test_greedy_play_is_not_called_different_from_training():
     row = {"algorithms": ["grpo"], "models": ["mini"], "environments": [LINE]}
     row |= {"agent_kwargs": {"temperature": 0.0, "max_new_tokens": 4}, "train": {"choose": True}}
     assert describe_differences(expand(load_matrix({"rows": [row]}))) is None
+
+
+def test_tasks_named_by_their_seed_in_0_4_are_compared_with_those_named_by_text(make_cell):
+    def cell(player, name):
+        made = make_cell(f"a.py:{player}", OWN, [0, 1, 1])
+        episodes = (replace(e, task_id=name(e.env_seed)) for e in made.episodes)
+        return replace(made, episodes=tuple(episodes))
+
+    old = cell("Old", lambda seed: str(derive_seed("gymnasium", seed)))
+    new = cell("New", "text {}".format)
+    assert scores.compare([old], [new], "score_norm").difference == 0
+    assert scores.compare([cell("Other", str)], [new], "score_norm") is None

@@ -1,0 +1,33 @@
+"""Keeps the pickles of a frozen dataclass with slots as they were before it gained fields.
+
+A script's game or agent is stored with its constants, and named by a hash of their pickled state.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+_Class = TypeVar("_Class")
+
+
+def added_from(name: str) -> Callable[[_Class], _Class]:
+    """Let pickles leave out the field ``name`` and all later ones, while these have defaults."""
+
+    def get_state(self: Any) -> list[Any]:
+        fields = dataclasses.fields(self)
+        count = [field.name for field in fields].index(name)
+        has_defaults = all(getattr(self, field.name) is field.default for field in fields[count:])
+        return [getattr(self, field.name) for field in (fields[:count] if has_defaults else fields)]
+
+    def decorate(cls: Any) -> Any:
+        cls.__getstate__, cls.__setstate__ = get_state, _set_state
+        return cls
+
+    return decorate
+
+
+def _set_state(self: Any, state: list[Any]) -> None:
+    for place, field in enumerate(dataclasses.fields(self)):
+        object.__setattr__(self, field.name, state[place] if place < len(state) else field.default)
