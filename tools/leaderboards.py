@@ -12,6 +12,7 @@ and so on.
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -60,6 +61,11 @@ def on_files(files: Any, config: Any) -> Any:
         if not name.endswith(".md"):  # MkDocs would turn it into a second SUITE.html
             files.append(File.generated(config, f"leaderboards/{name}", content=content))
     return files
+
+
+def on_page_markdown(markdown: str, **_: Any) -> str:
+    """Point a page's links to the site's leaderboards; the Markdown ones are outside docs/."""
+    return re.sub(r"\]\(\.\./((?:\.\./)*leaderboards/[\w-]+)\.md", r"](\1.html", markdown)
 
 
 if __name__ == "__main__":

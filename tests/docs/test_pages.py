@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import os
 import re
+import runpy
 import subprocess
 import sys
 from pathlib import Path
@@ -134,6 +135,13 @@ def test_links_lead_to_files_and_headings() -> None:
             if not target.exists() or (anchor and anchor not in anchors(target)):
                 broken.append(f"{page.relative_to(ROOT)}: {link}")
     assert broken == []
+
+
+def test_no_link_of_the_site_leads_out_of_it() -> None:
+    for_site = runpy.run_path(str(ROOT / "tools" / "leaderboards.py"))["on_page_markdown"]
+    for page in PAGES:
+        for link in re.findall(r"\]\((\.\./[^)\s#]+)", for_site(prose(page))):
+            assert (page.parent / link).resolve().is_relative_to(DOCS), f"{page.name}: {link}"
 
 
 def test_only_the_api_pages_need_the_site_to_be_read() -> None:
