@@ -1,16 +1,35 @@
-# World models, with and without a language model's prior, on seven Jericho games. The lists of
-# commands use no walkthrough. Learners play 10,000 environment steps, in episodes of 100 turns.
-# Every game is played with the fixed seed of the published scores, where one evaluation episode
-# says all about a greedy player. Zork I is also played with a new seed in every episode.
-# `frontier` was tuned on Detective, Zork I and Pentari alone. Ztuu's story must be added by hand.
+# The latent MCTS with and without a language model's prior, and Go-Explore, in Jericho games. The
+# lists of commands use no walkthrough. The MCTS plays 7,200 environment steps, and Go-Explore
+# 10,000. Every game is played with the fixed seed of the published scores, where one evaluation
+# episode says all about a greedy player. Zork I is also played with a new seed in every episode.
+# The preset `cpu` was tuned on Detective with seeds from 100, and `frontier` on Detective, Zork I
+# and Pentari. Ztuu's story must be added by hand.
 name: priorzero
-title: World models and priors on seven games
-question: Do a world model and a language prior beat plain graph search in text adventures?
+title: MCTS, priors and Go-Explore in Jericho games
+question: Does the papers' tree search learn a text adventure, and does a prior help?
 answer: >-
-  Not here: after 10,000 steps in Zork I, graph search without a network, UniZero and PriorZero
-  tie at {graph ~ unizero (frontier) ~ priorzero (frontier) @ Zork1} points, where random play has
-  {random @ Zork1}. All three use pz's method "frontier", which was tuned on this game and is not
-  the papers' tree search; the other games have one seed of UniZero.
+  It learns Detective: after 7,200 steps UniZero has {unizero @ Detective} points,
+  {unizero > random @ Detective} more than random play. With the prior mini-prior, PriorZero has
+  {priorzero @ Detective}, so the prior adds nothing clear. Go-Explore, which has no network,
+  reaches {go-explore @ Detective} after 10,000 steps. In Zork I, a network and a prior add nothing
+  to it: all three have {go-explore ~ frontier ~ frontier with prior @ Zork1} points.
+tables:
+  - title: The papers' MCTS
+    columns: [Detective]
+    rows: [unizero, priorzero, "unizero, no search", mini-prior alone, "unizero (quick), 2,000 steps",
+           random]
+    note: >-
+      unizero and priorzero have the preset cpu, which was tuned on this game with other seeds.
+      Their training episodes, and those of their curves, have 60 turns. The prior is frozen. It was
+      taught on walkthroughs and short explorations of 30 other Jericho games. "no search" plays the
+      policy head that the search has trained.
+  - title: Go-Explore and frontier
+    columns: ["*"]
+    rows: [go-explore, frontier, "frontier, no search", frontier with prior, frontier's prior alone,
+           "frontier+ppo, 2,000 steps", "drrn, 2,000 steps", first, random]
+    note: >-
+      frontier is Go-Explore with a network that imitates its best episodes. Both were tuned on
+      Zork I, Detective and Pentari.
 seeds: [0, 1, 2]
 defaults:
   episodes: 1
@@ -18,26 +37,36 @@ defaults:
   env_kwargs: {admissible_mode: fast, isolated: false, fixed_seed: true}
   train: {save_every: 20, eval_every: 4, eval_episodes: 1}
 rows:
-  - {algorithms: [graph], environments: [pz/Zork1-v0], seeds: &five [0, 1, 2, 3, 4]}
-  - &unizero
+  - &mcts
+    algorithms: [unizero]
+    environments: [pz/Detective-v0]
+    label: unizero
+    train: {preset: cpu, max_turns: 60, eval_every: 2, verdict_episodes: 0}
+    players: [{agent_kwargs: {simulations: 1}, label: "unizero, no search"}]
+  - <<: *mcts
+    algorithms: [priorzero]
+    label: priorzero
+    players: [{agent_kwargs: {mode: llm}, label: mini-prior alone}]
+  - {algorithms: [go-explore], environments: [pz/Zork1-v0], seeds: &five [0, 1, 2, 3, 4]}
+  - &frontier
     algorithms: [unizero]
     environments: [pz/Zork1-v0]
     seeds: *five
-    label: unizero (frontier)
+    label: frontier
     train: {preset: frontier}
-    players: [{agent_kwargs: {simulations: 1}, label: "unizero (frontier), no search"}]
+    players: [{agent_kwargs: {simulations: 1}, label: "frontier, no search"}]
   - &new_seeds
-    algorithms: [graph]
+    algorithms: [go-explore]
     environments: [pz/Zork1-v0]
     seeds: *five
     episodes: 20
     env_kwargs: {fixed_seed: false}
     column_label: Zork1, new seeds
-  - {<<: [*unizero, *new_seeds]}
+  - {<<: [*frontier, *new_seeds]}
   - {<<: *new_seeds, algorithms: [random, first], seeds: [0]}
   - {algorithms: [random], environments: [pz/Zork1-v0], seeds: [0], episodes: 10}
   - {algorithms: [first], environments: [pz/Zork1-v0], seeds: [0]}
-  - algorithms: [graph]
+  - algorithms: [go-explore]
     environments: &others
       - pz/Detective-v0
       - pz/Pentari-v0
@@ -47,12 +76,12 @@ rows:
       - pz/Acorncourt-v0
   - {algorithms: [random], environments: *others, seeds: [0], episodes: 10}
   - {algorithms: [first], environments: *others, seeds: [0]}
-  - {<<: *unizero, environments: *others, seeds: [0]}
+  - {<<: *frontier, environments: *others, seeds: [0]}
   - algorithms: [priorzero]
     environments: [pz/Zork1-v0]
-    label: priorzero (frontier)
+    label: frontier with prior
     train: {preset: frontier}
-    players: [{agent_kwargs: {mode: llm}, label: prior alone}]
+    players: [{agent_kwargs: {mode: llm}, label: "frontier's prior alone"}]
   # The slow baselines have one game, one seed and 2,000 steps.
   - &slow
     algorithms: [drrn]
@@ -69,5 +98,5 @@ rows:
   - <<: *slow
     algorithms: [priorzero-ppo]
     episodes: 1
-    label: priorzero-ppo (frontier), 2,000 steps
+    label: frontier+ppo, 2,000 steps
     train: {preset: frontier, steps: 4}
