@@ -120,6 +120,12 @@ def method_name(settings: Mapping[str, Any]) -> str:
     return next(names, algorithm)
 
 
+def list_spellings(algorithm: str) -> set[str]:
+    """Return the names that mean the same as ``algorithm`` with any settings, itself included."""
+    pairs = ({name, method.trainer} for name, method in METHODS.items() if not method.guided)
+    return next((pair for pair in pairs if algorithm in pair), {algorithm})
+
+
 def other_presets(settings: Mapping[str, Any]) -> list[str]:
     """Return the presets that ``settings`` name, but the one that their method's name implies."""
     method = METHODS.get(method_name(settings).removesuffix("+ppo"))

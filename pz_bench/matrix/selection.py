@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.data import QUESTIONS_ENV
+from pz_agents.methods import list_spellings
 from pz_agents.sdk._external import command_prefix
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
@@ -143,6 +144,7 @@ def read_options(
             loaded = load_matrix(matrix, changes)
         loaded = loaded.model_copy(update={"name": suite or loaded.name})
         loaded, built_in = _with_costs(loaded, prices, max_usd), matrix in matrix_names()
+        agents = [_spell_as_in(loaded, name) for name in agents]
         return Selection(loaded, agents, envs, models, overrides=changes, built_in=built_in)
     tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
     tasks = [*tasks, *map(_tasks_of_file, data or ())] or tasks_of_runs(agents)
@@ -176,6 +178,13 @@ def _with_costs(matrix: Matrix, prices: Sequence[str] | None, max_usd: float | N
     # The first glob that matches decides, so those of the command line come first.
     merged = {**given, **matrix.prices, **given}
     return matrix.model_copy(update={"limits": limits, "prices": merged})
+
+
+def _spell_as_in(matrix: Matrix, agent: str) -> str:
+    """Return the matrix's name of a method that has two: its own, and its trainer's."""
+    listed = {name for row in matrix.rows for name in row.algorithms}
+    others = listed & list_spellings(agent)
+    return agent if agent in listed or not others else min(others)
 
 
 def _split_names(options: Sequence[str] | None) -> list[str]:

@@ -29,6 +29,7 @@ from typing import Any, Protocol
 from pz_agents._user_code import is_library_file
 from pz_agents.errors import ModelError
 from pz_agents.learner.memory import Machine, size_text
+from pz_agents.methods import list_spellings
 from pz_agents.models import is_hub_id, model_folder
 from pz_agents.runtime import LostError, Resources, Runtime
 from pz_bench import store
@@ -152,7 +153,8 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
     """
     known: dict[str, set[str]] = {"outdated": set(), "all": set()} if names else {}
     for job in jobs if names else ():
-        for name in ("all", job.id, job.spec.algorithm, job.spec.player, job.spec.method):
+        spec = job.spec
+        for name in ("all", job.id, *list_spellings(spec.algorithm), spec.player, spec.method):
             known.setdefault(name, set()).add(job.id)
     ids: set[str] = set()
     for name in names:

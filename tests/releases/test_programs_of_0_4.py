@@ -14,6 +14,7 @@ from pz_agents.sdk.loading import complete_name, needs_model
 from pz_agents.sdk.pickling import Fingerprint
 from pz_agents.search import Planner
 from pz_agents.types import Action
+from pz_bench.matrix.selection import read_options
 from pz_envs import Outcome, TextEnv
 from pz_envs._wrapped import as_text_env
 from pz_envs.checks import check_env
@@ -160,3 +161,10 @@ def test_an_algorithm_built_on_distill_keeps_its_advantages(tmp_path):
     )
     losses = [load_algorithm(f"{file}:{name}").defaults.divergence for name in ("MINE", "EXACT")]
     assert losses == ["sampled", "forward"]
+
+
+def test_a_built_in_matrix_is_selected_from_by_a_methods_earlier_name():
+    unset = dict.fromkeys(("data", "episodes", "models", "seeds", "overrides", "suite", "prices"))
+    chosen = read_options(matrix="priorzero", agents=["graph"], envs=["pz/Zork1-v0"], **unset)
+    assert not chosen.added
+    assert {cell.method for cell in chosen.split_cells()[0]} == {"go-explore"}

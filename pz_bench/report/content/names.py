@@ -21,6 +21,7 @@ from typing import Any
 from pz_agents import algorithms
 from pz_agents.algorithms import TRAINERS
 from pz_agents.data import QUESTIONS_ENV
+from pz_agents.methods import list_spellings
 from pz_agents.models.files.folders import folder_label
 from pz_agents.sdk.object_names import is_stored_object
 from pz_bench import scores
@@ -278,7 +279,7 @@ def find_rows(rows: Mapping[str, Sequence[CellResult]], name: str) -> list[str]:
     tests: tuple[Callable[[CellResult], bool], ...] = (
         lambda cell: bool(name) and _given_label(cell) == name,
         lambda cell: player_name(cell) == name,
-        lambda cell: cell.spec.method == name,
+        lambda cell: cell.spec.method in list_spellings(name),
         lambda cell: name in _earlier_labels(cell.spec),
         lambda cell: cell.spec.player == player and cell.spec.algorithm == locate(algorithm),
         lambda cell: cell.spec.player == name,
