@@ -74,8 +74,14 @@ def episode_of(played: Played) -> Episode:
     ]
     # A game without a score tells only the sum of its rewards.
     rewards = played.rewards if any(played.rewards) else (*played.rewards[1:], played.reward)
-    shown = [moment.observation for moment in moments], [moment.commands for moment in moments]
-    return Episode(moments[0].instruction, *shown, commands, [*rewards], won=bool(played.success))
+    return Episode(
+        moments[0].instruction,
+        [moment.observation for moment in moments],
+        [moment.commands for moment in moments],
+        commands,
+        [*rewards],
+        won=bool(played.success),
+    )
 
 
 class _Head(nn.Module):

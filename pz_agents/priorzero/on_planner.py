@@ -171,11 +171,12 @@ class LearnedPriorActor(GuidedPlannerActor):
             return []
         plays = [self._plays[position.slot] for position in positions]
         lists = [position.moment.commands for position in positions]
-        rows = self._learned([play.node.state for play in plays], lists).split([*map(len, lists)])
+        log_probs = self._learned([play.node.state for play in plays], lists).double().numpy()
+        rows = np.split(log_probs, np.cumsum([*map(len, lists)])[:-1])
         weights = [1.0] * len(plays) if self._is_alone else self._weigh(positions)
         opinions = []
         for play, commands, row, weight in zip(plays, lists, rows, weights, strict=True):
-            scores = _smoothed_log(softmax(row.double().numpy()), _LEARNED_UNIFORM_SHARE)
+            scores = _smoothed_log(softmax(row), _LEARNED_UNIFORM_SHARE)
             failures = _count_failures(play.episode, commands, self._policy.profile)
             opinions.append(ActionScores(weight * (scores - _FAILURE_PENALTY * failures)))
         return opinions
@@ -313,7 +314,8 @@ class GuidedPlannerTrainer(PlannerTrainer):
     def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
         self.weights.observe([row for actor in self._collecting for row in actor.returns])
         new = [play.episode for actor in self._collecting for play in actor.finished]
-        random, metrics = generator(self.settings.seed, "prior", step), {}
+        random = generator(self.settings.seed, "prior", step)
+        metrics: dict[str, float] = {}
         if new and isinstance(self.prior, LearnedPrior):
             # First, so that the policy head learns only what the prior leaves open.
             view = self.policy.view._replace(common=find_common_sentences([*self.episodes, *new]))

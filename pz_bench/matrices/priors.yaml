@@ -1,0 +1,71 @@
+# A pretrained model guides the planner, and the planner teaches a language model.
+# First: pip install '.[twx]' && hf download HuggingFaceTB/SmolLM2-135M-Instruct
+name: priors
+title: A pretrained model as the planner's prior
+question: Does a pretrained model help the planner, and can the planner teach a language model?
+answer: >-
+  With a learned prior on SmolLM2-135M, the planner scores {pretrained prior @ TWC, one object} % on
+  unseen objects, and {no prior @ TWC, one object} % without a prior. Random weights reach {random
+  weights @ TWC, one object} %, but take more turns. Taught by the planner, the small model mini
+  gains {taught > start @ NumberLine} points over its start in NumberLine, and nothing clear in
+  FrozenLake.
+seeds: [0, 1, 2]
+defaults: {episodes: 100, max_turns: 20, max_repeats: 20, max_invalid_streak: 20}
+controls: [random weights, no prior]
+tables:
+  - title: Unseen objects
+    columns: ["TWC, one object"]
+    note: >-
+      256 episodes, no demonstrations and no search. The row without a prior has 192 episodes and
+      four times the updates.
+  - title: The language model alone
+    columns: [NumberLine, FrozenLake]
+    note: 256 episodes of a planner with a quarter of its usual updates, too few for it to search.
+published:
+  - {system: DRRN, source: &wang "Wang et al. 2023 (arXiv 2210.07382), table 2", scores: {"TWC, one object": 57}}
+  - {system: "T5-base, 100 demonstrations", source: *wang, scores: {"TWC, one object": 90}}
+rows:
+  - &pretrained
+    label: pretrained prior
+    column_label: TWC, one object
+    algorithms: [priorzero-planner]
+    models: [HuggingFaceTB/SmolLM2-135M-Instruct]
+    environments: [pz/TWX-TWC1-v0]
+    seeds: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]
+    train: {<<: &short {steps: 8, updates: 8, save_every: 100}, language: {kind: learned}}
+    players: [{label: prior alone, agent_kwargs: {mode: prior}}]
+  - <<: *pretrained
+    label: random weights
+    train: {<<: *short, language: {kind: learned-random}}
+    players: []
+  # These two rows are cells of the table `public-games`.
+  - &alone
+    label: no prior
+    column_label: TWC, one object
+    algorithms: [planner]
+    environments: [pz/TWX-TWC1-v0]
+    max_repeats: 100
+    max_invalid_streak: 100
+    train: {steps: 6, save_every: 100, verdict_episodes: 0}
+  - {<<: *alone, label: random, algorithms: [random], seeds: [0], train: {}}
+
+  - label: teacher
+    algorithms: [priorzero-planner]
+    models: [mini]
+    environments: &small [pz/NumberLine-v0, pz/FrozenLake-v0]
+    train:
+      <<: *short
+      language: {kind: learned}
+      language_learner:
+        {learning_rate: 1.0e-3, first_step: 4, updates: 16, microbatch: 16, accumulate: 1}
+    players: [{label: taught, agent_kwargs: {mode: llm}}]
+  - label: start
+    algorithms: [zeroshot]
+    models: [mini]
+    environments: *small
+    seeds: [0]
+    agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 32}
+  - {label: random, algorithms: [random], environments: *small, seeds: [0]}
+adjust:
+  - {env: pz/NumberLine-v0, episodes: 50, max_turns: 6}
+  - {env: pz/FrozenLake-v0, max_turns: 10}
