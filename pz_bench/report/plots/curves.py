@@ -56,7 +56,12 @@ def training_sheets(board: Leaderboard) -> list[list[str]]:
     """
     # A further test set has no curves: they are in the column that its environment was trained in.
     ids = {column.name: column.id for column in board.environments}
-    named = [name for column in board.answer_columns for name in ids if ids[name] == ids[column]]
+    named = [
+        name
+        for column in board.answer_columns
+        for name in (column, *ids)
+        if ids[name] == ids[column]
+    ]
     names = trained_environments(board)
     crowded = [name for name in names if is_crowded(board, name)]
     sheets = [[name] for name in crowded] + [[name for name in names if name not in crowded]]
