@@ -5,10 +5,12 @@ name: pretrained
 title: A pretrained model on BabyAI
 question: What does SmolLM2-135M learn from 120 episodes?
 answer: >-
-  From rewards alone, GRPO takes it from {start won @ BabyAI} to {grpo won @ BabyAI} % won (shuffled
-  rewards: {grpo-shuffled won @ BabyAI} %), level with GiGPO, R3L and unizero, which has no language
-  model (scores of {grpo ~ gigpo ~ r3l ~ unizero @ BabyAI} %). At this budget and rate, distilling a
-  teacher ({distill won @ BabyAI} % won) and PriorZero ({priorzero won @ BabyAI} %) gain nothing.
+  From rewards alone, GRPO's gain is {grpo - baselines @ BabyAI}. It wins {grpo won @ BabyAI} %
+  where the start wins {start won @ BabyAI} %. It is level with GiGPO, R3L and the lookahead without
+  a language model (scores of {grpo ~ gigpo ~ r3l ~ lookahead, no prior @ BabyAI} %). Distillation
+  wins {distill won @ BabyAI} % in two seeds, far below its teacher ({teacher won @ BabyAI} %); its
+  gain is {distill - baselines @ BabyAI}, which is not clear. With SmolLM2 as its prior, the
+  lookahead wins {lookahead won @ BabyAI} %, about as the start does.
 seeds: [0, 1, 2]
 defaults:
   episodes: 80
@@ -27,16 +29,17 @@ rows:
             groups_per_step: 5, group_size: 4, learning_rate: 6.0e-5, trained_layers: 8,
             save_every: 100}
   - &start {<<: *learners, label: start, algorithms: [zeroshot], seeds: [0], train: {}}
-  # The teacher of `distill` is a small model that imitated the expert.
-  - {<<: *start, label: teacher, models: [&teacher "recipe:babyai"]}
+  # The teacher of `distill` is a small model that imitated the expert on these levels.
+  - {<<: *start, label: teacher, models: [&teacher "recipe:babyai-short"]}
   - <<: *learners
+    label: lookahead
     algorithms: [priorzero]
     agent_kwargs: {}
     train: {preset: tasks, steps: 6, episodes_per_step: 20, language_learner: null,
             language: {kind: transcript, history: 2}, learner: {target_rate: 0.1},
             replay_ratio: 0.2, eval_episodes: 0, save_every: 100}
-  # PriorZero without the language model.
   - <<: *learners
+    label: lookahead, no prior
     algorithms: [unizero]
     models: []
     agent_kwargs: {}
@@ -44,5 +47,5 @@ rows:
             replay_ratio: 0.2, eval_episodes: 0, save_every: 100}
   - {<<: *learners, algorithms: [random, expert], models: [], agent_kwargs: {}, train: {}}
 adjust:
-  - {algorithm: distill, train: {options: {teacher_model: *teacher}}}
+  - {algorithm: distill, seeds: [0, 1], train: {options: {teacher_model: *teacher}}}
   - {algorithm: r3l, train: {options: {fill_groups: true, report: short, reflection_tokens: 24}}}
