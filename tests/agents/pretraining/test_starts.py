@@ -111,10 +111,10 @@ def test_the_door_search_reads_the_task_and_has_no_map(last, commands, expected)
 
 
 def test_only_the_scored_form_teaches_the_reward_and_a_commands_later_use():
-    source = Demonstrations(env="pz/NumberLine-v0", episodes=40, mistakes=0.4)
+    source = Demonstrations(env="pz/Vault-v0", episodes=60, mistakes=0.4)
     for is_scored in (False, True):
         chats = play_chats(source, 0.0, np.random.default_rng(0), is_scored=is_scored)
-        assert any("Reward: -1\n" in chat[-2]["content"] for chat in chats) == is_scored
+        assert any("Reward: 0\n" in chat[-2]["content"] for chat in chats) == is_scored
         assert any(AFTER in chat[-1]["content"] for chat in chats) == is_scored
 
 
