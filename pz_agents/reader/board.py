@@ -69,9 +69,7 @@ def _find_columns(layout: Layout, cells: Ints) -> Entries:
     column_of[layout.stem[cells[is_label]]] = column[is_label]
     words = np.flatnonzero(layout.is_command & (column_of[layout.stem] >= 0))
     order = np.argsort(column, kind="stable")
-    first, last = (
-        np.searchsorted(column[order], column_of[layout.stem[words]], side)  # type: ignore[call-overload]
-        for side in ("left", "right")
-    )
+    named = column_of[layout.stem[words]]
+    first, last = np.searchsorted(column[order], named), np.searchsorted(column[order], named + 1)
     word, members = expand_ranges(first, last - first)
     return np.searchsorted(layout.commands, words, "right")[word] - 1, cells[order[members]], 1.0

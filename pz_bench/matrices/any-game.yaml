@@ -4,17 +4,24 @@ name: any-game
 title: One configuration in many games
 question: Does one configuration learn different games, and where does its search help?
 answer: >-
-  The planner of the last release wins {planner @ Sokoban 6×6} % of Sokoban 6×6 levels, against
-  {planner without search @ Sokoban 6×6} % without its search. In ten of the sixteen columns it does
-  not search, so a tie with that control says nothing there.
+  The planner wins {planner @ Sokoban 6×6, new rooms} % of Sokoban levels in rooms that it never
+  saw. Its search adds {planner > planner without search @ Sokoban 6×6, new rooms} points. The
+  learned model makes that gain: a breadth-first search in it wins {breadth-first search @ Sokoban
+  6×6, new rooms} %. The other columns are of earlier releases. In ten of them the planner does not
+  search, so a tie with its control says nothing there.
 tables:
+  - title: Sokoban in new rooms
+    columns: ["Sokoban 6×6, new rooms"]
+    note: >-
+      No training level has the walls and targets of a test level. The breadth-first search plays
+      with the planner's world model and without its critic, for up to 1024 edges an episode.
   - title: Games that others designed
     columns: [Sokoban 5×5, Sokoban 6×6, "Sokoban, two boxes", NumberLine, EZPoints, Blackjack,
               BabyAI, ALFWorld with mini]
     note: >-
       These cells are of releases 0.3 and 0.4, and some controls are of an earlier release than the
-      planner beside them. The planner has changed since. "latent search" is a model of one layer
-      with two steps of context and little tuning; it is no result about UniZero.
+      planner beside them. The planner has changed since. The tiny latent model has one layer,
+      two steps of context and little tuning; it is no result about UniZero.
   - title: Tests of abilities
     columns: [Rule, Memory, Prose, Chain, Planning, Chance, Numbers, LateReward]
     note: >-
@@ -22,7 +29,7 @@ tables:
       are of the same releases as above.
 seeds: [0, 1, 2]
 defaults: {episodes: 200, max_turns: 50, max_repeats: 50}
-controls: [planner without search, search in the true game]
+controls: [planner without search, breadth-first search, search in the true game]
 rows:
   - &random
     algorithms: [random]
@@ -54,7 +61,7 @@ rows:
     train: {preset: tasks, eval_episodes: 0, save_every: 100}
   - &latent
     <<: *tasks
-    label: latent search
+    label: tiny latent model
     train: {preset: reader, eval_episodes: 0, save_every: 100}
   - &reference
     <<: *planner
@@ -123,6 +130,20 @@ rows:
   - <<: [*guided, *house, *control]
   - <<: [&prior {algorithms: [priorzero], models: [mini]}, *house, *tasks]
   - <<: [*prior, *house, *instructed]
+
+  # The test levels have walls and targets that no training level has.
+  - <<:
+      - &rooms
+        environments: [pz/Sokoban-v0]
+        column_label: Sokoban 6×6, new rooms
+        env_kwargs: {size: 6, boxes: 1, split_by: room}
+        max_turns: 15
+      - *random
+  - <<: [*rooms, *planner]
+    players:
+      - label: breadth-first search
+        agent_kwargs: {search: breadth-first, expansions: 1024}
+  - <<: [*rooms, *control]
 adjust:
   - {algorithm: priorzero, train: {language_learner: null}}
   - {env: pz/NumberLine-v0, max_turns: 6}

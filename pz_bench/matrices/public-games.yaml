@@ -1,0 +1,95 @@
+# The planner on games that others wrote. It needs the extras twx (with Java), textarena and jericho.
+# Only the number of steps and the turn limit differ between games. The steps are fewer than the
+# default 30, so that a cell takes less than a CPU-minute.
+name: public-games
+title: The planner on public games
+question: Does the planner learn games that others wrote, and where does its search help?
+answer: >-
+  After a short training it wins {planner @ Hanoi} % of Hanoi, {planner @ FrozenLake} % of new
+  FrozenLake maps and {planner @ TicTacToe} % of tic-tac-toe against random play. In Detective its
+  search adds {planner - planner without search @ Detective} points. With three seeds, no gain of
+  the search is clear after correction for several tests. It does not search in prose,
+  and has not learned Arithmetic. The games of the matrix that the table lacks are not measured yet.
+tables:
+  - title: Boards and fixed games
+    columns: [pz/Hanoi-v0, pz/FrozenLake-v0, pz/TicTacToe-v0, "Connect*", pz/Detective-v0]
+    note: >-
+      Training has 256 episodes; in tic-tac-toe 512, and in Detective 160. Hanoi and Detective are
+      one task each, and the planner replays its best route. Connect Four has 6 × 5 cells, and an
+      opponent who wins or blocks; that rule itself wins about 47 % there. The planner was tuned on
+      these games. Random play has one seed.
+  - title: TextWorldExpress
+    columns: [pz/TWX-*]
+    note: >-
+      Training has 192 episodes of at most 20 turns, without demonstrations. The scores are of the
+      test fold, and the planner was tuned on the dev fold.
+published:
+  - system: DRRN
+    source: Wang et al. 2023 (arXiv:2210.07382, table 2), on the same 100 test games, in 50 turns.
+    scores: {TWX-TWC1: 57, TWX-Arithmetic: 17, TWX-MapReader: 2, TWX-Sorting: 3}
+  - system: T5-base with demonstrations
+    source: the same table, where T5 imitates 100 gold games and writes its commands freely
+    scores: {TWX-TWC1: 90, TWX-Arithmetic: 56, TWX-MapReader: 71, TWX-Sorting: 72}
+seeds: [0, 1, 2]
+defaults: {episodes: 100, max_repeats: 100, max_invalid_streak: 100}
+controls: [planner without search, breadth-first search]
+rows:
+  - seeds: [0]
+    algorithms: [random]
+    environments:
+      - pz/Hanoi-v0
+      - pz/TicTacToe-v0
+      - pz/FrozenLake-v0
+      - pz/Detective-v0
+      - pz/ConnectFour-v0
+      - pz/2048-v0
+      - pz/GuessTheNumber-v0
+      - pz/TWX-MapReader-v0
+      - pz/TWX-TWC1-v0
+      - pz/TWX-Arithmetic-v0
+      - pz/TWX-Sorting-v0
+      - pz/TWX-SimonSays-v0
+      - pz/TWX-PeckingOrder-v0
+      - pz/TWX-Coin-v0
+      - pz/TWX-Cooking-v0
+  - label: planner
+    algorithms: [planner]
+    environments:
+      - pz/Hanoi-v0
+      - pz/TicTacToe-v0
+      - pz/Detective-v0
+      - pz/ConnectFour-v0
+      - pz/2048-v0
+      - pz/GuessTheNumber-v0
+      - pz/TWX-*
+  - label: planner
+    algorithms: [planner]
+    environments: [pz/FrozenLake-v0]
+    players:
+      - label: breadth-first search
+        agent_kwargs: {search: breadth-first, expansions: 1024}
+  - label: planner without search
+    algorithms: [planner]
+    environments: [pz/Hanoi-v0, pz/TicTacToe-v0, pz/FrozenLake-v0, pz/Detective-v0]
+    train: {search: none}
+exclude:
+  - {env: pz/TWX-TWC-v0}
+  - {env: pz/TWX-TWC3-v0}
+adjust:
+  - {algorithm: planner, train: {steps: 8, save_every: 100, verdict_episodes: 0}}
+  - {algorithm: planner, env: pz/TicTacToe-v0, train: {steps: 16}}
+  - {algorithm: planner, env: pz/GuessTheNumber-v0, train: {steps: 12}}
+  - {algorithm: planner, env: pz/Detective-v0, train: {steps: 5}}
+  - {algorithm: planner, env: pz/2048-v0, train: {steps: 3, max_turns: 100}}
+  - {algorithm: planner, env: pz/TWX-*, train: {steps: 6, max_turns: 20}}
+  - {env: pz/Hanoi-v0, episodes: 20}
+  - {env: pz/TicTacToe-v0, episodes: 200}
+  - {env: pz/Detective-v0, episodes: 10, max_turns: 50}
+  - {env: pz/2048-v0, episodes: 50}
+  - {env: pz/ConnectFour-v0, env_kwargs: {settings: {num_rows: 5, num_cols: 6}}}
+  - {env: pz/TWX-Coin-v0, episodes: 50}
+  - env: pz/TWX-Cooking-v0
+    episodes: 50
+    max_turns: 50
+    env_kwargs:
+      params: numLocations=1,numIngredients=2,numDistractorItems=5,includeDoors=0,limitInventorySize=0
