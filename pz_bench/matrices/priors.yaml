@@ -6,9 +6,10 @@ question: Does a pretrained model help the planner, and can the planner teach a 
 answer: >-
   With a learned prior on SmolLM2-135M, the planner scores {pretrained prior @ TWC, one object} % on
   unseen objects, and {no prior @ TWC, one object} % without a prior. Random weights reach {random
-  weights @ TWC, one object} %, but take more turns. Taught by the planner, the small model mini
-  gains {taught > start @ NumberLine} points over its start in NumberLine, and nothing clear in
-  FrozenLake.
+  weights @ TWC, one object} %, but take more turns. Where words tell nothing, in Sokoban, the
+  prior changes the score by {pretrained prior - no prior @ Sokoban 6×6, new rooms} points. Taught
+  by the planner, the small model mini gains {taught > start @ NumberLine} points over its start in
+  NumberLine, and nothing clear in FrozenLake.
 seeds: [0, 1, 2]
 defaults: {episodes: 100, max_turns: 20, max_repeats: 20, max_invalid_streak: 20}
 controls: [random weights, no prior]
@@ -18,6 +19,8 @@ tables:
     note: >-
       256 episodes, no demonstrations and no search. The row without a prior has 192 episodes and
       four times the updates.
+  - title: A game where words tell nothing
+    columns: ["Sokoban 6×6, new rooms"]
   - title: The language model alone
     columns: [NumberLine, FrozenLake]
     note: 256 episodes of a planner with a quarter of its usual updates, too few for it to search.
@@ -48,6 +51,23 @@ rows:
     max_invalid_streak: 100
     train: {steps: 6, save_every: 100, verdict_episodes: 0}
   - {<<: *alone, label: random, algorithms: [random], seeds: [0], train: {}}
+
+  - &rooms
+    label: no prior
+    column_label: Sokoban 6×6, new rooms
+    algorithms: [planner]
+    environments: [pz/Sokoban-v0]
+    env_kwargs: {size: 6, boxes: 1, split_by: room}
+    episodes: 200
+    max_turns: 15
+    max_repeats: 50
+    max_invalid_streak: 10
+    train: {save_every: 100}
+  - <<: *rooms
+    label: pretrained prior
+    algorithms: [priorzero-planner]
+    models: [HuggingFaceTB/SmolLM2-135M-Instruct]
+    train: {save_every: 100, language: {kind: learned}}
 
   - label: teacher
     algorithms: [priorzero-planner]
