@@ -53,7 +53,8 @@ def diagnose(
     """Return how the game of ``episodes`` is played from now on."""
     before, tuning = policy.profile, policy.tuning
     drops = tuning.drop_messages and are_messages_idle(episodes)
-    view = policy.view._replace(common=find_common_sentences(episodes), drops_messages=drops)
+    common = find_common_sentences(episodes, policy.tokenizer)
+    view = policy.view._replace(common=common, drops_messages=drops)
     if before.remembers:
         reason = before.no_search or "the critic reads earlier turns"
         return _with_memory(episodes, view, policy, reason)

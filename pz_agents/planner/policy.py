@@ -12,6 +12,7 @@ import numpy as np
 import torch
 from torch import nn
 
+from pz_agents._legacy.planner_tokens import TOKENIZER_OF_0_4
 from pz_agents.acting.policy_files import load_weights
 from pz_agents.planner.critic import Critic, Inputs, count_tries
 from pz_agents.planner.graph import Node
@@ -25,6 +26,7 @@ from pz_agents.planner.world_model import Classes, Prediction, WorldModel
 from pz_agents.reader.encoding import Batch, encode
 from pz_agents.reader.memory import State
 from pz_agents.reader.network import BoardWeights
+from pz_agents.reader.tokens import TOKENIZER
 from pz_agents.reader.vocabulary import Vocabulary
 from pz_agents.training._run_files import read_json, write_json
 from pz_envs.errors import DataError
@@ -59,7 +61,7 @@ class Policy(nn.Module):
     def view(self) -> View:
         """How episodes become states."""
         profile, room = self.profile, self.tuning.revealed_tokens
-        return View(profile.common, profile.remembers, profile.drops_messages, room)
+        return View(profile.common, profile.remembers, profile.drops_messages, room, self.tokenizer)
 
     @property
     def trusts_chance(self) -> bool:
@@ -153,6 +155,7 @@ class Policy(nn.Module):
     def _build(self, *, is_legacy: bool) -> None:
         settings, width = self._settings, self._settings.width
         changes = WITHOUT_LATER_MECHANISMS if is_legacy else {}
+        self.tokenizer = TOKENIZER_OF_0_4 if is_legacy else TOKENIZER
         self.is_legacy, self.tuning = is_legacy, settings.tuning.model_copy(update=changes)
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(derive_seed(settings.seed, "weights"))
@@ -182,6 +185,7 @@ class Policy(nn.Module):
             dropout=dropout,
             finds_equations=self.tuning.equations,
             reads_boards=self.tuning.board_features and self.profile.has_chance,
+            tokenizer=self.tokenizer,
         )
 
     def _fill(

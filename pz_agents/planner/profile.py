@@ -13,7 +13,13 @@ from pz_agents.planner.replay import Episode, View
 from pz_agents.planner.tuning import Tuning
 from pz_agents.reader.display import split_display
 from pz_agents.reader.memory import State
-from pz_agents.reader.tokens import Tokens, split_sentences, tokenize, tokenize_line
+from pz_agents.reader.tokens import (
+    TOKENIZER,
+    Tokenizer,
+    Tokens,
+    split_sentences,
+    tokenize_line,
+)
 
 MAX_CANDIDATES = 48
 """Most commands that the critic is asked about in an imagined state."""
@@ -136,12 +142,14 @@ def _has_dense_rewards(episodes: Sequence[Episode]) -> bool:
     return max(counts.values(), default=0) < 0.75 * counts.total()
 
 
-def find_common_sentences(episodes: Sequence[Episode]) -> tuple[Tokens, ...]:
+def find_common_sentences(
+    episodes: Sequence[Episode], tokenizer: Tokenizer = TOKENIZER
+) -> tuple[Tokens, ...]:
     """Return the sentences that the instruction of every episode has."""
     first, *others = dict.fromkeys(episode.instruction for episode in episodes)
-    common = split_sentences(tokenize(first))
+    common = split_sentences(tokenizer.text(first))
     for instruction in others:
-        sentences = split_sentences(tokenize(instruction))
+        sentences = split_sentences(tokenizer.text(instruction))
         common = tuple(sentence for sentence in common if sentence in sentences)
     return common
 

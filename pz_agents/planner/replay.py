@@ -11,7 +11,13 @@ from typing import Any, NamedTuple
 from pz_agents.planner.graph import discount_for
 from pz_agents.planner.world_model import Transition
 from pz_agents.reader.memory import History, State
-from pz_agents.reader.tokens import Tokens, split_sentences, tokenize, tokenize_commands
+from pz_agents.reader.tokens import (
+    TOKENIZER,
+    Tokenizer,
+    Tokens,
+    split_sentences,
+    tokenize,
+)
 
 
 class View(NamedTuple):
@@ -21,6 +27,7 @@ class View(NamedTuple):
     remembers: bool = False
     drops_messages: bool = False
     revealed_tokens: int = 0
+    tokenizer: Tokenizer = TOKENIZER
 
     def begin(self, instruction: str) -> History:
         """Return the history of a new episode."""
@@ -74,7 +81,7 @@ class Episode:
 
     def words(self, view: View) -> set[str]:
         """Return the distinct tokens of all its texts."""
-        lists = map(tokenize_commands, set(map(tuple, self.lists)))
+        lists = map(view.tokenizer.commands, set(map(tuple, self.lists)))
         texts = map(tokenize, {self.instruction, *self.observations})
         shown = {state.observation for state in self.states(view)} if view.drops_messages else ()
         return {"<gain>", "<loss>"}.union(*texts, *shown, *set(chain.from_iterable(lists)))

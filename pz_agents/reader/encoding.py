@@ -18,7 +18,7 @@ from pz_agents.reader.kernels import Ints, trace_paths
 from pz_agents.reader.layout import AGE_BITS, Layout, Mask, Units, Zone, expand_ranges
 from pz_agents.reader.memory import State
 from pz_agents.reader.sparse import Entries, Sparse
-from pz_agents.reader.tokens import Kind
+from pz_agents.reader.tokens import TOKENIZER, Kind, Tokenizer
 
 NEIGHBOURS = 5
 """The token itself, and those to its left and right, above and below."""
@@ -89,6 +89,7 @@ def encode(
     dropout: np.random.Generator | None = None,
     finds_equations: bool = True,
     reads_boards: bool = False,
+    tokenizer: Tokenizer = TOKENIZER,
 ) -> Batch:
     """Return the batch of ``states``, each with its list of commands.
 
@@ -100,8 +101,9 @@ def encode(
         dropout: replaces rare words by the unknown word at random, so that matching is learned.
         finds_equations: whether a number is marked if it is the sum or product of two others.
         reads_boards: whether the features of ``board.py`` are added.
+        tokenizer: splits the commands.
     """
-    layout = Layout(states, lists)
+    layout = Layout(states, lists, tokenizer)
     heard = layout.is_present | (layout.is_command & hears_commands)
     rows = words.find_rows(layout.word)
     if dropout is not None:

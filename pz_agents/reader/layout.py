@@ -11,7 +11,14 @@ from numpy.typing import NDArray
 
 from pz_agents.reader.kernels import Ints
 from pz_agents.reader.memory import State
-from pz_agents.reader.tokens import RECORD, Kind, Tokens, pack, tokenize_commands
+from pz_agents.reader.tokens import (
+    RECORD,
+    TOKENIZER,
+    Kind,
+    Tokenizer,
+    Tokens,
+    pack,
+)
 
 Mask = NDArray[np.bool_]
 
@@ -65,7 +72,12 @@ class Layout:
         commands: [C] the first token of each command.
     """
 
-    def __init__(self, states: Sequence[State], lists: Sequence[Sequence[str]]) -> None:
+    def __init__(
+        self,
+        states: Sequence[State],
+        lists: Sequence[Sequence[str]],
+        tokenizer: Tokenizer = TOKENIZER,
+    ) -> None:
         parts: list[Tokens] = []
         facts: list[tuple[int, int, int]] = []
         for number, (state, commands) in enumerate(zip(states, lists, strict=True)):
@@ -77,7 +89,7 @@ class Layout:
             for tokens, ages, is_command in state.memory:
                 parts.append(tokens)
                 facts.append((number, Zone.PAST_SENTENCE + is_command, _limit_ages(ages)))
-            parts += tokenize_commands(tuple(commands))
+            parts += tokenizer.commands(tuple(commands))
             facts += [(number, Zone.COMMAND, 0)] * len(commands)
         records = np.frombuffer(b"".join(map(pack, parts)), RECORD)
         texts, zones, self.ages = np.array(facts, np.int64).T

@@ -16,11 +16,12 @@ from pz_agents.reader.display import split_display
 from pz_agents.reader.tokens import (
     LINE_END,
     ROW_END,
+    TOKENIZER,
     Kind,
+    Tokenizer,
     Tokens,
     kind_of,
     split_sentences,
-    tokenize,
     tokenize_line,
 )
 
@@ -92,8 +93,11 @@ class History:
         remembers: bool,
         drops_messages: bool = False,
         revealed_tokens: int = 0,
+        tokenizer: Tokenizer = TOKENIZER,
     ) -> None:
-        sentences = [part for part in split_sentences(tokenize(instruction)) if part not in common]
+        self._tokenizer = tokenizer
+        parts = split_sentences(tokenizer.text(instruction))
+        sentences = [part for part in parts if part not in common]
         tokens, half = tuple(chain.from_iterable(sentences)), MAX_INSTRUCTION_TOKENS // 2
         self.was_cut = len(tokens) > MAX_INSTRUCTION_TOKENS
         self._instruction = tokens[:half] + tokens[-half:] if self.was_cut else tokens
@@ -114,7 +118,8 @@ class History:
         self._turn += 1
         self._ages = {key: ages << 1 for key, ages in self._ages.items()}
         sign = ("<gain>",) if reward > 0 else ("<loss>",) if reward < 0 else ()
-        self._note(tokenize_line(command)[:-1] + sign or (LINE_END,), is_command=True)
+        (tokens,) = self._tokenizer.commands((command,))
+        self._note(tokens[:-1] + sign or (LINE_END,), is_command=True)
         for situation in (self._listed, self._shown):
             self._tries.setdefault(situation, Counter())[command] += 1
         self._deficit -= reward
@@ -125,7 +130,7 @@ class History:
     def observe(self, observation: str, commands: Sequence[str]) -> State:
         """Return the state in which ``observation`` is shown."""
         tokens = split_display(observation, tuple(commands)).tokens if self._drops_messages else ()
-        tokens = tokens or tokenize(observation) or (LINE_END,)
+        tokens = tokens or self._tokenizer.text(observation) or (LINE_END,)
         if len(tokens) > MAX_OBSERVATION_TOKENS:
             tokens, self.was_cut = self._shorten(tokens, commands), True
         if not self._remembers:

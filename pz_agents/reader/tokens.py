@@ -13,10 +13,11 @@ import sys
 import unicodedata
 import zlib
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from functools import lru_cache
 from itertools import groupby
+from typing import NamedTuple
 
 import numpy as np
 
@@ -118,6 +119,16 @@ def tokenize_commands(commands: tuple[str, ...]) -> tuple[Tokens, ...]:
         tokens if counts[tokens] == 1 else tokenize_line(command, keeps_case=True)
         for command, tokens in zip(commands, lowered, strict=True)
     )
+
+
+class Tokenizer(NamedTuple):
+    """The functions that tokenize a text and a list of commands. Stored planners keep theirs."""
+
+    text: Callable[[str], Tokens]
+    commands: Callable[[tuple[str, ...]], tuple[Tokens, ...]]
+
+
+TOKENIZER = Tokenizer(tokenize, tokenize_commands)
 
 
 def join_tokens(tokens: Tokens) -> str:

@@ -13,8 +13,10 @@ from stored_samples import SAMPLES, list_formats
 from typer.testing import CliRunner
 
 import pz_bench
+from pz_agents.acting.policy_files import read_settings
 from pz_agents.cli import app
 from pz_agents.cpu.features import has_bfloat16
+from pz_agents.planner.policy import Policy
 from pz_agents.pretraining.kept import KeptModel
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import draws_plots, settings_of, train
@@ -108,3 +110,12 @@ def test_a_packed_store_has_all_scores():
     columns = ["cell", "episode", "task_id", "score", "turns"]
     assert len(unpacked) == 6
     assert unpacked[columns].equals(whole[columns])
+
+
+def test_a_planner_keeps_the_tokens_that_it_was_trained_on():
+    folder = Path("search/policy")
+    policy = Policy(read_settings(folder))
+    policy.load(folder)
+    seen = policy.view.begin("").observe("第417号门\nA \x1b[31mred key", ()).observation
+    is_of_0_4 = json.loads((folder / "planner.json").read_text())["format_version"] == 4
+    assert ({"417号门", "31mred"} if is_of_0_4 else {"417", "red"}) <= set(seen)
