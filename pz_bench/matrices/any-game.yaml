@@ -13,15 +13,17 @@ tables:
   - title: Sokoban in new rooms
     columns: ["Sokoban 6×6, new rooms"]
     note: >-
-      No training level has the walls and targets of a test level. The breadth-first search plays
-      with the planner's world model and without its critic, for up to 1024 edges an episode.
+      No training level has the walls and targets of a test level. The planner was tuned on Sokoban.
+      The row without search is also trained without it. The breadth-first search plays with the
+      planner's world model and without its critic, for up to 1024 edges an episode.
   - title: Games that others designed
     columns: [Sokoban 5×5, Sokoban 6×6, "Sokoban, two boxes", NumberLine, EZPoints, Blackjack,
               BabyAI, ALFWorld with mini]
     note: >-
       These cells are of releases 0.3 and 0.4, and some controls are of an earlier release than the
-      planner beside them. The planner has changed since. The tiny latent model has one layer,
-      two steps of context and little tuning; it is no result about UniZero.
+      planner beside them. The planner has changed since. The row tasks is the lookahead. The tiny
+      latent model has one layer, two steps of context and little tuning; it is no result about
+      UniZero.
   - title: Tests of abilities
     columns: [Rule, Memory, Prose, Chain, Planning, Chance, Numbers, LateReward]
     note: >-

@@ -12,10 +12,13 @@ answer: >-
   The lookahead is a short search over hand-made features, with a language model as its prior. It
   wins {lookahead @ ALFWorld unseen} % of ALFWorld's unseen games, which informed its design. Its
   prior alone wins {prior alone @ ALFWorld unseen} %, and {prior and hand rule @ ALFWorld unseen} %
-  with a hand rule. GRPO wins {grpo, as in the study @ ALFWorld unseen} % after as many episodes.
-  The search adds {lookahead > lookahead, no search @ WebShop-1000} points in WebShop, and nothing
+  with a hand rule. GRPO wins {grpo, as in the study @ ALFWorld unseen} % after as many episodes,
+  with other code. The lead over these two is not clear after correction for several tests. In
+  WebShop the search adds {lookahead > lookahead, no search @ WebShop-1000} points of partial
+  credit, but the lookahead wins only {lookahead won @ WebShop-1000} %. The search adds nothing
   clear in ALFWorld ({lookahead ~ lookahead, no search @ ALFWorld unseen} %). With a fine-tuned
-  prior in the search it wins {lookahead, tuned prior in the search @ ALFWorld unseen} %.
+  prior in the search, the lookahead wins {lookahead, tuned prior in the search @ ALFWorld unseen} %
+  there.
 seeds: [0, 1, 2, 3, 4]
 defaults:
   episodes: all
@@ -32,8 +35,8 @@ tables:
     columns: [ALFWorld seen, ALFWorld unseen]
     rows: [lookahead, "prior alone, fine-tuned", "grpo, as in the study", prior alone]
     note: >-
-      The fine-tuned prior is a copy that learned from the lookahead's search. That search kept
-      the frozen prior.
+      The fine-tuned prior is a copy that learned from the lookahead's search. That search kept the
+      frozen prior. GRPO has the rate 2.5e-4 here, and 1.5e-4 with one seed in the first table.
 rows:
   # ALFWorld.
   - &prior

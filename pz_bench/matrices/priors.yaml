@@ -5,11 +5,12 @@ title: A pretrained model as the planner's prior
 question: Does a pretrained model help the planner, and can the planner teach a language model?
 answer: >-
   With a learned prior on SmolLM2-135M, the planner scores {pretrained prior @ TWC, one object} % on
-  unseen objects, and {no prior @ TWC, one object} % without a prior. Random weights reach {random
-  weights @ TWC, one object} %, but take more turns. Where words tell nothing, in Sokoban, the
+  unseen objects. The same prior on random weights reaches {random weights @ TWC, one object} %, so
+  pretraining saves only turns and mistakes. Without a prior the planner scores {no prior @ TWC, one
+  object} %, after fewer episodes and with other code. Where words tell nothing, in Sokoban, the
   prior changes the score by {pretrained prior - no prior @ Sokoban 6×6, new rooms} points. Taught
-  by the planner, the small model mini gains {taught > start @ NumberLine} points over its start in
-  NumberLine, and nothing clear in FrozenLake.
+  by the planner, the small model mini gains {taught > start @ NumberLine} points over its start on
+  NumberLine's training tasks, and nothing clear in FrozenLake. That teacher did not search.
 seeds: [0, 1, 2]
 defaults: {episodes: 100, max_turns: 20, max_repeats: 20, max_invalid_streak: 20}
 controls: [random weights, no prior]
@@ -18,12 +19,16 @@ tables:
     columns: ["TWC, one object"]
     note: >-
       256 episodes, no demonstrations and no search. The row without a prior has 192 episodes and
-      four times the updates.
+      four times the updates a step. It has three seeds and the other trained rows ten; its gap to
+      them is not clear after correction for several tests. The random weights are one draw for all
+      seeds.
   - title: A game where words tell nothing
     columns: ["Sokoban 6×6, new rooms"]
   - title: The language model alone
     columns: [NumberLine, FrozenLake]
-    note: 256 episodes of a planner with a quarter of its usual updates, too few for it to search.
+    note: >-
+      256 episodes of a planner with a quarter of its usual updates, too few for it to search. These
+      two games were chosen after trials in three others.
 published:
   - {system: DRRN, source: &wang "Wang et al. 2023 (arXiv 2210.07382), table 2", scores: {"TWC, one object": 57}}
   - {system: "T5-base, 100 demonstrations", source: *wang, scores: {"TWC, one object": 90}}

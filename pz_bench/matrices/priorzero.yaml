@@ -8,21 +8,24 @@ name: priorzero
 title: MCTS, priors and Go-Explore in Jericho games
 question: Does the papers' tree search learn a text adventure, and does a prior help?
 answer: >-
-  It learns Detective: after 7,200 steps UniZero has {unizero @ Detective} points,
-  {unizero > random @ Detective} more than random play. With the prior mini-prior, PriorZero has
-  {priorzero @ Detective}, so the prior adds nothing clear. Go-Explore, which has no network,
-  reaches {go-explore @ Detective} after 10,000 steps. In Zork I, a network and a prior add nothing
-  to it: all three have {go-explore ~ frontier ~ frontier with prior @ Zork1} points.
+  With a changed loss, it learns Detective, which it was tuned on. After 7,200 steps UniZero has
+  {unizero @ Detective} points, {unizero > random @ Detective} more than random play. With the prior
+  mini-prior, PriorZero has {priorzero @ Detective}, so the prior adds nothing clear; alone, that
+  prior is level with random play. Go-Explore, which has no network, reaches {go-explore @
+  Detective} after 10,000 steps. In Zork I, a network and a prior add nothing clear to it: all three
+  have {go-explore ~ frontier ~ frontier with prior @ Zork1} points.
 tables:
   - title: The papers' MCTS
     columns: [Detective]
     rows: [unizero, priorzero, "unizero, no search", mini-prior alone, "unizero (quick), 2,000 steps",
            random]
     note: >-
-      unizero and priorzero have the preset cpu, which was tuned on this game with other seeds.
-      Their training episodes, and those of their curves, have 60 turns. The prior is frozen. It was
-      taught on walkthroughs and short explorations of 30 other Jericho games. "no search" plays the
-      policy head that the search has trained.
+      unizero and priorzero have the preset cpu, which adds terms to the paper's loss and was tuned
+      on this game with other seeds. The paper's loss has only the short run of the row quick.
+      Training and scoring play the same fixed game. Their training episodes, and those of their
+      curves, have 60 turns. The prior is frozen. It was taught on walkthroughs and short
+      explorations of 30 other Jericho games. "no search" plays the policy head that the search has
+      trained.
   - title: Go-Explore and frontier
     columns: ["*"]
     rows: [go-explore, frontier, "frontier, no search", frontier with prior, frontier's prior alone,

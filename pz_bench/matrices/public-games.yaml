@@ -5,18 +5,21 @@ name: public-games
 title: The planner on public games
 question: Does the planner learn games that others wrote, and where does its search help?
 answer: >-
-  After a short training it wins {planner @ Hanoi} % of Hanoi, {planner @ FrozenLake} % of new
-  FrozenLake maps and {planner @ TicTacToe} % of tic-tac-toe against random play. In Detective its
-  search adds {planner - planner without search @ Detective} points. With three seeds, no gain of
-  the search is clear after correction for several tests. It does not search in prose,
-  and has not learned Arithmetic. The games of the matrix that the table lacks are not measured yet.
+  It was tuned on these seven games, and learns four of them in a short training. It wins {planner @
+  FrozenLake} % of new FrozenLake maps, and {planner @ TicTacToe} % of tic-tac-toe against random
+  play (a random player wins {random @ TicTacToe} %). In Hanoi and Detective it replays the best
+  route of its training, and searches no learned model. That wins {planner @ Hanoi} % of Hanoi, and
+  adds {planner - planner without search @ Detective} % of the maximum score in Detective. With
+  three seeds, no gain of the search is clear after correction for several tests. In Connect Four,
+  TWC and Arithmetic it is not clearly ahead of random play. It does not search in the last two. The
+  games of the matrix that the table lacks are not measured yet.
 tables:
   - title: Boards and fixed games
     columns: [pz/Hanoi-v0, pz/FrozenLake-v0, pz/TicTacToe-v0, "Connect*", pz/Detective-v0]
     note: >-
       Training has 256 episodes; in tic-tac-toe 512, and in Detective 160. Hanoi and Detective are
       one task each, and the planner replays its best route. Connect Four has 6 × 5 cells, and an
-      opponent who wins or blocks; that rule itself wins about 47 % there. The planner was tuned on
+      opponent who wins or blocks. The planner was tuned on
       these games. Random play has one seed.
   - title: TextWorldExpress
     columns: [pz/TWX-*]

@@ -5,9 +5,10 @@ title: Quickstart
 question: What do one or two minutes of training on a CPU change?
 answer: >-
   From random weights, the planner learns to win {planner @ Sokoban 6×6} % of Sokoban levels in new
-  rooms. GRPO takes the small language model mini from {zeroshot @ Generated households} to
-  {grpo @ Generated households} % of the household tasks. PriorZero is level with mini, its
-  prior ({priorzero ~ zeroshot @ Generated households} %), after 1,200 environment steps.
+  rooms. GRPO takes the small language model mini from {zeroshot @ Generated households} to {grpo @
+  Generated households} % of the household tasks. PriorZero is level with mini, its prior
+  ({priorzero ~ zeroshot @ Generated households} %), after 1,200 environment steps. This is a
+  demonstration with one seed: games and steps were chosen after trials on the scored tasks.
 seeds: [0]
 controls: ["planner, search switched off"]
 tables:
@@ -20,10 +21,13 @@ tables:
     columns: [Generated households]
     note: >-
       mini is a language model of 1 M parameters that has imitated an expert in other households.
-      GRPO trains it. PriorZero keeps it frozen, as the prior of its search.
+      GRPO trains it. PriorZero keeps it frozen, as the prior of its search. GRPO plays 384
+      episodes, and PriorZero 108. UniZero did poorly here in a trial, and was left out.
   - title: The smallest game
     columns: [NumberLine]
-    note: It has so few tasks that training meets them all. mini was not pretrained on it.
+    note: >-
+      It has so few tasks that training meets them all. mini was not pretrained on it. PriorZero did
+      poorly here in a trial, and was left out.
 rows:
   - label: planner
     column_label: Sokoban 6×6

@@ -5,17 +5,18 @@ title: What R3L's reflection is worth
 question: When does reflecting on a lost episode beat learning from rewards alone?
 answer: >-
   When wins are rare and the game states the correction. With six keys, R3L wins {r3l @ 6 keys,
-  correction} %: {r3l > grpo @ 6 keys, correction} points more than GRPO, and {r3l > r3l without
-  advice @ 6 keys, correction} more than R3L without advice. With ten keys it wins {r3l @ 10 keys,
-  correction} %, though not in every seed, and OPMD, RAFT and GRPO {opmd-reweight | opmd | raft |
-  grpo @ 10 keys, correction} %. Partial rewards do about as well as reflection: with them GRPO wins
-  {grpo with partial rewards @ 6 keys, correction} and {grpo with partial rewards @ 10 keys,
-  correction} %. Where wins are frequent, R3L ties with R3L without advice ({r3l ~ r3l without
-  advice @ 3 keys, correction} %); GRPO has {grpo @ 3 keys, correction} %, and its seeds differ
-  widely. R3L ties with GRPO where the game only names the mistake ({r3l ~ grpo @ 6 keys, mistake}
-  %), and where it says nothing ({r3l ~ grpo @ 6 keys, no feedback} %). The game was built for this
-  table and gives the answer away: it prints the right key, and the start was taught to copy that
-  into its report. So the gain comes from reading, not from reasoning.
+  correction} %: {r3l > grpo @ 6 keys, correction} points more than GRPO. The best row that learns
+  from wins alone has {opmd-reweight @ 6 keys, correction} %. R3L without advice, at a lower
+  learning rate, has {r3l without advice @ 6 keys, correction} %. With ten keys R3L learns the game
+  in three of five seeds and wins {r3l @ 10 keys, correction} %, and OPMD, RAFT and GRPO
+  {opmd-reweight | opmd | raft | grpo @ 10 keys, correction} %. Partial rewards do about as well as
+  reflection: with them GRPO wins {grpo with partial rewards @ 6 keys, correction} and {grpo with
+  partial rewards @ 10 keys, correction} %. Where wins are frequent, R3L ties with R3L without
+  advice ({r3l ~ r3l without advice @ 3 keys, correction} %); GRPO has {grpo @ 3 keys, correction}
+  %, and its seeds differ widely. R3L ties with GRPO where the game only names the mistake ({r3l ~
+  grpo @ 6 keys, mistake} %), and where it says nothing ({r3l ~ grpo @ 6 keys, no feedback} %). The
+  game was built for this table and gives the answer away: it prints the right key, and the start
+  was taught to copy that into its report. So the gain comes from reading, not from reasoning.
 seeds: [0, 1, 2, 3, 4]
 defaults:
   episodes: all
@@ -27,8 +28,13 @@ controls: [r3l without advice, grpo with partial rewards]
 tables:
   - title: From frequent to rare wins
     columns: ["3 keys, correction", "6 keys, correction", "10 keys, correction"]
+    note: >-
+      The two controls have the learning rate 3e-4, and the other learners 1e-3. One other seed
+      chose each rate, so a gap between rows of different rates may be due to the rate. The game and
+      the budget were chosen in trials of R3L and GRPO.
   - title: With less feedback
     columns: ["6 keys, mistake", "6 keys, no feedback"]
+    note: Only the two rows of R3L read the feedback. The others are the runs with six keys above.
 rows:
   - &r3l
     label: "{algorithm}"

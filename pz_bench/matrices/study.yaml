@@ -12,16 +12,19 @@ answer: >-
   leave room for RL. They imitated weak teachers, which solved many tasks by chance. From these,
   GRPO gains {grpo > baselines @ Math (level 1)} in Math, {grpo > baselines @ Sokoban (5 x 5)} in
   Sokoban, on levels that training mostly had, and {grpo > baselines @ ScienceWorld (one task)} in
-  ScienceWorld. In Countdown it rises from {zeroshot @ Countdown (3 numbers)} to {grpo @ Countdown
-  (3 numbers)} %, which a blind search of seven tries also reaches ({blind search, 7 tries @
-  Countdown (3 numbers)} %).
+  ScienceWorld. Models that imitated solutions come close in Math ({imitated solutions @ Math (level
+  1)} against GRPO's {grpo @ Math (level 1)} %) and in Sokoban ({imitated solutions @ Sokoban (5 x
+  5)} against {grpo @ Sokoban (5 x 5)} %). In Countdown GRPO rises from {zeroshot @ Countdown (3
+  numbers)} to {grpo @ Countdown (3 numbers)} %, which a blind search of seven tries also reaches
+  ({blind search, 7 tries @ Countdown (3 numbers)} %).
 tables:
   - title: ALFWorld
     columns: [ALFWorld unseen, ALFWorld seen]
     note: >-
       The start, mini, imitated the expert. All rows choose among the admissible commands. The
       unseen games informed the design. The nine algorithms, the start and shuffled rewards are of
-      the same code; the other rows are not.
+      the same code; the other rows are not. R3L retried only 12 to 24 times in a run of about 320
+      episodes.
   - title: Countdown
     columns: [Countdown (3 numbers)]
     note: >-
@@ -31,11 +34,14 @@ tables:
   - title: Math
     columns: [Math (level 1)]
     note: >-
-      The start imitated random operations. Shuffled rewards damage it.
-      Only GRPO, its start and shuffled rewards are of the same code.
+      The start imitated random operations. Shuffled rewards damage it. All rows have GRPO's best of
+      four rates. R3L could read no reflection and never retried, so its row says nothing about
+      reflection. Only GRPO, its start and shuffled rewards are of the same code.
   - title: ScienceWorld
     columns: [ScienceWorld (one task)]
-    note: The start imitated a random search of the house. The rows are of releases 0.3 and 0.4.
+    note: >-
+      The start imitated a random search of the house. The rows are of releases 0.3 and 0.4. R3L
+      retried only 2 to 9 times in a run.
   - title: Sokoban
     columns: [Sokoban (5 x 5)]
     note: >-
