@@ -7,18 +7,12 @@ states (expectimax of depth one).
 
 from __future__ import annotations
 
+import heapq
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from pz_agents.planner.graph import (
-    Edge,
-    Graph,
-    Node,
-    discount_for,
-    find_frontier,
-    find_shallowest,
-)
+from pz_agents.planner.graph import Edge, Graph, Node, discount_for
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.world_model import Chance
 from pz_agents.reader.memory import History, State
@@ -174,3 +168,55 @@ def _average(policy: Policy, chance: Chance, leaves: dict[State, Node], q: float
         value += probability * discount_for(best, policy.profile.discount) * best
     likeliest = chance.branches[0][1] if chance.branches else None
     return Edge(weight * value + (1 - weight) * q, None, likeliest=likeliest)
+
+
+def find_frontier(
+    root: Node, count: int, discount: float, optimism: float, policy_share: float = 0.0
+) -> list[tuple[Node, str]]:
+    """Return the ``count`` most promising commands without an edge that ``root`` leads to.
+
+    A command promises the rewards on the way to it, plus its value and ``optimism``, discounted.
+    As in PUCT, ``policy_share`` of the optimism is scaled by the command's prior, against the best.
+    Commands that promise less than a known way to the episode's end are left out.
+    """
+    level, seen, weight, best_end = [(root, 0.0)], {root}, 1.0, -math.inf
+    frontier: list[tuple[float, int, Node, str]] = []
+    while level:
+        deeper = []
+        for node, gained in level:
+            prior = node.root_prior or node.prior
+            top = max(prior.values(), default=1.0)
+            for command, q in node.q.items():
+                edge = node.edges.get(command)
+                if edge is None:
+                    if command not in node.withheld:
+                        share = 1 - policy_share * (1 - prior.get(command, top) / top)
+                        promise = gained + min(q, weight * q) + weight * optimism * share
+                        frontier.append((promise, -len(frontier), node, command))
+                elif edge.child is None:
+                    best_end = max(best_end, gained + min(edge.reward, weight * edge.reward))
+                elif edge.child not in seen:
+                    seen.add(edge.child)
+                    deeper.append((edge.child, gained + min(edge.reward, weight * edge.reward)))
+        level, weight = deeper, weight * discount
+    best = heapq.nlargest(count, frontier)
+    return [(node, command) for promise, _, node, command in best if promise > best_end]
+
+
+def find_shallowest(root: Node) -> list[tuple[Node, str]]:
+    """Return the commands without an edge nearest to ``root``; none once a win is known."""
+    level, seen = [root], {root}
+    frontier: list[tuple[Node, str]] = []
+    while level:
+        edges = [edge for node in level for edge in node.edges.values()]
+        if any(edge.child is None and edge.reward > 0 for edge in edges):
+            return []
+        frontier = frontier or [
+            (node, command)
+            for node in level
+            for command in node.q
+            if command not in node.edges and command not in node.withheld
+        ]
+        level = list(dict.fromkeys(e.child for e in edges if e.child and e.child not in seen))
+        seen.update(level)
+    return frontier

@@ -7,14 +7,14 @@ import torch
 from pz_agents.planner.actor import PlannerActor
 from pz_agents.planner.critic_learner import CriticLearner
 from pz_agents.planner.diagnosis import diagnose
-from pz_agents.planner.graph import Edge, Graph, find_frontier, find_shallowest
+from pz_agents.planner.graph import Edge, Graph
 from pz_agents.planner.kept_graph import KeptGraph, find_best_route, is_fixed
 from pz_agents.planner.model_learner import Record
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.prior import find_useful_turns
 from pz_agents.planner.profile import Profile, are_messages_idle, measure_profile
 from pz_agents.planner.replay import Episode, View
-from pz_agents.planner.search import Root, expand_in_model, search
+from pz_agents.planner.search import Root, expand_in_model, find_frontier, find_shallowest, search
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.planner.world_model import Chance, Classes, Prediction, _branch
 from pz_agents.reader.display import split_display

@@ -13,12 +13,12 @@ from pz_agents.planner.critic_learner import (
     lambda_returns,
 )
 from pz_agents.planner.edits import apply_edits, find_edits
-from pz_agents.planner.graph import Edge, Graph, find_frontier
+from pz_agents.planner.graph import Edge, Graph
 from pz_agents.planner.model_learner import Record
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.profile import find_common_sentences, measure_profile
 from pz_agents.planner.replay import Episode, View, find_steps
-from pz_agents.planner.search import Root, expand_in_model
+from pz_agents.planner.search import Root, expand_in_model, find_frontier
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.planner.tuning import Tuning
 from pz_agents.planner.world_model import Prediction

@@ -9,8 +9,9 @@ import torch
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.models import load_model
-from pz_agents.planner.graph import Node, find_frontier
+from pz_agents.planner.graph import Node
 from pz_agents.planner.replay import Episode
+from pz_agents.planner.search import find_frontier
 from pz_agents.priorzero import encoder, short_look
 from pz_agents.priorzero.encoder import TextEncoder
 from pz_agents.priorzero.learned_prior import LearnedPrior, find_lessons
