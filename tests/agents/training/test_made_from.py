@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from safe_game import Safes, by_turns
 from typer.testing import CliRunner
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
@@ -25,32 +26,12 @@ from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
 from pz_agents.training.run_notes import RolloutSample, read_rollouts, read_warnings
 from pz_agents.training.verdict.warning_signs import Warnings
-from pz_envs.textenv import Outcome, TextEnv
 from tests.agents.llm_rl.test_rewards import episode
 from tests.agents.training.test_stops import UNIZERO
 
 pytestmark = pytest.mark.timeout(600)
 
 SMALL = {"steps": 1, "groups_per_step": 4, "group_size": 2, "max_new_tokens": 3, "max_turns": 1}
-
-
-class Safes(TextEnv):
-    """Three safes that look alike, without task ids. Success is reported and never rewarded."""
-
-    task_range = range(3)
-
-    def _start(self, seed, options):
-        return Outcome("A safe.", 0.0, admissible_commands=("open", "kick"))
-
-    def _advance(self, command):
-        return Outcome("Open.", 1.0, terminated=True, success=True)
-
-    def _unreadable(self, last, complaint):
-        return self._advance("")
-
-
-def by_turns(completions):
-    return [float(number % 2) for number in range(len(completions))]
 
 
 def command(*words):
@@ -152,14 +133,14 @@ def test_a_run_goes_on_from_another_folder_and_names_its_edited_environment(
     micro, tmp_path, monkeypatch
 ):
     monkeypatch.chdir(tmp_path)
-    Path("game.py").write_text(f"from {__name__} import Safes\n")
+    Path("game.py").write_text("from safe_game import Safes\n")
     given = {**SMALL, "env": "./game.py:Safes", "model": str(micro)}
     train(settings_of(given, "test"), Path("run"))
     config = json.loads(Path("run/config.json").read_text())
     Path("run/config.json").write_text(
         json.dumps(config | {"steps": 2, "max_tokens_per_microbatch": 64})
     )
-    Path("game.py").write_text(f"from {__name__} import Safes  # edited\n")
+    Path("game.py").write_text("from safe_game import Safes  # edited\n")
     monkeypatch.chdir(tmp_path / "run")
     command("train", "--out", ".")
     assert Path.cwd() == tmp_path / "run"
