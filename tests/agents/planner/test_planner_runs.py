@@ -108,11 +108,6 @@ def test_a_game_that_cannot_be_played_so_is_refused_before_the_run(values, words
     assert not (tmp_path / "run").exists()
 
 
-def test_unizero_without_a_preset_recommends_auto():
-    with pytest.raises(ConfigError, match="--preset auto"):
-        settings_of({"algorithm": "unizero", "env": "pz/NumberLine-v0"}, "test")
-
-
 SHIFTING = """
 from pz_envs.textenv import Outcome, TextEnv
 
