@@ -149,7 +149,13 @@ def test_three_turns_are_learned_from_the_return_of_the_episode(tmp_path):
     assert np.mean(success[-10:]) >= 0.9
 
 
-@pytest.mark.parametrize("name", NAMES)
+ONE_OF_EACH_KIND = ("grpo", "opmd", "raft", "r3l")
+
+
+@pytest.mark.parametrize(
+    "name",
+    [n if n in ONE_OF_EACH_KIND else pytest.param(n, marks=pytest.mark.sweep) for n in NAMES],
+)
 def test_shuffled_rewards_do_not_learn(tmp_path, name):
     algorithm = quick(name)
     success = learn(Bandit, tmp_path, steps=60, algorithm=algorithm, change=with_shuffled_rewards)
