@@ -66,7 +66,8 @@ def choose_settings(
     from pz_agents.policy_records.play import PlayRecord
     from pz_agents.training.configure.loading import build_settings, change_settings, read_settings
 
-    if out is not None and names_no_tasks(options) and (saved := read_settings(out)):
+    goes_on = from_run is None and names_no_tasks(options)
+    if out is not None and goes_on and (saved := read_settings(out)):
         return change_settings(saved, _read_options(options, data_split="both")), out
     options = keep_last_env(options, out)
     source = str(options["config"] or "train")
