@@ -65,7 +65,8 @@ def on_files(files: Any, config: Any) -> Any:
 
 def on_page_markdown(markdown: str, **_: Any) -> str:
     """Point a page's links to the site's leaderboards; the Markdown ones are outside docs/."""
-    return re.sub(r"\]\(\.\./((?:\.\./)*leaderboards/[\w-]+)\.md", r"](\1.html", markdown)
+    link = r"\]\(\.\./((?:\.\./)*leaderboards/[\w-]+)\.(md|svg)"
+    return re.sub(link, lambda m: f"]({m[1]}.{'html' if m[2] == 'md' else m[2]}", markdown)
 
 
 if __name__ == "__main__":

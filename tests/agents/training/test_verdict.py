@@ -136,7 +136,8 @@ def test_a_run_that_learns_says_so_and_an_extended_one_is_measured_again(tmp_pat
     assert (first.step, policy.verdict.step, policy.verdict.learned) == (1, 5, True)
     assert policy.verdict.comparisons[0].before == first.comparisons[0].before
     show_result(longer, tmp_path, policy)
-    lines = capsys.readouterr().out.splitlines()
+    evaluation, *lines = capsys.readouterr().out.splitlines()
+    assert evaluation.startswith("evaluation at step 5")
     assert lines[0].startswith("Verdict: it learned")
     assert [line.split()[0] for line in lines[1:]] == [
         *("32", "before", "after", "random", "verdict:", "policy:")
