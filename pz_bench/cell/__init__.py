@@ -235,8 +235,11 @@ class CellSpec(CellSettings):
 
     @property
     def method(self) -> str:
-        """``player`` under the name of the method that runs, whichever spelling selected it."""
-        if self.algorithm not in algorithms.TRAINERS:
+        """``player`` under the name of the method that runs, whichever spelling selected it.
+
+        `graph` stays: it never named another method, and scripts select rows by it.
+        """
+        if self.algorithm not in algorithms.TRAINERS or self.algorithm == "graph":
             return self.run_method or self.player
         name = methods.method_name(self._selection)
         if name != self.algorithm and methods.has_prior(self._selection) and not self._named_model:

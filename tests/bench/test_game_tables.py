@@ -172,7 +172,7 @@ def test_the_page_says_what_the_network_adds_and_where_the_lists_come_from(play)
     cells += play("graph", {}, {ZORK: (35, 45, 50)}, admissible_mode="survey")
     board = report.build(cells, "s")
     assert findings.findings(board) == [
-        "frontier and go-explore tie for first place; frontier has 45.0 game points on Zork1."
+        "frontier and graph tie for first place; frontier has 45.0 game points on Zork1."
     ]
     assert [mean.kind for mean in board.mean_comparisons] == ["network"]
     assert "The lists of commands draw on each game's walkthrough." in report.to_markdown(board)

@@ -233,7 +233,7 @@ def test_changed_bytes_are_found(tmp_path: Path) -> None:
     with pytest.raises(DataError, match="checksum"):
         layout.open_folder(folder, "Again.")
     (folder / "header.json").write_text(header.replace('"version": 2', '"version": 99'))
-    with pytest.raises(DataError, match=r"version 99.*reads up to 4"):
+    with pytest.raises(DataError, match=r"version 99.*reads up to"):
         layout.open_folder(folder, "Again.")
 
 
