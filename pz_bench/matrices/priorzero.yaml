@@ -50,7 +50,8 @@ rows:
     algorithms: [priorzero]
     label: priorzero
     players: [{agent_kwargs: {mode: llm}, label: mini-prior alone}]
-  - {algorithms: [go-explore], environments: [pz/Zork1-v0], seeds: &five [0, 1, 2, 3, 4]}
+  - {algorithms: [graph], label: go-explore, environments: [pz/Zork1-v0],
+     seeds: &five [0, 1, 2, 3, 4]}
   - &frontier
     algorithms: [unizero]
     environments: [pz/Zork1-v0]
@@ -59,17 +60,19 @@ rows:
     train: {preset: frontier}
     players: [{agent_kwargs: {simulations: 1}, label: "frontier, no search"}]
   - &new_seeds
-    algorithms: [go-explore]
+    algorithms: [graph]
+    label: go-explore
     environments: [pz/Zork1-v0]
     seeds: *five
     episodes: 20
     env_kwargs: {fixed_seed: false}
     column_label: Zork1, new seeds
   - {<<: [*frontier, *new_seeds]}
-  - {<<: *new_seeds, algorithms: [random, first], seeds: [0]}
+  - {<<: *new_seeds, algorithms: [random, first], label: "", seeds: [0]}
   - {algorithms: [random], environments: [pz/Zork1-v0], seeds: [0], episodes: 10}
   - {algorithms: [first], environments: [pz/Zork1-v0], seeds: [0]}
-  - algorithms: [go-explore]
+  - algorithms: [graph]
+    label: go-explore
     environments: &others
       - pz/Detective-v0
       - pz/Pentari-v0

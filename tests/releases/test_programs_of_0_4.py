@@ -163,8 +163,9 @@ def test_an_algorithm_built_on_distill_keeps_its_advantages(tmp_path):
     assert losses == ["sampled", "forward"]
 
 
-def test_a_built_in_matrix_is_selected_from_by_a_methods_earlier_name():
+@pytest.mark.parametrize("name", ["graph", "go-explore"])
+def test_a_built_in_matrix_is_selected_from_by_either_name_of_a_method(name):
     unset = dict.fromkeys(("data", "episodes", "models", "seeds", "overrides", "suite", "prices"))
-    chosen = read_options(matrix="priorzero", agents=["graph"], envs=["pz/Zork1-v0"], **unset)
+    chosen = read_options(matrix="priorzero", agents=[name], envs=["pz/Zork1-v0"], **unset)
     assert not chosen.added
-    assert {cell.method for cell in chosen.split_cells()[0]} == {"go-explore"}
+    assert {cell.method for cell in chosen.split_cells()[0]} == {"graph"}
