@@ -11,6 +11,7 @@ MODULES = {
 }
 
 MOVED = {
+    "pz_bench.plan:parse_price": "pz_bench.prices:parse_price",
     "pz_bench.cell:EpisodeRecord": "pz_bench.store:EpisodeRecord",
     "pz_bench.cell:env_seed": "pz_envs.seeding:evaluation_seed",
     "pz_bench.cell:from_line": "pz_bench.store:from_line",
