@@ -62,6 +62,16 @@ def _freeze_survivors() -> None:
     gc.freeze()
 
 
+@pytest.fixture(scope="module")
+def no_plots():
+    """Runs in this process draw no plots, which take longer than the rest of a small run."""
+    from pz_agents.training.run import draws_plots
+
+    token = draws_plots.set(False)
+    yield
+    draws_plots.reset(token)
+
+
 @contextlib.contextmanager
 def _show_data(visible: bool):
     """Hide ``PZ_DATA`` unless ``visible``. Task counts made with the data are not kept."""

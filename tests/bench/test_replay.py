@@ -22,7 +22,7 @@ LINE = "pz/NumberLine-v0"
 MARKUP = "<img src=x onerror=alert(1)></script>"
 SIZES = {"planner": {"steps": 4}, "unizero": {"preset": "smoke"}}
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_plots")]
 
 PLAY = """
 const look = (frame) => {

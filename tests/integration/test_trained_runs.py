@@ -21,6 +21,8 @@ from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.selection import read_options
 from pz_envs.errors import ConfigError
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 LINE = "pz/NumberLine-v0"
 SMALL = {"env": LINE, "env_kwargs": {"max_position": 3}, "preset": "smoke", "max_turns": 4}
 

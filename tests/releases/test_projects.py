@@ -19,7 +19,7 @@ from pz_agents.cpu.features import has_bfloat16
 from pz_agents.planner.policy import Policy
 from pz_agents.pretraining.kept import KeptModel
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.run import draws_plots, settings_of, train
+from pz_agents.training.run import settings_of, train
 from pz_bench.cli import main as bench
 from pz_envs.catalog import load_object
 
@@ -29,16 +29,14 @@ needs_the_same_python = pytest.mark.skipif(
 
 
 @pytest.fixture(params=list_formats("project"), autouse=True)
-def _project(request, tmp_path, monkeypatch):
+def _project(request, tmp_path, monkeypatch, no_plots):
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     with tarfile.open(SAMPLES / f"project-{request.param}.tar.xz") as archive:
         for member in filter(tarfile.TarInfo.isfile, archive):
             Path(member.name).parent.mkdir(parents=True, exist_ok=True)
             Path(member.name).write_bytes(archive.extractfile(member).read())
-    token = draws_plots.set(False)
     yield
-    draws_plots.reset(token)
     sys.modules.pop("knobs", None)
 
 

@@ -26,6 +26,8 @@ from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import sha256_file
 
+pytestmark = pytest.mark.usefixtures("no_plots")
+
 RUNS = ["grpo", "ppo", "ppo-lora", "unizero", "priorzero", "priorzero-ppo"]
 LATER_RUNS = ["grpo", "ppo-lora", "priorzero", "frontier"]
 FORMATS = list_formats("runs")

@@ -201,7 +201,9 @@ def test_r3l_with_a_scripted_reflector_learns_three_turns(tmp_path, seed):
     assert np.mean(success[-10:]) >= 0.9
 
 
-@pytest.mark.parametrize("change", [with_shuffled_rewards, with_inverted_masks])
+@pytest.mark.parametrize(
+    "change", [with_shuffled_rewards, pytest.param(with_inverted_masks, marks=pytest.mark.sweep)]
+)
 def test_r3l_with_a_scripted_reflector_learns_nothing_from_what_says_nothing(tmp_path, change):
     # Which retries are imitated is decided while they are played, before anything is shuffled.
     algorithm = scripted_r3l(meta_weight=0.0)

@@ -107,6 +107,7 @@ def test_it_learns_a_house_that_chance_does_not_leave(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.sweep
 def test_shuffled_rewards_teach_nothing(tmp_path):
     """The rewards of a step's episodes are dealt out anew over all their turns."""
     random = np.random.default_rng(0)
