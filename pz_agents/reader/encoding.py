@@ -14,14 +14,17 @@ import numpy as np
 
 from pz_agents.reader import numbers, vocabulary
 from pz_agents.reader.board import Board, describe_boards
-from pz_agents.reader.kernels import Ints, trace_paths
+from pz_agents.reader.kernels import Floats, Ints, pair_units, trace_paths
 from pz_agents.reader.layout import AGE_BITS, Layout, Mask, Units, Zone, expand_ranges
 from pz_agents.reader.memory import State
 from pz_agents.reader.sparse import Entries, Sparse
 from pz_agents.reader.tokens import TOKENIZER, Kind, Tokenizer
 
-NEIGHBOURS = 5
-"""The token itself, and those to its left and right, above and below."""
+IN_LINE = 3
+"""The token itself, and those to its left and right."""
+
+NEIGHBOURS = IN_LINE + 2
+"""Also those above and below. In prose few tokens have them, so each is pooled as a group."""
 
 GROUPS = 7
 """Clause, sentence, line, the same word now and in memory, larger and smaller numbers."""
@@ -56,9 +59,9 @@ class Batch:
     """B texts with T tokens and C commands. Matrices are given as [rows, columns].
 
     features: [T, FEATURES].
-    near: [T, T * slots], from the messages that each token sends to ``slots`` neighbours.
+    near: [T, T * IN_LINE], from the messages that each token sends along its line.
     pool: [G, T], to the groups; the first of them are the units.
-    group_sizes: [GROUPS], adding up to G.
+    group_sizes: [GROUPS + 2], adding up to G; the last are the tokens above and below.
     spread: [T, G + 2 B], from the groups, and from each text's present and memory as wholes.
     wholes: [T] the whole that each token counts for: its text, B more in memory; else -1.
     commands: [C, T], to the commands. owners: [C] the text of each.
@@ -69,7 +72,6 @@ class Batch:
     layout: Layout
     features: Sparse
     near: Sparse
-    slots: int
     pool: Sparse
     group_sizes: list[int]
     spread: Sparse
@@ -111,18 +113,22 @@ def encode(
         rows = np.where(dropout.random(layout.stems)[layout.stem] < rate, 0, rows)
     found = numbers.describe_numbers(layout, finds_equations=finds_equations)
     pool, spread, sizes = _groups(layout, heard, found)
+    upper, lower = _find_columns(layout)
+    for speakers, listeners in ((upper, lower), (lower, upper)):
+        group = sum(sizes) + np.arange(len(speakers))
+        pool.append((group, speakers, 1.0))
+        spread.append((listeners, group, 1.0))
+        sizes.append(len(speakers))
     tokens, count = np.arange(layout.size), sum(sizes)
     spread.append((tokens, count + layout.text, 1.0))
     if layout.is_past.any():
         spread.append((tokens, count + layout.texts + layout.text, 1.0))
-    near, slots = _neighbours(layout)
     lengths = layout.spans.sizes[layout.spans.of[layout.commands]]
     command, members = expand_ranges(layout.commands, lengths)
     return Batch(
         layout=layout,
         features=Sparse.join(_features(layout, rows, heard, found), layout.size),
-        near=Sparse.join(near, layout.size),
-        slots=slots,
+        near=Sparse.join(_neighbours(layout), layout.size),
         pool=Sparse.join(pool, count),
         group_sizes=sizes,
         spread=Sparse.join(spread, layout.size),
@@ -183,24 +189,26 @@ def _time_features(layout: Layout) -> list[Entries]:
     ]
 
 
-def _neighbours(layout: Layout) -> tuple[list[Entries], int]:
-    """Return who hears which neighbour, and how many kinds of neighbours the batch has.
+def _neighbours(layout: Layout) -> list[Entries]:
+    """Return who hears which message of itself and of its neighbours in the line."""
+    tokens = np.arange(layout.size)
+    right = np.flatnonzero((layout.lines.place > 0) & (layout.spans.place > 0))
+    links = [(tokens, tokens), (right, right - 1), (right - 1, right)]
+    return [(to, source * IN_LINE + slot, 1.0) for slot, (to, source) in enumerate(links)]
+
+
+def _find_columns(layout: Layout) -> tuple[Ints, Ints]:
+    """Return the tokens that have another below them, and those others.
 
     Two lines have columns if both are rows of a board, or if they have equally many tokens.
     """
-    lines, tokens = layout.lines, np.arange(layout.size)
-    right = np.flatnonzero((lines.place > 0) & (layout.spans.place > 0))
+    lines = layout.lines
     is_row = layout.kind[lines.starts + lines.sizes - 1] == Kind.ROW_END
     span = layout.spans.of[lines.starts]
     is_aligned = (is_row[1:] & is_row[:-1]) | (lines.sizes[1:] == lines.sizes[:-1])
     line = np.flatnonzero(is_aligned & (span[1:] == span[:-1]))
     pair, upper = expand_ranges(lines.starts[line], np.minimum(*lines.sizes[[line, line + 1]]))
-    lower = upper + lines.sizes[line][pair]
-    links = [(tokens, tokens), (right, right - 1), (right - 1, right)]
-    if len(line):
-        links += [(lower, upper), (upper, lower)]
-    slots = len(links)
-    return [(to, source * slots + slot, 1.0) for slot, (to, source) in enumerate(links)], slots
+    return upper, upper + lines.sizes[line][pair]
 
 
 def _groups(
@@ -254,31 +262,24 @@ def _paths(layout: Layout, command: Ints, members: Ints) -> list[Entries]:
     slot = 0
     for name, hops, among in searches:
         units: Units = getattr(layout, name)
-        owner, hop, unit, strength = _trace(
+        (owner, hop, unit), strength = _trace(
             layout, units, among & is_word, hops, (layout.stem[starts], weights, ranges)
         )
-        row = owner * PATHS + slot + hop
-        # One strong path keeps its strength, and many weak ones add up to little.
-        norms = np.sqrt(np.bincount(row, strength**2))[row]
-        entries.append((row, offsets[name] + unit, strength**2 / norms))
+        entries.append((owner * PATHS + slot + hop, offsets[name] + unit, strength))
         slot += hops
     return entries
 
 
 def _trace(
-    layout: Layout, units: Units, among: Mask, hops: int, starts: tuple[Ints, np.ndarray, Ints]
-) -> tuple[Ints, Ints, Ints, np.ndarray]:
-    """Return the command, the hop, the last unit and the strength of each path."""
-    unit, word = np.divmod(
-        np.unique(units.of[among] * layout.stems + layout.stem[among]), layout.stems
-    )
+    layout: Layout, units: Units, among: Mask, hops: int, starts: tuple[Ints, Floats, Ints]
+) -> tuple[Ints, Floats]:
+    """Return [3, N] the command, the hop and the last unit of each path, and [N] its weight."""
+    pairs, spread = np.empty((2, layout.size), np.int64), np.zeros(layout.stems, np.float32)
+    unit, word = pairs[:, : pair_units(units.of, layout.stem, among, spread, pairs)]
     unit_texts, owners = layout.text[units.starts], layout.text[layout.commands]
-    first_unit = np.searchsorted(unit_texts, np.arange(layout.texts))
-    texts = unit_texts[unit]
-    local = unit - first_unit[texts]
-    bounds = np.searchsorted(texts, np.stack([owners, owners + 1], 1))
-    spread = np.bincount(word, minlength=layout.stems).astype(np.float32)
-    strengths = np.zeros((len(owners), hops, local.max(initial=0) + 1), np.float32)
-    trace_paths(word, local, bounds, *starts, spread, strengths)
-    owner, hop, reached = np.nonzero(strengths)
-    return owner, hop, first_unit[owners[owner]] + reached, strengths[owner, hop, reached]
+    most = hops * int(np.bincount(unit_texts)[owners].sum())
+    paths, weights, count = np.empty((3, most), np.int64), np.empty(most, np.float32), 0
+    if len(unit):
+        bounds = np.searchsorted(unit_texts[unit], owners[:, None] + np.arange(2))
+        count = trace_paths((unit, word), bounds, starts, spread, hops, (paths, weights))
+    return paths[:, :count], weights[:count]

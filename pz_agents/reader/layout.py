@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from pz_agents.reader.kernels import Ints
+from pz_agents.reader.kernels import Ints, number_distinct
 from pz_agents.reader.memory import State
 from pz_agents.reader.tokens import (
     RECORD,
@@ -115,8 +115,8 @@ class Layout:
         ends_line[span_ends[:-1][(newest[:-1] == newest[1:]) & (newest[1:] > 0)]] = False
         self.lines = Units(ends_line)
 
-        distinct, self.stem = np.unique(self.text << 32 | records["stem"], return_inverse=True)
-        self.stems = len(distinct)
+        self.stem: Ints = np.empty(self.size, np.int64)
+        self.stems = number_distinct(self.text << 32 | records["stem"], self.stem)
 
     def count_stems(self, among: Mask) -> Ints:
         """Return [T]: how many of the tokens ``among`` match each token, itself included."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Sequence
+from functools import lru_cache
 from itertools import chain
 from typing import NamedTuple
 
@@ -194,12 +195,15 @@ def _relevance(
     """Score each sentence by its rarest word that a command, or else ``context``, has too."""
     weights = dict.fromkeys(context, 0.5)
     weights |= dict.fromkeys(chain.from_iterable(map(tokenize_line, commands)), 2.0)
-    shared = [
-        [token for token in weights.keys() & sentence if kind_of(token) == Kind.WORD]
-        for sentence in sentences
-    ]
+    shared = [*map(frozenset(weights).intersection, map(_distinct_words, sentences))]
     counts = Counter(chain.from_iterable(shared))
-    return [max((weights[word] / counts[word] for word in words), default=0.0) for words in shared]
+    find_score = {word: weights[word] / count for word, count in counts.items()}.__getitem__
+    return [max(map(find_score, words)) if words else 0.0 for words in shared]
+
+
+@lru_cache(2**14)
+def _distinct_words(sentence: Tokens) -> frozenset[str]:
+    return frozenset(token for token in sentence if kind_of(token) == Kind.WORD)
 
 
 def _select(

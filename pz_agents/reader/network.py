@@ -9,8 +9,16 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from pz_agents.reader.board import PATTERNS
-from pz_agents.reader.encoding import FEATURE_ROWS, FEATURES, GROUPS, NEIGHBOURS, PATHS, Batch
-from pz_agents.reader.sparse import Sparse, group_maxima
+from pz_agents.reader.encoding import (
+    FEATURE_ROWS,
+    FEATURES,
+    GROUPS,
+    IN_LINE,
+    NEIGHBOURS,
+    PATHS,
+    Batch,
+)
+from pz_agents.reader.sparse import Sparse, group_maxima, layer_norm, sum_products
 
 
 class Reading(NamedTuple):
@@ -35,16 +43,17 @@ class Layer(nn.Module):
     def forward(self, tokens: Tensor, batch: Batch) -> Tensor:
         """Return the next features [T, D] of the tokens."""
         width, texts = tokens.shape[1], batch.layout.texts
-        said = functional.layer_norm(tokens, [width])
-        near = functional.linear(said, self.near[: batch.slots * width]).view(-1, width)
+        said = layer_norm(tokens)
+        in_line, above, below = self.near.split([IN_LINE * width, width, width])
+        near = functional.linear(said, in_line).view(-1, width)
         wholes = group_maxima(said, batch.wholes, 2 * texts)
         groups = [*torch.split(batch.pool @ said, batch.group_sizes), *torch.split(wholes, texts)]
+        matrices = [*self.groups.unbind()]
+        matrices[GROUPS:GROUPS] = above.T, below.T
         messages = [
-            group @ matrix
-            for group, matrix in zip(groups, self.groups.unbind(), strict=True)
-            if len(group)
+            group @ matrix for group, matrix in zip(groups, matrices, strict=True) if len(group)
         ]
-        heard = (batch.near @ near).add_(batch.spread @ torch.cat(messages))
+        heard = sum_products([batch.near, batch.spread], [near, torch.cat(messages)])
         return tokens + heard.add_(self.bias).relu_()
 
 
@@ -97,7 +106,7 @@ class Reader(nn.Module):
             tokens = tokens + told.index_select(0, torch.from_numpy(layout.text))
         for layer in self.layers:
             tokens = layer(tokens, batch)
-        tokens = functional.layer_norm(tokens, tokens.shape[1:])
+        tokens = layer_norm(tokens)
         wholes = torch.split(group_maxima(tokens, batch.wholes, 2 * layout.texts), layout.texts)
         states = self.whole(torch.cat(wholes, 1)).index_select(0, torch.from_numpy(batch.owners))
         commands = self.command(batch.commands @ tokens) + states

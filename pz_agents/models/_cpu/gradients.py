@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import numpy as np
 
+from pz_agents.cpu import vectors as v
 from pz_agents.cpu.kernel_cache import compile_kernel
-from pz_agents.models._cpu import vectors as v
+from pz_agents.cpu.vectors import LANES
 from pz_agents.models._cpu.kernels import Integers, Singles, _address, _exponentiate, _inline
-from pz_agents.models._cpu.vectors import LANES
 
 _NODES = 32  # whose keys are pushed together
 _QUERIES = 32  # that attend together

@@ -15,9 +15,9 @@ from typing import Any, TypeVar, cast
 import numpy as np
 from numpy.typing import NDArray
 
+from pz_agents.cpu import vectors as v
 from pz_agents.cpu.kernel_cache import compile_kernel
-from pz_agents.models._cpu import vectors as v
-from pz_agents.models._cpu.vectors import LANES, numba
+from pz_agents.cpu.vectors import LANES, numba
 
 Singles = NDArray[np.float32]
 Integers = NDArray[np.int64]

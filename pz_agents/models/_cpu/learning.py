@@ -17,10 +17,10 @@ from torch.nn.functional import linear, silu
 
 from pz_agents.cpu.heap import keep_freed_memory
 from pz_agents.cpu.integer_products import LinearWithGradient, VocabularyHead, to_array
+from pz_agents.cpu.vectors import LANES
 from pz_agents.models._cpu import gradients, kernels, low_rank_factors, uses_integers
 from pz_agents.models._cpu.kernels import Integers
 from pz_agents.models._cpu.network import Linear, make_rotations
-from pz_agents.models._cpu.vectors import LANES
 from pz_agents.models.network.tries import Trie
 
 _WIDE = 512

@@ -20,10 +20,10 @@ from torch import Tensor
 from torch.nn.functional import pad
 
 from pz_agents.cpu.integer_products import IntegerLinear
+from pz_agents.cpu.vectors import LANES
 from pz_agents.models._cpu import kernels, low_rank_factors, uses_integers
 from pz_agents.models._cpu.kernels import Integers, Singles
 from pz_agents.models._cpu.trees import Forest
-from pz_agents.models._cpu.vectors import LANES
 from pz_agents.types import Ids
 
 _PASS_TOKENS = 256

@@ -4,7 +4,7 @@ Numba's own loops neither keep a tile of sums in registers nor vectorize ``exp``
 LLVM's, so they compile for any CPU. Memory is given as a contiguous array or as an address, and an
 offset counts numbers. No bounds are checked.
 
-Numba's cache of ``kernels.py`` does not notice a change in this file: touch that file too.
+Numba's cache does not notice a change in this file: also touch the files that import it.
 """
 
 from __future__ import annotations
@@ -181,6 +181,12 @@ def multiply_add(builder: Any, left: Any, right: Any, addend: Any) -> Any:
 def maximum(builder: Any, left: Any, right: Any) -> Any:
     """Return the larger number of each lane."""
     return _larger(builder, left, right)
+
+
+@_operation(_VECTOR)
+def where_equal(builder: Any, left: Any, right: Any, vector: Any) -> Any:
+    """Return ``vector`` in the lanes where left equals right, and 0 in the others."""
+    return builder.select(builder.fcmp_ordered("==", left, right), vector, _constant(0.0))
 
 
 @_operation(numba.float32)
