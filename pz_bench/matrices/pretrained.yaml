@@ -48,5 +48,9 @@ rows:
             replay_ratio: 0.2, eval_episodes: 0, save_every: 100}
   - {<<: *learners, algorithms: [random, expert], models: [], agent_kwargs: {}, train: {}}
 adjust:
-  - {algorithm: distill, seeds: [0, 1], train: {options: {teacher_model: *teacher}}}
+  # Distillation needs no groups, and its loss is supervised: it takes four updates a step. Without
+  # the warm-up its first updates overshoot towards the teacher's most frequent commands.
+  - algorithm: distill
+    train: {options: {teacher_model: *teacher}, groups_per_step: 10, group_size: 2,
+            policy_update_steps: 4, warmup_updates: 8}
   - {algorithm: r3l, train: {options: {fill_groups: true, report: short, reflection_tokens: 24}}}
