@@ -2,8 +2,8 @@
 
     python benchmarks/studies/planner_ablation.py [--seeds 10 11 12] [GAME ...]
 
-Run it from the repository's root. It prints the mean normalised score of 100 held-out episodes,
-with all mechanisms and without each. Runs are short, so that a slower start shows too.
+Run it from the repository's root. It prints each seed's percent won of 100 held-out episodes, with
+all mechanisms and without each. Runs are short, so that a slower start shows too.
 """
 
 from __future__ import annotations
@@ -17,41 +17,47 @@ from typing import Any
 from pz_agents.planner.trainer import PlannerTrainer
 from pz_agents.training.run import settings_of
 
-DEV = {"env_kwargs": {"use_dev": True}, "max_turns": 20, "steps": 4}
+DEV = {"env_kwargs": {"use_dev": True}, "max_turns": 20}
+FOUR = {"env_kwargs": {"settings": {"num_rows": 5, "num_cols": 6}}}
+SOKOBAN = {"env_kwargs": {"size": 6, "boxes": 1}, "max_turns": 15}
 
 GAMES: dict[str, tuple[dict[str, Any], list[str]]] = {
     "Hanoi": ({"env": "pz/Hanoi-v0", "steps": 6}, ["kept_graph"]),
-    "TicTacToe": (
-        {"env": "pz/TicTacToe-v0", "steps": 6},
-        ["chance_weight", "board_features", "policy_loss"],
+    "ConnectFour": (
+        {"env": "pz/ConnectFour-v0", **FOUR, "steps": 6},
+        ["chance_weight", "board_features", "drop_messages"],
     ),
-    "TWC1": ({"env": "pz/TWX-TWC1-v0", **DEV}, ["policy_loss", "count_tries", "reward_loss"]),
-    "MapReader": ({"env": "pz/TWX-MapReader-v0", **DEV}, ["revealed_tokens"]),
-    "Arithmetic": ({"env": "pz/TWX-Arithmetic-v0", **DEV}, ["equations"]),
-    "2048": ({"env": "pz/2048-v0", "max_turns": 100, "steps": 2}, ["refusal_penalty"]),
+    "GuessTheNumber": ({"env": "pz/GuessTheNumber-v0", "steps": 3}, ["refusal_penalty"]),
+    "TWC1": (
+        {"env": "pz/TWX-TWC1-v0", **DEV, "steps": 5},
+        ["policy_loss", "count_tries", "least_gap"],
+    ),
+    "MapReader": (
+        {"env": "pz/TWX-MapReader-v0", **DEV, "steps": 8},
+        ["revealed_tokens", "least_gap"],
+    ),
+    "PeckingOrder": (
+        {"env": "pz/TWX-PeckingOrder-v0", **DEV, "steps": 10},
+        ["reward_loss", "novelty_share"],
+    ),
     "Sokoban": (
-        {
-            "env": "pz/Sokoban-v0",
-            "env_kwargs": {"size": 5, "boxes": 1, "min_pushes": 1},
-            "max_turns": 8,
-            "steps": 8,
-        },
+        {"env": "pz/Sokoban-v0", **SOKOBAN, "steps": 12},
         ["repeat_penalty", "imagined_steps", "optimism", "policy_in_search"],
     ),
     "LateReward": (
-        {"env": "./benchmarks/games/late_reward.py:LateReward", "steps": 8},
-        ["balance_decisions"],
+        {"env": "./benchmarks/games/late_reward.py:LateReward", "steps": 12},
+        ["balance_decisions", "trace"],
     ),
     "EZPoints": (
         {"env": "pz/EZPoints-v0", "max_turns": 6, "steps": 14},
-        ["novelty_share", "ignore_losses", "withhold_defeats"],
+        ["novelty_share", "ignore_losses", "withhold_defeats", "equations"],
     ),
 }
 """The settings of each game, and the keys of `tuning` that are set to 0 in it."""
 
 
 def train_and_score(values: dict[str, Any]) -> float:
-    """Return the held-out score of a planner with these settings."""
+    """Return the held-out success of a planner with these settings."""
     settings = settings_of({"algorithm": "planner", **values})
     with tempfile.TemporaryDirectory() as folder:
         trainer = PlannerTrainer(settings, Path(folder), None)
@@ -60,7 +66,7 @@ def train_and_score(values: dict[str, Any]) -> float:
             trainer.learn(step)
         episodes = trainer.play_held_out(range(100))
         trainer.close()
-    return fmean(episode.score_norm for episode in episodes)
+    return fmean(episode.success for episode in episodes)
 
 
 def main() -> None:

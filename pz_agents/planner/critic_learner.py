@@ -4,7 +4,11 @@ In a deterministic game, targets are the Q-values backed up in an episode's grap
 chance, a maximum over samples would be too high. Then targets are the returns of Q*(lambda)
 (Harutyunyan et al. 2016), and regression averages them:
 
-    G_t = r_t + discount (max_a Q(s_t+1, a) + lambda (G_t+1 - Q(s_t+1, a_t+1)))
+    G_t = r_t + discount (V + lambda (G_t+1 - V + gap))
+
+V is max_a Q(s_t+1, a), and gap is V - Q(s_t+1, a_t+1). Small gaps are mostly noise, and their sum
+over an episode would inflate the values. They count as 0, as all do in Peng's Q(lambda). Where V is
+negative they stay: if every episode ends in the same defeat, only they show a way around it.
 """
 
 from __future__ import annotations
@@ -25,8 +29,14 @@ from pz_agents.algorithms.losses import Loss
 from pz_agents.learner.batching import Step
 from pz_agents.planner.fitting import AveragingUpdater, draw_batch
 from pz_agents.planner.graph import Edge, Graph, Node, discount_for
+from pz_agents.planner.lessons import (
+    RECENT_EPISODES,
+    find_imitation_bar,
+    find_informative,
+    find_lessons,
+    measure_merit,
+)
 from pz_agents.planner.policy import BATCH_TOKENS, Policy
-from pz_agents.planner.prior import find_imitation_bar, find_useful_turns
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.settings import PlannerSettings
@@ -72,6 +82,7 @@ def lambda_returns(
     values: Sequence[Mapping[str, float]],
     discount: float,
     lam: float = 0.9,
+    least_gap: float = 0.0,
 ) -> list[float]:
     """Return [L] targets of Q*(lambda); ``values`` has L states, and one more if it was cut off."""
     best = ahead = max(values[len(rewards)].values()) if len(values) > len(rewards) else 0.0
@@ -79,7 +90,9 @@ def lambda_returns(
     for turn in reversed(range(len(rewards))):
         targets[turn] = rewards[turn] + discount_for(best, discount) * ahead
         best = max(values[turn].values())
-        ahead = best + lam * (targets[turn] - values[turn][commands[turn]])
+        gap = best - values[turn][commands[turn]]
+        is_noise = gap < least_gap and best > 0
+        ahead = best + lam * (targets[turn] - best + (0.0 if is_noise else gap))
     return targets
 
 
@@ -161,12 +174,15 @@ class CriticLearner(AveragingUpdater):
             shown = chain.from_iterable(episode.new_sentences for episode in episodes)
             counts = Counter(chain.from_iterable(shown))
         examples = [] if profile.remembers else list(chain.from_iterable(self.imagined))
-        largest, bar = [], find_imitation_bar([sum(episode.rewards) for episode in episodes])
+        largest, recent = [], episodes[-RECENT_EPISODES:]
+        bar = find_imitation_bar([*map(measure_merit, recent)])
+        informative = find_informative(recent) if profile.remembers else ()
         for episode, (graph, nodes) in paths.items():
             own = self._reanalyse(episode, graph, nodes, counts, chosen[episode])
             largest.append(max((example.error for example in own.values()), default=0.0))
-            if self._policy.tuning.policy_loss and sum(episode.rewards) >= bar:
-                self._add_imitation(episode, nodes, own)
+            if self._policy.tuning.policy_loss and measure_merit(episode) >= bar:
+                lessons = find_lessons(episode, informative, remembers=profile.remembers)
+                _add_lessons(lessons, nodes, own)
             examples += own.values()
         if not examples:
             return {}
@@ -255,7 +271,7 @@ class CriticLearner(AveragingUpdater):
             return chosen
         size = np.mean([state.size for episode in chosen for state in episode.states(view)])
         states = settings.updates * min(settings.batch_size, BATCH_TOKENS / float(size))
-        returns = np.array([sum(episode.rewards) for episode in old])
+        returns = np.array([*map(measure_merit, old)])
         odds = np.abs(returns - returns.mean())
         odds = odds + odds.mean() + 1e-9 * (profile.high - profile.low)
         lengths = np.array([len(episode.commands) for episode in old])
@@ -285,7 +301,7 @@ class CriticLearner(AveragingUpdater):
         weight: float,
     ) -> dict[Node, Example]:
         """Return an evaluated episode's examples; ``counts``: the episodes that have a sentence."""
-        profile, commands = self._policy.profile, episode.commands
+        profile, tuning, commands = self._policy.profile, self._policy.tuning, episode.commands
         novelties: dict[Node, dict[str, float]] = {node: {} for node in nodes}
         if counts is not None:
             bonuses = [
@@ -303,8 +319,9 @@ class CriticLearner(AveragingUpdater):
             # A state with memory holds its turn, so the one at the turn limit is never trained.
             # Bootstrapping from it would make waiting look valuable.
             guesses = [node.q for node in (nodes[: len(commands)] if profile.remembers else nodes)]
-            lam = self._policy.tuning.trace ** (1 / profile.turns)
-            targets = lambda_returns(episode.rewards, commands, guesses, profile.discount, lam)
+            lam = tuning.trace ** (1 / profile.turns)
+            gap = tuning.least_gap * (profile.high - profile.low)
+            targets = lambda_returns(episode.rewards, commands, guesses, profile.discount, lam, gap)
             values = {node: {} for node in nodes}
             for node, command, target in zip(nodes, commands, targets, strict=False):
                 values[node][command] = target
@@ -315,16 +332,6 @@ class CriticLearner(AveragingUpdater):
             for node, known in values.items()
             if known
         }
-
-    def _add_imitation(
-        self, episode: Episode, nodes: Sequence[Node], examples: dict[Node, Example]
-    ) -> None:
-        """Give the examples of one of the best episodes the commands that were played."""
-        for turn in find_useful_turns(episode, remembers=self._policy.profile.remembers):
-            node, command = nodes[turn], episode.commands[turn]
-            if example := examples.get(node):
-                error = max(example.error, _POLICY_ERROR * (1 - node.prior[command]))
-                examples[node] = example._replace(best=command, error=error)
 
     def _squash_rewards(self, node: Node) -> dict[str, float]:
         """Return the targets of the auxiliary reward loss, where returns add up noisy rewards."""
@@ -348,6 +355,16 @@ class CriticLearner(AveragingUpdater):
         misses = (abs(novelty - node.novelty[key]) for key, novelty in novelties.items())
         error = max([error / (profile.high - profile.low), *misses])
         return Example(node.state, node.commands, values, novelties, node.is_real, error)
+
+
+def _add_lessons(
+    lessons: Mapping[int, str], nodes: Sequence[Node], examples: dict[Node, Example]
+) -> None:
+    """Give an episode's examples the commands that the policy imitates."""
+    for turn, command in lessons.items():
+        if example := examples.get(node := nodes[turn]):
+            error = max(example.error, _POLICY_ERROR * (1 - node.prior[command]))
+            examples[node] = example._replace(best=command, error=error)
 
 
 def _copy_outputs(source: Graph, old: Profile, target: Graph, new: Profile) -> None:

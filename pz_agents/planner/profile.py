@@ -29,7 +29,8 @@ _EARLY_EPISODES = 64
 _RARE = 0.1
 _LIST_COVERAGE = 0.95
 _MESSAGE_CONFLICTS = 0.02
-_OTHER_RESULTS = 0.04
+_OTHER_RESULTS = {"list": 0.1, "observation": 0.33}
+"""The share of repeated commands that may have another result in the same situation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +178,7 @@ def are_messages_idle(episodes: Sequence[Episode]) -> bool:
 
 def _find_situation(episodes: Sequence[Episode]) -> str:
     """Return ``Profile.situation``, from the commands that were repeated without progress."""
-    for name in ("list", "observation"):
+    for name, most in _OTHER_RESULTS.items():
         repeats = others = 0
         for episode in episodes:
             situations = map(frozenset, episode.lists) if name == "list" else episode.observations
@@ -187,7 +188,7 @@ def _find_situation(episodes: Sequence[Episode]) -> str:
                 repeats += step in results
                 others += results.get(step, after) != after
                 results[step] = after
-        if others < _OTHER_RESULTS * repeats:
+        if others < most * repeats:
             return name
     return ""
 

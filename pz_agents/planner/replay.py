@@ -109,7 +109,7 @@ class Episode:
     @cached_property
     def new_sentences(self) -> list[list[Tokens]]:
         """[L] the sentences that each step showed for the first time in the episode."""
-        seen: set[Tokens] = set()
+        seen = set(split_sentences(tokenize(self.instruction)))
         new = []
         for observation in self.observations[: len(self.observations) - self.terminated]:
             sentences = split_sentences(tokenize(observation))

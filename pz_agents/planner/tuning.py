@@ -49,6 +49,10 @@ class Tuning(Settings):
     trace: _Share = 0.85
     """λ of the Q*(λ) returns, to the power of the mean episode length."""
 
+    least_gap: _Share = 0.15
+    """These returns are corrected for a command only if its Q-value is this far below the best, as
+    a share of the range. 0: for every command, which overestimates where the values are noisy."""
+
     balance_decisions: bool = True
     """With memory, a state is sampled less often the more its list of commands recurs."""
 
@@ -103,7 +107,7 @@ class Tuning(Settings):
 
 
 WITHOUT_LATER_MECHANISMS = {
-    **dict.fromkeys(("refusal_penalty", "policy_loss", "chance_weight"), 0.0),
+    **dict.fromkeys(("refusal_penalty", "policy_loss", "chance_weight", "least_gap"), 0.0),
     **dict.fromkeys(("drop_messages", "board_features", "kept_graph", "count_tries"), False),
     **dict.fromkeys(("known_commands", "revealed_tokens"), 0),
 }

@@ -21,7 +21,13 @@ from torch import Tensor, nn
 
 from pz_agents.acting.collector import Played
 from pz_agents.acting.root_prior import ActionScores, PriorInput
-from pz_agents.planner.prior import find_imitation_bar, find_useful_turns, log_softmax_by_state
+from pz_agents.planner.lessons import (
+    find_imitation_bar,
+    find_informative,
+    find_lessons,
+    measure_merit,
+)
+from pz_agents.planner.prior import log_softmax_by_state
 from pz_agents.planner.replay import Episode
 from pz_agents.priorzero.encoder import Pair, TextEncoder
 from pz_agents.priorzero.prior import RANDOM_WEIGHTS, LanguageSettings
@@ -46,23 +52,6 @@ class Question(NamedTuple):
 
     context: str
     commands: tuple[str, ...]
-
-
-def find_lessons(episode: Episode) -> dict[int, str]:
-    """Return the command to imitate in each useful turn of an episode.
-
-    A detour gains nothing and only adds to the list of commands, which had the next lesson's
-    command already. It is relabelled with that command.
-    """
-    lessons: dict[int, str] = {}
-    best = None
-    for turn in reversed(find_useful_turns(episode, remembers=True)):
-        before, after = (set(listed) for listed in episode.lists[turn : turn + 2])
-        only_adds = before != after and before - after <= {episode.commands[turn]}
-        if best is None or episode.rewards[turn] > 0 or best not in before or not only_adds:
-            best = episode.commands[turn]
-        lessons[turn] = best
-    return lessons
 
 
 def episode_of(played: Played) -> Episode:
@@ -163,10 +152,11 @@ class LearnedPrior:
         """
         if not episodes:
             return {}
-        self._returns += [sum(episode.rewards) for episode in episodes]
-        bar = find_imitation_bar(self._returns)
+        self._returns += map(measure_merit, episodes)
+        bar, informative = find_imitation_bar(self._returns), find_informative(episodes)
         for episode, context in zip(episodes, contexts, strict=True):
-            for turn, best in find_lessons(episode).items() if sum(episode.rewards) >= bar else ():
+            lessons = find_lessons(episode, informative) if measure_merit(episode) >= bar else {}
+            for turn, best in lessons.items():
                 if len(commands := tuple(episode.lists[turn])) > 1:
                     self._lessons.append((Question(context, commands), commands.index(best)))
         del self._lessons[:-_MOST_LESSONS], self._returns[:-_MOST_LESSONS]

@@ -20,19 +20,21 @@ from pz_agents.errors import ModelError
 from pz_agents.models import load_model, starting_model
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.planner.graph import Node
+from pz_agents.planner.lessons import (
+    RECENT_EPISODES,
+    find_imitation_bar,
+    find_lessons,
+    measure_merit,
+)
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.prior import find_imitation_bar
 from pz_agents.planner.replay import Episode
 from pz_agents.policy_records.play import write_play_record
-from pz_agents.priorzero.learned_prior import find_lessons
 from pz_agents.priorzero.model_files import FOLDER
 from pz_agents.priorzero.own_prompt import OwnPrompt
 from pz_agents.priorzero.prior import Decision, LanguageSettings, OwnPromptPrior
 from pz_agents.priorzero.prior_weights import discounted_returns
 from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_agents.prompting.conversation import find_template
-
-_RECENT_EPISODES = 256
 
 
 class TeachingSettings(LanguageLearnerSettings):
@@ -90,8 +92,8 @@ class Teacher:
         random: np.random.Generator,
     ) -> dict[str, float]:
         """Take a training step's updates on recent episodes of ``game``, and return the metrics."""
-        settings, recent = self._settings, replay[-_RECENT_EPISODES:]
-        bar = find_imitation_bar([sum(episode.rewards) for episode in recent])
+        settings, recent = self._settings, replay[-RECENT_EPISODES:]
+        bar = find_imitation_bar([*map(measure_merit, recent)])
         drawn = (recent[number] for number in random.permutation(len(recent)))
         turns = chain.from_iterable(self._decisions(one, bar, policy, game) for one in drawn)
         decisions = [*islice(turns, settings.updates * settings.microbatch * settings.accumulate)]
@@ -112,7 +114,7 @@ class Teacher:
     ) -> Iterator[Decision]:
         """Yield the turns that have a lesson or an advantage, while a prompt fits."""
         settings, prior = self._settings, self.prior
-        imitates = settings.sft_weight and sum(episode.rewards) >= bar
+        imitates = settings.sft_weight and measure_merit(episode) >= bar
         lessons = find_lessons(episode) if imitates else {}
         advantages = episode.rewards
         if settings.critic == "world_model":

@@ -1,7 +1,8 @@
 """What the reader is told about boards: runs of equal cells, and the column that a command names.
 
 Runs are n-tuple features that the four directions share. A cell learns from one embedding that it
-would complete a line, which messages between neighbours would take many layers to tell it.
+would complete a line, which messages between neighbours would take many layers to tell it. As in an
+n-tuple network, a command also reads the sum of all patterns, and the sum of those in its column.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from pz_agents.reader.layout import Layout, expand_ranges
 from pz_agents.reader.sparse import Entries, Sparse
 from pz_agents.reader.tokens import Kind
 
-PATTERNS = 509
+PATTERNS = 1021
 """Rows of the embedding table that runs are hashed into."""
 
 _REACH = 3
@@ -23,9 +24,14 @@ _DIRECTIONS = ((0, 1), (1, 0), (1, 1), (1, -1))
 
 
 class Board(NamedTuple):
-    """runs: [T, PATTERNS]. columns: [C, T], from the cells in line with a word of each command."""
+    """The features of B boards with T tokens and C commands.
+
+    runs: [T, PATTERNS]. cells: [B, T], from all cells of each board.
+    columns: [C, T], from the cells in line with a word of each command.
+    """
 
     runs: Sparse
+    cells: Sparse
     columns: Sparse
 
 
@@ -37,11 +43,16 @@ def describe_boards(layout: Layout) -> Board | None:
     if not len(cells):
         return None
     runs = Sparse.join(_find_runs(layout, cells), layout.size)
-    return Board(runs, Sparse.join([_find_columns(layout, cells)], len(layout.commands)))
+    whole = Sparse.join([(layout.text[cells], cells, 1.0)], layout.texts)
+    return Board(runs, whole, Sparse.join([_find_columns(layout, cells)], len(layout.commands)))
 
 
 def _find_runs(layout: Layout, cells: Ints) -> list[Entries]:
-    """Return for each cell and direction the runs that touch it; equal ones on both sides add."""
+    """Return for each cell and direction the runs that touch it; equal ones on both sides add.
+
+    A pattern is the cell, the run's word and its length. A second one adds whether the cell below
+    is of the same kind, which matters where pieces fall.
+    """
     row, column = layout.lines.of[cells] + _REACH, layout.lines.place[cells] + _REACH
     grid = np.zeros((len(layout.lines) + 2 * _REACH, column.max() + 1 + _REACH), np.int64)
     grid[row, column] = own = layout.word[cells]
@@ -51,13 +62,15 @@ def _find_runs(layout: Layout, cells: Ints) -> list[Entries]:
         return words[0], np.cumprod(words == words[0], 0).sum(0)
 
     entries: list[Entries] = []
+    is_like_below = grid[row + 1, column] == own
     for down, right in _DIRECTIONS:
         (ahead, length), (behind, other) = measure(down, right), measure(-down, -right)
         joins = ahead == behind
         for word, run in ((ahead, length + joins * other), (behind, ~joins * other)):
             is_run = (word > 0) & (run > 0) & (run + (word == own) >= 2)
-            pattern = (word * 16 + np.minimum(run, 4) * 2 + (word == own)) % PATTERNS
-            entries.append((cells[is_run], pattern[is_run], 1.0))
+            pattern = ((word * 31 + own) * 5 + np.minimum(run, 4)) * 3
+            for variant in (0, 1 + is_like_below):
+                entries.append((cells[is_run], (pattern + variant)[is_run] % PATTERNS, 1.0))
     return entries
 
 

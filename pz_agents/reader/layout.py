@@ -35,6 +35,11 @@ class Zone(IntEnum):
     COMMAND = 4
 
 
+_ZONES = [*map(int, Zone)]  # numpy reads plain integers much faster
+_PRESENT, _PAST, _COMMAND = _ZONES[:2], _ZONES[2:4], _ZONES[4]
+_NO_PAST = (), (), ()
+
+
 class Units:
     """Runs of tokens, such as sentences, numbered through the whole batch.
 
@@ -79,24 +84,26 @@ class Layout:
         tokenizer: Tokenizer = TOKENIZER,
     ) -> None:
         parts: list[Tokens] = []
-        facts: list[tuple[int, int, int]] = []
-        for number, (state, commands) in enumerate(zip(states, lists, strict=True)):
-            if state.instruction:
-                parts.append(state.instruction)
-                facts.append((number, Zone.INSTRUCTION, 0))
-            parts.append(state.observation)
-            facts.append((number, Zone.OBSERVATION, 0))
-            for tokens, ages, is_command in state.memory:
-                parts.append(tokens)
-                facts.append((number, Zone.PAST_SENTENCE + is_command, _limit_ages(ages)))
-            parts += tokenizer.commands(tuple(commands))
-            facts += [(number, Zone.COMMAND, 0)] * len(commands)
+        zone_list: list[int] = []
+        age_list: list[int] = []
+        counts: list[int] = []
+        for state, commands in zip(states, lists, strict=True):
+            present = state[:2] if state.instruction else state[1:2]
+            past, ages, are_commands = zip(*state.memory, strict=True) if state.memory else _NO_PAST
+            parts += (*present, *past, *tokenizer.commands(tuple(commands)))
+            zone_list += _PRESENT[-len(present) :]
+            zone_list += map(_PAST.__getitem__, are_commands)
+            zone_list += [_COMMAND] * len(commands)
+            age_list += ages if state.turn < AGE_BITS else map(_limit_ages, ages)
+            counts.append(len(present) + len(past) + len(commands))
         records = np.frombuffer(b"".join(map(pack, parts)), RECORD)
-        texts, zones, self.ages = np.array(facts, np.int64).T
+        texts, zones = np.repeat(np.arange(len(states)), counts), np.array(zone_list, np.int64)
+        self.ages: Ints = np.zeros(len(parts), np.int64)
+        self.ages[(zones > Zone.OBSERVATION) & (zones < Zone.COMMAND)] = age_list
         self.size, self.texts = len(records), len(states)
         self.turns = np.array([state.turn for state in states])
         self.word, self.kind, self.value = records["word"], records["kind"], records["value"]
-        span_ends = np.cumsum([len(part) for part in parts]) - 1
+        span_ends = np.cumsum([*map(len, parts)]) - 1
         ends_span = np.zeros(self.size, bool)
         ends_span[span_ends] = True
         self.spans = Units(ends_span)

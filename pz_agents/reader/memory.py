@@ -64,7 +64,7 @@ class State(NamedTuple):
     @property
     def size(self) -> int:
         """The number of its tokens."""
-        remembered = sum(len(entry.tokens) for entry in self.memory)
+        remembered = sum([len(tokens) for tokens, _, _ in self.memory])
         return len(self.instruction) + len(self.observation) + remembered
 
 
@@ -105,6 +105,7 @@ class History:
         self._remembers, self._drops_messages = remembers, drops_messages
         self._revealed_tokens = revealed_tokens
         self._turn = 0
+        self._told = {*map(_without_line_end, parts)} if revealed_tokens else set()
         self._ages: dict[tuple[Tokens, bool], int] = {}  # the most recent is last
         self._revealed: set[Tokens] = set()
         self._listed: frozenset[str] = frozenset()
@@ -138,6 +139,7 @@ class History:
             return State(self._instruction, tokens)
         shown = [_without_line_end(sentence) for sentence in split_sentences(tokens)]
         memory = self._recall(tokens, set(shown), commands)
+        shown = [sentence for sentence in shown if sentence not in self._told]
         new = [sentence for sentence in shown if (sentence, False) not in self._ages]
         if self._revealed_tokens and is_revealing(new, self._listed, commands):
             self._revealed.update(new)
@@ -161,13 +163,12 @@ class History:
             for (part, is_command), ages in self._ages.items()
             if not (ages == always and part in shown) and not (shows_board and part[-1] == ROW_END)
         ]
-        if sum(len(entry.tokens) for entry in memory) <= MAX_MEMORY_TOKENS:
-            return tuple(memory)
         parts = [entry.tokens for entry in memory]
+        if sum(map(len, parts)) <= MAX_MEMORY_TOKENS:
+            return tuple(memory)
         scores = _relevance(parts, commands, tokens + self._instruction)
-        for number, entry in enumerate(memory):
-            is_first = entry.ages >> self._turn
-            scores[number] += 1 / (entry.ages & -entry.ages).bit_length() + 0.5 * is_first
+        for number, (_, ages, _) in enumerate(memory):
+            scores[number] += 1 / (ages & -ages).bit_length() + 0.5 * (ages >> self._turn)
         revealed = [
             n for n, part in enumerate(parts) if part in self._revealed and part not in shown
         ]
@@ -211,7 +212,7 @@ def _select(
 ) -> list[int]:
     """Return the places ``among`` of the best sentences that fit into ``limit`` tokens."""
     kept = []
-    for number in sorted(among, key=lambda number: -scores[number]):
+    for number in sorted(among, key=scores.__getitem__, reverse=True):
         if len(sentences[number]) <= limit:
             kept.append(number)
             limit -= len(sentences[number])

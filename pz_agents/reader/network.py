@@ -8,7 +8,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from pz_agents.reader.board import PATTERNS
+from pz_agents.reader.board import PATTERNS, Board
 from pz_agents.reader.encoding import (
     FEATURE_ROWS,
     FEATURES,
@@ -19,6 +19,9 @@ from pz_agents.reader.encoding import (
     Batch,
 )
 from pz_agents.reader.sparse import Sparse, group_maxima, layer_norm, sum_products
+
+_SUM_SCALE = 4.0
+"""Scales the sums of patterns, and so their learning rate: the patterns that decide are rare."""
 
 
 class Reading(NamedTuple):
@@ -65,6 +68,14 @@ class BoardWeights(nn.Module):
         self.runs = nn.Parameter(0.3 * torch.randn(PATTERNS, width))
         self.is_named = nn.Parameter(torch.randn(1, width))
         self.cells = nn.Linear(width, 2 * width)
+        self.in_board = nn.Parameter(torch.zeros(PATTERNS, 2 * width))
+        self.in_column = nn.Parameter(torch.zeros(PATTERNS, 2 * width))
+
+    def read_commands(self, board: Board, tokens: Tensor, owners: Tensor) -> Tensor:
+        """Return [C, 2 D]: what the board and its own column tell each command."""
+        whole = board.cells @ (board.runs @ self.in_board)
+        cells = self.cells(tokens).relu() / 4 + _SUM_SCALE * (board.runs @ self.in_column)
+        return board.columns @ cells + _SUM_SCALE * whole.index_select(0, owners)
 
 
 class Reader(nn.Module):
@@ -108,11 +119,12 @@ class Reader(nn.Module):
             tokens = layer(tokens, batch)
         tokens = layer_norm(tokens)
         wholes = torch.split(group_maxima(tokens, batch.wholes, 2 * layout.texts), layout.texts)
-        states = self.whole(torch.cat(wholes, 1)).index_select(0, torch.from_numpy(batch.owners))
+        owners = torch.from_numpy(batch.owners)
+        states = self.whole(torch.cat(wholes, 1)).index_select(0, owners)
         commands = self.command(batch.commands @ tokens) + states
         if len(batch.paths.rows):
             reached = batch.paths @ (batch.pool @ tokens)
             commands = commands + self.paths(reached.view(len(commands), -1))
         if board and weights:
-            commands = commands + board.columns @ weights.cells(tokens).relu() / 4
+            commands = commands + weights.read_commands(board, tokens, owners)
         return Reading(tokens, commands)

@@ -20,6 +20,15 @@ _EPSILON = 1e-5
 def add_product(out: Floats, dense: Floats, rows: Ints, columns: Ints, weights: Floats) -> None:
     """Add to ``out`` [R, D] the product of a sparse matrix [R, C] and ``dense`` [C, D]."""
     width = out.shape[1]
+    if width == 2 * LANES:  # the default width on most CPUs, in one pass over the entries
+        for entry in range(len(rows)):
+            at, source = rows[entry] * 2 * LANES, columns[entry] * 2 * LANES
+            weight = v.load_repeated(weights, entry)
+            low = v.multiply_add(weight, v.load(dense, source), v.load(out, at))
+            high = v.multiply_add(weight, v.load(dense, source + LANES), v.load(out, at + LANES))
+            v.store(out, at, low)
+            v.store(out, at + LANES, high)
+        return
     for lane in range(0, width, LANES):
         for entry in range(len(rows)):
             at, source = rows[entry] * width + lane, v.load(dense, columns[entry] * width + lane)
@@ -32,10 +41,14 @@ def take_maxima(best: Floats, values: Floats, groups: Ints) -> None:
     """Raise ``best`` [G, D] to each group's maxima of ``values`` [T, D]; group -1 is left out."""
     width = best.shape[1]
     for lane in range(0, width, LANES):
-        for row in range(len(groups)):
-            if groups[row] >= 0:
-                at = groups[row] * width + lane
-                v.store(best, at, v.maximum(v.load(values, row * width + lane), v.load(best, at)))
+        row = 0
+        while row < len(groups):
+            group, highest = groups[row], v.repeat(-math.inf)
+            while row < len(groups) and groups[row] == group:
+                highest, row = v.maximum(v.load(values, row * width + lane), highest), row + 1
+            if group >= 0:
+                at = group * width + lane
+                v.store(best, at, v.maximum(highest, v.load(best, at)))
 
 
 @compile_kernel()

@@ -50,13 +50,14 @@ _MARKS = "".join(c for c in map(chr, range(0x300, 0x3100)) if unicodedata.catego
 _MODIFIER = rf"[{_MARKS}\ufe00-\ufe0f\U0001f3fb-\U0001f3ff]"
 _CHARACTER = rf".(?:{_MODIFIER}|\u200d.)*"
 _LETTER = rf"[^\W{_UNSPACED}]"
+_UNIT = rf"[a-z]{{1,3}}(?!{_LETTER})"
 _COLOUR = re.compile(r"\x1b\[[\d;]*m")
 _RESET = re.compile(r"\x1b\[(?:0*|39|49)m")
 _CELL = re.compile(rf"{_COLOUR.pattern}|{_CHARACTER}")
 _TOKEN = re.compile(
     rf"""(?P<stop>(?<=[\w)\]"'%”’{_MARKS}])[.!?]+(?=["'”’)]*(?:\s|$))|[。！？।])
     |{_COLOUR.pattern}
-    |(?<!{_LETTER}|\))-?\d+(?:\.\d+)?(?!{_LETTER})
+    |(?<!{_LETTER}|\))-?\d+(?:\.\d+)?(?:(?!{_LETTER})|(?={_UNIT}))
     |{_LETTER}(?:{_LETTER}|{_MODIFIER})*
     |(?=\S){_CHARACTER}""",
     re.VERBOSE,

@@ -9,9 +9,14 @@ from pz_agents.planner.critic_learner import CriticLearner
 from pz_agents.planner.diagnosis import diagnose
 from pz_agents.planner.graph import Edge, Graph
 from pz_agents.planner.kept_graph import KeptGraph, find_best_route, is_fixed
+from pz_agents.planner.lessons import (
+    find_imitation_bar,
+    find_informative,
+    find_lessons,
+    measure_merit,
+)
 from pz_agents.planner.model_learner import Record
 from pz_agents.planner.policy import Policy
-from pz_agents.planner.prior import find_useful_turns
 from pz_agents.planner.profile import Profile, are_messages_idle, measure_profile
 from pz_agents.planner.replay import Episode, View
 from pz_agents.planner.search import Root, expand_in_model, find_frontier, find_shallowest, search
@@ -161,7 +166,25 @@ def test_the_policy_head_imitates_the_best_episodes_and_decides_between_equal_va
 
 def test_imitation_leaves_out_loops_and_what_follows_the_last_progress():
     played = episode("xyzywww", "abbaab", [1, -1, 1, 1, 0, 0])
-    assert find_useful_turns(played, remembers=False) == [0, 3]
+    assert find_lessons(played, remembers=False) == {0: "a", 1: "a", 3: "a"}
+
+
+def test_an_episode_is_ranked_by_its_peak_although_a_defeat_took_all_back():
+    far, near = episode("xyz", "ab", [0.5, -1.5]), episode("xy", "b", [-1])
+    merits = [*map(measure_merit, [near] * 7 + [far])]
+    assert [merit >= find_imitation_bar(merits) for merit in merits] == [False] * 7 + [True]
+
+
+def test_reading_is_imitated_although_it_leaves_the_list_as_it_is_and_a_complaint_is_not():
+    def play(fruit):
+        texts = ["A room.", "It is shut.", f"Take the {fruit}.", "A hall.", "Done."]
+        lists = [("push", "read", "take")] * 3 + [("leave",), ()]
+        return Episode("", texts, lists, ["push", "read", "take", "leave"], [0, 0, 0, 1], won=True)
+
+    played = [*map(play, ("fig", "pear", "plum"))]
+    assert find_informative(played) == {"read"}
+    assert find_lessons(played[0], {"read"}) == {0: "read", 1: "read", 2: "take", 3: "leave"}
+    assert "read" not in find_lessons(played[0]).values()
 
 
 @pytest.mark.parametrize(("steps", "examples"), [(4, 1), (0, 0)])
@@ -270,7 +293,7 @@ def test_a_cell_is_told_the_runs_beside_it_and_a_command_its_column():
         policy_with(Profile(has_chance=True), board_features=False).read_steps(steps).board is None
     )
     batch = policy_with(Profile(has_chance=True)).read_steps(steps)
-    runs, columns = batch.board
+    runs, _, columns = batch.board
     second = batch.layout.size // 2
     assert columns.columns[columns.rows == 0].tolist() == [1, 5, 9, 13]
     gap, end, top = (set(runs.columns[runs.rows == cell]) for cell in (13, second + 14, 5))

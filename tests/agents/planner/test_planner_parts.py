@@ -28,7 +28,7 @@ from pz_agents.reader.layout import Layout
 from pz_agents.reader.memory import History, State
 from pz_agents.reader.network import Reader
 from pz_agents.reader.numbers import describe_numbers
-from pz_agents.reader.sparse import Sparse, group_maxima
+from pz_agents.reader.sparse import Sparse, group_maxima, layer_norm
 from pz_agents.reader.tokens import split_sentences, tokenize, tokenize_commands
 from pz_agents.reader.vocabulary import Vocabulary
 
@@ -61,6 +61,10 @@ def episode(observations, commands, rewards, terminated=True, instruction=""):
 )
 def test_prose_is_read_by_words_and_boards_by_cells(text, tokens):
     assert "|".join(tokenize(text)) == tokens
+
+
+def test_a_quantity_is_a_number_and_a_unit():
+    assert tokenize("Take 48ml, a1 and 10H")[1:-1] == ("48", "ml", ",", "a1", "and", "10h")
 
 
 def test_a_full_stop_ends_a_sentence_and_a_dot_on_a_board_does_not():
@@ -163,6 +167,23 @@ def test_sparse_products_and_maxima_have_the_gradients_of_dense_ones():
     assert group_maxima(-values.detach(), np.array([0, 0, -1]), 2).tolist() == [[-1, -2], [0, 0]]
 
 
+@pytest.mark.parametrize("width", [12, 32, 64, 96])
+def test_the_row_kernels_agree_with_torch_at_any_width(width):
+    torch.manual_seed(0)
+    values, weights = torch.randn(6, width, requires_grad=True), torch.randn(5, width)
+    rows, columns = np.array([0, 0, 2, 1]), np.array([5, 1, 1, 3])
+    dense = torch.zeros(3, 6).index_put_(
+        tuple(map(torch.tensor, (rows, columns))), torch.tensor(0.5)
+    )
+    said, expected = layer_norm(values), torch.layer_norm(values, [width])
+    maxima = group_maxima(said, np.array([0, 0, 1, -1, 0, 1]), 2)
+    said = torch.cat([Sparse.join([(rows, columns, 0.5)], 3) @ said, maxima])
+    maxima = torch.stack([expected[[0, 1, 4]].amax(0), expected[[2, 5]].amax(0)])
+    expected = torch.cat([dense @ expected, maxima])
+    torch.testing.assert_close(said, expected)
+    torch.testing.assert_close(*(torch.autograd.grad(y, values, weights) for y in (said, expected)))
+
+
 def test_values_are_backed_up_past_a_loop_and_the_search_stops_at_a_known_win():
     graph = Graph()
     start, near = (graph.visit(State((), (name,)), ("a", "b")) for name in "xy")
@@ -209,6 +230,12 @@ def test_lambda_returns_charge_no_exploring_command_to_the_one_before():
     values = [{"a": 0.0}, {"good": 1.0, "bad": 0.0}]
     assert lambda_returns([0, 0], ["a", "bad"], values, 0.5) == [0.5, 0]
     assert lambda_returns([0, 1], ["a", "bad"], values, 0.5) == pytest.approx([0.95, 1])
+
+
+@pytest.mark.parametrize(("best", "least_gap", "first"), [(1, 0, 0.1), (1, 0.2, 0), (-1, 0.2, 0.1)])
+def test_a_small_gap_is_taken_for_noise_unless_all_values_are_negative(best, least_gap, first):
+    values = [{"a": 0.0}, {"a": best - 0.1, "b": best}]
+    assert lambda_returns([0, 0], "aa", values, 1.0, 1.0, least_gap)[0] == pytest.approx(first)
 
 
 def test_another_result_of_the_same_step_is_a_contradiction_unless_time_ran_out():

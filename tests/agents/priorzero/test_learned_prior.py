@@ -10,11 +10,12 @@ from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.models import load_model
 from pz_agents.planner.graph import Node
+from pz_agents.planner.lessons import find_lessons
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.search import find_frontier
 from pz_agents.priorzero import encoder, short_look
 from pz_agents.priorzero.encoder import TextEncoder
-from pz_agents.priorzero.learned_prior import LearnedPrior, find_lessons
+from pz_agents.priorzero.learned_prior import LearnedPrior
 from pz_agents.priorzero.on_planner import GuidedPlannerAgent
 from pz_agents.priorzero.prior import LanguageSettings
 from pz_agents.priorzero.prior_weights import discounted_returns
@@ -99,7 +100,11 @@ def test_lessons_leave_out_loops_and_relabel_detours():
     lists = [start, holding, oven, dropped, oven, both, ()]
     commands = ["take", "open oven", "put in oven", "take", "open box", "put in box"]
     episode = Episode("", [*"abcdefg"], lists, commands, [0.5, 0, -0.5, 0.5, 0, 0.5], won=True)
-    assert find_lessons(episode) == {0: "take", 1: "open box", 4: "open box", 5: "put in box"}
+    assert find_lessons(episode) == {
+        0: "take",
+        **dict.fromkeys((1, 2, 4), "open box"),
+        5: "put in box",
+    }
 
 
 def test_moves_from_one_list_are_not_relabelled():
