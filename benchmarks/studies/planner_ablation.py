@@ -25,24 +25,24 @@ GAMES: dict[str, tuple[dict[str, Any], list[str]]] = {
     "Hanoi": ({"env": "pz/Hanoi-v0", "steps": 6}, ["kept_graph"]),
     "ConnectFour": (
         {"env": "pz/ConnectFour-v0", **FOUR, "steps": 6},
-        ["chance_weight", "board_features", "drop_messages"],
+        ["chance_weight", "board_features", "drop_messages", "trace"],
     ),
     "GuessTheNumber": ({"env": "pz/GuessTheNumber-v0", "steps": 3}, ["refusal_penalty"]),
     "TWC1": (
         {"env": "pz/TWX-TWC1-v0", **DEV, "steps": 5},
-        ["policy_loss", "count_tries", "least_gap"],
+        ["policy_loss", "count_tries", "repeat_penalty", "least_gap", "trace"],
     ),
     "MapReader": (
         {"env": "pz/TWX-MapReader-v0", **DEV, "steps": 8},
-        ["revealed_tokens", "least_gap"],
+        ["revealed_tokens", "least_gap", "trace"],
     ),
     "PeckingOrder": (
         {"env": "pz/TWX-PeckingOrder-v0", **DEV, "steps": 10},
-        ["reward_loss", "novelty_share"],
+        ["reward_loss", "trace"],
     ),
     "Sokoban": (
-        {"env": "pz/Sokoban-v0", **SOKOBAN, "steps": 12},
-        ["repeat_penalty", "imagined_steps", "optimism", "policy_in_search"],
+        {"env": "pz/Sokoban-v0", **SOKOBAN, "steps": 18},
+        ["imagined_steps", "optimism"],
     ),
     "LateReward": (
         {"env": "./benchmarks/games/late_reward.py:LateReward", "steps": 12},
@@ -50,7 +50,7 @@ GAMES: dict[str, tuple[dict[str, Any], list[str]]] = {
     ),
     "EZPoints": (
         {"env": "pz/EZPoints-v0", "max_turns": 6, "steps": 14},
-        ["novelty_share", "ignore_losses", "withhold_defeats", "equations"],
+        ["ignore_losses", "withhold_defeats", "equations"],
     ),
 }
 """The settings of each game, and the keys of `tuning` that are set to 0 in it."""

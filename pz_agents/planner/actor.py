@@ -60,7 +60,6 @@ class Exploration:
     """
 
     epsilon: float = 0.0
-    seeks_novelty: bool = False
     value_floor: float = -math.inf
     uses_policy: bool = True
     optimism: int | None = None
@@ -171,8 +170,7 @@ class PlannerActor(PriorActor):
         how.epsilon = stream.uniform(0, 2) * min(
             tuning.epsilon, tuning.random_turns / profile.turns
         )
-        how.seeks_novelty = profile.is_sparse and stream.random() < tuning.novelty_share
-        if profile.is_sparse and profile.lacks_gains and not how.seeks_novelty:
+        if profile.is_sparse and profile.lacks_gains:
             # Where failed attempts are punished, the critic learns to make none before one wins.
             how.value_floor = -profile.low if tuning.ignore_losses else -math.inf
         how.uses_policy = stream.random() < 0.5
@@ -227,8 +225,6 @@ class PlannerActor(PriorActor):
         values = [max(node.backed_up(name, profile.discount), how.value_floor) for name in commands]
         shares = np.array([profile.normalize(value) for value in values])
         scores = np.log((shares + 0.01) / (1.01 - shares))
-        if how.seeks_novelty:
-            scores += np.log([node.novelty[command] + 0.01 for command in commands])
         if how.uses_policy and node.prior and not (node.is_searched and profile.is_deterministic):
             prior = np.array([node.prior[command] for command in commands])
             prior = (1 - _UNIFORM_SHARE) * prior + _UNIFORM_SHARE / len(prior)

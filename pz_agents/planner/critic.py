@@ -1,4 +1,4 @@
-"""The critic: each command's Q-value and novelty, whether it is listed, and the policy."""
+"""The critic: each command's Q-value, whether it is listed, and the policy."""
 
 from __future__ import annotations
 
@@ -34,14 +34,12 @@ class Outputs(NamedTuple):
     """[C] for each command.
 
     value: the logit of its Q-value, within the range of the game's returns.
-    novelty: the logit of its discounted count-based bonuses.
     listed: the logit of whether the state lists it.
     log_prior: its log-probability under the policy head; uniform where there is none.
     read: [C, D] the reader's features, for ``RewardHead``.
     """
 
     value: Tensor
-    novelty: Tensor
     listed: Tensor
     log_prior: Tensor
     read: Tensor
@@ -86,7 +84,7 @@ class Critic(nn.Module):
         self.listed = nn.Linear(2 * width, 1)
         self.own = nn.Linear(2 * width, 2 * width)
         self.others = nn.Linear(2 * width, 2 * width, bias=False)
-        self.values = nn.Linear(2 * width, 2)
+        self.values = nn.Linear(2 * width, 2)  # stored critics have a second, unused output
         nn.init.zeros_(self.values.weight)
         nn.init.constant_(self.values.bias, -1.5)
         self.rewards = RewardHead(2 * width)
@@ -110,13 +108,13 @@ class Critic(nn.Module):
         means = _state_means(commands, batch, np.flatnonzero(is_listed))
         others = self.others(means).index_select(0, owners)
         features = commands + (self.own(commands) + others).relu()
-        value, novelty = self.values(features).unbind(1)
+        value = self.values(features)[:, 0]
         features = features if self.policy_trains_reader else features.detach()
         preferences = torch.zeros(len(read)) if inputs.prior_logits is None else inputs.prior_logits
         if self.policy:
             preferences = preferences + self.policy(features)
         log_prior = log_softmax_by_state(preferences, owners, torch.from_numpy(is_listed > 0))
-        return Outputs(value, novelty, logits, log_prior, read)
+        return Outputs(value, logits, log_prior, read)
 
 
 def _state_means(commands: Tensor, batch: Batch, counted: np.ndarray) -> Tensor:

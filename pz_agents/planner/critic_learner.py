@@ -41,11 +41,9 @@ from pz_agents.planner.profile import Profile
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.reader.memory import State
-from pz_agents.reader.tokens import Tokens
 
-_NOVELTY_DISCOUNT = 0.8
-_NOVELTY_LOSS = _LIST_LOSS = 0.5
-"""Scales of these losses; that of the Q-values is 1."""
+_LIST_LOSS = 0.5
+"""The scale of the loss of the predicted lists; that of the Q-values is 1."""
 
 _POLICY_ERROR = 0.3
 """What a wrong policy counts for in an example's priority; a wrong value counts for up to 1."""
@@ -57,7 +55,7 @@ _FULL_ERROR = 0.15
 class Example(NamedTuple):
     """A state with targets for some of its commands.
 
-    values: discounted returns. novelties: from 0 to 1.
+    values: discounted returns.
     is_real: whether ``commands`` were listed by the environment.
     error: its priority, the largest error of the critic; for values, as a share of their range.
     weight: the importance weight of its episode.
@@ -68,7 +66,6 @@ class Example(NamedTuple):
     state: State
     commands: Sequence[str]
     values: Mapping[str, float]
-    novelties: Mapping[str, float]
     is_real: bool
     error: float
     weight: float = 1.0
@@ -140,7 +137,7 @@ class CriticLearner(AveragingUpdater):
                 values = self._backed_up(node)
                 best = max(values, key=values.__getitem__, default=None)
                 is_best = len(values) > 1 and max(values.values()) >= node.value
-                example = self._example(node, values, {})
+                example = self._example(node, values)
                 examples.append(example._replace(best=best) if is_best else example)
         steps = self._policy.tuning.imagined_steps
         self.imagined = [*self.imagined, examples][-steps:] if steps else []
@@ -169,16 +166,12 @@ class CriticLearner(AveragingUpdater):
             for episode, graph in played.items():
                 _copy_outputs(graph, played_with, paths[episode][0], profile)
         self._policy.evaluate(node for _, nodes in paths.values() for node in nodes)
-        counts: Counter[Tokens] | None = None
-        if profile.is_sparse:
-            shown = chain.from_iterable(episode.new_sentences for episode in episodes)
-            counts = Counter(chain.from_iterable(shown))
         examples = [] if profile.remembers else list(chain.from_iterable(self.imagined))
         largest, recent = [], episodes[-RECENT_EPISODES:]
         bar = find_imitation_bar([*map(measure_merit, recent)])
         informative = find_informative(recent) if profile.remembers else ()
         for episode, (graph, nodes) in paths.items():
-            own = self._reanalyse(episode, graph, nodes, counts, chosen[episode])
+            own = self._reanalyse(episode, graph, nodes, chosen[episode])
             largest.append(max((example.error for example in own.values()), default=0.0))
             if self._policy.tuning.policy_loss and measure_merit(episode) >= bar:
                 lessons = find_lessons(episode, informative, remembers=profile.remembers)
@@ -194,7 +187,7 @@ class CriticLearner(AveragingUpdater):
         return {"train/critic_loss": loss, "train/critic_error": error}
 
     def microbatch_loss(self, step: Step, indices: NDArray[np.intp]) -> Loss:
-        """Return the sum of the losses of values, novelties, lists, the policy and rewards."""
+        """Return the sum of the losses of values, lists, the policy and rewards."""
         examples, weights, random = step.rows[0]
         policy, profile, tuning = self._policy, self._policy.profile, self._policy.tuning
         lists = [policy.add_candidates(example.state, example.commands) for example in examples]
@@ -212,8 +205,6 @@ class CriticLearner(AveragingUpdater):
 
         values = np.clip((gather("values") - profile.low) / (profile.high - profile.low), 0, 1)
         loss = _cross_entropy(out.value, values, weights)
-        if profile.is_sparse:
-            loss = loss + _NOVELTY_LOSS * _cross_entropy(out.novelty, gather("novelties"), weights)
         if profile.candidates:
             known = np.where([example.is_real for example, _, _ in rows], listed, np.nan)
             loss = loss + _LIST_LOSS * _cross_entropy(out.listed, known, weights)
@@ -226,13 +217,18 @@ class CriticLearner(AveragingUpdater):
         return Loss(loss, {})
 
     def plain_examples(self) -> list[Any]:
-        """Return ``imagined`` as JSON can hold it."""
-        return [[(row.state[:2], *row[1:]) for row in rows] for rows in self.imagined]
+        """Return ``imagined`` as JSON can hold it. The fourth place of a row is unused."""
+        return [
+            [(row.state[:2], *row[1:3], {}, *row[3:]) for row in rows] for rows in self.imagined
+        ]
 
     def load_examples(self, plain: Sequence[Any]) -> None:
         """Take over what ``plain_examples`` returned."""
         self.imagined = [
-            [Example(State(tuple(state[0]), tuple(state[1])), *rest) for state, *rest in rows]
+            [
+                Example(State(tuple(row[0][0]), tuple(row[0][1])), *row[1:3], *row[4:])
+                for row in rows
+            ]
             for rows in plain
         ]
 
@@ -293,25 +289,10 @@ class CriticLearner(AveragingUpdater):
         return graph, nodes
 
     def _reanalyse(
-        self,
-        episode: Episode,
-        graph: Graph,
-        nodes: Sequence[Node],
-        counts: Mapping[Tokens, int] | None,
-        weight: float,
+        self, episode: Episode, graph: Graph, nodes: Sequence[Node], weight: float
     ) -> dict[Node, Example]:
-        """Return an evaluated episode's examples; ``counts``: the episodes that have a sentence."""
+        """Return an evaluated episode's examples."""
         profile, tuning, commands = self._policy.profile, self._policy.tuning, episode.commands
-        novelties: dict[Node, dict[str, float]] = {node: {} for node in nodes}
-        if counts is not None:
-            bonuses = [
-                (1 - _NOVELTY_DISCOUNT) * max((counts[one] ** -0.5 for one in new), default=0.0)
-                for new in episode.new_sentences
-            ]
-            guesses = [node.novelty for node in nodes]
-            targets = lambda_returns(bonuses, commands, guesses, _NOVELTY_DISCOUNT)
-            for node, command, target in zip(nodes, commands, targets, strict=False):
-                novelties[node][command] = min(max(target, 0.0), 1.0)
         if profile.is_deterministic:
             graph.back_up(profile.discount, profile.low)
             values = {node: self._backed_up(node) for node in nodes}
@@ -326,7 +307,7 @@ class CriticLearner(AveragingUpdater):
             for node, command, target in zip(nodes, commands, targets, strict=False):
                 values[node][command] = target
         return {
-            node: self._example(node, known, novelties[node])._replace(
+            node: self._example(node, known)._replace(
                 weight=weight, rewards=self._squash_rewards(node)
             )
             for node, known in values.items()
@@ -347,14 +328,11 @@ class CriticLearner(AveragingUpdater):
         discount = self._policy.profile.discount
         return {key: node.backed_up(key, discount) for key in node.edges if key in node.q}
 
-    def _example(
-        self, node: Node, values: Mapping[str, float], novelties: Mapping[str, float]
-    ) -> Example:
+    def _example(self, node: Node, values: Mapping[str, float]) -> Example:
         profile = self._policy.profile
         error = max((abs(value - node.q[key]) for key, value in values.items()), default=0.0)
-        misses = (abs(novelty - node.novelty[key]) for key, novelty in novelties.items())
-        error = max([error / (profile.high - profile.low), *misses])
-        return Example(node.state, node.commands, values, novelties, node.is_real, error)
+        share = error / (profile.high - profile.low)
+        return Example(node.state, node.commands, values, node.is_real, share)
 
 
 def _add_lessons(
@@ -374,7 +352,7 @@ def _copy_outputs(source: Graph, old: Profile, target: Graph, new: Profile) -> N
         known = source.nodes.get(state)
         if known is not None and known.q.keys() == set(node.commands):
             node.q = {command: new.low + (q - old.low) * scale for command, q in known.q.items()}
-            node.novelty, node.prior = known.novelty, known.prior or dict.fromkeys(known.q, 0.0)
+            node.prior = known.prior or dict.fromkeys(known.q, 0.0)
 
 
 def _cross_entropy(logits: Tensor, targets: np.ndarray, weights: np.ndarray | float) -> Tensor:

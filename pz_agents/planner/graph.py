@@ -38,7 +38,7 @@ class Node:
 
     commands: the listed ones. In a state that was only imagined, the critic predicts them.
     is_real: the environment has shown it. is_sure: its commands are known or surely predicted.
-    q, novelty, prior: the critic's outputs for each command; empty until it was asked.
+    q, prior: the critic's outputs for each command; empty until it was asked.
     root_prior: where a language model was asked, its weights for the search in place of ``prior``.
     is_searched: the search has given it an edge.
     withheld: commands whose result the model is unsure of.
@@ -50,7 +50,6 @@ class Node:
     is_real: bool = False
     is_sure: bool = False
     q: dict[str, float] = field(default_factory=dict)
-    novelty: dict[str, float] = field(default_factory=dict)
     prior: dict[str, float] = field(default_factory=dict)
     root_prior: dict[str, float] = field(default_factory=dict)
     is_searched: bool = False

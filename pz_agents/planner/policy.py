@@ -105,7 +105,7 @@ class Policy(nn.Module):
             out = self.critic(
                 self.read([node.state for node in part], lists, np.array(listed, float))
             )
-            shares = torch.stack([out.value, out.novelty, out.listed], 1).sigmoid().tolist()
+            shares = torch.stack([out.value, out.listed], 1).sigmoid().tolist()
             rows = zip(shares, out.log_prior.exp().tolist(), listed, strict=True)
             for node, commands in zip(part, lists, strict=True):
                 self._fill(node, zip(commands, rows, strict=False))
@@ -194,12 +194,12 @@ class Policy(nn.Module):
         """Give a node the critic's outputs for the commands that it lists, or is predicted to."""
         low, high, probability = self.profile.low, self.profile.high, 1.0
         node.prior = {}
-        for command, ((value, novelty, guess), prior, known) in rows:
+        for command, ((value, guess), prior, known) in rows:
             share = guess if math.isnan(known) else known
             probability *= max(share, 1 - share)
             if share > 0.5:
                 node.q[command] = low + value * (high - low)
-                node.novelty[command], node.prior[command] = novelty, prior
+                node.prior[command] = prior
         node.commands = tuple(node.q)
         node.is_sure = bool(node.q) and probability > self.tuning.confidence
 

@@ -44,7 +44,7 @@ class Profile:
     needs: the words that a state must have for a candidate to be offered there.
     knows_lists: whether one of these ways covers nearly all lists.
     turns: the mean length of an episode.
-    is_sparse: whether wins are rare and rewards no guide, so that exploration seeks new sentences.
+    is_sparse: whether wins are rare and rewards no guide.
     lacks_gains: whether positive rewards are rare.
     is_dense: whether rewards differ from turn to turn.
     reward_scale: the mean size of the rewards before an episode's last step; 0: there are none.

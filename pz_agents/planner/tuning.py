@@ -24,11 +24,8 @@ class Tuning(Settings):
     temperature: _Weight = 0.1
     """Of the softmax that other training commands are drawn from, relative to the scores' range."""
 
-    novelty_share: _Share = 0.5
-    """While wins are rare, this share of the episodes follows a count-based bonus."""
-
     ignore_losses: bool = True
-    """While gains are rare too, the other episodes do not avoid losses, so punished tries go on."""
+    """While wins and gains are rare, training does not avoid losses, so punished tries go on."""
 
     repeat_penalty: _Weight = 0.5
     """Taken from a command's score for each time it was played in this observation without gain."""

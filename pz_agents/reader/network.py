@@ -47,7 +47,7 @@ class Layer(nn.Module):
         """Return the next features [T, D] of the tokens."""
         width, texts = tokens.shape[1], batch.layout.texts
         said = layer_norm(tokens)
-        in_line, above, below = self.near.split([IN_LINE * width, width, width])
+        in_line, above, below = torch.split(self.near, [IN_LINE * width, width, width])
         near = functional.linear(said, in_line).view(-1, width)
         wholes = group_maxima(said, batch.wholes, 2 * texts)
         groups = [*torch.split(batch.pool @ said, batch.group_sizes), *torch.split(wholes, texts)]
@@ -74,8 +74,8 @@ class BoardWeights(nn.Module):
     def read_commands(self, board: Board, tokens: Tensor, owners: Tensor) -> Tensor:
         """Return [C, 2 D]: what the board and its own column tell each command."""
         whole = board.cells @ (board.runs @ self.in_board)
-        cells = self.cells(tokens).relu() / 4 + _SUM_SCALE * (board.runs @ self.in_column)
-        return board.columns @ cells + _SUM_SCALE * whole.index_select(0, owners)
+        cells: Tensor = self.cells(tokens).relu() / 4 + _SUM_SCALE * (board.runs @ self.in_column)
+        return (board.columns @ cells).add(whole.index_select(0, owners), alpha=_SUM_SCALE)
 
 
 class Reader(nn.Module):

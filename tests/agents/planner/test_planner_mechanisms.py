@@ -128,27 +128,6 @@ def test_the_replay_shows_whether_a_repeated_command_does_the_same_again():
     assert [situation(shown) for shown in ("xyyy", "xyxy", "xxxy")] == ["list", "observation", ""]
 
 
-@pytest.mark.parametrize(("share", "least", "most"), [(0.5, 25, 40), (0.0, 0, 8)])
-def test_while_wins_are_rare_some_episodes_follow_the_count_based_bonus(share, least, most):
-    player = Player(
-        policy_with(Profile(is_sparse=True), novelty_share=share, epsilon=0), explore=True
-    )
-    player.see("x").count("a", 1)
-    node = player.actor._plays[0].node
-    node.q, node.novelty = {"a": 0.1, "b": 0.2}, {"a": 0.9, "b": 0.0}
-    begin = lambda stream: player.actor.begin(player.position, 9, stream)  # noqa: E731
-    assert least <= player.count("a", 64, begin) <= most
-
-
-def test_the_bonus_is_learned_for_the_command_that_leads_to_a_rare_sentence():
-    policy = policy_with(Profile(is_sparse=True))
-    played = [episode(["x", f"Room {n}." if n % 2 else "x"], "ba"[n % 2]) for n in range(8)]
-    policy.words.add(one.words(policy.view) for one in played)
-    learn(policy, played)
-    novelty = evaluate(policy).node.novelty
-    assert novelty["a"] > novelty["b"]
-
-
 def test_the_policy_head_imitates_the_best_episodes_and_decides_between_equal_values():
     policy = policy_with()
     played = [episode("xy", "ba"[n % 2], [n % 2], terminated=True) for n in range(8)]

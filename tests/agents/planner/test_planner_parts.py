@@ -212,7 +212,7 @@ def test_a_predicted_defeat_is_withheld_in_training(reward, is_training, is_used
 def test_a_choice_made_once_weighs_as_much_as_a_routine_of_many_turns():
     lists = [("pack",), *[("left", "right"), ("right", "left")] * 2]
     episode = Episode("", [""] * 6, [*lists, ()], [listed[0] for listed in lists])
-    examples = [Example(None, listed, {}, {}, True, 0.0) for listed in lists]
+    examples = [Example(None, listed, {}, True, 0.0) for listed in lists]
     assert balance_decisions(examples, [episode]).tolist() == [1, 0.25, 0.25, 0.25, 0.25]
 
 
