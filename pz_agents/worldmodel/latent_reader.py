@@ -16,6 +16,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from pz_agents._legacy.planner_tokens import TOKENIZER_OF_0_4
 from pz_agents.cpu.heap import keep_freed_memory
 from pz_agents.reader import vocabulary
 from pz_agents.reader.encoding import encode
@@ -95,4 +96,5 @@ def make_world_model(settings: NetworkSettings) -> tuple[WorldModel, Texts]:
 
 @lru_cache(2**14)
 def _state_of(text: str) -> State:
-    return History("", (), remembers=False).observe(text, ())
+    # Stored world models do not record their tokenizer, so it stays the same.
+    return History("", (), remembers=False, tokenizer=TOKENIZER_OF_0_4).observe(text, ())

@@ -55,6 +55,10 @@ rows:
   - &control
     <<: *planner
     label: planner without search
+    environments:  # those that the planner searches
+      - ./benchmarks/games/planning.py:Planning
+      - pz/NumberLine-v0
+      - pz/EZPoints-v0
     train: {save_every: 100, search: none}
   - &tasks
     <<: *random
@@ -74,7 +78,6 @@ rows:
   # Here and in ALFWorld, only the instruction has the goal.
   - <<: [&chain {environments: ["./benchmarks/games/chain.py:Chain"]}, *random]
   - <<: [*chain, *planner]
-  - <<: [*chain, *control]
   - <<: [*chain, *tasks]
   - &instructed
     <<: [*chain, *latent]
@@ -128,8 +131,7 @@ rows:
         max_turns: 30
         max_repeats: 30
       - *random
-  - <<: [&guided {algorithms: [priorzero-planner], models: [mini]}, *house, *planner]
-  - <<: [*guided, *house, *control]
+  - <<: [{algorithms: [priorzero-planner], models: [mini]}, *house, *planner]
   - <<: [&prior {algorithms: [priorzero], models: [mini]}, *house, *tasks]
   - <<: [*prior, *house, *instructed]
 
@@ -142,6 +144,7 @@ rows:
         max_turns: 15
       - *random
   - <<: [*rooms, *planner]
+    train: {save_every: 100, search: model}
     players:
       - label: breadth-first search
         agent_kwargs: {search: breadth-first, expansions: 1024}

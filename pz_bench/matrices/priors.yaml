@@ -16,7 +16,7 @@ defaults: {episodes: 100, max_turns: 20, max_repeats: 20, max_invalid_streak: 20
 controls: [random weights, no prior]
 tables:
   - title: Unseen objects
-    columns: ["TWC, one object"]
+    columns: ["TWC, one object", "TWC, three objects"]
     note: >-
       256 episodes, no demonstrations and no search. The row without a prior has 192 episodes and
       four times the updates a step. It has three seeds and the other trained rows ten; its gap to
@@ -25,7 +25,7 @@ tables:
   - title: A game where words tell nothing
     columns: ["Sokoban 6×6, new rooms"]
   - title: The language model alone
-    columns: [NumberLine, FrozenLake]
+    columns: [FrozenLake, TicTacToe, NumberLine]
     note: >-
       256 episodes of a planner with a quarter of its usual updates, too few for it to search. These
       two games were chosen after trials in three others.
@@ -42,20 +42,30 @@ rows:
     seeds: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]
     train: {<<: &short {steps: 8, updates: 8, save_every: 100}, language: {kind: learned}}
     players: [{label: prior alone, agent_kwargs: {mode: prior}}]
-  - <<: *pretrained
+  - &untrained
+    <<: *pretrained
     label: random weights
     train: {<<: *short, language: {kind: learned-random}}
     players: []
-  # These two rows are cells of the table `public-games`.
+  # Alone, the planner does better with its default updates.
   - &alone
+    <<: *untrained
     label: no prior
-    column_label: TWC, one object
     algorithms: [planner]
-    environments: [pz/TWX-TWC1-v0]
-    max_repeats: 100
-    max_invalid_streak: 100
-    train: {steps: 6, save_every: 100, verdict_episodes: 0}
-  - {<<: *alone, label: random, algorithms: [random], seeds: [0], train: {}}
+    models: []
+    train: {steps: 8, save_every: 100}
+  - &random {<<: *alone, label: random, algorithms: [random], seeds: [0, 1, 2], train: {}}
+
+  - <<:
+      - &three
+        column_label: TWC, three objects
+        environments: [pz/TWX-TWC3-v0]
+        seeds: [0, 1, 2]
+        max_turns: 30
+      - *pretrained
+  - <<: [*three, *untrained]
+  - <<: [*three, *alone]
+  - <<: [*three, *random]
 
   - &rooms
     label: no prior
@@ -77,20 +87,35 @@ rows:
   - label: teacher
     algorithms: [priorzero-planner]
     models: [mini]
-    environments: &small [pz/NumberLine-v0, pz/FrozenLake-v0]
+    environments: &small [pz/FrozenLake-v0, pz/TicTacToe-v0, pz/NumberLine-v0]
     train:
-      <<: *short
+      steps: 16
+      save_every: 100
       language: {kind: learned}
       language_learner:
-        {learning_rate: 1.0e-3, first_step: 4, updates: 16, microbatch: 16, accumulate: 1}
+        {learning_rate: 1.0e-3, first_step: 8, updates: 32, microbatch: 16, accumulate: 1}
     players: [{label: taught, agent_kwargs: {mode: llm}}]
-  - label: start
+  - &start
+    label: start
     algorithms: [zeroshot]
     models: [mini]
     environments: *small
     seeds: [0]
     agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 32}
-  - {label: random, algorithms: [random], environments: *small, seeds: [0]}
+  # The rate and the schedule are those of `quickstart`. The steps match the teacher's CPU time.
+  - <<: *start
+    label: GRPO
+    algorithms: [grpo]
+    seeds: [0, 1, 2]
+    train: {choose: whole, groups_per_step: 8, group_size: 4, learning_rate: 3.0e-4,
+            schedule: linear, warmup_updates: 2, save_every: 1000, max_new_tokens: 32}
+  - {label: random, algorithms: [random], environments: *small}
 adjust:
   - {env: pz/NumberLine-v0, episodes: 50, max_turns: 6}
-  - {env: pz/FrozenLake-v0, max_turns: 10}
+  - {env: pz/FrozenLake-v0, max_turns: 12}
+  - {env: pz/TicTacToe-v0, episodes: 200}
+  - {algorithm: priorzero-planner, env: pz/NumberLine-v0,
+     train: {steps: 10, language_learner: {first_step: 6, updates: 16}}}
+  - {algorithm: grpo, env: pz/FrozenLake-v0, train: {steps: 160}}
+  - {algorithm: grpo, env: pz/TicTacToe-v0, train: {steps: 140}}
+  - {algorithm: grpo, env: pz/NumberLine-v0, train: {steps: 40}}

@@ -37,15 +37,14 @@ seeds: [0, 1, 2]
 defaults: {episodes: 100, max_repeats: 100, max_invalid_streak: 100}
 controls: [planner without search, breadth-first search]
 rows:
-  - seeds: [0]
-    algorithms: [random]
+  - algorithms: [random]
     environments:
       - pz/Hanoi-v0
-      - pz/TicTacToe-v0
       - pz/FrozenLake-v0
-      - pz/Detective-v0
+      - pz/TicTacToe-v0
       - pz/ConnectFour-v0
       - pz/2048-v0
+      - pz/Detective-v0
       - pz/GuessTheNumber-v0
       - pz/TWX-MapReader-v0
       - pz/TWX-TWC1-v0
@@ -73,26 +72,33 @@ rows:
         agent_kwargs: {search: breadth-first, expansions: 1024}
   - label: planner without search
     algorithms: [planner]
-    environments: [pz/Hanoi-v0, pz/TicTacToe-v0, pz/FrozenLake-v0, pz/Detective-v0]
+    environments:
+      - pz/Hanoi-v0
+      - pz/FrozenLake-v0
+      - pz/TicTacToe-v0
+      - pz/ConnectFour-v0
+      - pz/Detective-v0
     train: {search: none}
 exclude:
   - {env: pz/TWX-TWC-v0}
   - {env: pz/TWX-TWC3-v0}
 adjust:
-  - {algorithm: planner, train: {steps: 8, save_every: 100, verdict_episodes: 0}}
-  - {algorithm: planner, env: pz/TicTacToe-v0, train: {steps: 16}}
-  - {algorithm: planner, env: pz/GuessTheNumber-v0, train: {steps: 12}}
-  - {algorithm: planner, env: pz/Detective-v0, train: {steps: 5}}
-  - {algorithm: planner, env: pz/2048-v0, train: {steps: 3, max_turns: 100}}
-  - {algorithm: planner, env: pz/TWX-*, train: {steps: 6, max_turns: 20}}
+  - {algorithm: planner, train: {steps: 16, save_every: 100, verdict_episodes: 0}}
+  - {algorithm: planner, env: pz/ConnectFour-v0, train: {steps: 12}}
+  # Where runs are cheap or differ much, there are more seeds.
+  - {algorithm: planner, env: pz/Hanoi-v0, train: {steps: 8}, seeds: &ten [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]}
+  - {algorithm: planner, env: pz/FrozenLake-v0, train: {steps: 8}, seeds: *ten}
+  - {algorithm: planner, env: pz/Detective-v0, train: {steps: 6}, seeds: &five [0, 1, 2, 3, 4]}
+  - {algorithm: planner, env: pz/2048-v0, train: {steps: 4}, seeds: *five}
+  - {algorithm: planner, env: pz/TWX-Arithmetic-v0, train: {steps: 30}, seeds: *five}
   - {env: pz/Hanoi-v0, episodes: 20}
   - {env: pz/TicTacToe-v0, episodes: 200}
   - {env: pz/Detective-v0, episodes: 10, max_turns: 50}
-  - {env: pz/2048-v0, episodes: 50}
+  - {env: pz/2048-v0, max_turns: 100}
   - {env: pz/ConnectFour-v0, env_kwargs: {settings: {num_rows: 5, num_cols: 6}}}
-  - {env: pz/TWX-Coin-v0, episodes: 50}
+  - {env: pz/TWX-*, max_turns: 20}
+  - {env: pz/TWX-Coin-v0, max_turns: 30}
   - env: pz/TWX-Cooking-v0
-    episodes: 50
-    max_turns: 50
+    max_turns: 30
     env_kwargs:
       params: numLocations=1,numIngredients=2,numDistractorItems=5,includeDoors=0,limitInventorySize=0
