@@ -9,8 +9,9 @@ answer: >-
   where the start wins {start won @ BabyAI} %. It is level with GiGPO, R3L and the lookahead without
   a language model (scores of {grpo ~ gigpo ~ r3l ~ lookahead, no prior @ BabyAI} %). R3L could read
   no reflection and never retried, so its row says nothing about reflection. Distillation wins
-  {distill won @ BabyAI} % in two seeds, far below its teacher ({teacher won @ BabyAI} %); its gain
-  is {distill - baselines @ BabyAI}, which is not clear. With SmolLM2 as its prior, the lookahead
+  {distill won @ BabyAI} %, below its teacher ({teacher won @ BabyAI} %); its gain is {distill -
+  baselines @ BabyAI}. It takes four updates a step after a warm-up, which two trials on training
+  tasks chose; the other learners take one. With SmolLM2 as its prior, the lookahead
   wins {lookahead won @ BabyAI} %: two seeds are above the start, and one wins almost nothing.
 seeds: [0, 1, 2]
 defaults:

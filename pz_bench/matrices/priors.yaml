@@ -117,5 +117,5 @@ adjust:
   - {algorithm: priorzero-planner, env: pz/NumberLine-v0,
      train: {steps: 10, language_learner: {first_step: 6, updates: 16}}}
   - {algorithm: grpo, env: pz/FrozenLake-v0, train: {steps: 160}}
-  - {algorithm: grpo, env: pz/TicTacToe-v0, train: {steps: 140}}
+  - {algorithm: grpo, env: pz/TicTacToe-v0, train: {steps: 160}}
   - {algorithm: grpo, env: pz/NumberLine-v0, train: {steps: 40}}
