@@ -1,9 +1,12 @@
-"""Keeps freed memory in the process, for loops that make and drop many tensors."""
+"""Makes memory cheap for loops that make and drop many tensors and small objects."""
 
 from __future__ import annotations
 
 import ctypes
+import gc
 import platform
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 
 _KEPT_BYTES = 2**29
@@ -11,6 +14,9 @@ _KEPT_BYTES = 2**29
 
 _HEAP_BYTES = 2**25
 """Tensors up to this size come from that memory; glibc allows no more."""
+
+_YOUNG_OBJECTS = 100_000
+"""New objects between two garbage collections; Python's default is 700 or 2000."""
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # of glibc's malloc.h
 
@@ -22,3 +28,14 @@ def keep_freed_memory() -> None:
         library = ctypes.CDLL(None)
         library.mallopt(_M_MMAP_THRESHOLD, _HEAP_BYTES)
         library.mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
+
+
+@contextmanager
+def collect_garbage_rarely() -> Iterator[None]:
+    """Put off garbage collections: every hundredth walks all of torch and of a replay."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(thresholds[0] and max(thresholds[0], _YOUNG_OBJECTS))
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
