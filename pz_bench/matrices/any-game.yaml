@@ -1,4 +1,4 @@
-# One configuration in many games: the planner with its defaults and 960 episodes.
+# One configuration in many games: the planner with its defaults and up to 960 episodes.
 # From the repository's root: pz-bench run --matrix any-game
 name: any-game
 title: One configuration in many games
@@ -7,8 +7,8 @@ answer: >-
   The planner wins {planner @ Sokoban 6×6, new rooms} % of Sokoban levels in rooms that it never
   saw. Its search adds {planner > planner without search @ Sokoban 6×6, new rooms} points. The
   learned model makes that gain: a breadth-first search in it wins {breadth-first search @ Sokoban
-  6×6, new rooms} %. The other columns are of earlier releases. In ten of them the planner does not
-  search, so a tie with its control says nothing there.
+  6×6, new rooms} %. In nine of the other columns the planner does not search. They have no row
+  without search, and neither has Rule.
 tables:
   - title: Sokoban in new rooms
     columns: ["Sokoban 6×6, new rooms"]
@@ -20,14 +20,14 @@ tables:
     columns: [Sokoban 5×5, Sokoban 6×6, "Sokoban, two boxes", NumberLine, EZPoints, Blackjack,
               BabyAI, ALFWorld with mini]
     note: >-
-      These cells are of releases 0.3 and 0.4, and some controls are of an earlier release than the
-      planner beside them. The planner has changed since. The row tasks is the lookahead. The tiny
+      The planner's cells are of this release, and the other rows of releases 0.3 and 0.4. So a gap
+      to the controls may come from more than the search. The row tasks is the lookahead. The tiny
       latent model has one layer, two steps of context and little tuning; it is no result about
       UniZero.
   - title: Tests of abilities
     columns: [Rule, Memory, Prose, Chain, Planning, Chance, Numbers, LateReward]
     note: >-
-      These small games were written for pz, and the planner was tuned on most of them. The cells
+      These small games were written for pz, and the planner was tuned on most of them. The rows
       are of the same releases as above.
 seeds: [0, 1, 2]
 defaults: {episodes: 200, max_turns: 50, max_repeats: 50}

@@ -5,12 +5,17 @@ title: A pretrained model as the planner's prior
 question: Does a pretrained model help the planner, and can the planner teach a language model?
 answer: >-
   With a learned prior on SmolLM2-135M, the planner scores {pretrained prior @ TWC, one object} % on
-  unseen objects. The same prior on random weights reaches {random weights @ TWC, one object} %, so
-  pretraining saves only turns and mistakes. Without a prior the planner scores {no prior @ TWC, one
-  object} %, after fewer episodes and with other code. Where words tell nothing, in Sokoban, the
-  prior changes the score by {pretrained prior - no prior @ Sokoban 6×6, new rooms} points. Taught
-  by the planner, the small model mini gains {taught > start @ NumberLine} points over its start on
-  NumberLine's training tasks, and nothing clear in FrozenLake. That teacher did not search.
+  unseen objects, and {no prior @ TWC, one object} % without. The same prior on random weights
+  reaches {random weights @ TWC, one object} %, so pretraining saves only turns and mistakes. With
+  three objects these three score {pretrained prior @ TWC, three objects}, {no prior @ TWC, three
+  objects} and {random weights @ TWC, three objects} %. The planner does not search TWC, and adds
+  nothing to the prior alone. Where words tell nothing, in Sokoban, the prior changes the score by
+  {pretrained prior - no prior @ Sokoban 6×6, new rooms} points. Taught by the planner's search, the
+  small model mini gains {taught > baselines @ FrozenLake} on new FrozenLake maps, {taught >
+  baselines @ TicTacToe} in tic-tac-toe, and {taught > baselines @ NumberLine} on NumberLine's
+  training tasks. In FrozenLake GRPO wins {GRPO @
+  FrozenLake} % in about the same CPU time: no training episode was won, so it never updated. In tic-tac-toe GRPO wins {GRPO @ TicTacToe} % in less time,
+  and the taught model {taught @ TicTacToe} %.
 seeds: [0, 1, 2]
 defaults: {episodes: 100, max_turns: 20, max_repeats: 20, max_invalid_streak: 20}
 controls: [random weights, no prior]
@@ -18,17 +23,18 @@ tables:
   - title: Unseen objects
     columns: ["TWC, one object", "TWC, three objects"]
     note: >-
-      256 episodes, no demonstrations and no search. The row without a prior has 192 episodes and
-      four times the updates a step. It has three seeds and the other trained rows ten; its gap to
-      them is not clear after correction for several tests. The random weights are one draw for all
-      seeds.
+      256 episodes, no demonstrations and no search. An episode has 20 turns with one object, and 30
+      with three. The row without a prior takes four times the updates a step. The trained rows have
+      ten seeds with one object, and three with three. The random weights are one draw for all seeds.
   - title: A game where words tell nothing
     columns: ["Sokoban 6×6, new rooms"]
   - title: The language model alone
     columns: [FrozenLake, TicTacToe, NumberLine]
     note: >-
-      256 episodes of a planner with a quarter of its usual updates, too few for it to search. These
-      two games were chosen after trials in three others.
+      The teacher is the planner, with a learned prior on mini. It plays 512 episodes; in NumberLine
+      320. The row taught is mini alone, after SFT and a policy gradient on these episodes. A teacher
+      with its student takes about 57, 144 and 14 CPU-seconds, and GRPO about 63, 96 and 18. The
+      games were chosen after trials, and GRPO's settings were not tuned for them.
 published:
   - {system: DRRN, source: &wang "Wang et al. 2023 (arXiv 2210.07382), table 2", scores: {"TWC, one object": 57}}
   - {system: "T5-base, 100 demonstrations", source: *wang, scores: {"TWC, one object": 90}}
@@ -102,7 +108,7 @@ rows:
     environments: *small
     seeds: [0]
     agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 32}
-  # The rate and the schedule are those of `quickstart`. The steps match the teacher's CPU time.
+  # The rate and the schedule are those of `quickstart`. The steps aim at the teacher's CPU time.
   - <<: *start
     label: GRPO
     algorithms: [grpo]
@@ -118,4 +124,4 @@ adjust:
      train: {steps: 10, language_learner: {first_step: 6, updates: 16}}}
   - {algorithm: grpo, env: pz/FrozenLake-v0, train: {steps: 160}}
   - {algorithm: grpo, env: pz/TicTacToe-v0, train: {steps: 160}}
-  - {algorithm: grpo, env: pz/NumberLine-v0, train: {steps: 40}}
+  - {algorithm: grpo, env: pz/NumberLine-v0, train: {steps: 110}}
