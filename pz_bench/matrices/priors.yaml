@@ -6,14 +6,14 @@ question: Does a pretrained model help the planner, and can the planner teach a 
 answer: >-
   With a learned prior on SmolLM2-135M, the planner scores {pretrained prior @ TWC, one object} % on
   unseen objects, and {no prior @ TWC, one object} % without. The same prior on random weights
-  reaches {random weights @ TWC, one object} %, so pretraining saves only turns and mistakes. With
+  reaches {random weights @ TWC, one object} %, so here pretraining saves only turns and mistakes. With
   three objects these three score {pretrained prior @ TWC, three objects}, {no prior @ TWC, three
   objects} and {random weights @ TWC, three objects} %. The planner does not search TWC, and adds
   nothing to the prior alone. Where words tell nothing, in Sokoban, the prior changes the score by
   {pretrained prior - no prior @ Sokoban 6×6, new rooms} points. Taught by the planner's search, the
   small model mini gains {taught > baselines @ FrozenLake} on new FrozenLake maps, {taught >
-  baselines @ TicTacToe} in tic-tac-toe, and {taught > baselines @ NumberLine} on NumberLine's
-  training tasks. In FrozenLake GRPO wins {GRPO @
+  baselines @ TicTacToe} in tic-tac-toe, and {taught > start @ NumberLine} points over its start on
+  NumberLine's training tasks. In FrozenLake GRPO wins {GRPO @
   FrozenLake} % in about the same CPU time: no training episode was won, so it never updated. In tic-tac-toe GRPO wins {GRPO @ TicTacToe} % in less time,
   and the taught model {taught @ TicTacToe} %.
 seeds: [0, 1, 2]
@@ -34,7 +34,8 @@ tables:
       The teacher is the planner, with a learned prior on mini. It plays 512 episodes; in NumberLine
       320. The row taught is mini alone, after SFT and a policy gradient on these episodes. A teacher
       with its student takes about 57, 144 and 14 CPU-seconds, and GRPO about 63, 96 and 18. The
-      games were chosen after trials, and GRPO's settings were not tuned for them.
+      note below on gains over the start counts only GRPO's rows. The games were chosen after trials,
+      and GRPO's settings were not tuned for them.
 published:
   - {system: DRRN, source: &wang "Wang et al. 2023 (arXiv 2210.07382), table 2", scores: {"TWC, one object": 57}}
   - {system: "T5-base, 100 demonstrations", source: *wang, scores: {"TWC, one object": 90}}

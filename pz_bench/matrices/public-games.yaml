@@ -5,7 +5,8 @@ name: public-games
 title: The planner on public games
 question: Does the planner learn games that others wrote, and where does its search help?
 answer: >-
-  It is clearly ahead of random play in 12 of these 15 games, and was tuned on all of them. It does
+  It is clearly ahead of random play in 12 of these 15 games, each tested by itself. It was tuned
+  on all of them. It does
   not learn 2048, and its gains in GuessTheNumber and Sorting are not clear. It searches in five.
   That adds {planner > planner without search @ FrozenLake} points on new FrozenLake maps, and
   {planner > planner without search @ Hanoi} in Hanoi, where it replays the best route of its
@@ -17,13 +18,15 @@ tables:
     note: >-
       Training has 256 episodes; in tic-tac-toe 512, in Connect Four 384, and in Detective 192. Hanoi
       and Detective are one task each: the planner searches the graph of its own episodes, and
-      replays the best route. Tic-tac-toe is against random play. Connect Four has 6 × 5 cells, and
+      replays the best route. Without search, half of the seeds lose Hanoi within two turns.
+      Tic-tac-toe is against random play. Connect Four has 6 × 5 cells, and
       an opponent who wins or blocks.
   - title: TextWorldExpress
     columns: [pz/TWX-*]
     note: >-
       Training has 512 episodes, without demonstrations. Arithmetic has the default 960. That was
-      chosen after its test score with 512, which was 29 % and varied more between seeds. An episode
+      chosen after its test score with 512, which was 29 % and varied more between seeds. Three
+      of its five seeds win no more often than random play. An episode
       has at most 20 turns; in Coin and Cooking 30. Cooking has one room and two ingredients. The
       scores are of the test fold, and the planner was tuned on the dev fold.
   - title: Other puzzles
