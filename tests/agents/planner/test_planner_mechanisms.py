@@ -279,6 +279,18 @@ def test_a_cell_is_told_the_runs_beside_it_and_a_command_its_column():
     assert (gap & end) - top  # both would complete a line of X
 
 
+def test_a_command_reads_the_sum_of_the_patterns_and_a_blocked_run_has_another():
+    policy = policy_with(Profile(has_chance=True))
+    boards = ("1 2 3\n. . .\n. . .\nX X .", "1 2 3\n. . .\n. . .\nX X O")
+    reader, learned = policy.model.reader, []
+    for board in boards:
+        reader.zero_grad()
+        reader(policy.read_steps([(state_of(board), "drop 1")])).commands.sum().backward()
+        learned.append({*reader.board.in_board.grad[:, 0].nonzero()[:, 0].tolist()})
+    assert learned[0] - learned[1]
+    assert learned[1] - learned[0]
+
+
 def test_a_number_that_is_the_sum_of_two_others_is_marked():
     steps = [(state_of("Add 3 and 4."), "take 7")]
     on, off = (policy_with(equations=flag).read_steps(steps).features for flag in (True, False))

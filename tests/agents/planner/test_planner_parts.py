@@ -223,7 +223,7 @@ def test_with_memory_waiting_until_the_turn_limit_is_worth_nothing():
     graph, nodes = learner._rebuild(waited, False)
     policy.evaluate(nodes)
     assert min(nodes[-1].q.values()) > 0
-    assert learner._reanalyse(waited, graph, nodes, None, 1.0)[nodes[1]].values == {"b": 0}
+    assert learner._reanalyse(waited, graph, nodes, 1.0)[nodes[1]].values == {"b": 0}
 
 
 def test_lambda_returns_charge_no_exploring_command_to_the_one_before():

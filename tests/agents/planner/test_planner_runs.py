@@ -165,8 +165,8 @@ def test_punished_attempts_go_on_while_nothing_is_won(tmp_path):
     values["tuning"] = {"kept_graph": False}  # the game is fixed, and would be explored there
     run(tmp_path / "run", env=f"{tmp_path}/game.py:Game", **values)
     last = list(read_episodes(tmp_path / "run"))[-128:]
-    # Half of the episodes play at random. Epsilon alone would try in one of seven.
-    assert 0.3 < sum("try" in episode["actions"] for episode in last) / 128 < 0.6
+    # The episodes play at random. Epsilon alone would try in one of seven.
+    assert sum("try" in episode["actions"] for episode in last) / 128 > 0.6
 
 
 BERRIES = """
