@@ -1,6 +1,7 @@
 """Self-imitation: which episodes are imitated, and with which command in each turn.
 
-The policy head, the learned prior and a taught language model all take these lessons.
+The policy head, the learned prior and a taught language model all take these lessons. The last is
+given no informative commands, so it takes the reading of a note for a loop.
 """
 
 from __future__ import annotations
@@ -59,7 +60,8 @@ def find_lessons(
     end = len(episode.commands) if episode.won else episode.highs.index(episode.highs[-1])
     lists = [*map(frozenset, episode.lists[: end + 1])]
     situations = lists if remembers and len(set(lists[:end])) > 1 else episode.observations
-    told = {turn for turn in _find_answers(episode) if episode.commands[turn] in informative}
+    answered = _find_answers(episode) if informative else ()
+    told = {turn for turn in answered if episode.commands[turn] in informative}
     answers = accumulate((turn in told for turn in range(end)), initial=0)
     keys = list(zip(situations[:end], episode.highs, answers, strict=False))
     last_visit = {key: turn for turn, key in enumerate(keys)}

@@ -113,7 +113,7 @@ def encode(
         rows = np.where(dropout.random(layout.stems)[layout.stem] < rate, 0, rows)
     found = numbers.describe_numbers(layout, finds_equations=finds_equations)
     pool, spread, sizes = _groups(layout, heard, found)
-    upper, lower = _find_columns(layout)
+    upper, lower = _pair_vertically(layout)
     for speakers, listeners in ((upper, lower), (lower, upper)):
         group = sum(sizes) + np.arange(len(speakers))
         pool.append((group, speakers, 1.0))
@@ -197,7 +197,7 @@ def _neighbours(layout: Layout) -> list[Entries]:
     return [(to, source * IN_LINE + slot, 1.0) for slot, (to, source) in enumerate(links)]
 
 
-def _find_columns(layout: Layout) -> tuple[Ints, Ints]:
+def _pair_vertically(layout: Layout) -> tuple[Ints, Ints]:
     """Return the tokens that have another below them, and those others.
 
     Two lines have columns if both are rows of a board, or if they have equally many tokens.
