@@ -17,7 +17,8 @@ from types import FrameType
 from typing import Any
 
 from pz_agents.interrupt import Terminated
-from pz_agents.runtime.ray import _END_SECONDS, _RETRY_SECONDS, INSTALL, RayRuntime, find_modules
+from pz_agents.runtime._ray_start import INSTALL
+from pz_agents.runtime.ray import _END_SECONDS, _RETRY_SECONDS, RayRuntime, find_modules
 from pz_envs.errors import InfraError, require
 from pz_envs.process import module_path
 

@@ -1,7 +1,7 @@
 """The runtime of a Ray cluster: an actor an object. Only this folder imports ray.
 
 A Ray of our own begins with the first runtime, listens on the loopback alone, has no dashboard,
-sends no usage statistics, and ends with the runtime that started it. Actors are named, so that any
+contacts nobody outside, and ends with the runtime that started it. Actors are named, so that any
 process of the cluster reaches them; bytes that are shared lie in the object store.
 
 Where a cluster is and whether its head answers is found out without joining it. Ray itself takes
@@ -39,13 +39,11 @@ from pz_agents.runtime._interface import (
     Served,
 )
 from pz_agents.runtime._logs import log_path, name_log, redirect_output
+from pz_agents.runtime._ray_start import INSTALL, import_local_ray, start_local_ray
 from pz_envs.errors import ConfigError, InfraError, LostError, require
 from pz_envs.process import module_path, result_of
 from pz_envs.process_child import outcome
 
-INSTALL = "pz-agents[ray]"
-
-_STORE_BYTES = 200 << 20
 _FREE_SECONDS = 30.0
 _LOOK_SECONDS = 2.0
 _PLACE_SECONDS = 120.0
@@ -194,11 +192,8 @@ class RayRuntime(Runtime):
     ) -> None:
         self._logs = logs and logs.absolute()
         os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
-        if address == "local":
-            # Ray's own way to listen on 127.0.0.1 alone; it reads this when it is imported.
-            os.environ.setdefault("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")
         with _patient(address != "local"):
-            self.ray = require("ray", INSTALL)
+            self.ray = import_local_ray() if address == "local" else require("ray", INSTALL)
             self._owns = not self.ray.is_initialized()
             if self._owns:
                 _init(self.ray, address, cpus)
@@ -420,20 +415,17 @@ def _get(ray: Any, ref: Any, timeout: float, call: str) -> Any:
 
 
 def _init(ray: Any, address: str, cpus: int | None) -> None:
-    options: dict[str, Any] = {"log_to_driver": False, "logging_level": "ERROR"}
-    if address == "local":
-        options |= {
-            "num_cpus": cpus,
-            "include_dashboard": False,
-            "object_store_memory": _STORE_BYTES,
-        }
-    else:
+    if address != "local":
         noted = require("ray._private.utils", INSTALL).read_ray_address()
         check_cluster(_as_ray_says(ray, find_cluster(address, noted)))
     at_sigterm = signal.getsignal(signal.SIGTERM)
     try:
-        # Without an address Ray takes the same as we have found; with `auto` any that runs here.
-        ray.init(address=None if address == "auto" else address, **options)
+        if address == "local":
+            start_local_ray(num_cpus=cpus)
+        else:
+            # Without an address Ray takes the one we have found; with `auto` any that runs here.
+            named = None if address == "auto" else address
+            ray.init(address=named, log_to_driver=False, logging_level="ERROR")
     except (ConnectionError, ValueError, RuntimeError) as error:
         state = "started" if address == "local" else f"joined at {address}"
         raise ConfigError(

@@ -33,19 +33,12 @@ def two_gpus(cpus):
     """Start a Ray that counts two GPUs, whatever this machine has."""
     import pytest  # not in the processes that import this file
 
+    from pz_agents.runtime._ray_start import start_local_ray
+
     ray = pytest.importorskip("ray", reason="needs pz-agents[ray]")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("RAY_USAGE_STATS_ENABLED", "0")
         patch.setenv("CUDA_VISIBLE_DEVICES", "0,1")
-        ray.init(
-            "local",  # never a cluster that somebody has started on this machine
-            num_cpus=cpus,
-            num_gpus=2,
-            include_dashboard=False,
-            log_to_driver=False,
-            object_store_memory=200 << 20,
-            _node_ip_address="127.0.0.1",
-        )
+        start_local_ray(num_cpus=cpus, num_gpus=2)
         yield
         ray.shutdown()
 

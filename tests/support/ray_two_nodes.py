@@ -23,6 +23,7 @@ from ray.cluster_utils import Cluster
 
 from pz_agents.cluster.fleet import Fleet
 from pz_agents.runtime import open_runtime
+from pz_agents.runtime._ray_start import keep_ray_private
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
@@ -97,4 +98,5 @@ if __name__ == "__main__":
     # Ray notes a cluster in its folder, and every `ray.init()` on the machine would join it.
     with tempfile.TemporaryDirectory(dir="/tmp", ignore_cleanup_errors=True) as folder:
         os.environ["RAY_TMPDIR"] = folder
-        main(*sys.argv[1:])
+        with keep_ray_private():
+            main(*sys.argv[1:])

@@ -14,6 +14,7 @@ import pytest
 import ray
 
 from pz_agents.models import tiny_folder
+from pz_agents.runtime._ray_start import start_local_ray
 from pz_bench import cli, store
 
 SMALL = (
@@ -37,7 +38,7 @@ def test_six_cells_train_and_are_evaluated_with_vllm_on_gpus_of_their_own(
         (folder / "size.txt").write_text(size)  # a model is known by its files
     words = ["run", "--matrix", "r3l", "--ray", "local", "--gpus", "8x80"]
     words += ["--algorithms", "grpo,opmd,r3l", "--environments", "pz/Countdown-v0"]
-    ray.init("local", num_cpus=3, num_gpus=8, include_dashboard=False, object_store_memory=10**8)
+    start_local_ray(num_cpus=3, num_gpus=8)
     try:
         assert cli.main([*words, *(f"--set={change}" for change in SMALL)]) == 0
     finally:

@@ -160,6 +160,13 @@ def pay(prompts, completions, **columns):
     return [float(sum(map(ord, str(each))) % 5) for each in completions]
 """
 
+RAY = """
+from pz_agents.runtime._ray_start import keep_ray_private
+with keep_ray_private():
+    from ray.scripts.scripts import main
+    main()
+"""
+
 TRAIN = """
 import sys
 from pz_agents import cli
@@ -174,7 +181,7 @@ cli.main()
 def head(environment: dict[str, str], port: str, log: Path):
     """A cluster of this machine, killed with all its processes at the end."""
     folder = tempfile.mkdtemp(prefix="pz-", dir="/tmp")  # sockets have short names only
-    command = [str(Path(sys.executable).with_name("ray")), "start", "--head", "--block"]
+    command = [sys.executable, "-c", RAY, "start", "--head", "--block"]
     command += ["--port", port, "--node-ip-address", "127.0.0.1", "--temp-dir", folder]
     command += ["--num-cpus", "1", "--object-store-memory", "100000000", "--disable-usage-stats"]
     command += ["--include-dashboard", "false", "--min-worker-port", "0", "--max-worker-port", "0"]
