@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import atexit
 import collections
-import contextlib
 import enum
+import functools
 import gc
 import json
 import logging
-import os
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -208,27 +207,16 @@ def train(
     Settings come from presets, then --config, then the other options, then --set; the last wins.
     """
     from pz_agents.algorithms import load_trainer
-    from pz_agents.commands.train_options import (
-        choose_settings,
-        explain_unknown_word,
-        names_no_tasks,
-    )
+    from pz_agents.commands.train_options import explain_unknown_word
+    from pz_agents.commands.train_start import check_memory, choose_run
     from pz_agents.llm_rl.default_engine import add_default_engine
-    from pz_agents.training.configure.loading import list_remarks
-    from pz_agents.training.inputs import find_working_folder
     from pz_envs.errors import ConfigError
 
     if context.args:
         options = [option for parameter in context.command.params for option in parameter.opts]
         raise ConfigError(explain_unknown_word(context.args[0], algorithm, options))
-    if out is not None and names_no_tasks(context.params) and (home := find_working_folder(out)):
-        out = out.absolute()
-        resume = os.path.abspath(resume) if resume not in ("auto", "never", "must") else resume
-        say(f"working in {home}, where the run's relative paths lead", err=True)
-        context.with_resource(contextlib.chdir(home))
-    chosen, folder = choose_settings(context.params, out, from_run)
-    for remark in list_remarks(chosen):
-        say(remark, err=True)
+    report = functools.partial(say, err=True)
+    chosen, folder, resume = context.with_resource(choose_run(context.params, report))
     if mode is Mode.both:
         chosen = add_default_engine(chosen)
     trainer = load_trainer(chosen.algorithm)
@@ -250,7 +238,7 @@ def train(
             _explore(chosen, folder)
         else:
             if not no_plan:
-                _check_memory(chosen, mode)
+                check_memory(chosen, report, override="--no-plan", plays=mode is Mode.both)
             typer.echo(_start_line(chosen, folder), err=True)
             _train_with_progress(chosen, folder, mode, resume)
 
@@ -267,29 +255,6 @@ def _start_line(settings: Any, folder: Path) -> str:
         f"{short_name(method_name(settings.resolved()))} on {envs} | language model {model} | "
         f"presets {settings.preset or 'none'} | steps {settings.steps} | folder {folder}"
     )
-
-
-def _check_memory(settings: Any, mode: Mode) -> None:
-    """Refuse a run that cannot fit this machine; where it has GPUs, show the plan."""
-    from pz_agents.errors import WrongModelError
-    from pz_agents.learner import memory
-    from pz_agents.training.settings import TrainSettings
-    from pz_envs.errors import ConfigError
-
-    if not isinstance(settings, TrainSettings):
-        return
-    if mode is Mode.train and not settings.colocate_all:  # those who play are started apart
-        settings = settings.model_copy(update={"workers": 0, "engines": 0})
-    try:
-        planned = memory.plan_memory(settings, memory.Machine.here())
-    except WrongModelError:
-        return
-    if planned.gpus:
-        typer.echo(memory.plan_text(planned), err=True)
-    try:
-        memory.check_plan(planned)
-    except ConfigError as error:
-        raise ConfigError(f"{error}. To start all the same: --no-plan") from None
 
 
 def _bench(settings: Any, folder: Path) -> None:

@@ -104,6 +104,7 @@ def pytest_make_collect_report(collector: pytest.Collector):
 
 _FORKING_FILES = {
     "agents/test_agents_cli.py",
+    "agents/test_entrance.py",
     "agents/runtime/test_child_logs.py",
     "agents/cluster/test_engines.py",
     "agents/cluster/test_faults.py",

@@ -31,8 +31,13 @@ _OPTIONS = (
 )
 _DATASET_KEYS = ("input", "output", "skip", "split", "join_columns")
 
+Assignment = str | tuple[str, Any]
+"""``a.b=value`` from the command line, or a key and its value from Python."""
 
-def parse_assignments(assignments: Sequence[str], values: Mapping[str, Any] = {}) -> dict[str, Any]:
+
+def parse_assignments(
+    assignments: Sequence[Assignment], values: Mapping[str, Any] = {}
+) -> dict[str, Any]:
     """Return ``values`` with each ``a.b=value`` set. A value is YAML, so 1e-4 and [1, 2] work.
 
     Raises:
@@ -40,16 +45,27 @@ def parse_assignments(assignments: Sequence[str], values: Mapping[str, Any] = {}
     """
     result = dict(values)
     for assignment in assignments:
-        key, equals, text = assignment.partition("=")
-        shown = shorten(assignment)
-        if not equals or not all(key.split(".")):
-            raise ConfigError(f"a setting is KEY=VALUE, e.g. --set group_size=16; got `{shown}`")
-        value = read_settings_value(text, f"--set {shown}")
+        key, value = _split_assignment(assignment)
         try:
             set_nested(result, key, value)
         except ConfigError as error:
-            raise ConfigError(f"--set {shown}: {error}") from None
+            raise ConfigError(f"{_show_assignment(assignment)}: {error}") from None
     return result
+
+
+def _split_assignment(assignment: Assignment) -> tuple[str, Any]:
+    if not isinstance(assignment, str):
+        return assignment
+    key, equals, text = assignment.partition("=")
+    if not equals or not all(key.split(".")):
+        raise ConfigError(
+            f"a setting is KEY=VALUE, e.g. --set group_size=16; got `{shorten(assignment)}`"
+        )
+    return key, read_settings_value(text, _show_assignment(assignment))
+
+
+def _show_assignment(assignment: Assignment) -> str:
+    return f"--set {shorten(assignment)}" if isinstance(assignment, str) else assignment[0]
 
 
 def choose_settings(
@@ -135,29 +151,30 @@ def _mix_environments(given: Mapping[str, Any], further: Sequence[str]) -> dict[
     return {**given, "envs": [*(env for env in further if env not in names), *listed]}
 
 
-def _is_about_datasets(assignment: str) -> bool:
-    key = assignment.partition("=")[0]
+def _is_about_datasets(assignment: Assignment) -> bool:
+    key, _ = _split_assignment(assignment)
     return key in _DATASET_KEYS or key.startswith("datasets.")
 
 
-def _assign_to_datasets(values: Mapping[str, Any], assignment: str) -> dict[str, Any]:
+def _assign_to_datasets(values: Mapping[str, Any], assignment: Assignment) -> dict[str, Any]:
     """Apply ``output=answer`` to every data set, or ``datasets.0.output=answer`` to the first."""
     datasets = values.get("datasets")
     if not datasets:
         return parse_assignments([assignment], values)  # refused later as an unknown setting
     entries = list(datasets) if isinstance(datasets, list | tuple) else [datasets]
-    change, numbers = assignment.removeprefix("datasets."), range(len(entries))
+    key, value = _split_assignment(assignment)
+    change, numbers = key.removeprefix("datasets."), range(len(entries))
     first, dot, rest = change.partition(".")
     if dot and first.isdecimal():
         if first not in map(str, numbers):
             raise ConfigError(
-                f"--set {shorten(assignment)}: the data sets are numbered 0 to {numbers[-1]}"
+                f"{_show_assignment(assignment)}: the data sets are numbered 0 to {numbers[-1]}"
             )
         change, numbers = rest, range(int(first), int(first) + 1)
     for number in numbers:
         entry = entries[number]
         entry = entry if isinstance(entry, Mapping) else {"path": entry}
-        entries[number] = parse_assignments([change], entry)
+        entries[number] = parse_assignments([(change, value)], entry)
     return {**values, "datasets": entries}
 
 

@@ -1,7 +1,7 @@
 """Gives a run on one GPU a vLLM engine on that GPU, unless its settings place the sampler.
 
-Only the commands do this. A program's own environments may not exist in another process. Nobody
-asked for that engine, so a run goes on without it if it fails.
+The commands and ``pz_agents.train`` do this. Nobody asked for that engine, so a run goes on without
+it if it fails.
 """
 
 from __future__ import annotations

@@ -16,14 +16,11 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from pz_agents.cluster.fleet import Fleet
-from pz_agents.learner.memory import shortened_context
 from pz_agents.llm_rl.collector import Player
 from pz_agents.llm_rl.default_engine import survive_default_engine
 from pz_agents.llm_rl.publishing import load_published
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.loop import FailureBudget
-from pz_agents.runtime import open_runtime
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import (
     plot_bench,
@@ -73,19 +70,7 @@ def train_both(
         ConfigError: Ray is asked for and does not start.
         InfraError: a worker died three times over the same tasks.
     """
-    in_fleet = isinstance(settings, TrainSettings) and (
-        settings.has_fleet or settings.batches_ahead
-    )
-    ended = resume == "auto" and checkpoint.has_ended(Path(folder), settings.steps)
-    if not in_fleet or ended:
-        return train(settings, folder, resume=resume, on_progress=on_progress, **parts)
-
-    def start_fleet(settings: TrainSettings, stack: contextlib.ExitStack) -> dict[str, Fleet]:
-        runtime = open_runtime(settings.runtime, logs=Path(folder) / "logs")
-        stack.callback(runtime.close)
-        return {"fleet": Fleet(settings, runtime, context=shortened_context(settings))}
-
-    return train_with(settings, Path(folder), resume, on_progress, parts, start_fleet)
+    return train_with(settings, Path(folder), resume, on_progress, parts, plays_ahead=True)
 
 
 def train_only(

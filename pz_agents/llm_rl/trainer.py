@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -23,7 +23,7 @@ from pz_agents.cluster.placement import reserve_resources
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.mixture import ORDERED, run_mixture
 from pz_agents.data.settings import DATA_ENV
-from pz_agents.learner.memory import advice
+from pz_agents.learner.memory import advice, shortened_context
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.collector import Player, episode_metrics, share_of_identical_groups
 from pz_agents.llm_rl.environments import list_environments
@@ -176,6 +176,22 @@ class LanguageModelTrainer(Trainer):
         begun = wait is not None and resume == "auto" and config.is_file()
         if begun and not checkpoint.steps_in(folder / "checkpoints"):
             check_stored(config, settings, folder)
+
+    @staticmethod
+    def start(
+        settings: TrainSettings,
+        folder: Path,
+        stack: contextlib.ExitStack,
+        parts: Mapping[str, Any],
+        plays_ahead: bool,
+    ) -> Mapping[str, Any]:
+        """Start a fleet if the settings ask for one and the caller gave no other player."""
+        is_wanted = settings.has_fleet or (plays_ahead and settings.batches_ahead)
+        if not is_wanted or parts.get("fleet") is not None or parts.get("wait") is not None:
+            return {}
+        runtime = open_runtime(settings.runtime, logs=folder / "logs")
+        stack.callback(runtime.close)
+        return {"fleet": Fleet(settings, runtime, context=shortened_context(settings))}
 
     @staticmethod
     def may_restart(settings: Any, **parts: Any) -> bool:

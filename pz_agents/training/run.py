@@ -17,17 +17,13 @@ import gc
 import logging
 import os
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from pz_agents._legacy.checkpoints import settings_path
-from pz_agents._legacy.data_files import keep_stored_prompts
-from pz_agents._legacy.preset_rates import keep_stored_rate
-from pz_agents._legacy.r3l_defaults import keep_stored_defaults
-from pz_agents._legacy.run_settings import keep_trained_prior
-from pz_agents._legacy.stored_play import keep_stored_play
+from pz_agents._legacy.resuming import keep_earlier_defaults
 from pz_agents.algorithms import load_trainer, pin_algorithm, short_name
 from pz_agents.errors import ModelError, PassTooLargeError, is_out_of_memory
 from pz_agents.interrupt import Interrupt
@@ -74,7 +70,8 @@ def train(
 ) -> PolicyPath:
     """Train until ``settings.steps`` steps are done and return the final policy's folder.
 
-    The result is a ``Path`` whose attribute ``verdict`` says whether the run learned.
+    The result is a ``Path`` whose attribute ``verdict`` says whether the run learned. The workers,
+    engines and Ray that the settings name are started, and end with the run.
 
     A run that is finished returns at once; one that was cut short goes on from its newest whole
     checkpoint. After an exception or a signal the last whole step is saved if it can be, and a note
@@ -104,12 +101,12 @@ def train_with(
     resume: str,
     on_progress: OnProgress | None,
     parts: Mapping[str, Any],
-    start: Callable[[Any, contextlib.ExitStack], Mapping[str, Any]] | None = None,
+    *,
+    plays_ahead: bool = False,
 ) -> PolicyPath:
-    """Do what ``train`` does, with more parts that are started once the folder is this run's.
+    """Do what ``train`` does. Python, the command line, matrices and TRL scripts all end here.
 
-    ``start`` gets the settings and a stack that ends with the run, and returns those parts. They
-    may write into the folder, as the processes of a fleet do with their logs.
+    With ``plays_ahead``, settings that allow stale episodes get a worker even if they name none.
     """
     trainer = load_trainer(settings.algorithm)
     checkpoint.check_formats(folder)
@@ -117,11 +114,12 @@ def train_with(
     trainer.check_folder(settings, folder, resume, **parts)
     _check_resume(settings, folder, resume)
     with _alone_in(folder), pin_algorithm(settings.algorithm), contextlib.ExitStack() as stack:
-        if start is not None:
-            if resume == "never":  # set the old run aside before the new logs are there
+        if resume == "never":  # set the old run aside before the new logs are there
+            with explain_full_disk(folder):
                 checkpoint.choose(folder, resume)
-                resume = "auto"
-            parts = {**parts, **start(settings, stack)}
+            resume = "auto"
+        if resume != "auto" or not checkpoint.has_ended(folder, settings.steps):
+            parts = {**parts, **trainer.start(settings, folder, stack, parts, plays_ahead)}
         losses: Counter[int] = Counter()
         while True:
             try:
@@ -147,14 +145,7 @@ def _with_stored_defaults(settings: Any, folder: Path, resume: str) -> Any:
             saved = read_versioned_json(path)
             if short_name(str(saved.get("algorithm"))) != short_name(settings.algorithm):
                 break
-            settings = keep_stored_prompts(saved, keep_trained_prior(saved, settings))
-            if not hasattr(settings, "options"):
-                break
-            settings = keep_stored_rate(saved, keep_auto_choices(saved, settings))
-            settings = keep_stored_play(saved, settings)
-            options = keep_stored_defaults(saved, settings.options)
-            is_same = options == settings.options
-            return settings if is_same else settings.model_copy(update={"options": options})
+            return keep_earlier_defaults(saved, keep_auto_choices(saved, settings))
     return settings
 
 

@@ -1,10 +1,12 @@
 """The contract between a run and an algorithm: ``collect``, ``learn``, ``evaluate`` and ``save``.
 
-It is implemented in ``llm_rl/trainer.py``, ``unizero/trainer.py`` and ``priorzero/``.
+It is implemented in ``llm_rl/trainer.py``, ``latent/trainer.py``, ``acting/trainer.py`` and
+``priorzero/``.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
@@ -56,6 +58,21 @@ class Trainer:
     def check_folder(cls, settings: Any, folder: Path, resume: str, **parts: Any) -> None:
         """Raise what keeps a run from beginning in ``folder``, before anything in it changes."""
         cls.check(settings)
+
+    @staticmethod
+    def start(
+        settings: Any,
+        folder: Path,
+        stack: contextlib.ExitStack,
+        parts: Mapping[str, Any],
+        plays_ahead: bool,
+    ) -> Mapping[str, Any]:
+        """Start the processes that the settings name, and return them as further ``parts``.
+
+        ``stack`` closes when the run ends, so they outlive a restart from a checkpoint. A part
+        that the caller gave is not started again. For ``plays_ahead``, see ``run.train_with``.
+        """
+        return {}
 
     @staticmethod
     def may_restart(settings: Any, **parts: Any) -> bool:

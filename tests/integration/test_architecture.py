@@ -17,6 +17,18 @@ ONLY_IN = {
     "vllm": "pz_agents/models/vllm/",
 }
 METHODS = {"planner", "unizero", "priorzero", "go_explore", "lookahead", "baselines"}
+LAYERS = (
+    "runtime config cpu errors interrupt methods types _event_loop _interleave _user_code",
+    "sdk prompting rollout models serving protocols",
+    "algorithms data policy_records",
+    "training learner cluster",
+    "llm_rl",
+    "search worldmodel reader acting latent",
+    "unizero planner go_explore lookahead",
+    "priorzero",
+    "baselines explore pretraining",
+    "__init__ entrance cli tune commands evaluation",
+)
 SOURCES = sorted(path for floor in FLOORS for path in (ROOT / floor).rglob("*.py"))
 
 
@@ -117,18 +129,22 @@ def test_a_package_has_few_files_at_its_top(package):
     assert len(list((ROOT / package).glob("*.py"))) <= 12
 
 
-@pytest.mark.parametrize(
-    ("folder", "above"),
-    [
-        ("training", {"cluster", "learner", "llm_rl", "latent", *METHODS}),
-        ("acting", {"llm_rl", "latent", *METHODS}),
-        ("latent", {"llm_rl", *METHODS}),
-    ],
-)
-def test_a_shared_folder_imports_no_trainer_that_builds_on_it(folder, above):
-    paths = (ROOT / "pz_agents" / folder).glob("*.py")
-    imported = {name for path in paths for name in rooms_imported(path)}
-    assert not imported & {f"pz_agents.{name}" for name in above}
+def layer_of(name: str) -> int:
+    layers = [number for number, names in enumerate(LAYERS, 1) if name in names.split()]
+    assert layers, f"pz_agents/{name} has no layer; add it here and to docs/architecture.md"
+    return layers[0]
+
+
+def test_a_layer_imports_only_itself_and_those_below():
+    for path in (ROOT / "pz_agents").rglob("*.py"):
+        name = relative(path).split("/")[1].removesuffix(".py")
+        if name == "_legacy":
+            continue
+        layer = layer_of("cli" if path.name == "cli.py" else name)
+        for imported in set(rooms_imported(path)) - {"pz_agents._legacy"}:
+            package, _, other = imported.partition(".")
+            if package == "pz_agents" and other:
+                assert layer_of(other) <= layer, f"{relative(path)} imports {imported}"
 
 
 def test_no_method_imports_another_but_priorzero_what_it_guides():

@@ -103,7 +103,7 @@ def build_settings(
     Raises:
         ConfigError: a setting does not exist or has a wrong value, or there is no environment.
     """
-    given = choose_algorithm(_name_objects(given), from_run)
+    given = choose_algorithm(name_objects(given), from_run)
     kind = load_trainer(str(given.get("algorithm", ""))).Settings
     if from_run is None and "model" in given and has_place(kind, "language.model"):
         model = given.pop("model")  # PriorZero has two models
@@ -192,7 +192,7 @@ def parse_run_settings(values: Mapping[str, Any], source: str) -> Any:
     Raises:
         ConfigError: a setting does not exist or has a wrong value, or there is no environment.
     """
-    values = _name_objects(values)
+    values = name_objects(values)
     if not values.get("env") and not values.get("datasets"):
         raise ConfigError(
             "no environment to train on. Name one: --env pz/Countdown-v0; all ids: pz-envs list"
@@ -201,7 +201,7 @@ def parse_run_settings(values: Mapping[str, Any], source: str) -> Any:
     return parse_settings(kind, values, source)
 
 
-def _name_objects(values: Mapping[str, Any]) -> dict[str, Any]:
+def name_objects(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return ``values`` with names in place of code, so that every process can load it."""
 
     def name(value: Any) -> Any:

@@ -243,7 +243,7 @@ def test_sigterm_while_ray_workers_play_leaves_a_checkpoint_and_the_same_command
                 os.kill(os.getpid(), signal.SIGTERM)
             return super().finished(seconds)
 
-    monkeypatch.setattr("pz_agents.llm_rl.modes.Fleet", Stopped)
+    monkeypatch.setattr("pz_agents.llm_rl.trainer.Fleet", Stopped)
     chosen = settings(micro, runtime=ray_name, workers=1, save_every=3).model_dump(mode="json")
     (tmp_path / "run.json").write_text(json.dumps(chosen | {"out": str(tmp_path / "run")}))
     monkeypatch.setattr(sys, "argv", ["pz-agents", "train", "--config", str(tmp_path / "run.json")])

@@ -1,0 +1,69 @@
+"""What the command ``train`` and ``pz_agents.train`` both do before a run starts."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from pz_agents.commands.train_options import choose_settings, names_no_tasks
+from pz_agents.errors import WrongModelError
+from pz_agents.learner import memory
+from pz_agents.training.configure.loading import list_remarks
+from pz_agents.training.inputs import find_working_folder
+from pz_agents.training.settings import TrainSettings
+from pz_envs.errors import ConfigError
+
+
+class Run(NamedTuple):
+    """The settings and the folder of a run, and how it is resumed."""
+
+    settings: Any
+    folder: Path
+    resume: str
+
+
+@contextlib.contextmanager
+def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Iterator[Run]:
+    """Yield the run that the options of ``train`` describe; ``report`` gets remarks for the user.
+
+    A stored run that is named by its folder alone continues in its first working directory.
+    """
+    out, from_run = (Path(options[key]) if options[key] else None for key in ("out", "from_run"))
+    resume = options["resume"]
+    with contextlib.ExitStack() as stack:
+        if out is not None and names_no_tasks(options) and (home := find_working_folder(out)):
+            out = out.absolute()
+            resume = resume if resume in ("auto", "never", "must") else os.path.abspath(resume)
+            report(f"working in {home}, where the run's relative paths lead")
+            stack.enter_context(contextlib.chdir(home))
+        settings, folder = choose_settings(options, out, from_run)
+        for remark in list_remarks(settings):
+            report(remark)
+        yield Run(settings, folder, resume)
+
+
+def check_memory(
+    settings: Any, report: Callable[[str], None], *, override: str, plays: bool = True
+) -> None:
+    """Refuse a run that cannot fit this machine; where it has GPUs, ``report`` gets the plan.
+
+    The error names ``override`` as the way to start anyway. Unless the run ``plays``, its workers
+    and engines are started by another command.
+    """
+    if not isinstance(settings, TrainSettings):
+        return
+    if not plays and not settings.colocate_all:
+        settings = settings.model_copy(update={"workers": 0, "engines": 0})
+    try:
+        planned = memory.plan_memory(settings, memory.Machine.here())
+    except WrongModelError:
+        return
+    if planned.gpus:
+        report(memory.plan_text(planned))
+    try:
+        memory.check_plan(planned)
+    except ConfigError as error:
+        raise ConfigError(f"{error}. To start all the same: {override}") from None

@@ -1,0 +1,83 @@
+"""``pz_agents.train`` does what the command does."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+from typer.testing import CliRunner
+
+import pz_agents
+from pz_agents.cli import app
+from pz_agents.training.run import settings_of, train
+from pz_envs.errors import ConfigError
+
+pytestmark = pytest.mark.usefixtures("no_plots")
+
+GRPO = {
+    "env": "pz/Countdown-v0",
+    "model": "tiny",
+    "steps": 1,
+    "groups_per_step": 1,
+    "group_size": 3,
+    "max_turns": 1,
+    "max_new_tokens": 4,
+    "reward_function": "fleet_toy:by_place",
+    "verdict_episodes": 0,
+}
+PRIORZERO = {
+    "algorithm": "priorzero",
+    "env": "pz/FrozenLake-v0",
+    "preset": "smoke",
+    "steps": 1,
+    "verdict_episodes": 0,
+}
+
+
+def weights(policy):
+    files = (path for path in policy.rglob("*") if path.suffix in (".safetensors", ".pt"))
+    return {path.relative_to(policy): path.read_bytes() for path in files}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("given", [GRPO | {"workers": 1}, PRIORZERO], ids=["grpo", "priorzero"])
+def test_the_function_and_the_command_give_the_same_weights(given, tmp_path):
+    policy = pz_agents.train(out=tmp_path / "python", **given)
+    words = [f"--set={name}={value}" for name, value in given.items()]
+    result = CliRunner().invoke(app, ["train", "--out", str(tmp_path / "command"), *words])
+    assert result.exit_code == 0, result.output
+    assert weights(policy) == weights(tmp_path / "command" / "policy") != {}
+    assert any((policy.parent / "logs").glob("*orker*")) == ("workers" in given)
+    assert callable(pz_agents.load_agent(policy.parent).act)
+
+
+@pytest.mark.slow
+def test_the_function_that_takes_settings_starts_their_workers_too(tmp_path):
+    train(settings_of(GRPO | {"workers": 1}), tmp_path)
+    assert any((tmp_path / "logs").glob("*orker*"))
+
+
+def test_a_run_on_a_file_gets_a_folder_and_goes_on_by_it(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    data = tmp_path / "sums.csv"
+    data.write_text("left,right\n" + "".join(f"{n}+1,{n + 1}\n" for n in range(30)))
+    given = {name: value for name, value in GRPO.items() if name != "env"}
+    run = pz_agents.train(data=data, input="left", output="right", **given).parent
+    assert run.as_posix() == "runs/grpo-sums-tiny-s0"
+    steps = []
+    pz_agents.train(out=run, steps=2, on_progress=lambda step, *rest: steps.append(step))
+    assert steps == [2]
+    assert json.loads((run / "config.json").read_text())["datasets"][0]["output"] == "right"
+
+
+def test_a_misspelled_setting_is_named_before_anything_is_written(tmp_path):
+    with pytest.raises(ConfigError, match=r"group_sise.*group_size"):
+        pz_agents.train(env="pz/Countdown-v0", group_sise=2, out=tmp_path / "run")
+    assert not (tmp_path / "run").exists()
+
+
+def test_the_package_loads_its_names_only_when_they_are_used():
+    program = "import sys, pz_agents; sys.exit('gymnasium' in sys.modules)"
+    subprocess.run([sys.executable, "-c", program], check=True)
+    assert all(getattr(pz_agents, name).__name__ == name for name in pz_agents.__all__)
+    assert pz_agents.__version__[0].isdigit()
