@@ -29,13 +29,7 @@ from pz_agents.algorithms.losses import Loss
 from pz_agents.learner.batching import Step
 from pz_agents.planner.fitting import AveragingUpdater, draw_batch
 from pz_agents.planner.graph import Edge, Graph, Node, discount_for
-from pz_agents.planner.lessons import (
-    RECENT_EPISODES,
-    find_imitation_bar,
-    find_informative,
-    find_lessons,
-    measure_merit,
-)
+from pz_agents.planner.lessons import SelfImitation, measure_merit
 from pz_agents.planner.policy import BATCH_TOKENS, Policy
 from pz_agents.planner.profile import Profile
 from pz_agents.planner.replay import Episode
@@ -167,15 +161,12 @@ class CriticLearner(AveragingUpdater):
                 _copy_outputs(graph, played_with, paths[episode][0], profile)
         self._policy.evaluate(node for _, nodes in paths.values() for node in nodes)
         examples = [] if profile.remembers else list(chain.from_iterable(self.imagined))
-        largest, recent = [], episodes[-RECENT_EPISODES:]
-        bar = find_imitation_bar([*map(measure_merit, recent)])
-        informative = find_informative(recent) if profile.remembers else ()
+        largest, imitation = [], SelfImitation(episodes, remembers=profile.remembers)
         for episode, (graph, nodes) in paths.items():
             own = self._reanalyse(episode, graph, nodes, chosen[episode])
             largest.append(max((example.error for example in own.values()), default=0.0))
-            if self._policy.tuning.policy_loss and measure_merit(episode) >= bar:
-                lessons = find_lessons(episode, informative, remembers=profile.remembers)
-                _add_lessons(lessons, nodes, own)
+            if self._policy.tuning.policy_loss:
+                _add_lessons(imitation.select_targets(episode), nodes, own)
             examples += own.values()
         if not examples:
             return {}

@@ -1,7 +1,7 @@
 """Self-imitation: which episodes are imitated, and with which command in each turn.
 
-The policy head, the learned prior and a taught language model all take these lessons. The last is
-given no informative commands, so it takes the reading of a note for a loop.
+The policy head, the learned prior and a taught language model all take their targets from
+``SelfImitation``.
 """
 
 from __future__ import annotations
@@ -18,6 +18,30 @@ RECENT_EPISODES = 256
 """The episodes that set the bar."""
 
 _BEST_QUANTILE = 0.75
+
+
+class SelfImitation:
+    """Selects the targets of self-imitation by what recent episodes show.
+
+    Args:
+        episodes: the newest is last.
+        remembers: whether the game needs memory. Only then can a command be informative.
+        returns: ``measure_merit`` of the recent episodes, for a caller that keeps no replay.
+    """
+
+    def __init__(
+        self, episodes: Sequence[Episode], *, remembers: bool, returns: Sequence[float] = ()
+    ) -> None:
+        recent = episodes[-RECENT_EPISODES:]
+        self._threshold = find_imitation_bar(returns or [*map(measure_merit, recent)])
+        self._informative = find_informative(recent) if remembers else set()
+        self._remembers = remembers
+
+    def select_targets(self, episode: Episode) -> dict[int, str]:
+        """Return the command to imitate by turn; nothing unless the episode is one of the best."""
+        if measure_merit(episode) < self._threshold:
+            return {}
+        return find_lessons(episode, self._informative, remembers=self._remembers)
 
 
 def measure_merit(episode: Episode) -> float:

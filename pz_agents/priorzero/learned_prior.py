@@ -21,12 +21,7 @@ from torch import Tensor, nn
 
 from pz_agents.acting.collector import Played
 from pz_agents.acting.root_prior import ActionScores, PriorInput
-from pz_agents.planner.lessons import (
-    find_imitation_bar,
-    find_informative,
-    find_lessons,
-    measure_merit,
-)
+from pz_agents.planner.lessons import SelfImitation, measure_merit
 from pz_agents.planner.prior import log_softmax_by_state
 from pz_agents.planner.replay import Episode
 from pz_agents.priorzero.encoder import Pair, TextEncoder
@@ -153,10 +148,10 @@ class LearnedPrior:
         if not episodes:
             return {}
         self._returns += map(measure_merit, episodes)
-        bar, informative = find_imitation_bar(self._returns), find_informative(episodes)
+        # The head reads no observation, so to it every game is partially observed.
+        imitation = SelfImitation(episodes, remembers=True, returns=self._returns)
         for episode, context in zip(episodes, contexts, strict=True):
-            lessons = find_lessons(episode, informative) if measure_merit(episode) >= bar else {}
-            for turn, best in lessons.items():
+            for turn, best in imitation.select_targets(episode).items():
                 if len(commands := tuple(episode.lists[turn])) > 1:
                     self._lessons.append((Question(context, commands), commands.index(best)))
         del self._lessons[:-_MOST_LESSONS], self._returns[:-_MOST_LESSONS]

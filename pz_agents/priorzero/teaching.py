@@ -1,6 +1,6 @@
 """The planner teaches a language model, with PriorZero's learner (``language.py``).
 
-SFT imitates the lessons that the learned prior takes too: the best recent episodes, without loops
+SFT imitates the lessons that the policy head takes too: the best recent episodes, without loops
 and detours. The policy gradient takes the played commands of all recent episodes. The model is
 asked as the agent ``zeroshot`` asks it, so the result plays alone.
 """
@@ -20,12 +20,7 @@ from pz_agents.errors import ModelError
 from pz_agents.models import load_model, starting_model
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.planner.graph import Node
-from pz_agents.planner.lessons import (
-    RECENT_EPISODES,
-    find_imitation_bar,
-    find_lessons,
-    measure_merit,
-)
+from pz_agents.planner.lessons import RECENT_EPISODES, SelfImitation
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.replay import Episode
 from pz_agents.policy_records.play import write_play_record
@@ -93,9 +88,9 @@ class Teacher:
     ) -> dict[str, float]:
         """Take a training step's updates on recent episodes of ``game``, and return the metrics."""
         settings, recent = self._settings, replay[-RECENT_EPISODES:]
-        bar = find_imitation_bar([*map(measure_merit, recent)])
+        imitation = SelfImitation(recent, remembers=policy.profile.remembers)
         drawn = (recent[number] for number in random.permutation(len(recent)))
-        turns = chain.from_iterable(self._decisions(one, bar, policy, game) for one in drawn)
+        turns = chain.from_iterable(self._decisions(one, imitation, policy, game) for one in drawn)
         decisions = [*islice(turns, settings.updates * settings.microbatch * settings.accumulate)]
         return {f"train/{name}": value for name, value in self._learner.learn(decisions).items()}
 
@@ -110,12 +105,11 @@ class Teacher:
         self._learner.load(folder / FOLDER)
 
     def _decisions(
-        self, episode: Episode, bar: float, policy: Policy, game: GameKind
+        self, episode: Episode, imitation: SelfImitation, policy: Policy, game: GameKind
     ) -> Iterator[Decision]:
         """Yield the turns that have a lesson or an advantage, while a prompt fits."""
         settings, prior = self._settings, self.prior
-        imitates = settings.sft_weight and measure_merit(episode) >= bar
-        lessons = find_lessons(episode) if imitates else {}
+        lessons = imitation.select_targets(episode) if settings.sft_weight else {}
         advantages = episode.rewards
         if settings.critic == "world_model":
             advantages = _estimate_advantages(episode, policy)
