@@ -21,14 +21,13 @@ import os
 import re
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Any
 
-from pz_envs.errors import install_command, require
+from pz_agents.training.monitors import MonitorName, open_monitor
+from pz_envs.errors import install_command
 from pz_envs.files import write_atomic
-
-MonitorName = Literal["none", "tensorboard", "wandb", "trackio"]
 
 _TIMED = re.compile("seconds$|latency")
 _GROUPS = {
@@ -60,7 +59,7 @@ class MetricsLog:
         monitor: MonitorName = "none",
         config: Mapping[str, Any] | None = None,
     ) -> None:
-        self._monitor = _open_monitor(monitor, folder, steps_done, config or {})
+        self._monitor = open_monitor(monitor, folder, steps_done, config or {})
         self._files = [
             _reopen(folder / name, steps_done) for name in ("metrics.jsonl", "timings.jsonl")
         ]
@@ -120,56 +119,6 @@ def _link(link: Path) -> None:
     with contextlib.suppress(OSError):  # a file system without links: then not
         link.unlink(missing_ok=True)  # in a copied run it may be a file, which would grow old
         link.symlink_to(Path("..") / link.name)
-
-
-class _Monitor(NamedTuple):
-    """What takes a step's metrics and its number, and what ends it."""
-
-    log: Callable[[Mapping[str, float], int], None]
-    close: Callable[[], None]
-
-
-def _open_monitor(
-    name: MonitorName, folder: Path, steps_done: int, config: Mapping[str, Any]
-) -> _Monitor | None:
-    """Return a monitor that writes into the run's folder.
-
-    Nothing is sent unless WANDB_MODE or TRACKIO_DIR say so.
-    """
-    if name == "none":
-        return None
-    if name == "tensorboard":
-        require("tensorboard", "pz-agents[train]")
-        module = require("torch.utils.tensorboard", "pz-agents[train]")
-        writer = module.SummaryWriter(str(folder / "tensorboard"), purge_step=steps_done + 1)
-
-        def log(metrics: Mapping[str, float], step: int) -> None:
-            for tag, value in metrics.items():
-                writer.add_scalar(tag, value, step)
-
-        return _Monitor(log, writer.close)
-    os.environ.setdefault("TRACKIO_DIR", str(folder.resolve() / "trackio"))
-    os.environ.setdefault("WANDB_ERROR_REPORTING", "false")  # wandb sends errors even offline
-    options: dict[str, dict[str, Any]] = {
-        "wandb": {"dir": str(folder), "mode": os.environ.get("WANDB_MODE", "offline")},
-        "trackio": {"resume": "never"},
-    }
-    # trackio would store the steps that a resumed run repeats twice, so it gets a new run.
-    suffix = f" from step {steps_done}" if name == "trackio" and steps_done else ""
-    module = require(name, name)
-    module.init(
-        project=os.environ.get(f"{name.upper()}_PROJECT", "pz"),
-        name=_run_name(folder) + suffix,
-        config=dict(config),
-        **options[name],
-    )
-    return _Monitor(lambda metrics, step: module.log(dict(metrics), step=step), module.finish)
-
-
-def _run_name(folder: Path) -> str:
-    """Return a run's name in a monitor. Every cell of pz-bench trains in a folder ``train``."""
-    folder = folder.resolve()
-    return f"{folder.parent.name}/train" if folder.name == "train" else folder.name
 
 
 def read_metrics(path: Path) -> list[dict[str, Any]]:

@@ -45,7 +45,7 @@ from pz_agents.data.settings import DATA_ENV, DataSource, hold_out_for_evaluatio
 from pz_agents.policy_records.play import Choose
 from pz_agents.rollout.store import Policy
 from pz_agents.training.configure.presets import fill_from_presets
-from pz_agents.training.metrics import MonitorName
+from pz_agents.training.monitors import MonitorName
 from pz_agents.training.schedules import EarlyStopping
 from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import ConfigError

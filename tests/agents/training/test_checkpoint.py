@@ -173,12 +173,22 @@ def test_a_monitor_that_is_not_installed_names_the_command(tmp_path, monkeypatch
         MetricsLog(tmp_path, 0, monitor=name)
 
 
+def test_tensorboard_shows_a_step_that_was_taken_again_once(tmp_path):
+    reader = pytest.importorskip("tensorboard.backend.event_processing.event_accumulator")
+    for done, reward in ((0, 0.5), (1, 1.0)):
+        log = MetricsLog(tmp_path, done, monitor="tensorboard")
+        for step in (done + 1, done + 2):
+            log.write({"step": step, "reward": reward})
+        log.close()
+    shown = reader.EventAccumulator(str(tmp_path / "tensorboard")).Reload().Scalars("train/reward")
+    assert [(event.step, event.value) for event in shown] == [(1, 0.5), (2, 1.0), (3, 1.0)]
+
+
 def test_a_monitor_that_fails_ends_nothing(tmp_path, caplog):
     pytest.importorskip("tensorboard")
     log = MetricsLog(tmp_path, 0, monitor="tensorboard")
     shutil.rmtree(tmp_path / "tensorboard")
     (tmp_path / "tensorboard").write_text("in the way")
-    log._monitor.close()
     for step in (1, 2):
         log.write({"step": step, "reward": 0.5})
     log.close()
