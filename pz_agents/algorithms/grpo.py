@@ -90,6 +90,10 @@ class ClipOptions(LossOptions):
     entropy_coef: float = pydantic.Field(default=0.0, ge=0)
     """Weight of the entropy bonus."""
 
+    kl_correction: bool = False
+    """Multiply each token's KL estimate by its policy ratio, which makes the gradient unbiased
+    (TRL's `use_bias_correction_kl`)."""
+
     @pydantic.model_validator(mode="after")
     def _cap_is_used(self) -> Self:
         if self.surrogate != "clip" and self.dual_clip is not None:
@@ -156,6 +160,8 @@ def loss(tokens: Tokens, options: ClipOptions) -> Loss:
         )
     if tokens.reference_log_probs is not None:
         kl = kl_estimate(now, tokens.reference_log_probs, mask)
+        if options.kl_correction:
+            kl = kl * ratio(now, old, mask)
         per_token = per_token + options.beta * kl
         stats["kl"] = aggregate(kl.detach(), mask, "token_mean", tokens.totals)
     if options.entropy_coef and tokens.entropies is not None:

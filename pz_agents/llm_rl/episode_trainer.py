@@ -12,6 +12,7 @@ import math
 import warnings
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,15 +29,16 @@ from transformers import (
 )
 from transformers.trainer_utils import TrainOutput
 
-from pz_agents.algorithms import Algorithm, name_algorithm
+from pz_agents._legacy.trl_options import keep_stored_loss, translate_as_before
+from pz_agents.algorithms import Algorithm, load_algorithm, name_algorithm
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.models import load_models
 from pz_agents.llm_rl.modes import BENCH_EPISODES, train_both
 from pz_agents.llm_rl.trl_arguments import TRACKING, adapter_setting, settings_from_arguments
-from pz_agents.training.checkpoint import write_folder
+from pz_agents.training.checkpoint import last_step, steps_in, write_folder
 from pz_agents.training.configure.loading import parse_run_settings
-from pz_agents.training.settings import TrainSettings
+from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.training.trainer import AfterStep, Collect, Learn
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import derive_seed
@@ -53,8 +55,8 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
     Args:
         model: ``tiny``, a folder written by ``save_pretrained``, a name on the Hugging Face hub, or
             a model that is loaded. Of that a copy is trained, which begins in ``output_dir/model``.
-        args: as for ``GRPOTrainer``. ``output_dir`` is the run's folder. Arguments that have no
-            meaning here are refused by name.
+        args: as for ``GRPOTrainer``. ``output_dir`` is the run's folder. An argument that pz
+            cannot follow is refused, with what to write instead.
         algorithm: a name such as ``grpo`` or ``./file.py:Name``, or an ``Algorithm``.
         env: a Gymnasium id of pz_envs.
         callbacks: as for ``GRPOTrainer``.
@@ -67,7 +69,7 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         model: the transformers model, trained in place.
 
     Raises:
-        ConfigError: an argument or a setting is wrong, or has no meaning here.
+        ConfigError: an argument or a setting is wrong, or is not supported.
         ModelError: the model cannot be trained here.
     """
 
@@ -92,10 +94,11 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         given = {"model": str(model), "algorithm": algorithm, "env": env, **settings}
         if peft_config is not None:
             given["lora_rank"] = adapter_setting(peft_config)
-        values = {**settings_from_arguments(args, given), **given}  # TRL's defaults, not presets
+        values = settings_from_arguments(args, given)  # TRL's defaults, not presets
         chosen = parse_run_settings(values, "EpisodeTrainer")
         check(chosen, plays=chosen.runtime == "local")
         self._load(chosen, Path(args.output_dir), args, callbacks)
+        self._translations = chosen, translate_as_before(chosen, args, given)
 
     @classmethod
     def of_settings(cls, settings: TrainSettings, folder: Path) -> EpisodeTrainer:
@@ -113,6 +116,9 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
     ) -> None:
         """Load the models and set up TRL's loop; without ``args`` nothing is logged or shown."""
         self.settings = settings
+        self._translations = settings, settings
+        self._tells_callbacks = args is not None
+        self._saved_step = 0
         self.models = load_models(settings)
         self.player, self.updater, self.critic = self.models
         self.policy = self.player.policy
@@ -163,7 +169,10 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
         resume = kinds.get(resume_from_checkpoint, str(resume_from_checkpoint))  # type: ignore[arg-type]
         before = self.updater.updates
         folder = Path(self.args.output_dir)
+        self._choose_loss(folder, resume)
+        self._saved_step = last_step(folder)
         policy = train_both(self.settings, folder, resume=resume, loop=self)
+        self._announce_checkpoint()  # of a run that was stopped between two
         if self.updater.updates == before:
             self.policy.load_weights(policy)  # the run had ended before
             self.state.global_step = self.settings.steps * self.settings.updates_per_step
@@ -172,12 +181,39 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
             logs = {**logs, **verdict.metrics()}
         return TrainOutput(self.state.global_step, logs.get("train_loss", math.nan), logs)
 
+    def _choose_loss(self, folder: Path, resume: str) -> None:
+        """Take the loss that a stored run of an earlier release began with."""
+        chosen = keep_stored_loss(*self._translations, folder, resume)
+        if self.settings in self._translations and chosen != self.settings:
+            self.settings, loss = chosen, load_algorithm(chosen.algorithm).loss
+            self.updater.loss = partial(loss, options=algorithm_options(chosen))
+
+    def _announce_checkpoint(self) -> None:
+        """Call ``on_save`` if a checkpoint is new. Meanwhile TRL's name for it links to it."""
+        folder = Path(self.args.output_dir)
+        if not self._tells_callbacks or last_step(folder) == self._saved_step:
+            return
+        self._saved_step = last_step(folder)
+        link = folder / f"checkpoint-{self.state.global_step}"
+        with contextlib.ExitStack() as stack:
+            with contextlib.suppress(OSError):  # a file system without links
+                link.symlink_to(steps_in(folder / "checkpoints")[0].relative_to(folder) / "policy")
+                stack.callback(link.unlink, missing_ok=True)
+            self.callback_handler.on_save(self.args, self.state, self.control)
+
+    def _announce_evaluation(self, metrics: dict[str, float]) -> None:
+        measured = {name: value for name, value in metrics.items() if name.startswith("eval_")}
+        if measured:
+            self.callback_handler.on_evaluate(self.args, self.state, self.control, measured)
+
     def evaluate(self, *unused: Any, **unused_too: Any) -> dict[str, float]:
         """Play held-out episodes greedily and return what they measure; see ``Player.evaluate``."""
         if unused or unused_too:
             raise ConfigError("EpisodeTrainer.evaluate plays held-out episodes; it takes no data")
         metrics = self.player.evaluate(self.settings.eval_episodes or BENCH_EPISODES)
-        return {f"eval_{name}": value for name, value in metrics.items()}
+        metrics = {f"eval_{name}": value for name, value in metrics.items()}
+        self._announce_evaluation(metrics)
+        return metrics
 
     def take_steps(
         self, first: int, last: int, collect: Collect, learn: Learn, after_step: AfterStep
@@ -191,6 +227,7 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
             return
         updates = self.settings.updates_per_step
         self._collect, self._learn = collect, learn
+        self._saved_step = first - 1
         self.args.max_steps = last * updates
         self.train_dataset = Dataset.from_dict({"prompt": [""] * (last - first + 1) * updates})
 
@@ -198,7 +235,9 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
             goes_on = after_step(step, self._step_metrics)
             for name, value in self._step_metrics.items():
                 self._unlogged[name].append(value)
-            return goes_on
+            self._announce_evaluation(self._step_metrics)
+            self._announce_checkpoint()
+            return goes_on and not self.control.should_training_stop
 
         callback = _StepEnd(report, first, updates)
         self.add_callback(callback)

@@ -38,6 +38,10 @@ from pz_envs._records.columns import normalize_name
 MAX_SCORE = 10.0
 """A reward model's score is clipped to plus and minus this."""
 
+_NO_ENVIRONMENTS = (
+    ". Unlike TRL, pz pays after the environments are closed. Take `trajectories`, which have each "
+    "episode's reward, score and steps"
+)
 
 Columns = Callable[[Trajectory], Mapping[str, Any]]
 
@@ -193,8 +197,9 @@ def call_rewards(function: Callable[..., Any], given: Mapping[str, Any]) -> list
         if inspect.isawaitable(answer):
             answer = wait_for(answer)
     except Exception as error:  # foreign code: whatever it raises, there are no rewards
+        hint = _NO_ENVIRONMENTS if "'environments'" in str(error) else ""
         raise AgentError(
-            f"the reward function {name} raised {type(error).__name__}: {error}"
+            f"the reward function {name} raised {type(error).__name__}: {error}{hint}"
         ) from error
     values = answer.tolist() if hasattr(answer, "tolist") else answer
     try:

@@ -8,8 +8,8 @@ from typing import Any
 
 import trl
 
-from pz_agents.algorithms import load_algorithm
 from pz_agents.llm_rl.modes import BENCH_EPISODES
+from pz_agents.llm_rl.trl_losses import LOSS_ARGUMENTS, translate_loss
 from pz_agents.models.weights.adapters import SCALE
 from pz_envs.errors import ConfigError
 
@@ -25,15 +25,25 @@ _SETTINGS = {
 """Arguments of ``GRPOConfig`` and the settings that they are."""
 
 
-_OPTIONS = {
-    "beta": "beta",
-    "epsilon": "clip_low",
-    "epsilon_high": "clip_high",
-    "delta": "dual_clip",
-    "entropy_coef": "entropy_coef",
-    "off_policy_mask_threshold": "off_policy_delta",
+_NO_DROPOUT = "pz trains without dropout, so that the learner's log-probs equal the sampler's"
+_WHOLE_VOCABULARY = "it would bias the policy ratio. Leave it out; `temperature` is allowed"
+_ADAMW = "pz's optimizer is AdamW without weight decay, with fixed betas and epsilon. Leave it out"
+_ADVICE = {
+    ("top_p", "top_k", "min_p", "repetition_penalty", "generation_kwargs"): _WHOLE_VOCABULARY,
+    ("weight_decay", "optim", "adam_"): _ADAMW,
+    ("num_train_epochs",): "write `max_steps`; an environment's tasks have no end",
+    ("fp16",): "write bf16=True",
+    ("fsdp", "deepspeed"): "write EpisodeTrainer(learner_ranks=N), which shards with FSDP2",
+    ("vllm_mode", "vllm_server"): "pz starts vLLM itself. Write EpisodeTrainer(engines=N)",
+    ("vllm_importance",): "the nearest is EpisodeTrainer(correction=...), with fixed bounds",
+    ("vllm_tensor",): "an engine has one GPU. For several, write EpisodeTrainer(engines=N)",
+    ("mask_truncated",): 'write algorithm="dapo" and options={"filter_overlong": True}',
+    ("reward_weights",): "write one `reward_function`; `env_reward` weighs the game's own reward",
+    ("log_completions",): "leave it out; every run keeps replies in rollouts.jsonl",
 }
-"""Arguments of ``GRPOConfig`` and the options that they are, where the algorithm has them."""
+"""What to write in place of the arguments whose names begin so."""
+
+_CORRECTIONS = {"sequence_mask": "seq_mask", "sequence_truncate": "seq_truncate"}
 
 
 TRACKING = (
@@ -49,7 +59,8 @@ _OTHERS = (
     *("per_device_train_batch_size", "gradient_accumulation_steps", "steps_per_generation"),
     *("generation_batch_size", "save_strategy", "save_steps", "save_total_limit"),
     *("eval_strategy", "eval_steps", "do_eval"),
-    *("gradient_checkpointing", "activation_checkpointing"),
+    *("gradient_checkpointing", "activation_checkpointing", "disable_dropout"),
+    *("use_vllm", "vllm_gpu_memory_utilization", "vllm_importance_sampling_correction"),
 )
 """Arguments of ``GRPOConfig`` that ``settings_from_arguments`` takes one by one."""
 
@@ -71,29 +82,20 @@ _SCHEDULES = {
 
 
 def settings_from_arguments(args: trl.GRPOConfig, given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings that TRL's arguments stand for, where ``given`` has no others.
+    """Return the settings that TRL's arguments stand for, with ``given`` over them.
 
     Raises:
-        ConfigError: an argument has no meaning here; the message names it.
+        ConfigError: pz cannot follow an argument; the message says what to write.
     """
-    algorithm = load_algorithm(str(given["algorithm"]))
     usual = type(args)(args.output_dir, use_cpu=True)
-    known = {*_SETTINGS, *TRACKING, *_OTHERS}
-    options = {}
-    for name in type(args).__dataclass_fields__:
-        value = getattr(args, name)
-        if name in known or value == getattr(usual, name):
-            continue
-        if _OPTIONS.get(name) not in type(algorithm.defaults).model_fields:
-            raise ConfigError(
-                f"GRPOConfig: `{name}` ({value!r}) has no meaning for {given['algorithm']} on "
-                "episodes; leave it out. All settings of a run can be given to EpisodeTrainer by "
-                "their names: pz-agents train --print-config"
-            )
-        options[_OPTIONS[name]] = value
+    fields = {name: getattr(args, name) for name in type(args).__dataclass_fields__}
+    changed = {name: value for name, value in fields.items() if value != getattr(usual, name)}
+    _check_supported(changed)
     values: dict[str, Any] = {name: getattr(args, key) for key, name in _SETTINGS.items()}
-    if options:
-        values["options"] = options
+    if options := translate_loss(args, changed, str(given["algorithm"])):
+        given = {**given, "options": {**options, **given.get("options", {})}}
+    if args.use_vllm:
+        values |= _engine_settings(args, given)
     minibatches = max(args.steps_per_generation // args.gradient_accumulation_steps, 1)
     updates = minibatches * args.num_iterations
     if args.max_steps < 1 and "steps" not in given:
@@ -119,6 +121,33 @@ def settings_from_arguments(args: trl.GRPOConfig, given: Mapping[str, Any]) -> d
     }
     if evaluates := _every("eval", args, steps, updates):
         values |= {"eval_every": evaluates, "eval_episodes": BENCH_EPISODES}
+    return {**values, **given}
+
+
+def _check_supported(changed: Mapping[str, Any]) -> None:
+    known = {*_SETTINGS, *TRACKING, *_OTHERS, *LOSS_ARGUMENTS}
+    if changed.get("vllm_importance_sampling_mode") in _CORRECTIONS:
+        known.add("vllm_importance_sampling_mode")
+    usual = "leave it out. EpisodeTrainer takes the settings of `pz-agents train --print-config`"
+    problems = []
+    for name in sorted(changed.keys() - known):
+        advice = next((text for starts, text in _ADVICE.items() if name.startswith(starts)), usual)
+        problems.append(f"GRPOConfig: `{name}` ({changed[name]!r}) is not supported: {advice}")
+    if problems:
+        raise ConfigError("\n".join(problems))
+
+
+def _engine_settings(args: trl.GRPOConfig, given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of ``use_vllm``: an engine beside each rank, unless others are given."""
+    values: dict[str, Any] = {"vllm_required": True}
+    if "engines" not in given:
+        values |= {
+            "engines": given.get("learner_ranks") or 1,
+            "colocate_all": True,
+            "engine_memory": args.vllm_gpu_memory_utilization,
+        }
+    if args.vllm_importance_sampling_correction:
+        values["correction"] = _CORRECTIONS[args.vllm_importance_sampling_mode]
     return values
 
 
@@ -139,9 +168,11 @@ def adapter_setting(config: Any) -> int | dict[str, Any]:
     usual = type(config)().to_dict()
     changed = {key: value for key, value in config.to_dict().items() if value != usual[key]}
     unfit = changed.keys() - {*_ADAPTER, "task_type"}
+    if "lora_dropout" in unfit:
+        raise ConfigError(f"peft_config: write lora_dropout=0. {_NO_DROPOUT}")
     if config.peft_type != "LORA" or unfit:
         raise ConfigError(
-            f"peft_config: {', '.join(sorted(unfit)) or config.peft_type} has no meaning here. "
+            f"peft_config: {', '.join(sorted(unfit)) or config.peft_type} is not supported. "
             f"Allowed is a LoraConfig with {', '.join(_ADAPTER)}; leave out what else it has"
         )
     if changed.get("target_modules") == "all-linear":

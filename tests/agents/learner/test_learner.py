@@ -24,12 +24,12 @@ from transformers import (
     TrainerCallback,
 )
 
-from pz_agents.algorithms import grpo, load_algorithm
+from pz_agents.algorithms import grpo
 from pz_agents.algorithms.losses import Loss
 from pz_agents.algorithms.rows import TrainRow
 from pz_agents.errors import ModelError
 from pz_agents.learner.policy import PolicyUpdater
-from pz_agents.llm_rl import episode_trainer, trl_arguments
+from pz_agents.llm_rl import episode_trainer, trl_arguments, trl_losses
 from pz_agents.training.settings import TrainSettings
 
 VOCABULARY = 16
@@ -193,7 +193,7 @@ def test_trl_still_has_every_name_and_argument_we_rely_on():
     source = inspect.getsource(episode_trainer._loop_arguments)
     names = re.findall(r"^ {12}(\w+)=", source, re.MULTILINE)
     assert {"max_steps", "steps_per_generation", "num_generations", "beta"} <= set(names)
-    read = (trl_arguments._SETTINGS, trl_arguments._OPTIONS, trl_arguments._OTHERS)
+    read = (trl_arguments._SETTINGS, trl_losses.LOSS_ARGUMENTS, trl_arguments._OTHERS)
     for name in (*names, *(name for table in read for name in table)):
         assert name in fields, say.format(trl.__version__, f"GRPOConfig.{name}")
     source = inspect.getsource(trl.GRPOTrainer._compute_loss)
@@ -209,48 +209,36 @@ class TheirTrainer(trl.GRPOTrainer):
 
 
 @pytest.mark.parametrize(
-    ("name", "options", "theirs"),
+    ("name", "given"),
     [
-        ("grpo", {}, {"loss_type": "dapo"}),
-        ("grpo", {"aggregation": "seq_mean_token_mean"}, {"loss_type": "grpo"}),
-        ("grpo", {"dual_clip": 1.3}, {"loss_type": "dapo", "delta": 1.3}),
-        (
-            "grpo",
-            {"off_policy_delta": 0.05},
-            {"loss_type": "dapo", "off_policy_mask_threshold": 0.05},
-        ),
-        ("dr-grpo", {}, {"loss_type": "dr_grpo"}),
-        ("dapo", {}, {"loss_type": "dapo", "epsilon_high": 0.28}),
-        ("cispo", {"clip_high": 0.1}, {"loss_type": "cispo", "epsilon_high": 1.1}),
-        (
-            "gspo",
-            {"clip_low": 0.05, "clip_high": 0.1},
-            {
-                "loss_type": "grpo",
-                "importance_sampling_level": "sequence",
-                "epsilon": 0.05,
-                "epsilon_high": 0.1,
-            },
-        ),
+        *(("grpo", {"loss_type": name, "epsilon_high": 1.1}) for name in trl_losses.LOSS_TYPES),
+        ("grpo", {}),
+        ("grpo", {"epsilon": 0.05}),
+        ("grpo", {"delta": 1.3}),
+        ("grpo", {"entropy_coef": 0.01}),
+        ("grpo", {"off_policy_mask_threshold": 0.05}),
+        ("grpo", {"use_bias_correction_kl": False}),
+        ("grpo", {"loss_type": "grpo", "importance_sampling_level": "sequence", "epsilon": 0.05}),
+        ("dr-grpo", {"loss_type": "dr_grpo"}),
+        ("dapo", {"epsilon_high": 0.28}),
+        ("cispo", {"loss_type": "cispo", "epsilon_high": 1.1}),
+        ("gspo", {"loss_type": "grpo", "importance_sampling_level": "sequence", "epsilon": 0.05}),
     ],
+    ids=str,
 )
 @pytest.mark.parametrize("beta", [0.0, 0.04])
-def test_loss_and_gradient_equal_trls_own_on_random_tensors(tmp_path, name, options, theirs, beta):
+def test_one_config_gives_trls_trainer_and_ours_the_same_gradient(tmp_path, name, given, beta):
     model = micro_model()
-    algorithm = load_algorithm(name)
-    changes = {**options, "beta": beta} if name != "dapo" else options
-    beta = changes.get("beta", 0.0)
-    ours = type(algorithm.defaults)(**{**algorithm.defaults.model_dump(), **changes})
-    reference = micro_model(seed=1) if beta else None
-    run = settings(max_turns=1, max_new_tokens=9, max_tokens_per_microbatch=24)
-    loss = partial(algorithm.loss, options=ours)
-    learner = PolicyUpdater(model, run, loss, reference)
-    arguments = episode_trainer._loop_arguments(learner, tmp_path, None)
-    for field, value in theirs.items():
-        assert hasattr(arguments, field)
-        setattr(arguments, field, value)
-    arguments.max_completion_length = 9
-    arguments.use_bias_correction_kl = False
+    small = {"use_cpu": True, "bf16": False, "gradient_checkpointing": False, "report_to": "none"}
+    arguments = trl.GRPOConfig(
+        str(tmp_path), max_steps=1, max_completion_length=9, beta=beta, **small, **given
+    )
+    own = {"algorithm": name, "max_turns": 1, "max_tokens_per_microbatch": 24}
+    run = settings(**trl_arguments.settings_from_arguments(arguments, own))
+    learner = PolicyUpdater(model, run)
+    reference = micro_model() if beta else None  # the starting weights
+    model.load_state_dict(micro_model(seed=1).state_dict())
+    arguments.beta = 0.0  # else TRL would load a reference by the model's name
     trainer = TheirTrainer(
         model=model,
         reward_funcs=lambda completions, **columns: [0.0] * len(completions),
@@ -280,7 +268,7 @@ def test_loss_and_gradient_equal_trls_own_on_random_tensors(tmp_path, name, opti
     value.backward()
     expected = gradients()
     found = learner.accumulate(learner.step_rows(rows))
-    assert abs(value.item()) > 1e-4
+    assert expected.abs().max() > 1e-3
     torch.testing.assert_close(found, value.detach(), atol=1e-6, rtol=0)
     torch.testing.assert_close(gradients(), expected, atol=1e-6, rtol=1e-4)
 

@@ -17,12 +17,13 @@ from safetensors.torch import load_file
 from transformers import AutoModelForCausalLM, TrainerCallback
 
 from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
+from pz_agents.llm_rl.trl_arguments import settings_from_arguments
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_envs.errors import ConfigError
 
-pytestmark = pytest.mark.timeout(280)
+pytestmark = [pytest.mark.timeout(280), pytest.mark.usefixtures("no_plots")]
 
 ENV = "fleet_toy:ParityEnv"
 
@@ -101,12 +102,17 @@ def test_a_script_trains_stops_resumes_and_gets_what_the_command_line_gets(micro
 @pytest.mark.parametrize(
     ("changes", "more", "words"),
     [
-        ({"loss_type": "dr_grpo"}, {}, "`loss_type` \\('dr_grpo'\\) has no meaning"),
+        ({"loss_type": "sapo"}, {}, "`loss_type`.*Write one of dapo"),
+        ({"loss_type": "bnpo"}, {}, "Write 'dapo'"),
+        ({"loss_type": "cispo", "epsilon_high": 0.2}, {}, "`epsilon_high` as the cap"),
+        ({"loss_type": "grpo"}, {"algorithm": "opmd"}, "no part of opmd's loss"),
+        ({"weight_decay": 0.1}, {}, "AdamW without weight decay"),
+        ({"use_vllm": True, "vllm_mode": "server"}, {}, "engines=N"),
         ({"top_p": 0.9}, {}, "`top_p`"),
         ({"max_steps": -1}, {}, "set `max_steps`"),
         ({"save_strategy": "epoch"}, {}, "`save_strategy` is epoch"),
         ({"lr_scheduler_type": "polynomial"}, {}, "`lr_scheduler_type` is polynomial"),
-        ({}, {"peft_config": LoraConfig(r=4, lora_alpha=8, lora_dropout=0.1)}, "peft_config"),
+        ({}, {"peft_config": LoraConfig(r=4, lora_alpha=8, lora_dropout=0.1)}, "without dropout"),
         ({}, {"reward_funcs": []}, "reward_function"),
         ({}, {"env": ""}, "no environment to train on"),
     ],
@@ -121,6 +127,7 @@ def test_arguments_become_settings_and_options(micro, tmp_path):
         tmp_path,
         epsilon=0.1,
         beta=0.04,
+        use_bias_correction_kl=True,
         steps_per_generation=4,
         num_iterations=2,
         max_steps=8,
@@ -132,10 +139,52 @@ def test_arguments_become_settings_and_options(micro, tmp_path):
         micro, args, env=ENV, peft_config=adapter, eval_episodes=3, max_turns=1
     )
     settings = trainer.settings
-    assert settings.options == {"clip_low": 0.1, "beta": 0.04}
+    assert settings.options == {
+        "clip_low": 0.1,
+        "clip_high": 0.1,
+        "beta": 0.04,
+        "kl_correction": True,
+    }
     assert (settings.steps, settings.updates_per_step, settings.groups_per_step) == (2, 4, 4)
     assert (settings.lora_rank, settings.eval_every, settings.eval_episodes) == (4, 1, 3)
     assert trainer.evaluate()["eval_episodes"] == 3
+
+
+def test_vllm_and_the_scale_of_rewards_are_translated_and_options_are_merged(tmp_path):
+    args = arguments(tmp_path, use_vllm=True, scale_rewards=False)
+    values = settings_from_arguments(args, {"algorithm": "grpo", "options": {"dual_clip": 3}})
+    assert values["options"] == {"scale": "none", "dual_clip": 3}
+    assert (values["engines"], values["colocate_all"], values["vllm_required"]) == (1, True, True)
+    assert (values["engine_memory"], values["correction"]) == (0.3, "seq_mask")
+
+
+def test_callbacks_hear_of_checkpoints_and_evaluations_and_can_stop_there(micro, tmp_path):
+    heard = []
+
+    class Listener(TrainerCallback):
+        def on_save(self, args, state, control, **kwargs):
+            saved = Path(args.output_dir, f"checkpoint-{state.global_step}", "config.json")
+            heard.append(("save", state.global_step, saved.is_file()))
+
+        def on_evaluate(self, args, state, control, metrics, **kwargs):
+            heard.append(("evaluate", state.global_step, metrics["eval_episodes"]))
+            control.should_training_stop = True
+
+    args = arguments(tmp_path, eval_strategy="steps", eval_steps=3)
+    given = {"env": ENV, "max_turns": 1, "eval_episodes": 2, "verdict_episodes": 0}
+    EpisodeTrainer(micro, args, callbacks=[Listener()], **given).train()
+    assert heard == [("save", 2, True), ("evaluate", 3, 2), ("save", 3, True)]
+    assert not list(tmp_path.glob("checkpoint-*"))
+
+
+def test_a_run_that_began_with_the_earlier_bounds_resumes_with_them(micro, tmp_path, caplog):
+    args = arguments(tmp_path, epsilon=0.05, max_steps=2)
+    given = {"env": ENV, "max_turns": 1, "verdict_episodes": 0}
+    EpisodeTrainer(micro, args, callbacks=[Seen(1)], options={"clip_high": 0.2}, **given).train()
+    trainer = EpisodeTrainer(micro, args, **given)
+    assert trainer.train().global_step == 2
+    assert trainer.updater.loss.keywords["options"].clip_high == 0.2
+    assert "options that it began with" in caplog.text
 
 
 def test_a_loaded_model_is_trained_with_the_adapter_that_was_asked_for(micro, tmp_path):
