@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.commands.repeated_options import WarningGroup
 from pz_bench._legacy.cli import add_old_commands, add_old_compare_keys, add_old_status_keys
 from pz_bench.commands import options
@@ -586,7 +587,7 @@ add_old_commands(app)
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line; returns the exit code."""
-    words = list(sys.argv[1:] if arguments is None else arguments)
+    words = list(map(follow_run_name, sys.argv[1:] if arguments is None else arguments))
     atexit.register(gc.freeze)  # else Python looks through all modules for garbage as it ends
     terminated = False
 

@@ -26,6 +26,14 @@ class Settings(pydantic.BaseModel):
         frozen=True, extra="forbid", protected_namespaces=(), defer_build=True
     )
 
+    def __setstate__(self, state: dict[Any, Any]) -> None:
+        """Unpickle; fields that are newer than the pickle get their defaults."""
+        super().__setstate__(state)
+        for base in type(self).__mro__:
+            for name, field in vars(base).get("__pydantic_fields__", {}).items():
+                if name not in vars(self) and not field.is_required():
+                    vars(self)[name] = field.get_default(call_default_factory=True)
+
     @pydantic.field_validator("*", mode="before")
     @classmethod
     def _read_short_forms(cls, value: Any, info: pydantic.ValidationInfo) -> Any:

@@ -57,6 +57,9 @@ def name_of(target: object, folder: Path | None = None, *, store: bool = True) -
     live = LiveObject(target, name, script.parent)
     if earlier := find_notebook_file(live, name, folder, script.parent):
         return f"{earlier}:{name}"
+    if live.fingerprint.has_options and not live.is_stored_in(folder):
+        before = LiveObject(target, name, script.parent, as_of_0_4=True)
+        live = before if before.is_stored_in(folder) else live
     path = live.path_in(folder, Path(str(module.__file__)).name if module else script.name)
     if store:
         live.store(path)

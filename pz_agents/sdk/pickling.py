@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 
 import cloudpickle
 
+from pz_agents._legacy.hashed_options import find_substitutes
 from pz_agents._legacy.names import HASHED_MODULES
 from pz_agents.sdk.imported_values import Variable
 
@@ -110,12 +111,20 @@ class Fingerprint:
     """
 
     def __init__(
-        self, home: Path, main: str = "__main__", variables: Mapping[int, Variable] = {}
+        self,
+        home: Path,
+        main: str = "__main__",
+        variables: Mapping[int, Variable] = {},
+        *,
+        as_of_0_4: bool = False,
     ) -> None:
         """Start a hash in which paths are relative to ``home``, and ``main`` counts by value.
 
-        ``variables`` are those of imported modules, by the id of their value.
+        ``variables`` are those of imported modules, by the id of their value. With ``as_of_0_4``,
+        pz's options count as they did in release 0.4.0.
         """
+        self._as_of_0_4 = as_of_0_4
+        self._substitutes: dict[int, Any] = {}
         self.by_name: dict[int, Variable] = {}
         self._variables = variables
         self._locks = self._generators = 0
@@ -128,6 +137,11 @@ class Fingerprint:
         self._hash = hashlib.sha256()
         self._seen: dict[int, tuple[int, Any]] = {}
         self._pickler = Pickler(io.BytesIO())
+
+    @property
+    def has_options(self) -> bool:
+        """Whether options of pz's algorithms were added."""
+        return bool(self._substitutes)
 
     def hexdigest(self) -> str:
         """Return the hash of all that was added."""
@@ -157,6 +171,7 @@ class Fingerprint:
         return False
 
     def _add_value(self, value: Any) -> None:
+        value = self._substitutes.get(id(value), value)
         kind = type(value)
         self._locks += kind in _LOCKS
         self._generators += kind.__name__ in _GENERATORS
@@ -184,6 +199,8 @@ class Fingerprint:
             self._write("again", self._seen[id(value)][0])
         else:
             self._seen[id(value)] = len(self._seen), value  # kept alive, so that its id is its own
+            for part, substitute in find_substitutes(value, as_of_0_4=self._as_of_0_4):
+                self._substitutes.setdefault(id(part), substitute)
             self.add(self._parts(value))
 
     def _is_reference(self, value: Any) -> bool:

@@ -21,6 +21,7 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any
 
+from pz_agents._legacy.hashed_options import add_new_options
 from pz_agents.sdk.live_modules import (
     find_changes,
     find_variables,
@@ -61,14 +62,16 @@ class LiveObject:
         hashes: of the source of these modules.
     """
 
-    def __init__(self, target: Any, name: str, home: Path) -> None:
-        """Read ``target``, whose script lies in ``home``.
+    def __init__(self, target: Any, name: str, home: Path, *, as_of_0_4: bool = False) -> None:
+        """Read ``target``, whose script lies in ``home``. For ``as_of_0_4``, see ``Fingerprint``.
 
         Raises:
             ConfigError: a part of it cannot be pickled.
         """
         self._target, self._name, self._home = target, name, home
-        self.fingerprint = parts = Fingerprint(home, variables=find_variables())
+        self.fingerprint = parts = Fingerprint(
+            home, variables=find_variables(), as_of_0_4=as_of_0_4
+        )
         with self._refusing():
             parts.add(target)
             self.changes = find_changes(self._users_modules())
@@ -88,6 +91,11 @@ class LiveObject:
         """Return the ``.py`` file that ``store`` writes into ``folder``."""
         digest = hashlib.sha256(f"{self._home}\n{file_name}\n{self._loader()}".encode()).hexdigest()
         return folder.absolute() / digest[:16] / file_name
+
+    def is_stored_in(self, folder: Path) -> bool:
+        """Return whether ``folder`` has an object with this fingerprint."""
+        digest = self.fingerprint.hexdigest().encode()
+        return any(digest in path.read_bytes() for path in folder.glob("*/*.py"))
 
     def store(self, path: Path) -> None:
         """Write the ``.py`` file and the pickle.
@@ -184,6 +192,7 @@ def restore(namespace: dict[str, Any]) -> Any:
         if item.__module__ == "__main__":
             item.__module__ = namespace["__name__"]
             namespace.setdefault(item.__qualname__, item)
+        add_new_options(item)
     return target
 
 

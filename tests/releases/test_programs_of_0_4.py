@@ -9,10 +9,12 @@ import pytest
 from gymnasium import spaces
 from gymnasium.wrappers import TimeLimit, TransformReward
 
+from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.algorithms import load_algorithm
 from pz_agents.sdk.loading import complete_name, needs_model
 from pz_agents.sdk.pickling import Fingerprint
 from pz_agents.search import Planner
+from pz_agents.training.verdict import Verdict, compare
 from pz_agents.types import Action
 from pz_bench.matrix.selection import read_options
 from pz_envs import Outcome, TextEnv
@@ -169,3 +171,19 @@ def test_a_built_in_matrix_is_selected_from_by_either_name_of_a_method(name):
     chosen = read_options(matrix="priorzero", agents=[name], envs=["pz/Zork1-v0"], **unset)
     assert not chosen.added
     assert {cell.method for cell in chosen.split_cells()[0]} == {"graph"}
+
+
+def test_a_default_folder_is_found_by_its_name_with_the_colon(tmp_path):
+    old, new = tmp_path / "runs/graph-game.py:Door-s0", tmp_path / "runs/graph-game-Door-s0"
+    assert follow_run_name(str(old)) == str(old)
+    new.mkdir(parents=True)
+    assert follow_run_name(f"--model={old}/policy") == f"--model={new}/policy"
+    old.mkdir()
+    assert follow_run_name(str(old)) == str(old)
+
+
+def test_a_verdict_has_the_score_where_points_lie_below_zero():
+    played = {"return": [1, -1], "points": [1, -1], "success": [1, 0], "score": [1, 0]}
+    comparison = compare("game", {}, played | {"clipped": [0, 1]}, {})
+    assert comparison.measure == "reward"
+    assert Verdict(1, (comparison,)).metrics()["verdict/after_score"] == 0.5

@@ -10,7 +10,7 @@ import math
 import shlex
 import statistics
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -53,6 +53,8 @@ class Comparison:
         trained_tasks: how many of these occur in training; None if that is not known.
         samples: on how many independent samples the test and the intervals rest.
         success_change: as ``over_start``, by success alone; None in a game without it.
+        shares: the means of success and of the clipped score, by names like ``after_score``; also
+            where the reward replaces them as the measure.
     """
 
     env: str
@@ -66,6 +68,7 @@ class Comparison:
     trained_tasks: int | None = 0
     samples: int = 0
     success_change: int | None = None
+    shares: Mapping[str, float] = field(default_factory=dict)
 
     @property
     def learned(self) -> bool:
@@ -167,9 +170,13 @@ class Verdict:
         """Return the means under names like ``verdict/after_success``, over all environments."""
         means: dict[str, list[float]] = {}
         for comparison in self.comparisons:
-            for player in ("before", "after", "random"):
-                for name, value in getattr(comparison, player).items():
-                    means.setdefault(f"verdict/{player}_{name}", []).append(value.mean)
+            estimated = {
+                f"{player}_{name}": value.mean
+                for player in ("before", "after", "random")
+                for name, value in getattr(comparison, player).items()
+            }
+            for name, mean in {**comparison.shares, **estimated}.items():
+                means.setdefault(f"verdict/{name}", []).append(mean)
         figures = {name: statistics.fmean(values) for name, values in means.items()}
         return {"verdict/learned": float(self.learned), **figures}
 
@@ -250,6 +257,12 @@ def compare(
     tasks are the samples. Episodes are the samples only in a game whose few tasks were all trained
     on: what varies there is luck.
     """
+    shares = {
+        f"{player}_{name}": statistics.fmean(columns[name])
+        for player, columns in {"before": before, "after": after, "random": random}.items()
+        for name in SHARES
+        if len(columns.get(name, ()))
+    }
     before, after, random = choose_measures((before, after, random))
     count = len(set(tasks) - {""})
     is_whole_game = count == trained_tasks < _FEW_TASKS if trained_tasks is not None else count == 1
@@ -275,6 +288,7 @@ def compare(
         trained_tasks=trained_tasks,
         samples=len(set(clusters)) or end[measure].episodes,
         success_change=lead(before, "success") if "success" in after else None,
+        shares=shares,
     )
 
 
