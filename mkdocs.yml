@@ -82,7 +82,6 @@ nav:
       - Cards and numbers: envs/cards.md
       - Mathematics: envs/math.md
       - Other projects: envs/foreign.md
-      - Play and check: envs/play.md
       - Vector environments: envs/vector.md
   - Agents and models:
       - Prompted agents: prompted.md
@@ -98,7 +97,6 @@ nav:
       - PriorZero with PPO: algorithms/priorzero-ppo.md
       - Priors: algorithms/priors.md
       - RL for language models: algorithms/language-models.md
-      - PPO: algorithms/ppo.md
       - R3L: algorithms/r3l.md
       - Distillation: algorithms/distill.md
       - Older methods: algorithms/older.md
@@ -107,7 +105,6 @@ nav:
       - Stopping and resuming: reliability.md
   - Benchmarks:
       - Running benchmarks: bench.md
-      - Panels of held-out tasks: panels.md
       - Statistics: statistics.md
       - RL on small models: studies/small-models.md
       - The R3L study: studies/r3l.md

@@ -38,12 +38,10 @@ QUICK = {
     "docs/bench.md",
     "docs/index.md",
     "docs/environments.md",
-    "docs/envs/play.md",
     "docs/guides/agent.md",
     "docs/guides/new-algorithm.md",
     "docs/guides/new-environment.md",
     "docs/guides/other-trainers.md",
-    "docs/panels.md",
 }
 RUN = ("python", "bash", "console", "diff", "yaml", "toml", "json")
 SHOWN = "text"
