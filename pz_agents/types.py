@@ -30,6 +30,7 @@ No log-prob is above 0. The learner uses its own log-prob for such a token.
 """
 
 
+@added_from("masks")
 @dataclass(frozen=True, slots=True, eq=False)
 class Sample:
     """One completion as it was sampled.
@@ -42,6 +43,8 @@ class Sample:
         is over these alone. Empty unless the reply was chosen token by token.
     choices: the whole replies that it was chosen among, by the softmax of their summed log-probs.
         ``log_probs`` are then that policy's, each given the tokens before it.
+    masks: for each token, the compressed set of ids that a grammar allowed; the softmax of
+        ``log_probs`` is over these alone. Empty without constrained decoding.
     """
 
     prompt_ids: Ids
@@ -52,6 +55,7 @@ class Sample:
     temperature: float = 1.0
     allowed: tuple[Ids, ...] = ()
     choices: tuple[tuple[int, ...], ...] = ()
+    masks: tuple[bytes, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -108,7 +108,7 @@ if [ "$scope" = bench ]; then
 else
   say "installing pz-envs, pz-agents, pz-bench, every engine and the tools of 'make test'"
   "${uv[@]}" -e ./pz_envs -e './pz_agents[openai,ray]' -e ./pz_bench \
-    pytest pytest-timeout pytest-xdist hypothesis hatchling ruff mypy types-PyYAML \
+    pytest pytest-timeout pytest-xdist hypothesis anthropic hatchling ruff mypy types-PyYAML \
     nbclient nbformat ipykernel \
     py4j tatsu networkx more_itertools hashids mementos prompt_toolkit termcolor tqdm \
     nltk chess python-dotenv requests websockets

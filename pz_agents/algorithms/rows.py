@@ -32,6 +32,7 @@ class TrainRow:
     allowed: [K, 2] a position and an id that could be sampled there, sorted. A position that is
         not listed was sampled from the whole vocabulary.
     choices: for each trained reply that was chosen whole, its position and all replies on offer.
+    token_masks: by position, the tokens that a grammar allowed there; see ``Sample.masks``.
     """
 
     ids: Ids
@@ -45,6 +46,7 @@ class TrainRow:
     rewards: NDArray[np.float32] = field(default_factory=lambda: np.empty(0, np.float32))
     allowed: NDArray[np.int32] = field(default_factory=lambda: np.empty((0, 2), np.int32))
     choices: tuple[tuple[int, Choices], ...] = ()
+    token_masks: Mapping[int, bytes] = field(default_factory=dict, kw_only=True)
 
     @property
     def prompt_length(self) -> int:
@@ -209,6 +211,11 @@ def _row(
             for turn, sample in chain
             if sample.choices and turn >= first_turn
         ),
+        token_masks={
+            position: token_mask
+            for _, sample in chain
+            for position, token_mask in enumerate(sample.masks, start=len(sample.prompt_ids))
+        },
     )
 
 

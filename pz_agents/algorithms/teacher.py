@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -118,7 +119,7 @@ def grade(teacher: LanguageModel, replies: Sequence[Reply], is_exact: bool) -> l
 
 
 def _grade_samples(teacher: LanguageModel, replies: Sequence[Reply]) -> list[Grade]:
-    samples = rescore(teacher, [reply.translated for reply in replies])
+    samples = rescore(teacher, [replace(reply.translated, masks=()) for reply in replies])
     return [
         Grade(sample.log_probs if reply.shares_tokens else sample.log_probs.sum(keepdims=True))
         for reply, sample in zip(replies, samples, strict=True)

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor
 from torch.utils.checkpoint import checkpoint
 
 from pz_agents.algorithms.losses import token_log_probs
+from pz_agents.algorithms.targets import IMPOSSIBLE
+from pz_agents.models._token_masks import mask_bits
 from pz_agents.models._trie_scores import Head
 from pz_agents.models.network.architecture import logit_rows
 
@@ -22,21 +26,38 @@ def pick_in_chunks(
     temperature: float,
     entropy_gradient: bool,
     allowed: Tensor | None = None,
+    masks: Sequence[bytes | None] = (),
 ) -> tuple[Tensor, Tensor]:
     """Return ``token_log_probs`` of ``ids`` [N] after ``states`` [N, H] of ``module``.
 
     Where the logits [N, V] would be large they are made in chunks, and again for the gradients.
+    ``masks`` [N] are the token masks of constrained decoding, and None for a free token.
     """
 
-    def pick(states: Tensor, ids: Tensor, allowed: Tensor | None = None) -> tuple[Tensor, Tensor]:
+    def pick(states: Tensor, part: slice) -> tuple[Tensor, Tensor]:
+        logits = apply_masks(head(states), masks[part])
+        listed = None if allowed is None else allowed[part]
         return token_log_probs(
-            head(states), ids, temperature, entropy_gradient=entropy_gradient, allowed=allowed
+            logits, ids[part], temperature, entropy_gradient=entropy_gradient, allowed=listed
         )
 
     size = logit_rows(module)
     if len(ids) <= size:
-        return pick(states, ids, allowed)
-    parts = [torch.split(whole, size) for whole in (states, ids, allowed) if whole is not None]
-    chunks = map(partial(checkpoint, pick, use_reentrant=False), *parts)
+        return pick(states, slice(None))
+    parts = [slice(start, start + size) for start in range(0, len(ids), size)]
+    chunks = map(partial(checkpoint, pick, use_reentrant=False), torch.split(states, size), parts)
     log_probs, entropies = map(torch.cat, zip(*chunks, strict=True))
     return log_probs, entropies
+
+
+def apply_masks(logits: Tensor, masks: Sequence[bytes | None]) -> Tensor:
+    """Return ``logits`` [N, V] with no probability left outside the token ``masks`` [N]."""
+    if not any(masks):
+        return logits
+    numbers: dict[bytes | None, int] = {}
+    order = [numbers.setdefault(mask, len(numbers)) for mask in masks]
+    banned = np.zeros((len(numbers), logits.shape[1]), np.bool_)
+    for line, mask in zip(banned, numbers, strict=True):
+        if mask is not None:
+            line[:] = np.unpackbits(mask_bits(mask), count=len(line), bitorder="little") == 0
+    return logits.float().masked_fill(torch.from_numpy(banned).to(logits.device)[order], IMPOSSIBLE)

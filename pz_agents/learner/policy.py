@@ -51,6 +51,7 @@ from pz_agents.learner.updater import Updater, freeze_below
 from pz_agents.learner.whole_choice import count_nodes, whole_log_probs
 from pz_agents.models._cpu import rounding_gap
 from pz_agents.models._cpu.packed import packs
+from pz_agents.models._token_masks import read_masks, write_masks
 from pz_agents.models._trie_scores import EXACT, Arithmetic, text_states
 from pz_agents.models.network.architecture import (
     head_is_plain,
@@ -121,6 +122,17 @@ class MicroBatch:
         """[B, L] True where the next token was sampled: the only shift there is."""
         return torch.nn.functional.pad(self.mask[:, 1:], (0, 1))
 
+    @property
+    def token_masks(self) -> list[bytes | None]:
+        """[N] the token mask of each sampled token; empty where no row has any."""
+        if not any(row.token_masks for row in self.rows):
+            return []
+        return [
+            row.token_masks.get(position)
+            for row in self.rows
+            for position in np.flatnonzero(row.mask).tolist()
+        ]
+
 
 def group_numbers(rows: Sequence[TrainRow]) -> list[int]:
     """Return the number of each row's group, in order of appearance."""
@@ -159,6 +171,8 @@ def pack_rows(rows: Sequence[TrainRow], **arrays: Any) -> bytes:
     arrays["allowed"] = np.concatenate([np.empty((0, 2), np.int32), *(row.allowed for row in rows)])
     arrays["allowed_lengths"] = [len(row.allowed) for row in rows]
     arrays["choices"] = np.bytes_(json.dumps([row.choices for row in rows]))
+    masks = write_masks(mask for row in rows for mask in row.token_masks.values())
+    arrays["token_masks"] = np.bytes_(json.dumps([masks, [[*row.token_masks] for row in rows]]))
     arrays |= pack_targets(rows)
     buffer = io.BytesIO()
     np.savez(buffer, lengths=[len(row.ids) for row in rows], **arrays)
@@ -181,6 +195,12 @@ def unpack_rows(packed: bytes) -> tuple[list[TrainRow], dict[str, NDArray[Any]]]
             ids, mask, log_probs, nothing, nothing, advantages, "", "", allowed=pairs, choices=turns
         )
         for ids, mask, log_probs, advantages, pairs, turns in zip(*columns, choices, strict=True)
+    ]
+    written, positions = json.loads(arrays.pop("token_masks").item())
+    masks = iter(read_masks(written))
+    rows = [
+        replace(row, token_masks={position: next(masks) for position in masked})
+        for row, masked in zip(rows, positions, strict=True)
     ]
     return unpack_targets(rows, arrays), arrays
 
@@ -233,7 +253,14 @@ def log_probs_of(
             states = logits_at(module, where, arithmetic.autocast, input_ids=batch.ids)
             head = torch.nn.Identity()
         chosen, entropy = pick_in_chunks(
-            module, head, states, ids, temperature, entropy_gradient, batch.allowed
+            module,
+            head,
+            states,
+            ids,
+            temperature,
+            entropy_gradient,
+            batch.allowed,
+            batch.token_masks,
         )
         if divergences is not None:
             divergences.add_tokens(module, head, states, batch.mask.nonzero().cpu().numpy())

@@ -94,7 +94,10 @@ def whole_log_probs(
         divergences.add_tokens(module, head, states, free)
     if len(free):
         ids = on_device([rows[row].ids[column] for row, column in free.tolist()])
-        picked = pick_in_chunks(module, head, states, ids, temperature, entropy_gradient)
+        masks = [rows[row].token_masks.get(column) for row, column in free.tolist()]
+        picked = pick_in_chunks(
+            module, head, states, ids, temperature, entropy_gradient, masks=masks
+        )
         log_probs, entropies = torch.cat([log_probs, picked[0]]), torch.cat([entropies, picked[1]])
 
     places = tuple(on_device(np.concatenate([turns.chosen[:, :2], free]).T))

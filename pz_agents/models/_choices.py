@@ -7,7 +7,7 @@ tokens add up to that of the reply.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Literal
 
 import numpy as np
@@ -18,6 +18,9 @@ from pz_agents.types import Ids, LogProbs
 
 Choices = tuple[tuple[int, ...], ...]
 """The replies that may be sampled, as token ids; each ends with the end-of-turn token."""
+
+Constraint = Callable[[Sequence[int]], Ids]
+"""Takes the tokens of one growing reply; returns the ids that may follow, none after its end."""
 
 CANNOT_CHOOSE = (
     "`choose=true` restricts a reply token by token, which vLLM engines cannot do. Set "

@@ -9,7 +9,7 @@ from __future__ import annotations
 import bisect
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -20,7 +20,9 @@ from pz_agents.models._choices import Choices, allowed_along
 from pz_agents.models.chat.message import Message as Message
 from pz_agents.models.chat.message import ParsedReply, Tools
 from pz_agents.models.chat.message import ToolCall as ToolCall
+from pz_agents.models.grammar import Grammar, check_grammar
 from pz_agents.types import Finish, Ids, LogProbs, Sample
+from pz_envs._legacy.added_fields import added_from
 
 if TYPE_CHECKING:
     from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
     from pz_agents.models.chat.tool_calls import ToolFormat
 
 
+@added_from("grammar")
 @dataclass(frozen=True, slots=True, eq=False)
 class GenerateRequest:
     """One completion to sample.
@@ -44,6 +47,8 @@ class GenerateRequest:
     choices: the reply is one of these token sequences, each with the end-of-turn token at its end.
         At every position the policy, and so the log-prob, is renormalised over the tokens that
         continue a choice. Empty: the reply is free. Only models with ``can_choose`` take them.
+    grammar: the reply follows it, and log-probs are renormalised over the tokens that it allows.
+        Only models with ``can_constrain`` take one.
     """
 
     prompt_ids: Ids
@@ -56,6 +61,7 @@ class GenerateRequest:
     stops: tuple[str, ...] = ()
     goes_on: bool = False
     choices: tuple[tuple[int, ...], ...] = ()
+    grammar: Grammar | None = None
 
 
 class Usage(NamedTuple):
@@ -65,6 +71,7 @@ class Usage(NamedTuple):
     sampled_tokens: int
 
 
+@added_from("masks")
 @dataclass(frozen=True, slots=True, eq=False)
 class Completion:
     """What was sampled.
@@ -80,6 +87,7 @@ class Completion:
     thought: what a server tells of the model's thoughts beside ``text``.
     cached_tokens: prompt tokens that an engine read from its prefix cache; None: it does not tell.
     tool_calls: those that a server has parsed; they are not in ``text``.
+    masks: for each token, those that the request's grammar allowed; see ``Sample``.
 
     A server that does not tell ids or log-probs leaves ``log_probs`` (and ``token_ids``, where it
     does not tell those) empty; such a completion can be played but not trained on.
@@ -94,6 +102,7 @@ class Completion:
     thought: str = ""
     cached_tokens: int | None = None
     tool_calls: tuple[ToolCall, ...] = ()
+    masks: tuple[bytes, ...] = ()
 
 
 def counted(notes: Mapping[str, Any], prompt_ids: Ids, *completions: Completion) -> dict[str, Any]:
@@ -146,6 +155,7 @@ def training_sample(
         version=completion.version,
         temperature=temperature,
         allowed=allowed_along(choices, completion.token_ids),
+        masks=completion.masks,
     )
 
 
@@ -321,6 +331,8 @@ class ChatModel:
 
         ``tools`` are the schemas that a whole chat offers.
         """
+        if not tools:  # a user's own tokenizer need not take them
+            return self.chat.render(messages, continuation=continuation)
         return self.chat.render(messages, continuation=continuation, tools=tools)
 
     def parse_tool_calls(self, prompt_ids: Ids, token_ids: Ids, tools: Tools) -> ParsedReply | None:
@@ -329,15 +341,42 @@ class ChatModel:
         return tool_format.parse(prompt_ids, token_ids, tools) if tool_format else None
 
 
+class ConstrainingModel(ChatModel):
+    """Base of the backends that can sample under a grammar."""
+
+    chat: ChatTokenizer
+    can_constrain = True
+
+    def check_grammar(self, grammar: Grammar) -> None:
+        """Raise a ``GrammarError`` unless ``grammar`` compiles for this model's tokenizer."""
+        self.chat.grammars.compile(grammar)
+
+    def _add_masks(self, request: GenerateRequest, completion: Completion) -> Completion:
+        """Return ``completion`` with its token masks. A thought before JSON leaves the text."""
+        if request.grammar is None:
+            return completion
+        compiled = self.chat.grammars.compile(request.grammar)
+        thought, text = "", completion.text
+        if compiled.is_structured and text.lstrip().startswith("<think>"):
+            inside, _, answer = text.lstrip().removeprefix("<think>").partition("</think>")
+            thought, text = inside.strip(), answer.lstrip()
+        masks = compiled.masks_along(completion.token_ids)
+        return replace(completion, text=text, thought=thought, masks=masks)
+
+
 def check_request(model: LanguageModel, request: GenerateRequest, advice: str = "") -> None:
     """Check that prompt and reply fit into the model's context.
 
     Raises:
         ModelError: they do not, or one of them is empty; ``advice`` ends the message. Or the
-            request has choices and the model cannot keep to them.
+            request has choices or a grammar, and the model cannot keep to them.
     """
     if request.choices:
         _check_can_choose(model)
+    if request.grammar is not None:
+        if request.choices:
+            raise ModelError("A request has both `choices` and a `grammar`; give one of them")
+        check_grammar(model, request.grammar)
     prompt, new = len(request.prompt_ids), request.max_new_tokens
     if prompt < 1 or new < 1 or prompt + new > model.max_context:
         raise ModelError(

@@ -32,7 +32,9 @@ import numpy as np
 from pz_agents._interleave import let_others_run
 from pz_agents.errors import ModelError
 from pz_agents.models._scoring import ScoreRequest, score_batch
+from pz_agents.models._token_masks import read_masks, write_masks
 from pz_agents.models.chat.message import ParsedReply, ToolCall, Tools
+from pz_agents.models.grammar import Grammar, GrammarError, can_constrain, check_grammar
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
@@ -272,6 +274,7 @@ class ModelHost:
         about = {name: getattr(self.model, name) for name in names}
         about["keeps_end"] = getattr(self.model, "keeps_end", True)
         about["can_choose"] = getattr(self.model, "can_choose", False)
+        about["can_constrain"] = can_constrain(self.model)
         about["report_form"] = getattr(self.model, "report_form", "json")
         about |= {name: getattr(self.model, name, 0) for name in _CAPACITIES}
         return {**about, "vocabulary": getattr(self.model, "vocabulary", 2**31)}
@@ -298,6 +301,14 @@ class ModelHost:
         """Return the text and the tool calls of a reply as lists; None if it has no call."""
         parsed = self.model.parse_tool_calls(_to_ids(prompt_ids), _to_ids(token_ids), tools)
         return parsed and [parsed.content, list(map(list, parsed.tool_calls))]
+
+    def grammar_problem(self, source: str) -> str:
+        """Return why the model cannot sample under a grammar; empty if it can."""
+        try:
+            check_grammar(self.model, Grammar(source))
+        except GrammarError as error:
+            return str(error)
+        return ""
 
     def generate(self, requests: list[list[Any]], wanted: int) -> list[list[Any]]:
         """Sample a completion for each request; both are lists of their fields.
@@ -425,6 +436,7 @@ class RemoteModel:
         self.vocabulary = int(about["vocabulary"])
         self.keeps_end = bool(about.get("keeps_end", True))
         self.can_choose = bool(about.get("can_choose", False))
+        self.can_constrain = bool(about.get("can_constrain", False))
         self.report_form = str(about.get("report_form", "json"))
         concurrent = min(int(about.get("concurrent_requests", 0)), MAX_CALLS)
         self.concurrent_requests = math.ceil(concurrent / callers)
@@ -464,6 +476,11 @@ class RemoteModel:
             return self._chat.tool_format.parse(prompt_ids, token_ids, tools)
         parsed = self._ask("parse_tool_calls", _to_bytes(prompt_ids), _to_bytes(token_ids), tools)
         return ParsedReply(parsed[0], tuple(map(ToolCall._make, parsed[1]))) if parsed else None
+
+    def check_grammar(self, grammar: Grammar) -> None:
+        """Raise a ``GrammarError`` unless ``grammar`` compiles for the host's tokenizer."""
+        if problem := self._ask("grammar_problem", grammar.source):
+            raise GrammarError(problem)
 
     def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
         """Sample one completion a request, in order; see ``LanguageModel``."""
@@ -695,27 +712,34 @@ def _write_request(request: GenerateRequest) -> list[Any]:
     stop_ids = [int(token) for token in request.stop_ids]
     prompt = _to_bytes(request.prompt_ids)
     ends = [stop_ids, list(request.stops), request.goes_on]
-    return [prompt, request.max_new_tokens, *sampling, *ends, request.choices]
+    grammar = request.grammar and request.grammar.source
+    return [prompt, request.max_new_tokens, *sampling, *ends, request.choices, grammar]
 
 
 def _read_request(fields: list[Any]) -> GenerateRequest:
-    prompt, new, seed, temperature, top_p, top_k, stop_ids, stops, goes_on, choices = fields
+    prompt, new, seed, temperature, top_p, top_k, stop_ids, stops, goes_on, choices, source = fields
     sampling = (new, seed, temperature, top_p, top_k)
     ends = (tuple(stop_ids), tuple(stops), goes_on)
-    return GenerateRequest(_to_ids(prompt), *sampling, *ends, tuple(map(tuple, choices)))
+    grammar = Grammar(source) if source else None
+    return GenerateRequest(_to_ids(prompt), *sampling, *ends, tuple(map(tuple, choices)), grammar)
 
 
 def _write_completion(done: Completion) -> list[Any]:
     log_probs = np.asarray(done.log_probs, np.float32).tobytes()
     usage = done.usage and list(done.usage)
     ids = _to_bytes(done.token_ids)
-    rest = [done.thought, done.cached_tokens, list(map(list, done.tool_calls))]
+    rest = [
+        done.thought,
+        done.cached_tokens,
+        list(map(list, done.tool_calls)),
+        write_masks(done.masks),
+    ]
     return [ids, log_probs, done.text, done.finish, done.version, usage, *rest]
 
 
 def _read_completion(fields: list[Any]) -> Completion:
-    ids, log_probs, text, finish, version, usage, thought, cached, calls = fields
-    rest = (thought, cached, tuple(map(ToolCall._make, calls)))
+    ids, log_probs, text, finish, version, usage, thought, cached, calls, masks = fields
+    rest = (thought, cached, tuple(map(ToolCall._make, calls)), read_masks(masks))
     found = np.frombuffer(log_probs, np.float32)
     return Completion(_to_ids(ids), found, text, finish, version, usage and Usage(*usage), *rest)
 

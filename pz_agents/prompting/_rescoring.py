@@ -17,15 +17,17 @@ def rescore(model: LanguageModel, samples: Sequence[Sample]) -> list[Sample]:
     """Return ``samples`` with the log-probs that ``model`` gives them after their own prompts.
 
     The log-probs are those of temperature 1, and all come from one call. Free replies of which each
-    prompt continues the last prompt and reply are one request.
+    prompt continues the last prompt and reply are one request. ``score`` knows no token masks, so
+    a reply that has them is marked as unscored.
     """
-    chains = list(split_chains(samples))
+    chains = list(split_chains([sample for sample in samples if not sample.masks]))
     answers = score_batch(model, [request_scores(chain) for chain in chains])
-    return [
+    scored = (
         replace(sample, log_probs=np.array(log_probs, np.float32), temperature=1.0)
         for chain, scores in zip(chains, answers, strict=True)
         for sample, log_probs in zip(chain, read_scores(chain, scores), strict=True)
-    ]
+    )
+    return [mark_unscored(sample) if sample.masks else next(scored) for sample in samples]
 
 
 def mark_unscored(sample: Sample) -> Sample:

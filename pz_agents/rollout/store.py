@@ -26,6 +26,7 @@ from typing import Any, Literal, get_args
 
 import numpy as np
 
+from pz_agents.models._token_masks import read_masks, write_masks
 from pz_agents.types import Ids, LogProbs, Sample, Step, Trajectory, shared_length
 from pz_envs._formats import NewerFormatError
 from pz_envs.errors import DataError, InfraError
@@ -552,7 +553,8 @@ def decode(blob: bytes) -> Trajectory:
 def _read_sample(plain: dict[str, Any], arrays: tuple[Ids, Ids, LogProbs]) -> Sample:
     allowed = tuple(np.array(ids, np.int32) for ids in plain.pop("allowed", ()))
     choices = tuple(map(tuple, plain.pop("choices", ())))
-    return Sample(*arrays, **plain, allowed=allowed, choices=choices)
+    masks = read_masks(plain.pop("masks")) if "masks" in plain else ()
+    return Sample(*arrays, **plain, allowed=allowed, choices=choices, masks=masks)
 
 
 def _plain_sample(sample: Sample) -> dict[str, Any]:
@@ -561,6 +563,8 @@ def _plain_sample(sample: Sample) -> dict[str, Any]:
         plain["allowed"] = [ids.tolist() for ids in sample.allowed]
     if sample.choices:
         plain["choices"] = sample.choices
+    if sample.masks:
+        plain["masks"] = write_masks(sample.masks)
     return plain
 
 

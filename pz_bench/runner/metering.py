@@ -208,7 +208,7 @@ def meter_cell(folder: Path, model: Any) -> Iterator[None]:
 
 
 def _key_of(request: GenerateRequest) -> str:
-    values = [getattr(request, item.name) for item in fields(request)]
+    values = [getattr(request, item.name) for item in fields(request) if item.name != "grammar"]
     return hashlib.sha256(json.dumps(values, default=lambda v: v.tolist()).encode()).hexdigest()
 
 

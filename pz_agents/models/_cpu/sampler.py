@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from pz_agents.models._choices import allowed_next
+from pz_agents.models._choices import Constraint
 from pz_agents.models._cpu import kernels
 from pz_agents.models._cpu.kernels import Integers, Singles
 from pz_agents.models._cpu.network import EMPTY, Network, Text
@@ -34,9 +34,14 @@ _PROBES = 16
 
 @dataclass(slots=True, eq=False)
 class Reply:
-    """The tokens that were sampled for a request so far, and their log-probs."""
+    """The tokens that were sampled for a request so far, and their log-probs.
+
+    ``allowed`` are the ids that its ``constraint`` allows next; empty: all.
+    """
 
     request: GenerateRequest
+    constraint: Constraint | None = None
+    allowed: Ids = field(default_factory=lambda: EMPTY.ids)
     tokens: list[int] = field(default_factory=list)
     log_probs: list[float] = field(default_factory=list)
 
@@ -64,6 +69,7 @@ class Sampler:
         requests: Sequence[GenerateRequest],
         has_ended: Callable[[Reply], bool],
         batch_tokens: int,
+        constrain: Callable[[GenerateRequest], Constraint | None] = lambda _: None,
     ) -> list[Reply]:
         """Sample a reply to each request.
 
@@ -71,8 +77,9 @@ class Sampler:
             requests: with valid token ids.
             has_ended: whether a reply is complete with its last token.
             batch_tokens: most tokens of prompts and replies in one batch.
+            constrain: returns what restricts the reply to a request.
         """
-        replies = [Reply(request) for request in requests]
+        replies = [Reply(request, constrain(request)) for request in requests]
         for batch in _split_batches(replies, batch_tokens):
             self._generate_batch(batch, has_ended)
         return replies
@@ -194,14 +201,18 @@ def _plan_reading(
 def _extend_reply(reply: Reply, logits: Singles, has_ended: Callable[[Reply], bool]) -> Ids:
     """Sample a token; return the ids to read before the next one, none if the reply has ended.
 
-    A token that the request's choices leave no doubt about follows at once, without a pass.
+    A token that the reply's constraint leaves no doubt about follows at once, without a pass.
     """
-    choices, start = reply.request.choices, len(reply.tokens)
+    start = len(reply.tokens)
+    if reply.constraint and not start:
+        reply.allowed = reply.constraint(())
     _sample_token(reply, logits)
     while not has_ended(reply):
-        if not choices or len(allowed := allowed_next(choices, reply.tokens)) != 1:
+        if reply.constraint:
+            reply.allowed = reply.constraint(reply.tokens)
+        if len(reply.allowed) != 1:
             return np.array(reply.tokens[start:], np.int32)
-        reply.tokens.append(int(allowed[0]))
+        reply.tokens.append(int(reply.allowed[0]))
         reply.log_probs.append(0.0)
     return EMPTY.ids
 
@@ -209,7 +220,7 @@ def _extend_reply(reply: Reply, logits: Singles, has_ended: Callable[[Reply], bo
 def _sample_token(reply: Reply, logits: Singles) -> None:
     """Append the next token and its log-prob to ``reply``; other rows may share ``logits`` [V]."""
     request = reply.request
-    if request.choices and len(allowed := allowed_next(request.choices, reply.tokens)):
+    if len(allowed := reply.allowed):
         restricted = np.full_like(logits, -np.inf)
         restricted[allowed] = logits[allowed]
         logits = restricted

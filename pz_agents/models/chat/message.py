@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -24,6 +25,11 @@ class ToolCall(NamedTuple):
         """Return the call as an entry of a message's ``tool_calls``."""
         function = {"name": self.name, "arguments": self.arguments}
         return {"id": self.id, "type": "function", "function": function}
+
+
+def dump_arguments(arguments: Any) -> str:
+    """Return a call's arguments as JSON text. Only lone surrogates are escaped."""
+    return json.dumps(arguments, ensure_ascii=False).encode(errors="backslashreplace").decode()
 
 
 class ParsedReply(NamedTuple):

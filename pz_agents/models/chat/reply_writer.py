@@ -115,18 +115,22 @@ class ReplyWriter:
     @cached_property
     def opening(self) -> str:
         """What stands between the generation prompt and an answer that has no thought."""
-        turn = self.write([_QUESTION], {"role": "assistant", "content": _ANSWER})
-        opening = turn.reply.partition(_ANSWER)[0]
-        if turn.follows_prompt:
-            return opening
+        text = self.write_after_prompt({"role": "assistant", "content": _ANSWER})
+        return text.partition(_ANSWER)[0]
+
+    def write_after_prompt(self, reply: ChatMessage) -> str:
+        """Return what follows the generation prompt in a ``reply`` that has no thought."""
+        _, text, follows_prompt = self.write([_QUESTION], self.prepare(reply))
+        if follows_prompt:
+            return text
         opener = read_prompt_end(self.prompt).opener
-        empty = _EMPTY_THOUGHT.match(opening)
+        empty = _EMPTY_THOUGHT.match(text)
         if not opener:
-            return opening[empty.end() :] if empty else opening
+            return text[empty.end() :] if empty else text
         if empty:
-            return opening[empty.start("end") :]
+            return text[empty.start("end") :]
         line_break = "\n" if self.prompt.endswith("\n") else ""
-        return f"{line_break}{THOUGHT_TAGS[opener]}\n\n{opening}"
+        return f"{line_break}{THOUGHT_TAGS[opener]}\n\n{text}"
 
     def prepare(self, message: ChatMessage) -> ChatMessage:
         """Return ``message`` guarded, with thought and tool calls where the template reads them.

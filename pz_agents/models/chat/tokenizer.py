@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from datetime import date
 from functools import cached_property, lru_cache
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -31,6 +31,9 @@ from pz_agents.models.chat.template_arguments import (
 from pz_agents.models.chat.tool_calls import ToolFormat
 from pz_agents.types import Ids
 from pz_envs._thoughts import CHANNEL_MARKS, THOUGHT_TAGS, unify_thoughts
+
+if TYPE_CHECKING:
+    from pz_agents.models.chat.matching import GrammarCompiler
 
 _REMEMBERED = 256
 """Most rendered messages that a tokenizer keeps."""
@@ -131,6 +134,17 @@ class ChatTokenizer:
         readable = _THOUGHT_MARKS | self.template.tags
         self._readable = frozenset(number for number, word in special.items() if word in readable)
         self._unreadable = special.keys() - self._readable
+
+    @cached_property
+    def grammars(self) -> GrammarCompiler:
+        """Compiles grammars for constrained decoding. Making it takes about a second."""
+        from pz_agents.models.chat.matching import GrammarCompiler
+
+        return GrammarCompiler(self.tokenizer, self.replies, self.tool_format, self.end_of_turn_id)
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return the attributes for a copy, without llguidance's objects, which have no copies."""
+        return {name: value for name, value in vars(self).items() if name != "grammars"}
 
     def encode(self, text: str, *, marks: bool = False) -> Ids:
         """Return the ids of plain text; see ``LanguageModel``."""

@@ -17,7 +17,7 @@ from typing import Any, Protocol
 import numpy as np
 
 from pz_agents.errors import WrongModelError
-from pz_agents.models.chat.message import Message, ParsedReply, ToolCall, Tools
+from pz_agents.models.chat.message import Message, ParsedReply, ToolCall, Tools, dump_arguments
 from pz_agents.models.chat.reply_writer import GuardedTemplate, ReplyWriter
 from pz_agents.types import Ids
 from pz_envs.errors import require
@@ -123,7 +123,7 @@ class ToolFormat:
         if not functions or not all(isinstance(call["arguments"], dict) for call in functions):
             return None
         calls = tuple(
-            ToolCall(f"{digest[:7]}{number:02d}", call["name"], json.dumps(call["arguments"]))
+            ToolCall(f"{digest[:7]}{number:02d}", call["name"], dump_arguments(call["arguments"]))
             for number, call in enumerate(functions)
         )
         return ParsedReply(parsed["content"], calls)

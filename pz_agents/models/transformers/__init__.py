@@ -27,9 +27,10 @@ from transformers import (
 
 from pz_agents.errors import ModelError
 from pz_agents.models import _cpu
+from pz_agents.models._choices import Constraint, allowed_next
 from pz_agents.models._cpu.packed import Packed, packs
 from pz_agents.models._scoring import ScoreRequest
-from pz_agents.models.chat.tokenizer import ChatTokenizer, without_progress_bars
+from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.files.folders import ADAPTER_CONFIG, folder_label
 from pz_agents.models.files.origin import Origin as Origin
 from pz_agents.models.network.architecture import (
@@ -45,8 +46,8 @@ from pz_agents.models.network.architecture import (
 from pz_agents.models.network.candidates import keeps_conversations, score_candidates
 from pz_agents.models.network.conversations import Conversations, Prefix, join, split
 from pz_agents.models.protocol import (
-    ChatModel,
     Completion,
+    ConstrainingModel,
     GenerateRequest,
     check_candidates,
     check_request,
@@ -78,7 +79,7 @@ def default_device() -> torch.device:
     return torch.device("cuda" if torch.cuda.is_available() else "cpu")
 
 
-class TransformersModel(ChatModel):
+class TransformersModel(ConstrainingModel):
     """A policy from a ``save_pretrained`` folder; see ``LanguageModel``.
 
     Args:
@@ -101,7 +102,6 @@ class TransformersModel(ChatModel):
         ModelError: the folder holds no model that can be loaded.
     """
 
-    chat: ChatTokenizer
     can_choose = True
 
     def __init__(
@@ -152,7 +152,9 @@ class TransformersModel(ChatModel):
             if request.choices:
                 self._check_ids(np.fromiter(chain.from_iterable(request.choices), np.int64))
         if sampler := self._cpu_sampler():
-            replies = sampler.generate(requests, self._has_ended, self._batch_tokens)
+            replies = sampler.generate(
+                requests, self._has_ended, self._batch_tokens, self._constraint
+            )
             return [self._complete_reply(reply) for reply in replies]
         if self._device.type != "cpu":  # on a CPU other batches would change the last bits
             return sample_in_rounds(self._generate_batches, requests, self._batch_tokens)
@@ -243,6 +245,12 @@ class TransformersModel(ChatModel):
             self._sampler = None  # frees the old copy of the weights before the new one is made
             self._sampler = Sampler(self.network, self.version)
         return self._sampler
+
+    def _constraint(self, request: GenerateRequest) -> Constraint | None:
+        """Return what restricts one reply to ``request``; None if it is free."""
+        if request.grammar is not None:
+            return self.chat.grammars.compile(request.grammar).matcher().allowed_next
+        return partial(allowed_next, request.choices) if request.choices else None
 
     def _has_ended(self, reply: Reply) -> bool:
         request, last = reply.request, reply.tokens[-1]
@@ -339,7 +347,7 @@ class TransformersModel(ChatModel):
         kept = self._read_before(prompts) if keeps else [None] * len(prompts)
         batch = join(prompts, kept, self.end_of_turn_id)
         width = batch.ids.shape[1]
-        sampler = SeededChoice(requests, self._device)
+        sampler = SeededChoice(requests, self._device, map(self._constraint, requests))
         stop = StopRule(requests, self._ends, width, self._device, self.decode)
         sequences, mask = batch.ids.to(self._device), batch.mask.to(self._device)
         ends = [width + max(request.max_new_tokens for request in requests)]
@@ -373,7 +381,7 @@ class TransformersModel(ChatModel):
         prompts = [request.prompt_ids for request in requests]
         kept = [self._conversations.find(ids, self.version) for ids in prompts]
         batch = Packed(self.network, prompts, kept)
-        sampler = SeededChoice(requests, self._device)
+        sampler = SeededChoice(requests, self._device, map(self._constraint, requests))
         stop = StopRule(requests, self._ends, 0, self._device, self.decode)
         tokens = torch.empty(len(requests), 0, dtype=torch.int64)
         live = list(range(len(requests)))
@@ -452,10 +460,11 @@ class TransformersModel(ChatModel):
         stops = [index for index, token in enumerate(tokens.tolist()) if token in ends]
         length = stops[0] + 1 if stops else len(tokens)
         text = self.decode(tokens[: length - 1] if stops else tokens)
-        return Completion(
+        completion = Completion(
             token_ids=tokens[:length].copy(),
             log_probs=log_probs[:length].copy(),
             text=self.reply_text(request.prompt_ids, text),
             finish="stop" if stops or told else "length",
             version=self.version,
         )
+        return self._add_masks(request, completion)

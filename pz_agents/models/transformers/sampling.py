@@ -10,7 +10,7 @@ import torch
 from torch import Tensor
 from transformers import LogitsProcessor, StoppingCriteria
 
-from pz_agents.models._choices import allowed_next
+from pz_agents.models._choices import Constraint
 from pz_agents.models.protocol import GenerateRequest
 from pz_agents.types import Ids
 
@@ -22,9 +22,17 @@ _CACHED = 2**16
 
 
 class SeededChoice(LogitsProcessor):  # type: ignore[misc]  # transformers is untyped
-    """Makes the greedy choice of ``generate`` a seeded sample, and keeps its log-prob."""
+    """Makes the greedy choice of ``generate`` a seeded sample, and keeps its log-prob.
 
-    def __init__(self, requests: Sequence[GenerateRequest], device: torch.device) -> None:
+    ``constraints`` are those of the requests, in order; None for a free reply.
+    """
+
+    def __init__(
+        self,
+        requests: Sequence[GenerateRequest],
+        device: torch.device,
+        constraints: Iterable[Constraint | None] = (),
+    ) -> None:
         temperatures = np.array([request.temperature for request in requests], np.float32)
         self._greedy = torch.from_numpy(temperatures == 0).to(device)[:, None]
         divisors = np.where(temperatures == 0, np.float32(1), temperatures)
@@ -34,8 +42,8 @@ class SeededChoice(LogitsProcessor):  # type: ignore[misc]  # transformers is un
         top_p = [request.top_p for request in requests]
         self._top_k = torch.tensor(top_k, device=device) if any(top_k) else None
         self._top_p = torch.tensor(top_p, device=device) if min(top_p) < 1 else None
-        self._choices = {row: each.choices for row, each in enumerate(requests) if each.choices}
-        self._tokens: dict[int, list[int]] = {row: [] for row in self._choices}
+        self._constraints = {row: rule for row, rule in enumerate(constraints) if rule}
+        self._tokens: dict[int, list[int]] = {row: [] for row in self._constraints}
         self.log_probs: list[torch.Tensor] = []
 
     def __call__(self, input_ids: torch.Tensor, scores: torch.Tensor) -> torch.Tensor:
@@ -53,7 +61,7 @@ class SeededChoice(LogitsProcessor):  # type: ignore[misc]  # transformers is un
         picked = torch.zeros_like(self._divisors)
         for first, scores in parts:
             rows = slice(first, first + len(scores))
-            if self._choices:
+            if self._constraints:
                 scores = self._restrict(scores, first)
             kept = log_probs = torch.log_softmax(scores.float() / self._divisors[rows], -1)
             if self._top_k is not None:
@@ -65,19 +73,19 @@ class SeededChoice(LogitsProcessor):  # type: ignore[misc]  # transformers is un
             chosen[rows] = keys.argmax(-1, keepdim=True)
             picked[rows] = log_probs.gather(-1, chosen[rows])
         self.log_probs.append(picked[:, 0])
-        if self._choices:
+        if self._constraints:
             latest = chosen[:, 0].tolist()
             for row, tokens in self._tokens.items():
                 tokens.append(latest[row])
         return chosen
 
     def _restrict(self, scores: Tensor, first: int) -> Tensor:
-        """Return logits [R, V] of the rows from ``first`` on, -inf where no choice goes on."""
+        """Return logits [R, V] of the rows from ``first`` on, -inf for banned tokens."""
         banned = np.zeros(scores.shape, np.bool_)
         for index, row in enumerate(range(first, first + len(scores))):
-            if row not in self._choices:
+            if row not in self._constraints:
                 continue
-            allowed = allowed_next(self._choices[row], self._tokens[row])
+            allowed = self._constraints[row](self._tokens[row])
             if len(allowed):
                 banned[index] = True
                 banned[index, allowed] = False

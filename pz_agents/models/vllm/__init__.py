@@ -12,6 +12,7 @@ adapter publishes it under the new version. With ``lora_rank`` a whole model tak
 
 from __future__ import annotations
 
+import asyncio
 import importlib.metadata
 import importlib.util
 import itertools
@@ -37,12 +38,11 @@ from pz_agents.errors import EngineMissing, EngineStartError, ModelError
 from pz_agents.models import load_model, merge_adapter, model_folder, name_model, parse_name
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.chat.template_arguments import split_arguments
-from pz_agents.models.chat.tokenizer import ChatTokenizer
 from pz_agents.models.files.folders import folder_label
 from pz_agents.models.network.architecture import context_of
 from pz_agents.models.protocol import (
-    ChatModel,
     Completion,
+    ConstrainingModel,
     GenerateRequest,
     LanguageModel,
     check_candidates,
@@ -127,7 +127,7 @@ def vllm_model(spec: str, *, device: str | None = None) -> LanguageModel:
     return VllmModel(path, settings, name=name_model(folder, path), template_arguments=arguments)
 
 
-class VllmModel(ChatModel):
+class VllmModel(ConstrainingModel):
     """A ``LanguageModel`` from a ``save_pretrained`` folder, served by vLLM.
 
     Args:
@@ -147,7 +147,6 @@ class VllmModel(ChatModel):
     """
 
     shares_batches: ClassVar[bool] = True
-    chat: ChatTokenizer
 
     def __init__(
         self,
@@ -318,6 +317,7 @@ class VllmModel(ChatModel):
                 logprobs_mode="processed_logprobs",
                 max_logprobs=-1,
                 generation_config="vllm",
+                structured_outputs_config={"backend": "guidance"},
                 use_tqdm_on_load=False,
                 **options,
             )
@@ -361,16 +361,35 @@ class VllmModel(ChatModel):
             include_stop_str_in_output=True,
             detokenize=bool(request.stops),
             logprobs=0,
+            **self._grammar_params(request),
         )
+
+    def _grammar_params(self, request: GenerateRequest) -> dict[str, Any]:
+        if request.grammar is None:
+            return {}
+        from vllm.sampling_params import StructuredOutputsParams
+
+        lark = self.chat.grammars.compile(request.grammar).lark
+        return {"structured_outputs": StructuredOutputsParams(grammar=lark)}
+
+    async def _score_reply(self, request: GenerateRequest, ids: Ids) -> LogProbs:
+        """Return the log-probs of a reply without top-p and top-k."""
+        scorer = Scorer(self._answer, partial(self._params, **self._grammar_params(request)))
+        if request.grammar is None:
+            return (await scorer.score(request.prompt_ids, [ids], request.temperature))[0]
+        path = tuple(ids.tolist())
+        scores = await scorer.decode(request.prompt_ids, [path], request.temperature)
+        return np.array(scores[path], np.float32)
 
     async def _completion(self, request: GenerateRequest, output: Any) -> Completion:
         [answer] = output.outputs
+        if answer.finish_reason == "error":
+            raise ModelError(f"vLLM ended a request to {self.name} with an error; see its log")
         ids = np.asarray(answer.token_ids, np.int32)
         stopped = answer.finish_reason == "stop"
         if request.temperature > 0 and (request.top_p < 1 or request.top_k > 0):
             # vLLM's are renormalised over the tokens that were kept; the contract's are not.
-            scorer = Scorer(self._answer, self._params)
-            [log_probs] = await scorer.score(request.prompt_ids, [ids], request.temperature)
+            log_probs = await self._score_reply(request, ids)
         else:
             rows = zip(answer.logprobs, ids.tolist(), strict=True)
             log_probs = np.array([row[token].logprob for row, token in rows], np.float32)
@@ -379,7 +398,11 @@ class VllmModel(ChatModel):
         text = self.reply_text(request.prompt_ids, text)
         finish: Finish = "stop" if stopped else "length"
         cached = output.num_cached_tokens
-        return Completion(ids, log_probs, text, finish, self.version, cached_tokens=cached)
+        completion = Completion(ids, log_probs, text, finish, self.version, cached_tokens=cached)
+        if request.grammar is None:
+            return completion
+        # vLLM does not return its masks. The engine keeps stepping while they are computed again.
+        return await asyncio.to_thread(self._add_masks, request, completion)
 
     async def _answer(self, asked: Sequence[tuple[Ids, Any]]) -> list[Any]:
         plain = [(np.asarray(ids).tolist(), params) for ids, params in asked]

@@ -21,7 +21,16 @@ import torch
 from tiny_training import WarmupRecipe, build_tiny
 
 from pz_agents.errors import ModelError
+from pz_agents.learner.logits import apply_masks
 from pz_agents.models import GenerateRequest, LanguageModel, load_model, model_identity
+from pz_agents.models.grammar import (
+    Free,
+    Grammar,
+    GrammarError,
+    OneOf,
+    can_constrain,
+    check_grammar,
+)
 from pz_agents.models.openai import OpenAIModel, parse_spec
 from pz_agents.models.protocol import is_trainable
 from pz_agents.models.scripted import ScriptedModel
@@ -239,6 +248,34 @@ def test_a_sample_depends_on_its_own_seed_and_nothing_else(model: LanguageModel)
     together = model.generate([*others, ask(model, 7), ask(model, 8, temperature=0.0)])[3]
     assert together.token_ids.tolist() == alone.token_ids.tolist()
     np.testing.assert_allclose(together.log_probs, alone.log_probs, atol=1e-4)
+
+
+@pytest.mark.parametrize("name", ["random", "supervised", *VLLM])
+@pytest.mark.parametrize("options", [{"temperature": 0.7}, {"temperature": 0.0}, {"top_k": 3}])
+def test_log_probs_under_a_grammar_are_over_its_masks(models, name, options) -> None:
+    model, network = models[name], models["random"].network
+    action = Grammar.sequence("<think>", Free(4), "</think>", OneOf(["north", "south"]))
+    number = Grammar.json({"type": "integer", "minimum": 10, "maximum": 99})
+    requests = [ask(model, 1, 40, grammar=each, **options) for each in (action, number, None)]
+    completions = model.generate(requests)
+    assert completions[0].text.endswith(("</think>north", "</think>south"))
+    assert 10 <= int(completions[1].text) <= 99
+    assert completions[0].finish == completions[1].finish == "stop"
+    for request, done in zip(requests, completions, strict=True):
+        ids = torch.tensor([[*request.prompt_ids, *done.token_ids[:-1]]])
+        logits = network(ids).logits[0, -len(done.token_ids) :].detach()
+        log_probs = (apply_masks(logits, done.masks) / (request.temperature or 1)).log_softmax(-1)
+        expected = log_probs[range(len(logits)), done.token_ids.tolist()]
+        np.testing.assert_allclose(done.log_probs, expected, atol=1e-3)
+
+
+def test_a_grammar_that_cannot_be_kept_is_refused(model: LanguageModel) -> None:
+    grammar = Grammar.json({"type": "array", "uniqueItems": True})
+    reason = "uniqueItems" if can_constrain(model) else "no constrained decoding"
+    with pytest.raises(GrammarError, match=reason):
+        check_grammar(model, grammar)
+    with pytest.raises(ModelError, match=reason):
+        model.generate([ask(model, grammar=grammar)])
 
 
 def test_different_seeds_give_different_samples(model: LanguageModel) -> None:
