@@ -24,6 +24,7 @@ from pz_agents.planner.checks import check_searchable
 from pz_agents.planner.graph import Edge, Graph, Node
 from pz_agents.planner.kept_graph import KeptGraph, Route, checksum
 from pz_agents.planner.notes import describe_move
+from pz_agents.planner.partial_credit import is_paid_defeat
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.search import (
@@ -185,6 +186,8 @@ class PlannerActor(PriorActor):
         """Note whether the game has ended the episode."""
         episode = self._plays[position.slot].episode
         episode.terminated, episode.won = bool(terminated), won
+        if self._policy.profile.drops_credit and is_paid_defeat(episode):
+            episode.rewards[-1] = 0.0
         return True
 
     def finish(self, position: Position) -> None:

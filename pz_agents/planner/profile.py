@@ -51,6 +51,7 @@ class Profile:
     situation: with memory, what tells that a repeated command will do the same again: the same
         `list` of commands, the same `observation`, or nothing.
     no_search: why the world model is not searched; empty if it is.
+    drops_credit: whether a defeat earns nothing; see ``partial_credit.py``.
     """
 
     common: tuple[Tokens, ...] = ()
@@ -70,6 +71,7 @@ class Profile:
     reward_scale: float = 0.0
     situation: str = ""
     no_search: str = ""
+    drops_credit: bool = False
 
     @classmethod
     def of(cls, plain: Mapping[str, Any]) -> Profile:

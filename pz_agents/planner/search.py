@@ -129,7 +129,10 @@ def expand_in_environment(policy: Policy, tried: Sequence[Expansion]) -> list[Ed
             child = root.graph.visit(root.history.observe(observation, commands), commands)
             child.snapshot = child.snapshot or env.snapshot()
         env.restore(present)
-        edges.append(Edge(learned_reward(reward, info["score"] - score), child))
+        reward = learned_reward(reward, info["score"] - score)
+        if policy.profile.drops_credit and terminated and not info["success"]:
+            reward = min(reward, 0.0)
+        edges.append(Edge(reward, child))
     return edges
 
 

@@ -23,6 +23,7 @@ from pz_agents.planner.critic_learner import CriticLearner
 from pz_agents.planner.diagnosis import diagnose
 from pz_agents.planner.kept_graph import KeptGraph, find_best_route, is_fixed
 from pz_agents.planner.model_learner import ModelLearner, Record
+from pz_agents.planner.partial_credit import pays_for_early_defeat, without_credit
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.prior import TextPrior
 from pz_agents.planner.profile import Profile
@@ -150,12 +151,14 @@ class PlannerTrainer(ActingTrainer):
         plays, random = finished[-settings.capacity :], generator(settings.seed, "learn", step)
         if not plays:
             return {}
-        new = {play.episode: play.graph for play in plays}
         self._warn_of_cut_text(plays)
-        self.critic_learner.add_searches(new.values())
+        self.critic_learner.add_searches(play.graph for play in plays)
+        self._drop_deceptive_credit(plays, step)
+        new = {play.episode: play.graph for play in plays}
         self.episodes = [*self.episodes, *new][-settings.capacity :]
         before, metrics = policy.profile, self._test_model(list(new))
-        policy.profile, steps = diagnose(self.episodes, policy, self.model_learner.record, settings)
+        profile, steps = diagnose(self.episodes, policy, self.model_learner.record, settings)
+        policy.profile = dataclasses.replace(profile, drops_credit=before.drops_credit)
         policy.words.add(episode.words(policy.view) for episode in new)
         if steps is not None and not policy.profile.no_search:
             metrics |= self.model_learner.learn(steps, random)
@@ -168,6 +171,23 @@ class PlannerTrainer(ActingTrainer):
             _explain_no_search(step, policy.profile, has_graph="train/kept_states" in metrics)
         metrics["train/updates"] = float(self.critic_learner.updates + self.model_learner.updates)
         return metrics | {"train/memory": float(policy.profile.remembers)}
+
+    def _drop_deceptive_credit(self, plays: list[Play], step: int) -> None:
+        """Relabel the replay and ``plays`` if they are the first to show that losing early pays."""
+        policy = self.policy
+        if policy.profile.drops_credit or not policy.tuning.drop_partial_credit:
+            return
+        if pays_for_early_defeat([*self.episodes, *(play.episode for play in plays)]):
+            policy.profile = dataclasses.replace(policy.profile, drops_credit=True)
+            self.episodes = list(map(without_credit, self.episodes))
+            self.critic_learner.imagined.clear()
+            for play in plays:
+                play.episode = without_credit(play.episode)
+            _logger.warning(
+                "step %d: the game pays for an early defeat, so the planner ignores that credit "
+                "and plays to win. To keep it: tuning.drop_partial_credit=false",
+                step,
+            )
 
     def _test_model(self, new: list[Episode]) -> dict[str, float]:
         """Test the world model on the distinct steps of episodes that it was not trained on."""

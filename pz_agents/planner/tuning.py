@@ -102,10 +102,15 @@ class Tuning(Settings):
     count_tries: bool = True
     """With memory, whether the critic and the repeat penalty count tries by list of commands."""
 
+    drop_partial_credit: bool = True
+    """Whether a defeat earns nothing, once the replay has wins and shows that an early defeat pays.
+    Switch it off where stopping early for a part of the score can be the best play."""
+
 
 WITHOUT_LATER_MECHANISMS = {
     **dict.fromkeys(("refusal_penalty", "policy_loss", "chance_weight", "least_gap"), 0.0),
     **dict.fromkeys(("drop_messages", "board_features", "kept_graph", "count_tries"), False),
     **dict.fromkeys(("known_commands", "revealed_tokens"), 0),
+    "drop_partial_credit": False,
 }
 """What a planner of pz 0.4.0 plays and learns with: its networks were not trained with more."""
