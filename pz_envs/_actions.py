@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import json
+import warnings
 from collections.abc import Mapping
 from typing import Any
 
@@ -11,6 +13,7 @@ import gymnasium
 import numpy as np
 from gymnasium import spaces
 
+from pz_envs._layers import list_wrappers
 from pz_envs._legacy.text_actions import takes_text
 
 TOY_TEXT_ACTIONS = {
@@ -23,6 +26,7 @@ TOY_TEXT_ACTIONS = {
 _ARRAYS = (spaces.Box, spaces.MultiDiscrete, spaces.MultiBinary)
 _STRUCTURED = (spaces.Discrete, *_ARRAYS, spaces.Tuple, spaces.Dict)
 _MOST_LISTED = 10_000
+_PROBES = 16
 
 
 class Actions:
@@ -34,11 +38,29 @@ class Actions:
     def __init__(self, env: gymnasium.Env[Any, Any]) -> None:
         self._env = env
         self.space: Any = getattr(env, "action_space", None)
-        if not isinstance(self.space, spaces.Text) and takes_text(env):
-            self.space = spaces.Text(1)
         self.unnamed: str | None = None
         self._names: dict[str, int] | None = None
         self._listed: dict[str, Any] = {}
+        self._inner: list[int] = []
+        self._was_reset = False
+        self._look_for_text()
+
+    def note_reset(self) -> None:
+        """Look again whether the game takes text: its first ``reset`` may have set its words."""
+        if not self._was_reset:
+            self._was_reset = True
+            self._look_for_text()
+
+    def check_name(self, command: str) -> None:
+        """Warn if one of Gymnasium's own games has just taken another action than was named."""
+        game: Any = self._env.unwrapped
+        names = TOY_TEXT_ACTIONS.get(name_toy_game(game), ())
+        if command in names and game.lastaction not in (None, names.index(command)):
+            warnings.warn(
+                f"a wrapper changes the actions of {type(game).__name__}, so their names may "
+                "mislead. To rename them, give the wrapper a method `get_action_meanings()`",
+                stacklevel=1,
+            )
 
     def list_commands(self, info: Mapping[str, Any]) -> tuple[str, ...] | None:
         """Return the commands of a state: the game's own list, or a ``Discrete`` space's."""
@@ -48,6 +70,8 @@ class Actions:
         else:
             mask = info.get("action_mask")
             is_open = np.ones(len(names), bool) if mask is None else np.ravel(mask)
+            if mask is not None and self._inner and max(self._inner) < len(is_open):
+                is_open = is_open[self._inner]
             self._listed = dict(p for p, keep in zip(names.items(), is_open, strict=False) if keep)
         return tuple(self._listed) if given is not None or names else None
 
@@ -76,6 +100,10 @@ class Actions:
         space.seed(int(rng.integers(2**31)))
         return json.dumps(space.sample(), default=lambda value: value.tolist())
 
+    def _look_for_text(self) -> None:
+        if not isinstance(self.space, spaces.Text) and takes_text(self._env):
+            self.space = spaces.Text(1)
+
     def _pair(self, item: Any) -> tuple[str, Any]:
         """Return the command and the action of something that a game lists."""
         names = self._discrete_names()
@@ -102,18 +130,46 @@ class Actions:
             if isinstance(self.space, spaces.Discrete) and self.space.n <= _MOST_LISTED:
                 first = int(self.space.start)
                 actions = range(first, first + int(self.space.n))
-                names = self._meanings()
+                names = self._meanings(actions)
                 if not len(names) == len(set(names)) == len(actions):
                     names = tuple(map(str, actions))
                 self._names = dict(zip(names, actions, strict=True))
         return self._names
 
-    def _meanings(self) -> tuple[str, ...]:
-        if self._env.has_wrapper_attr("get_action_meanings"):
-            return tuple(map(str, self._env.get_wrapper_attr("get_action_meanings")()))
-        kind = type(self._env.unwrapped)
-        is_toy = kind.__module__.startswith("gymnasium.")
-        return TOY_TEXT_ACTIONS.get(kind.__name__, ()) if is_toy else ()
+    def _meanings(self, actions: range) -> tuple[str, ...]:
+        """Return the names of what ``actions`` do, once action wrappers have changed them."""
+        game, wrappers = self._env.unwrapped, []
+        names = TOY_TEXT_ACTIONS.get(name_toy_game(game), ())
+        for layer in (*list_wrappers(self._env), game):
+            if hasattr(layer, "get_action_meanings"):
+                names = tuple(map(str, layer.get_action_meanings()))
+                break
+            wrappers += [layer] if isinstance(layer, gymnasium.ActionWrapper) else []
+        inner = _probe_actions(wrappers, actions) if names and wrappers else []
+        if not inner or not set(inner) <= set(range(len(names))):
+            return names
+        self._inner = inner
+        return tuple(names[action] for action in inner)
+
+
+def name_toy_game(game: object) -> str:
+    """Return the class name of one of Gymnasium's own games; empty for any other."""
+    return type(game).__name__ if type(game).__module__.startswith("gymnasium.") else ""
+
+
+def _probe_actions(wrappers: list[Any], actions: range) -> list[int]:
+    """Return the index that copies of action wrappers turn each action into; [] if it varies."""
+    with contextlib.suppress(Exception):  # foreign code, which may not be copied
+        copies, results = copy.deepcopy(wrappers), set()
+        first = int(copies[-1].env.action_space.start)
+        for _ in range(_PROBES):
+            inner = list(actions)
+            for wrapper in copies:
+                inner = list(map(wrapper.action, inner))
+            results.add(tuple(int(action) - first for action in inner))
+        if len(results) == 1:
+            return list(results.pop())
+    return []
 
 
 def _parse(space: Any, text: str) -> Any:

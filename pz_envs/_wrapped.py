@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import warnings
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 import gymnasium
 import numpy as np
 from gymnasium.wrappers import OrderEnforcing, PassiveEnvChecker, TimeLimit
 
-from pz_envs.errors import EnvError
-from pz_envs.textenv import AdaptedEnv, Info, Outcome, TextEnv, World, text_env
+from pz_envs._rendering import as_text, warn_of_lost_observation
+from pz_envs.replies import Reply
+from pz_envs.textenv import AdaptedEnv, Command, Info, Outcome, Snapshot, TextEnv, World, text_env
 
 
 def as_text_env(env: gymnasium.Env[Any, Any]) -> TextEnv:
@@ -48,6 +52,7 @@ class WrappedEnv(TextEnv):
         vars(self)["fully_observed"] = inner.fully_observed
         self._begun: tuple[int, Mapping[str, Any]] = (0, {})
         self._replies: list[str] = []
+        self._bare_start = ""  # the snapshot without wrappers that the episode began at, in hex
         self._inner = inner
 
     def __getattr__(self, name: str) -> Any:
@@ -109,26 +114,46 @@ class WrappedEnv(TextEnv):
         return self._begin(self._given_seed, options)
 
     def _begin(self, seed: int, options: Mapping[str, Any]) -> Outcome:
-        self._begun, self._replies = (seed, options), []
+        self._begun, self._replies, self._bare_start = (seed, options), [], ""
         observation, info = self._env.reset(seed=seed, options=dict(options) or None)
         return self._outcome_of(observation, 0.0, False, False, info)
 
     def _read_and_advance(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
-        """Pass the whole reply on: the inner environment reads it."""
+        """Give the wrappers the reply's command, so that they work alike for every agent."""
         self._replies.append(reply)
-        result = self._env.step(reply)
-        return self._outcome_of(*result), bool(result[4].get("format_error"))
+        inner, read = self._inner, self._read_reply(reply, last)
+        action = Command(reply if read.command is None else read.command)
+        action.reply, demanded = reply, inner.reply_format
+        if read.command is not None:
+            inner.reply_format = "auto"  # a command that a wrapper has changed has no tag
+        try:
+            result = self._env.step(action)
+        finally:
+            inner.reply_format = demanded
+        outcome = self._outcome_of(*result)
+        if outcome.truncated:
+            outcome = self._cut_short(replace(outcome, truncated=False))
+        is_misformed = read.command is not None and read.problem is not None
+        return outcome, is_misformed or bool(result[4].get("format_error"))
+
+    def _read_reply(self, reply: str, last: Outcome) -> Reply:
+        return self._inner._read_reply(reply, last)
+
+    def _credit_at_cut(self) -> float:
+        return self._inner._credit_at_cut()
 
     def _outcome_of(
         self, observation: Any, reward: Any, terminated: bool, truncated: bool, info: Info
     ) -> Outcome:
-        if not isinstance(observation, str):
-            raise EnvError(f"a wrapper shows {observation!r:.60}; an observation must be text")
+        if (text := as_text(observation)) is None:
+            assert self._inner._outcome is not None
+            warn_of_lost_observation(self._env, "the game's own text")
+            text = self._inner._outcome.observation
         self._task_id, self._instruction = info["task_id"], info["instruction"]
         self._max_score = info["max_score"]
         kept = ("score", "success", "valid", "admissible_commands", "extra")
         return Outcome(
-            observation,
+            text,
             reward=reward,
             terminated=terminated,
             truncated=truncated,
@@ -136,13 +161,31 @@ class WrappedEnv(TextEnv):
         )
 
     def _save(self) -> bytes:
-        return json.dumps([*self._begun, self._replies]).encode()
+        start = [self._bare_start] if self._bare_start else []
+        return json.dumps([*self._begun, self._replies, *start]).encode()
 
     def _load(self, engine: bytes, header: Mapping[str, Any]) -> None:
-        try:
-            seed, options, replies = json.loads(engine)
-        except (ValueError, TypeError):
-            raise EnvError("this snapshot was taken without the wrappers; take a new one") from None
-        outcome = self._begin(seed, options)
+        saved = None
+        with contextlib.suppress(ValueError):
+            saved = json.loads(engine)
+        match saved:
+            case [int(seed), dict(options), list(replies)]:
+                outcome = self._begin(seed, options)
+            case [int(), dict(), list(replies), str(start)]:
+                outcome = self._begin_at(bytes.fromhex(start))
+            case _:
+                self._begin_at(Snapshot(header, engine).to_bytes())
+                warnings.warn(
+                    "this snapshot was taken without the wrappers, so they begin anew", stacklevel=3
+                )
+                return
         for reply in replies:
             outcome, _ = self._read_and_advance(reply, outcome)
+
+    def _begin_at(self, snapshot: bytes) -> Outcome:
+        """Reset the wrappers, and restore a snapshot of the bare game."""
+        self._inner.restore(snapshot)  # if it is refused, nothing has changed
+        self._begin(0, {})
+        observation, info = self._inner.restore(snapshot)
+        self._bare_start = snapshot.hex()
+        return self._outcome_of(observation, 0.0, False, False, info)

@@ -4,7 +4,7 @@ A name is an id of a family (``pz/Zork1-v0``), a class in a file or a module
 (``path/file.py:Mine``, ``package.module:Mine``), an id that another package registers with
 Gymnasium (``package:Id-v0``), or an environment of another project (``openenv:URL``; see
 ``foreign``). The families are the ``FAMILY`` of each folder here and those that installed packages
-offer as entry points ``pz_envs.families``. Finding a row runs no engine and no foreign code;
+offer as entry points ``pz_envs.families``. Finding a row runs no engine and no user's code;
 ``make_env`` does. A file is run where it lies, under a module name of its own, once as long as it
 does not change, and imports the files beside it (see ``user_modules``).
 """
@@ -20,7 +20,9 @@ import inspect
 import os
 import re
 import sys
+import warnings
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Literal
@@ -29,6 +31,7 @@ import gymnasium
 from gymnasium.envs.registration import EnvSpec, load_env_creator
 
 from pz_envs._arguments import read_texts
+from pz_envs._purpose import Request, default_kwargs, passing_on
 from pz_envs._wrapped import as_text_env
 from pz_envs.errors import ConfigError, EnvError, PzError, did_you_mean, install_command
 from pz_envs.families import EnvRow, Family, short_name
@@ -113,14 +116,7 @@ def find(name: str) -> EnvRow:
         return table[wanted]
     partner, _, played = wanted.partition(":")
     if partner in PARTNERS and played:
-        return EnvRow(
-            id=wanted,
-            family=wanted,
-            entry_point=PARTNERS[partner],
-            kwargs={"name": played},
-            metric="score_norm",
-            expert=None,
-        )
+        return _partner_row(partner, played)
     place, colon, target = wanted.rpartition(":")
     if place.endswith(".py"):
         wanted = f"{os.path.abspath(os.path.expanduser(place))}:{target}"
@@ -144,6 +140,18 @@ def find(name: str) -> EnvRow:
         f"No environment `{name}`.{near} All ids: pz-envs list. Others are named as "
         "path/file.py:Class, package.module:Class or package:GymnasiumId"
     )
+
+
+def _partner_row(partner: str, name: str) -> EnvRow:
+    env_id = f"{partner}:{name}"
+    row = EnvRow(
+        env_id, env_id, PARTNERS[partner], {"name": name}, metric="score_norm", expert=None
+    )
+    if partner != "textarena":
+        return row
+    from pz_envs.arena.loading import count_most_turns
+
+    return replace(row, max_turns=max(row.max_turns, count_most_turns(name, {})))
 
 
 def register_all() -> None:
@@ -190,7 +198,8 @@ def make_env(
 
     Args:
         env_id: a name that ``find`` knows.
-        purpose: adds the arguments of that split; see ``split_kwargs``.
+        purpose: adds the arguments of that split; see ``split_kwargs``. It also reaches a pz
+            id that a function or a wrapper makes without naming a split.
         admissible_commands: whether info lists them, where the environment lets one choose; None
             leaves its default.
         **kwargs: go to the constructor, over those of the row. ``"6"`` is 6 where a number fits.
@@ -203,7 +212,18 @@ def make_env(
     row = find(env_id)
     if purpose not in ("train", "eval", None):
         raise ConfigError(f"make_env(purpose={purpose!r}): allowed are 'train', 'eval' and None")
-    chosen = {**row.kwargs, **(split_kwargs(row, purpose) if purpose else {}), **kwargs}
+    return as_text_env(_make_game(row, purpose, admissible_commands, kwargs)[0])
+
+
+def _make_game(
+    row: EnvRow,
+    purpose: Literal["train", "eval"] | None,
+    admissible_commands: bool | None,
+    kwargs: Mapping[str, Any],
+) -> tuple[gymnasium.Env[Any, Any], Request]:
+    """Return what a row's entry point makes, and which of pz's environments that has made."""
+    defaults = {**row.kwargs, **split_kwargs(row, purpose)} if purpose else default_kwargs(row)
+    chosen = {**defaults, **kwargs}
     make = _factory(row)
     parameters = inspect.signature(make).parameters
     if admissible_commands is not None and "admissible_commands" in parameters:
@@ -215,10 +235,43 @@ def make_env(
                     f"{row.name} takes no argument `{key}`.{did_you_mean(key, parameters)} "
                     f"Allowed: {', '.join(parameters)}"
                 )
-    env = make(**read_texts(chosen, _game_parameters(row) | dict(parameters)))
+    request = Request(purpose, rows() if purpose and _may_wrap(row) else ())
+    with passing_on(request) if purpose else contextlib.nullcontext():
+        env = make(**read_texts(chosen, _game_parameters(row) | dict(parameters)))
     if not isinstance(env, gymnasium.Env):
         raise EnvError(f"{row.name} gives {env!r:.80}, which is no gymnasium.Env")
-    return as_text_env(env)
+    if purpose == "eval" and request.rows and not request.made:
+        _warn_of_default_split(row, env.unwrapped.spec)
+    return env, request
+
+
+def _warn_of_default_split(row: EnvRow, spec: EnvSpec | None) -> None:
+    """Warn if a game is a pz id that was made before its purpose was known."""
+    for inner in rows():
+        if spec and inner.id == spec.id and inner.eval_kwargs.keys() - spec.kwargs.keys():
+            warnings.warn(
+                f"{row.name} holds an instance of {inner.id}, so it is evaluated on the training "
+                "split. Give a function that makes the game",
+                stacklevel=1,
+            )
+
+
+def _is_users(row: EnvRow) -> bool:
+    """Return whether a row names code by its place, or is only in Gymnasium's registry."""
+    return row.entry_point == row.id or _is_registered(row)
+
+
+def _may_wrap(row: EnvRow) -> bool:
+    """Return whether a row is a user's function, registration or class that may make another."""
+    if not _is_users(row):
+        return False
+    make = _factory(row)
+    make = make.func if isinstance(make, functools.partial) else make
+    if not isinstance(make, type) or issubclass(make, gymnasium.Wrapper):
+        return True
+    constructors = (vars(kind).get("__init__") for kind in make.__mro__)
+    codes = (inspect.unwrap(init).__code__ for init in constructors if inspect.isfunction(init))
+    return any({"make", "make_env"} & {*code.co_names} for code in codes)
 
 
 def _game_parameters(row: EnvRow) -> dict[str, inspect.Parameter]:
@@ -330,7 +383,7 @@ def _register(family: Family) -> None:
                 row.id,
                 entry_point=row.entry_point,
                 vector_entry_point=f"pz_envs.vector:{row.id}",
-                kwargs=dict(row.kwargs),
+                kwargs=default_kwargs(row),
                 order_enforce=False,
                 disable_env_checker=True,
             )

@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import pickle
 import selectors
 import socket
 import time
@@ -291,6 +292,24 @@ class AsyncPool:
             for process in processes:
                 process.wait(max(0.0, end - time.monotonic()))
         self._end()
+
+    def _call(self, calls: Sequence[tuple[str, Any, Any]]) -> tuple[Any, ...]:
+        """Return the result of one (name, arguments, named arguments) in each environment."""
+        self._chosen(None)
+        requests, outcomes = [pickle.dumps(call) for call in calls], {}
+        for shard in self._shards:
+            assert shard.process is not None
+            shard.unsettled = True
+            own = requests[shard.first : shard.first + shard.count]
+            shard.process.send([list(request) for request in enumerate(own)], _SEND_S)
+            for _ in own:
+                number, outcome = shard.process.receive(self.timeout_s)
+                outcomes[shard.first + number] = outcome
+            shard.unsettled = False
+        return tuple(
+            pickle.loads(result_of(outcomes[number], f"`{name}` failed", EnvError))
+            for number, (name, _, _) in enumerate(calls)
+        )
 
     def _chosen(self, ids: Sequence[int] | None) -> list[_Seat]:
         """Return the seats of ``ids``, none of which may be busy."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import pickle
 import socket
 import sys
 import threading
@@ -21,7 +22,7 @@ import numpy as np
 
 from pz_envs.catalog import make_wrapped
 from pz_envs.errors import InfraError
-from pz_envs.process_child import answer, describe_error, encode, receive
+from pz_envs.process_child import answer, describe_error, encode, outcome, receive
 from pz_envs.textenv import Info, TextEnv
 
 _CLOSE_ENVS_S = 8.0
@@ -102,12 +103,21 @@ class _Player:
 
     def _run(self) -> None:
         while (request := self.inbox.get()) is not None:
+            if isinstance(request[0], bytes):
+                self._send(encode([self._number, outcome(self._access, request[0])]))
+                continue
             try:
                 frame = encode([self._number, *self._play(*request)])
             except (TypeError, ValueError) as error:  # an info that is not plain data
                 frame = encode([self._number, None, [False, describe_error(error)]])
             self._send(frame)
         self._env.close()
+
+    def _access(self, request: bytes) -> bytes:
+        """Call a method, or get or set an attribute; request and result are pickles."""
+        name, arguments, named = pickle.loads(request)
+        target = self._env.get_wrapper_attr(name)
+        return pickle.dumps(target(*arguments, **named) if callable(target) else target)
 
     def _play(self, action: str | None, seed: int | None, options: Any) -> tuple[Any, Any]:
         """Return how the step went (None without one), and the fresh episode (None without one).

@@ -20,15 +20,18 @@ from typing import Any, ClassVar, Literal, NamedTuple, SupportsIndex
 
 import gymnasium
 import numpy as np
+from gymnasium.wrappers.utils import create_zero_array
 from numpy.typing import NDArray
 
-from pz_envs._actions import Actions
+from pz_envs._actions import Actions, name_toy_game
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs._legacy.added_fields import added_from
-from pz_envs._rendering import render_text
+from pz_envs._purpose import add_split
+from pz_envs._rendering import as_text, render_text, warn_of_lost_observation
+from pz_envs._shared_text import register_shared_memory
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, EnvError, did_you_mean
-from pz_envs.replies import match_listed, parse_reply
+from pz_envs.replies import Reply, match_listed, parse_reply
 from pz_envs.seeding import EpisodeSeeds, derive_seed, task_at
 
 Info = dict[str, Any]
@@ -82,6 +85,16 @@ class TextSpace(gymnasium.Space[str]):
 
     def __repr__(self) -> str:
         return f"TextSpace(max_length={self.max_length})"
+
+
+create_zero_array.register(TextSpace, lambda space: "")
+register_shared_memory(TextSpace)
+
+
+class Command(str):
+    """The action that a wrapper gets: the command that was read from ``reply``."""
+
+    reply: str
 
 
 @added_from("truncated")
@@ -225,7 +238,7 @@ class TextEnv(gymnasium.Env[str, str]):
     """The limit of a ``TimeLimit`` wrapper that ``make_env`` has taken off."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
-        """Let every family take NumPy's numbers as its constructor's arguments."""
+        """Let every family take NumPy's numbers as arguments, and the split of its purpose."""
         super().__init_subclass__(**kwargs)
         if not cls.__module__.startswith("pz_envs."):
             cls._reset_options = None
@@ -234,7 +247,7 @@ class TextEnv(gymnasium.Env[str, str]):
 
             @functools.wraps(make)
             def __init__(self: TextEnv, *arguments: Any, **named: Any) -> None:
-                make(self, *plain(arguments), **plain(named))
+                make(self, *plain(arguments), **add_split(self, arguments, plain(named)))
 
             cls.__init__ = __init__  # type: ignore[method-assign]
 
@@ -270,6 +283,10 @@ class TextEnv(gymnasium.Env[str, str]):
     def _unreadable(self, last: Outcome, complaint: str) -> Outcome:
         """Return what follows a reply without a command; by default nothing happened."""
         return replace(last, observation=complaint, reward=0.0, terminated=False, valid=False)
+
+    def _credit_at_cut(self) -> float:
+        """Return what a game that pays only at its end owes if a limit cuts the episode now."""
+        return 0.0
 
     def _save(self) -> bytes:
         """Return the engine's whole state (families with ``can_snapshot``)."""
@@ -367,7 +384,7 @@ class TextEnv(gymnasium.Env[str, str]):
             self._steps += 1
             outcome, format_error = self._read_and_advance(action, last)
             if self._steps >= self._time_limit_steps:
-                outcome = replace(outcome, truncated=True)
+                outcome = self._cut_short(outcome)
             self._outcome = outcome
             info = self._info(outcome, format_error=format_error)
             reward = float(outcome.reward)
@@ -488,14 +505,24 @@ class TextEnv(gymnasium.Env[str, str]):
 
     # Internals.
 
+    def _cut_short(self, outcome: Outcome) -> Outcome:
+        """Return the last step's outcome as truncated, with the credit that is due."""
+        credit = 0 if outcome.terminated or outcome.truncated else self._credit_at_cut()
+        score, reward = outcome.score + credit, outcome.reward + credit
+        return replace(outcome, score=score, reward=reward, truncated=True)
+
     def _read_and_advance(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
         """Return what follows a whole reply, and whether it broke the format."""
-        read = parse_reply(reply, self.reply_tag, self.reply_format)
-        if read.command != reply and (listed := last.admissible_commands):
-            read = match_listed(reply, self.reply_tag, self.reply_format, listed) or read
+        read = self._read_reply(reply.reply if isinstance(reply, Command) else reply, last)
         if read.command is None:
             return self._unreadable(last, f"Your reply could not be read: {read.problem}."), True
         return self._advance(read.command), read.problem is not None
+
+    def _read_reply(self, reply: str, last: Outcome) -> Reply:
+        read = parse_reply(reply, self.reply_tag, self.reply_format)
+        if read.command != reply and (listed := last.admissible_commands):
+            return match_listed(reply, self.reply_tag, self.reply_format, listed) or read
+        return read
 
     def _check_options(self, options: Mapping[str, Any]) -> None:
         allowed = type(self)._reset_options
@@ -524,7 +551,7 @@ class TextEnv(gymnasium.Env[str, str]):
             "admissible_commands": outcome.admissible_commands,
             "score": outcome.score,
             "max_score": self._max_score,
-            "score_norm": min(max(outcome.score / (self._max_score or float("inf")), 0.0), 1.0),
+            "score_norm": _normalize(outcome.score, self._max_score),
             "success": outcome.success,
             "steps": self._steps,
             "valid": outcome.valid,
@@ -563,9 +590,12 @@ class AdaptedEnv(TextEnv):
         given = {key: value for key, value in options.items() if key != "expert"}
         # Many environments hand their seed to NumPy's old generator, which takes 32 bits.
         observation, info = self._env.reset(seed=seed % 2**31, options=given or None)
+        self._actions.note_reset()
         self._total = 0.0
         self._max_score = float(info.get("max_score", 1.0 if "success" in info else 0.0))
-        is_text = isinstance(observation, str)
+        is_text = as_text(observation) is not None
+        if not is_text:
+            warn_of_lost_observation(self._env, "the rendering")
         aim = "Do what the text asks for." if is_text else "Earn as much reward as you can."
         self._instruction = str(info.get("instruction", aim))
         outcome = self._outcome_of(observation, 0.0, info)
@@ -593,6 +623,7 @@ class AdaptedEnv(TextEnv):
             return self._unreadable(self._outcome, f"That is no action: {error}.")
         # Gym's older form has one flag for the end in place of two.
         observation, reward, over, *cut, info = self._env.step(action)
+        self._actions.check_name(command)
         if not cut and info.get("TimeLimit.truncated"):
             over, cut = False, [True]
         return self._outcome_of(observation, float(_scalar(reward)), info, bool(over), any(cut))
@@ -605,7 +636,8 @@ class AdaptedEnv(TextEnv):
         terminated: bool = False,
         truncated: bool = False,
     ) -> Outcome:
-        text = observation if isinstance(observation, str) else render_text(self._env)
+        text = as_text(observation)
+        text = render_text(self._env) if text is None else text
         if text is None:
             raise EnvError(
                 f"{type(self._env.unwrapped).__name__} shows {observation!r:.60}; an observation "
@@ -614,13 +646,14 @@ class AdaptedEnv(TextEnv):
         self._total += reward
         score = float(_scalar(info.get("score", self._total)))
         is_full = (terminated or truncated) and 0 < self._max_score <= score
+        is_won = info.get("is_success", is_full or (terminated and _is_at_goal(self._env)))
         return Outcome(
             text,
             score,
             reward,
             terminated=terminated,
             truncated=truncated,
-            success=info.get("success", is_full),
+            success=info.get("success", is_won),
             valid=info.get("valid", True),
             admissible_commands=self._actions.list_commands(info),
         )
@@ -628,6 +661,33 @@ class AdaptedEnv(TextEnv):
     def close(self) -> None:
         """Close the environment."""
         self._env.close()
+
+
+def _is_at_goal(env: gymnasium.Env[Any, Any]) -> bool:
+    """Return whether one of Gymnasium's own text games, which tell no success, ended in a win."""
+    game: Any = env.unwrapped
+    match name_toy_game(game):
+        case "FrozenLakeEnv":
+            return bool(game.desc.flat[game.s] == b"G")
+        case "CliffWalkingEnv":
+            return bool(game.s == game.nS - 1)
+        case "TaxiEnv":
+            *_, passenger, destination = game.decode(game.s)
+            return bool(passenger == destination)
+    return False
+
+
+def pay_at_cut(env: object, info: Mapping[str, Any]) -> tuple[float, Info]:
+    """Return the further reward and the last info of an episode that the caller's limit ends."""
+    credit = env._credit_at_cut() if isinstance(env, TextEnv) else 0.0
+    if not credit:
+        return 0.0, dict(info)
+    score = info["score"] + credit
+    return credit, {**info, "score": score, "score_norm": _normalize(score, info["max_score"])}
+
+
+def _normalize(score: float, max_score: float) -> float:
+    return min(max(score / (max_score or math.inf), 0.0), 1.0)
 
 
 def name_by_texts(instruction: str, observation: str) -> str:

@@ -108,6 +108,27 @@ class PoolVectorEnv(VectorEnv[tuple[str, ...], Sequence[str], NDArray[Any]]):
         """Return the newest observations in render mode ``ansi``."""
         return tuple(self._observations) if self.render_mode == "ansi" else None
 
+    def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
+        """Call a method of every environment, or read an attribute, and return the results.
+
+        Raises:
+            EnvError: it is missing or has raised, or it is ``reset``, ``step`` or ``close``.
+        """
+        if name in ("reset", "step", "close"):
+            raise EnvError(f"call({name!r}) is not allowed; use the vector's own {name}()")
+        return self.pool._call([(name, args, kwargs)] * self.num_envs)
+
+    def get_attr(self, name: str) -> tuple[Any, ...]:
+        """Return an attribute of every environment."""
+        return self.call(name)
+
+    def set_attr(self, name: str, values: Any) -> None:
+        """Set an attribute of every environment; a list or a tuple has a value for each."""
+        values = values if isinstance(values, list | tuple) else [values] * self.num_envs
+        if len(values) != self.num_envs:
+            raise EnvError(f"{len(values)} values were given for {self.num_envs} environments")
+        self.pool._call([("set_wrapper_attr", (name, value), {}) for value in values])
+
     def close_extras(self, **kwargs: Any) -> None:
         """End the processes."""
         self.pool.close()

@@ -115,6 +115,7 @@ def evaluate(
     concurrency = concurrency or _default_concurrency(model)
     player = _load_player(agent, model, record, plan.agent_kwargs, kwargs, max(concurrency, _SLOTS))
     played = _play(player, env, count, plan, seed=seed, concurrency=concurrency)
+    _say_turn_limit(played, plan.max_turns)
     _report(played, policy, as_json)
 
 
@@ -223,6 +224,14 @@ def _report(played: Sequence[Trajectory], policy: str, as_json: bool) -> None:
         errors = {item.error for item in played if item.error}
         say(f"error: {figures['failed']} failed: {'; '.join(sorted(errors))}", err=True)
         raise typer.Exit(1)
+
+
+def _say_turn_limit(played: Sequence[Trajectory], limit: int) -> None:
+    """Say so if the evaluation's limit, and not the game, has ended most episodes."""
+    cut = sum(item.truncated == "turns" and len(item.steps) >= limit for item in played)
+    if 2 * cut > len(played):
+        text = f"The turn limit of {limit} ended {cut} of {len(played)} episodes"
+        say(f"{text}; --max-turns sets it.", err=True)
 
 
 def _headline(figures: Mapping[str, float]) -> str:

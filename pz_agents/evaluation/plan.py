@@ -24,10 +24,11 @@ from pz_agents.policy_records.play import (
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.sdk.loading import is_program, load_object, needs_model
 from pz_agents.training.inputs import find_working_folder
+from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import ConfigError
 
 MAX_TURNS = 100
-"""The turn limit where neither the user nor a record gives one."""
+"""The turn limit where neither the user nor a record gives one, unless the game's is higher."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +142,9 @@ def plan_play(
     return PlayPlan(
         {**for_agent, **agent_kwargs},
         {**for_env, **env_kwargs},
-        max_turns or play.max_turns or MAX_TURNS,
+        max_turns
+        or play.max_turns
+        or max(MAX_TURNS, find_turn_limit(env, {**for_env, **env_kwargs})),
         lines,
     )
 

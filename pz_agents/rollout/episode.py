@@ -16,7 +16,7 @@ import math
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from queue import SimpleQueue
 from typing import Any
@@ -24,7 +24,7 @@ from typing import Any
 from pz_agents.types import Action, Episode, Step, Trajectory, Truncation, Turn
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.seeding import derive_seed
-from pz_envs.textenv import Info, TextEnv
+from pz_envs.textenv import Info, TextEnv, pay_at_cut
 
 MakeEnv = Callable[[str], TextEnv]
 """From an environment id to a fresh environment; called from several threads."""
@@ -143,6 +143,13 @@ class LiveEpisode:
             observation,
         )
         self.observation, self.info = observation, info
+
+    def add_credit_at_cut(self) -> None:
+        """Add to the last step what the game pays when one of the rollout's limits ends it."""
+        credit, self.info = pay_at_cut(self.slot.env, self.info)
+        if credit:
+            last = self.steps[-1]
+            self.steps[-1] = replace(last, reward=last.reward + credit, score=last.score + credit)
 
     def _add(self, step: Step, result: str) -> None:
         again = bool(self.steps) and _is_repeat(self.steps[-1], step, result)

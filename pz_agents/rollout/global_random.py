@@ -29,7 +29,7 @@ class GlobalRandomWatch:
 
     def add(self, env_id: str, *, is_alone: bool) -> None:
         """Take note of an episode that begins. pz's own environments need no watching."""
-        if not (self._env_id or is_alone or env_id.startswith(("pz/", "pz_agents."))):
+        if not (self._env_id or is_alone or env_id.startswith(("pz/", "pz_agents.", "textarena:"))):
             self._env_id, self._states = env_id, _read_states()
 
     @contextlib.contextmanager

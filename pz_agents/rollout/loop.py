@@ -361,6 +361,8 @@ class _Rollout:
         truncated: Truncation = ""
         if not terminated:
             truncated = live.limit_reached(self.limits, self._now()) or ("turns" if cut else "")
+        if truncated and not cut:
+            live.add_credit_at_cut()
         if terminated or truncated:
             return [self._end(live, terminated, truncated)]
         self._open_turn(live)

@@ -31,6 +31,7 @@ from pz_agents.sdk.live_modules import (
 )
 from pz_agents.sdk.pickling import Fingerprint, Pickler
 from pz_agents.sdk.sources import file_names, find_mentions, source_files, source_hash
+from pz_envs._legacy.text_actions import collect_sources, offer_sources
 from pz_envs.errors import ConfigError
 from pz_envs.files import write_atomic
 from pz_envs.user_modules import import_beside
@@ -114,6 +115,7 @@ class LiveObject:
             pickler.dump(None)
             pickler.dump(self._target)
             pickler.dump(list(pickler.definitions))
+            pickler.dump(collect_sources(self.fingerprint.functions))
             _unpickle(data.getvalue(), path, applies_changes=False)
         write_atomic(path.with_name(_PICKLE), data.getvalue())
         write_atomic(path, self._loader())
@@ -218,7 +220,10 @@ def _unpickle(data: bytes, path: Path, *, applies_changes: bool) -> tuple[Any, l
             module = getattr(module, part)
         if applies_changes:
             setattr(module, name, value)
-    return unpickler.load(), unpickler.load()
+    target, definitions = unpickler.load(), unpickler.load()
+    with contextlib.suppress(EOFError):  # format 5 ends here
+        offer_sources(unpickler.load())
+    return target, definitions
 
 
 def _moved(folder: Path, home: Path, now: Path) -> Path:

@@ -92,6 +92,12 @@ def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
             "some cells played with Jericho's `fast` lists from before 0.3.0, and do not compare "
             f"with later ones. To measure them again: the same command with {flags}"
         )
+    for cause in dict.fromkeys(job.misplayed for job in done if job.misplayed):
+        ids = [job.id for job in done if job.misplayed == cause]
+        yield (
+            f"{len(ids)} of {len(jobs)} cells are not ranked: in their release, {cause}. To "
+            f"measure them again: the same command with --fresh {' --fresh '.join(ids)}"
+        )
     if outdated := [job for job in done if job.outdated]:
         more = f" and {len(outdated) - 1} more" if outdated[1:] else ""
         yield (

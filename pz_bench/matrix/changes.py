@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_bench import store
+from pz_bench._legacy.misplayed import explain_misplay
 from pz_bench.cell import CellSpec, short_model
 from pz_bench.cell import identity as identify
 from pz_bench.cell.corrections import CORRECTIONS
@@ -83,6 +84,8 @@ def find_superseded(
         if task_set(cell) or not (in_matrix or cell.release != VERSION):
             continue
         parents[cell.id] = {cell.identity["spec"].get(key) for key in ("sft", "trained_on")}
+        if explain_misplay(listed.spec, cell):
+            superseded.add(cell.id)
         with contextlib.suppress(PzError):  # what it names is not on this machine
             old, new = dict(_flatten(cell.identity)), dict(_flatten(identify(listed.spec)))
             counted = ("spec.", "corrections", *(("agent", "model") if in_matrix else ()))

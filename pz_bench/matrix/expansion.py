@@ -41,6 +41,7 @@ from pz_bench.matrix.schema import (
 from pz_bench.matrix.trained_runs import has_no_language_model, run_values
 from pz_bench.runner.node import model_of
 from pz_envs import catalog
+from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import ConfigError, did_you_mean
 
 _MAX_CELLS = 100_000
@@ -226,21 +227,23 @@ def _match(option: str, patterns: Sequence[str], known: set[str]) -> set[str]:
 
 
 def _expand_row(matrix: Matrix, row: Row, where: str) -> Iterator[tuple[CellSpec, Labels]]:
-    environments = {
-        env: turns
-        for env, turns in match_environments(row.environments, where).items()
+    environments = [
+        env
+        for env in match_environments(row.environments, where)
         if not row.optional or catalog.missing(catalog.find(env)) is None
-    }
+    ]
     for algorithm in map(complete_name, row.algorithms):
         check_algorithm(algorithm)
         models = _models(algorithm, row.models, where)
         is_own = not is_trained(algorithm) and is_algorithm(algorithm)
         trained = is_own or is_trained(algorithm)
-        for (env, max_turns), model in itertools.product(environments.items(), models):
+        for env, model in itertools.product(environments, models):
             adjust = [part for part in matrix.adjust if covers(part, algorithm, env, model)]
-            values: dict[str, Any] = {"max_turns": max_turns, "seeds": matrix.seeds}
+            values: dict[str, Any] = {"seeds": matrix.seeds}
             given = _merge_levels(algorithm, matrix.defaults, row, *map(_place_label, adjust))
             values |= given
+            if "max_turns" not in given:
+                values["max_turns"] = find_turn_limit(env, given.get("env_kwargs"))
             values |= {"algorithm": algorithm, "env": env, "own_algorithm": is_own}
             if uses_model(algorithm):
                 values["model"] = model

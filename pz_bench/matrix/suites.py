@@ -64,6 +64,7 @@ def update_suite(
     )
     planned = {job.id for job in jobs}
     superseded = find_superseded(runs, (c for c in suite.cells if c.id not in planned), others)
+    superseded |= {job.id for job in jobs if job.misplayed and job.state == "done"}
     marked = (replace(cell, superseded=cell.id in superseded) for cell in labelled)
     suite = replace(suite, cells=_share_column_labels(tuple(marked)))
     ids, keys = {cell.id for cell in suite.cells}, {table_key(cell.spec) for cell in suite.cells}

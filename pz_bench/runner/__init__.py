@@ -33,6 +33,7 @@ from pz_agents.methods import list_spellings
 from pz_agents.models import is_hub_id, model_folder
 from pz_agents.runtime import LostError, Resources, Runtime
 from pz_bench import store
+from pz_bench._legacy.misplayed import explain_misplay
 from pz_bench.cell import CellSpec, cell_id, code_version, identity, mark_own_algorithm
 from pz_bench.cell.contents import locate
 from pz_bench.cell.corrections import has_old_lists
@@ -122,6 +123,7 @@ def _job(runs: Path, spec: CellSpec, retry_failed: bool) -> Job:
                 job.outdated = ", ".join(find_outdated(folder, spec))
                 job.stale = is_stale(cell)
                 job.old_lists = has_old_lists(cell.release, spec.env_kwargs)
+                job.misplayed = explain_misplay(spec, cell)
             if retry_failed and (
                 cell.status == "failed"
                 or any(episode.status == "failed" for episode in store.read_episodes(folder))

@@ -47,7 +47,8 @@ class Job:
     ``changed`` says why it is measured although the store has a finished result. The state of a
     pending cell is ``owed``. Of a done cell, ``stale`` says that pz's own code has changed since,
     and ``outdated`` names settings of its training that an earlier release did not evaluate with.
-    ``old_lists``: it played with lists of commands that have changed since.
+    ``old_lists``: it played with lists of commands that have changed since. ``misplayed`` says
+    what its release got wrong in its game.
     """
 
     spec: CellSpec
@@ -71,6 +72,7 @@ class Job:
     stale: bool = False
     outdated: str = ""
     old_lists: bool = False
+    misplayed: str = ""
 
     @property
     def title(self) -> str:

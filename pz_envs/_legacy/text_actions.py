@@ -7,16 +7,40 @@ is read, because a trial step could have side effects.
 from __future__ import annotations
 
 import ast
+import contextlib
 import inspect
 import re
 import textwrap
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from types import CodeType, FunctionType
 from typing import Any
 
 import gymnasium
 
 _TEXT_METHODS = frozenset(name for name in dir(str) if not hasattr(list, name))
 _CALL_DEPTH = 3
+
+_sources: dict[CodeType, str] = {}
+"""Of functions that came from another process, such as a notebook's."""
+
+
+def collect_sources(functions: Sequence[FunctionType]) -> list[tuple[CodeType, str]]:
+    """Return the source of a game's functions, for a process that cannot read it."""
+    sources = []
+    if any(function.__name__ == "step" for function in functions):
+        for function in functions:
+            with contextlib.suppress(OSError, SyntaxError):
+                sources.append((function.__code__, _read_source(function.__code__)))
+    return sources
+
+
+def offer_sources(sources: Sequence[tuple[CodeType, str]]) -> None:
+    """Let ``takes_text`` read what ``collect_sources`` returned."""
+    _sources.update(sources)
+
+
+def _read_source(code: CodeType) -> str:
+    return _sources.get(code) or textwrap.dedent(inspect.getsource(code))
 
 
 def takes_text(env: gymnasium.Env[Any, Any]) -> bool:
@@ -40,7 +64,7 @@ def _reads_text(function: Any, position: int, depth: int) -> bool:
         parameter = list(inspect.signature(function).parameters.values())[position]
         if parameter.annotation in (str, "str"):
             return True
-        nodes = list(ast.walk(ast.parse(textwrap.dedent(inspect.getsource(function)))))
+        nodes = list(ast.walk(ast.parse(_read_source(inspect.unwrap(function).__code__))))
         scope = inspect.unwrap(function).__globals__ | {"self": getattr(function, "__self__", None)}
     except (AttributeError, IndexError, OSError, SyntaxError, TypeError, ValueError):
         return False

@@ -1,18 +1,24 @@
-"""A game of TextArena with its own texts, rules and rewards."""
+"""A game of TextArena with its own texts and rules; ``rules.py`` says how it is scored."""
 
 from __future__ import annotations
 
 import json
+import re
+import warnings
 from collections.abc import Mapping
 from typing import Any, ClassVar, Literal
 
+from pz_envs._thoughts import drop_thoughts
 from pz_envs.arena.loading import find_game, seeded
 from pz_envs.arena.moves import BOARD_GAMES, expert_move, list_commands, reply
+from pz_envs.arena.rules import OUTCOME_ONLY, patch_invalid_moves
 from pz_envs.errors import ConfigError, EnvError
+from pz_envs.replies import Reply
 from pz_envs.seeding import derive_seed
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, name_by_texts
 
 _MAX_LENGTH = 2000
+_MOVES = re.compile(r"\[[^\[\]\n]+\](?:[ ,]*\[[^\[\]\n]+\])*")
 
 
 class ArenaEnv(TextEnv):
@@ -50,7 +56,7 @@ class ArenaEnv(TextEnv):
         super().__init__(reply_format=reply_format, render_mode=render_mode)
         if opponent not in (None, "random", "win-or-block"):
             raise ConfigError(f"opponent={opponent!r}: allowed are random, win-or-block")
-        self._make, self._players, self._has_chance = find_game(name, settings or {})
+        self._make, self._players, self._scoring = find_game(name, settings or {})
         try:
             with seeded(0):
                 self._game = self._make()
@@ -62,7 +68,13 @@ class ArenaEnv(TextEnv):
             )
         if self._players == 1 and opponent is not None:
             raise ConfigError(f"{name} is for one player, so it takes no `opponent`")
-        self._name = name
+        if self._players == 1 and self._scoring is OUTCOME_ONLY:
+            warnings.warn(
+                f"pz does not know the reward of {name}. It takes it as a share, and 1 as a win",
+                stacklevel=1,
+            )
+        self._name, self._start_credit = name, 0.0
+        self._max_score = float(self._scoring.maximum)
         self._opponent = opponent or "random"
         self._rules = json.dumps(
             [name, settings or {}, self._opponent], sort_keys=True, default=str
@@ -81,14 +93,26 @@ class ArenaEnv(TextEnv):
         self._game_seed, self._history, self._board = seed % 2**31, [], ""
         with seeded(self._game_seed):
             self._game = self._make()
+            self._scoring.patch(self._game)
             self._game.reset(num_players=self._players, seed=self._game_seed)
+        if self._players == 1:
+            patch_invalid_moves(self._game.state)
+        self._start_credit = self._scoring.credit(self._game)
         self._instruction = "Play the game."
         outcome = self._show(valid=True)
-        # A game without chance, such as Hanoi, is the same task for every seed.
-        is_fixed = not self._has_chance and self._players == 1
-        task = name_by_texts(self._instruction, outcome.observation) if is_fixed else seed
-        self._task_id = f"textarena/{self._name}/{task}"
+        by_texts = name_by_texts(self._instruction, outcome.observation)
+        self._task_id = f"textarena/{self._name}/{by_texts if self._scoring.shows_task else seed}"
         return outcome
+
+    def _credit_at_cut(self) -> float:
+        return max(self._scoring.score_progress(self._game, self._start_credit), 0.0)
+
+    def _read_reply(self, reply: str, last: Outcome) -> Reply:
+        """Take the last bracketed moves of an untagged reply, on whichever line they stand."""
+        visible = drop_thoughts(reply)[0]
+        is_untagged = self.reply_format == "auto" and "<action" not in visible.lower()
+        moves = _MOVES.findall(visible) if is_untagged else ()
+        return super()._read_reply(moves[-1] if moves else reply, last)
 
     def _advance(self, command: str) -> Outcome:
         assert self._outcome is not None
@@ -128,13 +152,10 @@ class ArenaEnv(TextEnv):
                 board = text
             elif kind.name != "PLAYER_ACTION":
                 texts.append(text)
-        reward = 0.0
+        reward, is_won = 0.0, False
         if state.done:  # many games do not draw their last board, and an earlier one would mislead
-            paid, reason = (state.rewards or {0: 0})[0], state.game_info[0].get("reason")
-            if isinstance(paid, str):  # some games swap the two after an illegal move
-                paid, reason = 0, paid
-            reward = float(paid)
-            texts.append(reason or "The game is over.")
+            reward, is_won = self._judge_end()
+            texts.append(state.game_info[0].get("reason") or "The game is over.")
         else:
             self._board = board or self._board
             texts.append(self._board)
@@ -144,10 +165,19 @@ class ArenaEnv(TextEnv):
             score=max(reward, 0.0),
             reward=reward,
             terminated=bool(state.done),
-            success=reward >= 1,
+            success=is_won,
             valid=valid,
             admissible_commands=list_commands(self._game, observation),
         )
+
+    def _judge_end(self) -> tuple[float, bool]:
+        """Return the reward of the finished game, and whether it is won."""
+        game, scoring = self._game, self._scoring
+        paid = float((game.state.rewards or {0: 0})[0])
+        is_won = scoring.is_won(game) if scoring.is_won else paid >= scoring.maximum
+        if is_won or paid < 0 or scoring is OUTCOME_ONLY:
+            return paid, is_won
+        return scoring.score_progress(game, self._start_credit), False
 
     def _replay(self, seed: int, history: list[str]) -> None:
         task_id = self._task_id

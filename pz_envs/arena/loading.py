@@ -15,6 +15,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from pz_envs._caching import locked_cache
+from pz_envs.arena.rules import Rules, find_rules
 from pz_envs.errors import ConfigError, DataError, did_you_mean, require
 
 _WORD_LISTS = "textarena.envs.utils.word_lists"
@@ -39,7 +40,7 @@ class Game(NamedTuple):
 
     make: Callable[[], Any]
     players: int
-    has_chance: bool
+    rules: Rules
 
 
 def find_game(name: str, settings: Mapping[str, Any]) -> Game:
@@ -67,7 +68,18 @@ def find_game(name: str, settings: Mapping[str, Any]) -> Game:
             vars(sys.modules[kind.__module__]).setdefault("print", lambda *words, **named: None)
             return kind(**{**spec.kwargs, **settings})
 
-    return Game(make, 1 if "SinglePlayerState" in source else 2, "random." in source)
+    return Game(make, 1 if "SinglePlayerState" in source else 2, find_rules(spec.entry_point))
+
+
+def count_most_turns(name: str, settings: Mapping[str, Any]) -> int:
+    """Return the turns within which a game ends by its own rules; 0 where that is not known.
+
+    A game allows one more move than it states, and does not count an invalid one before each.
+    """
+    with contextlib.suppress(ConfigError, KeyError, TypeError):  # making the game says why
+        spec = _package().envs.registration.ENV_REGISTRY[name]
+        return 2 * int(find_rules(spec.entry_point).moves({**spec.kwargs, **settings}) + 1)
+    return 0
 
 
 @locked_cache(1)

@@ -19,6 +19,13 @@ _WELL_FORMED: dict[str, Callable[[Any], Iterable[object]]] = {
     "FifteenPuzzleEnv": lambda game: _DIRECTIONS,
     "BlackjackEnv": lambda game: ("hit", "stand"),
     "SecretaryEnv": lambda game: ("accept", "continue"),
+    "BanditEnv": lambda game: game.buttons,
+    "ThreeCardMonteEnv": lambda game: range(game.num_cups),
+    "PegJumpEnv": lambda game: (
+        f"{start} {end}"
+        for start, over, end in sorted(game.ALLOWED_MOVES)
+        if _board(game)[start] and _board(game)[over] and not _board(game)[end]
+    ),
     "GuessTheNumberEnv": lambda game: range(game.min_number, game.max_number + 1),
     "TicTacToeEnv": lambda game: (
         cell for cell, (row, column) in game.cell_mapping.items() if not _board(game)[row][column]
@@ -37,7 +44,7 @@ BOARD_GAMES = ("TicTacToeEnv", "ConnectFourEnv")
 def list_commands(game: Any, observation: str) -> tuple[str, ...] | None:
     """Return a known game's well-formed commands, else those that the text offers, else None."""
     if known := _WELL_FORMED.get(type(game).__name__):
-        return tuple(f"[{move}]" for move in known(game))
+        return tuple(dict.fromkeys(f"[{move}]" for move in known(game)))
     offer = _OFFER.search(observation)
     return tuple(dict.fromkeys(_BRACKETED.findall(offer[1]))) or None if offer else None
 

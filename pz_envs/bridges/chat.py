@@ -12,8 +12,10 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
-from pz_envs.catalog import find, find_family, make_env
+from pz_envs._inspection import find_turn_limit
+from pz_envs.catalog import find_family, make_env
 from pz_envs.errors import ConfigError, require
+from pz_envs.textenv import pay_at_cut
 
 _OVER = "The episode is over."
 
@@ -46,7 +48,7 @@ class Game:
         self._env = make_env(env, purpose=purpose, **kwargs)
         self._prompt = find_family(self._env.family).prompt
         self._reminder = self._prompt.reminder if reminds else ""
-        self._max_turns = find(env).max_turns
+        self._max_turns = find_turn_limit(env, kwargs)
         self.over = True
         self.info: dict[str, Any] = {}
 
@@ -82,6 +84,8 @@ class Game:
             return f"The command must be text; got {argument!r:.60}. Nothing happened; try again."
         observation, _, terminated, truncated, self.info = self._env.step(str(argument))
         self.over = terminated or truncated or self.info["steps"] >= self._max_turns
+        if self.over and not (terminated or truncated):
+            _, self.info = pay_at_cut(self._env, self.info)
         return f"{observation}\n\n{_OVER}" if self.over else self._message(observation)
 
     def get_reward(self) -> float:

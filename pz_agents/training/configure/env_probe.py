@@ -17,6 +17,7 @@ from typing import Any
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.settings import DATA_ENV
 from pz_envs import catalog
+from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import DataError
 from pz_envs.seeding import derive_seed, generator
 from pz_envs.textenv import TextEnv
@@ -74,7 +75,7 @@ def probe_environment(env: str, env_kwargs: Mapping[str, Any]) -> Probe:
 
 @functools.lru_cache(maxsize=64)
 def _probe(env_id: str, env_kwargs: str, edited: int) -> Probe:
-    limit = catalog.find(env_id).max_turns
+    limit = find_turn_limit(env_id, json.loads(env_kwargs))
 
     def make(*, listing: bool) -> closing[TextEnv]:
         kwargs = {"admissible_commands": listing, **json.loads(env_kwargs)}

@@ -1,0 +1,64 @@
+"""Finds the cells in which an earlier release played or scored a foreign game wrongly.
+
+Their ids are those of today, since only making a user's game shows whether it is affected. They
+stay in the store, without a rank, until they are measured again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+
+import gymnasium
+
+from pz_bench.cell import CellSpec
+from pz_bench.store import CellResult
+from pz_envs import catalog
+from pz_envs._inspection import open_game
+from pz_envs._layers import list_wrappers, overrides
+from pz_envs._legacy.text_actions import takes_text
+from pz_envs.textenv import TextEnv
+
+
+def explain_misplay(spec: CellSpec, cell: CellResult) -> str:
+    """Return what the cell's release got wrong in its game; empty if nothing.
+
+    ``spec`` is the cell as it is named today: its files may have moved.
+    """
+    release = tuple(map(int, re.findall(r"\d+", cell.release)[:2]))
+    if release >= (0, 6):
+        return ""
+    if spec.env.startswith("textarena:"):
+        return "TextArena's rewards and tasks were not corrected"
+    with contextlib.suppress(Exception):  # foreign code, which may not be on this machine
+        row = catalog.find(spec.env)
+        if row.family == "textarena" and spec.model and not cell.play.get("choose"):
+            return "only the last line of an untagged reply was searched for a move"
+        if catalog._is_users(row):
+            make = catalog._factory(row)
+            if catalog._may_wrap(row) or not issubclass(getattr(make, "func", make), TextEnv):
+                return _compare_play(spec, release)
+    return ""
+
+
+def _compare_play(spec: CellSpec, release: tuple[int, ...]) -> str:
+    with open_game(spec.env, spec.env_kwargs) as (env, request):
+        wrappers = list_wrappers(env)
+        maps_actions = any(isinstance(layer, gymnasium.ActionWrapper) for layer in wrappers)
+        if request.has_set_split:
+            return "the wrapped game played the same split in training and evaluation"
+        if isinstance(env.unwrapped, TextEnv):
+            if wrappers and release < (0, 5):
+                return "the game was played without its wrappers"
+            reads_actions = maps_actions or any(overrides(layer, "step") for layer in wrappers)
+            return "wrappers got whole replies" if reads_actions and spec.model else ""
+        if release < (0, 5):
+            return ""
+        took_text = takes_text(env)
+        shows_text = isinstance(env.reset(seed=0)[0], str)
+        is_declared = isinstance(env.action_space, gymnasium.spaces.Text)
+        if not is_declared and takes_text(env) and not took_text:
+            return "the game takes text, and was sent numbers"
+        if not shows_text and (maps_actions or any(overrides(w, "render") for w in wrappers)):
+            return "the rendering or the names of the actions left out a wrapper"
+    return ""

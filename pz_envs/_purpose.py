@@ -1,0 +1,81 @@
+"""Passes the purpose of ``make_env`` on to the pz environments that a user's code makes in it.
+
+So a function that wraps ``gymnasium.make("pz/Sokoban-v0")`` is evaluated on the test split, as the
+bare id is. A split that the user's code names is kept.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+from collections.abc import Iterator, Mapping, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+from pz_envs.families import EnvRow
+
+
+class DefaultSplit(str):
+    """A split in Gymnasium's registry, as opposed to one that a user has named."""
+
+    __slots__ = ()
+
+
+@dataclass(slots=True)
+class Request:
+    """A call of ``make_env`` that runs a user's code.
+
+    rows: the catalogue.
+    made: the row of each pz environment that the code has made, by the object's ``id``.
+    has_set_split: whether the purpose has decided the split of one of them.
+    """
+
+    purpose: Literal["train", "eval"] | None
+    rows: Sequence[EnvRow]
+    made: dict[int, EnvRow] = field(default_factory=dict)
+    has_set_split: bool = False
+
+
+_request: ContextVar[Request | None] = ContextVar("request", default=None)
+
+
+@contextlib.contextmanager
+def passing_on(request: Request) -> Iterator[None]:
+    """Let ``request`` hold for the environments that this thread makes in the block."""
+    token = _request.set(request)
+    try:
+        yield
+    finally:
+        _request.reset(token)
+
+
+def default_kwargs(row: EnvRow) -> dict[str, Any]:
+    """Return a row's arguments, with those that a purpose replaces as ``DefaultSplit``."""
+    keys = {*row.train_kwargs, *row.eval_kwargs}
+    return {
+        key: DefaultSplit(value) if key in keys and isinstance(value, str) else value
+        for key, value in row.kwargs.items()
+    }
+
+
+def add_split(env: object, arguments: Sequence[Any], named: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the named arguments for the constructor of ``env``, with the purpose's split."""
+    kwargs = {k: str(v) if isinstance(v, DefaultSplit) else v for k, v in named.items()}
+    request, kind = _request.get(), type(env)
+    if request is None or id(env) in request.made:
+        return kwargs
+    rows = [r for r in request.rows if r.entry_point == f"{kind.__module__}:{kind.__qualname__}"]
+    if not rows:
+        return kwargs
+    given = dict(zip(inspect.signature(kind).parameters, arguments, strict=False)) | dict(named)
+    row = request.made[id(env)] = max(
+        rows, key=lambda r: sum(1 if given.get(k) == v else -1 for k, v in r.kwargs.items())
+    )
+    split = {"train": row.train_kwargs, "eval": row.eval_kwargs, None: {}}[request.purpose]
+    chosen = {key for key, value in given.items() if not isinstance(value, DefaultSplit)}
+    if (row.train_kwargs.keys() | row.eval_kwargs.keys()) - chosen and request.purpose:
+        request.has_set_split = True
+        defaults = {key: row.kwargs[key] for key in row.train_kwargs if key in row.kwargs}
+        kwargs |= {key: value for key, value in {**defaults, **split}.items() if key not in chosen}
+    return kwargs
