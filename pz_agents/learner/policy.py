@@ -332,14 +332,16 @@ class RowUpdater(Updater):
         self,
         rows: Sequence[TrainRow],
         targets: Mapping[str, Sequence[NDArray[np.float32]]] | None = None,
+        minibatches: Sequence[NDArray[np.intp]] = (),
     ) -> StepRows:
         """Return the rows of a step, shuffled into mini-batches where there are several a pass.
 
         These differ by one row at most. Rows that are known not to fit into memory are cut.
-        ``targets`` are what a critic learns, [L] of each row, by name.
+        ``targets`` are what a critic learns, [L] of each row, by name. With one update a pass,
+        the caller may give its own ``minibatches``.
         """
         settings = self.settings
-        minibatches = [np.arange(len(rows))]
+        minibatches = minibatches or [np.arange(len(rows))]
         if settings.policy_update_steps > 1:
             order = torch.randperm(len(rows)).numpy()
             minibatches = np.array_split(order, settings.policy_update_steps)

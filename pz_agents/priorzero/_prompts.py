@@ -34,20 +34,29 @@ _LINE_BREAK = re.compile(r"\s*\n\s*")
 
 _SPACES = re.compile(r" {2,}")
 
+_SENTENCE_END = re.compile(r"(?<=[.!?])(?<!\.\.\.)(?<!e\.g\.)(?= )|(?=\n)")
+
 _RULES = "You are playing a text adventure, one command a turn."
 
-_ANSWER = f"Reply with one line: `{LABEL}`, then one of the valid actions, word for word."
+_ANSWER = f"Reply with one line: `{LABEL}`, then {{action}}."
 
 _THINK = (
     f"First think briefly in one paragraph that begins with `{REASONING}`. Then, on a line of its "
-    f"own, write `{LABEL}` and one of the valid actions, word for word."
+    f"own, write `{LABEL}` and {{action}}."
 )
 
 _RANK = (
     "Think step by step about which actions bring the game forward. Then list the {top} best of "
     "the valid actions, the best first, one a line, word for word, in this form:\n"
-    "1. action\n2. action\nWrite nothing else."
+    "1. action\n2. action\nWrite nothing after the list."
 )
+
+
+def drop_reply_format(moment: PriorInput) -> str:
+    """Return the game's instruction without the sentences that ask for its own reply tags."""
+    tags = {f"<{tag}>" for tag in (moment.game.reply_tag, "action", "answer", "think")}
+    sentences = _SENTENCE_END.split(moment.instruction)
+    return "".join(text for text in sentences if not any(tag in text for tag in tags)).strip()
 
 
 def recent_turns(moment: PriorInput, most: int, jump: int) -> PriorInput:
@@ -124,8 +133,9 @@ def messages_of(
     if compact:
         past = [f"> {command}" for _, command, _ in moment.history[-_COMPACT_HISTORY:]]
         return [{"role": "user", "content": "\n".join([*past, observation])}]
-    answer = _RANK.format(top=top) if top else _THINK if reasoning else _ANSWER
-    system = f"{moment.instruction.strip() or _RULES}\n\n{answer}"
+    action = "one of the valid actions, word for word" if moment.commands else "your next command"
+    answer = (_RANK if top else _THINK if reasoning else _ANSWER).format(top=top, action=action)
+    system = f"{drop_reply_format(moment) or _RULES}\n\n{answer}"
     parts = []
     if moment.history:
         turns = [
@@ -134,7 +144,8 @@ def messages_of(
         ]
         parts.append("=== GAME HISTORY ===\n" + "\n\n".join(turns))
     parts.append(f"=== CURRENT OBSERVATION ===\n{observation}")
-    parts.append("[Valid Actions] " + "; ".join(moment.commands))
+    if moment.commands:
+        parts.append("[Valid Actions] " + "; ".join(moment.commands))
     return [
         {"role": "system", "content": system},
         {"role": "user", "content": "\n\n".join(parts)},

@@ -14,6 +14,10 @@ _FLOOR = 1e-9
 
 _RANKED = re.compile(r"^\s*(\d+)\s*[.):]\s*(\S.*?)\s*$", re.MULTILINE)
 
+_REMARK = re.compile(r" [-\u2013\u2014] |[:(]")
+
+_FILLERS = frozenset({"the", "a", "an", "go", "walk"})
+
 _WORD = re.compile(r"\w+")
 
 
@@ -21,14 +25,18 @@ def read_ranking(text: str, commands: Sequence[str]) -> Floats | None:
     """Return log weights [A] of a ranked list such as ``1. north``; None where nothing is read.
 
     The k-th of n recognised commands (from 0) weighs n - k, all weights together 1; what is not
-    named weighs next to nothing. A line means the command that it is, letter for letter but for
-    case and what stands around it, or else the one with the greatest share of words in common.
+    named weighs next to nothing. Thoughts may be numbered too, so the last list that names a
+    command counts.
     """
-    ranked: list[int] = []
-    for _, line in _RANKED.findall(text):
-        place = _match_command(line, commands)
-        if place is not None and place not in ranked:
-            ranked.append(place)
+    lists: list[list[int]] = []
+    previous = 0.0
+    for number, line in _RANKED.findall(text):
+        if not lists or float(number) <= previous:
+            lists.append([])
+        previous, place = float(number), _match_command(line, commands)
+        if place is not None and place not in lists[-1]:
+            lists[-1].append(place)
+    ranked = next(filter(None, reversed(lists)), None)
     if not ranked:
         return None
     weights = np.zeros(len(commands))
@@ -37,15 +45,18 @@ def read_ranking(text: str, commands: Sequence[str]) -> Floats | None:
 
 
 def _match_command(line: str, commands: Sequence[str]) -> int | None:
-    """Return the place of the command that a line of a ranked list means."""
-    text = line.strip("\"'`*. ").casefold()
-    words = set(_WORD.findall(text))
-    best, most = None, 0.0
-    for place, command in enumerate(commands):
-        if command.casefold() == text:
-            return place
-        others = set(_WORD.findall(command.casefold()))
-        overlap = len(words & others) / max(len(words | others), 1)
-        if overlap > most:
-            best, most = place, overlap
-    return best
+    """Return the index of the command that a line is, or shares over half of their words with."""
+    names = [command.casefold() for command in commands]
+    parts = [part.strip("\"'`*. ").casefold() for part in (line, *_REMARK.split(line)[:2])]
+    for text in parts:
+        if text in names:
+            return names.index(text)
+        words = _words(text)
+        overlaps = [len(words & other) / max(len(words | other), 1) for other in map(_words, names)]
+        if max(overlaps, default=0.0) > 0.5:
+            return int(np.argmax(overlaps))
+    return None
+
+
+def _words(text: str) -> set[str]:
+    return set(_WORD.findall(text)) - _FILLERS

@@ -99,8 +99,10 @@ class LanguageSettings(Settings):
     seconds: float = Field(default=30.0, gt=0)
     """No further attempt starts later than this many seconds after the first."""
     history_jump: int = Field(default=1, ge=1)
-    """The oldest past turns leave the prompt this many at a time. In between, a model on a CPU
+    """The oldest past turns leave the prompt this many at a time. In between, vLLM or a CPU
     reads only what is new. 13 suits a history of 25."""
+    list_commands: bool = True
+    """Whether prompts of ``score``, ``reason`` and ``generate`` list the admissible commands."""
 
     @property
     def reasoning(self) -> bool:
@@ -153,6 +155,8 @@ class Decision:
     played: place of the command that was played.
     advantage: of playing it: the reward, or z - v.
     ranking: the ids of a ranked list to imitate instead (kind ``generate``); None: the visits.
+    thought_tokens: how many of the last ``prefix_ids`` are the model's thought and its closing.
+    well_formed: the thought, if one was asked for, is neither empty nor cut off nor begun twice.
     """
 
     prefix_ids: Ids
@@ -161,6 +165,8 @@ class Decision:
     played: int
     advantage: float
     ranking: Ids | None = None
+    thought_tokens: int = 0
+    well_formed: bool = True
 
 
 class LanguagePrior:
@@ -249,6 +255,17 @@ class LanguagePrior:
         candidates = tuple(self.candidates(commands))
         return Decision(prefix, candidates, np.asarray(visits), played, advantage)
 
+    def _mark_thought(self, decision: Decision, moment: PriorInput) -> Decision:
+        """Return a decision of kind ``reason`` with its thought's length and format."""
+        prompt, prefix = self._ask(moment), decision.prefix_ids
+        if not np.array_equal(prefix[: len(prompt)], prompt):  # the prior failed in this turn
+            return replace(decision, well_formed=False)
+        count = len(prefix) - len(prompt)
+        text = self.model.decode(prefix[len(prompt) :]).removesuffix(LABEL).strip()
+        is_whole = count - len(self._closing) < self.settings.max_new_tokens
+        formed = bool(text) and is_whole and REASONING not in text
+        return replace(decision, thought_tokens=count, well_formed=formed)
+
     def _encode_commands(self, commands: Sequence[str]) -> list[Ids]:
         written = encode_after(self.model, LABEL, [f" {command}" for command in commands])
         return [close_reply(self.model, ids) for ids in written]
@@ -267,6 +284,7 @@ class LanguagePrior:
                     ids,
                     self.settings.max_new_tokens,
                     seed=derive_seed(moments[number].seed, "prior", attempt) % 2**31,
+                    stops=_THOUGHT_ENDS if self.settings.reasoning else (),
                 )
                 for number, ids in prompts.items()
             ]
@@ -333,8 +351,12 @@ class LanguagePrior:
         """Return what commands are scored behind: the prompt, and the thoughts in ``reply``."""
         if reply is None:
             return prompt
-        ids = reply.token_ids[:-1] if reply.finish == "stop" else reply.token_ids
-        return np.concatenate([prompt, self._thoughts(ids), self._closing])
+        ids, text = reply.token_ids, self.model.decode(reply.token_ids)
+        ends_turn = reply.finish == "stop" and not any(stop in text for stop in _THOUGHT_ENDS)
+        thought = self._thoughts(ids[:-1] if ends_turn else ids)
+        if self.model.decode(thought[-1:]).endswith("\n"):
+            return np.concatenate([prompt, thought, *encode_after(self.model, "\n", [LABEL])])
+        return np.concatenate([prompt, thought, self._closing])
 
     def _thoughts(self, ids: Ids) -> Ids:
         """Return the sampled ids before the first blank line or answer; no text is encoded anew."""
@@ -368,7 +390,7 @@ class LanguagePrior:
             self._version = self.model.version
 
     def _prompt(self, moment: PriorInput, room: int, top: int = 0) -> Ids:
-        shown = self._shown(moment)
+        shown = self._shown(moment if self.settings.list_commands else replace(moment, commands=()))
         return prompt_ids(self.model, shown, room=room, reasoning=self.settings.reasoning, top=top)
 
     def _shown(self, moment: PriorInput) -> PriorInput:

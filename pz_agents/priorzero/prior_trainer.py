@@ -88,9 +88,9 @@ class SearchPriorTrainer(PriorTrainer):
         random: np.random.Generator,
     ) -> list[Decision]:
         """Draw the decisions of ``updates`` optimizer steps; for new tasks, by episodes."""
-        settings = self._learner.settings
+        settings = self._learner.options
         draw = memory.draw_episodes if self._settings.tasks else memory.draw
-        drawn = draw(updates * settings.microbatch * settings.accumulate, random)
+        drawn = draw(updates * settings.batch, random)
         estimates = world if settings.critic == "world_model" else None
         return memory.decisions(drawn, self.prior, estimates)
 
@@ -119,7 +119,7 @@ def make_learners(
         seed=settings.seed,
         reduction=settings.guide.reduction,
         temperature=settings.root.temperature,
-        ranks=settings,
+        training=settings.training(),
         shards=shards,
     )
     return [learner]

@@ -76,15 +76,15 @@ class ReplayView:
             moment = self.moment(segment, turn, prior.settings.history)
             prefix = segment.origin.prefixes[turn] if segment.origin.prefixes else None
             try:
-                decisions.append(
-                    prior.decision(
-                        prior.prefix(moment) if prefix is None else prefix,
-                        prior.replies(moment),
-                        segment.visits[turn],
-                        segment.lists[turn].index(segment.actions[turn]),
-                        float(advantages[segment][turn]),
-                    )
+                decision = prior.decision(
+                    prior.prefix(moment) if prefix is None else prefix,
+                    prior.replies(moment),
+                    segment.visits[turn],
+                    segment.lists[turn].index(segment.actions[turn]),
+                    float(advantages[segment][turn]),
                 )
+                thinks = prior.settings.reasoning
+                decisions.append(prior._mark_thought(decision, moment) if thinks else decision)
             except ModelError:
                 # No prompt fits, which was counted when the turn was played.
                 continue

@@ -12,7 +12,7 @@ from pz_agents._legacy.run_settings import (
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.prior import AUTO, LanguagePrior, LanguageSettings, make_prior
-from pz_agents.training.settings import RankSettings, WeightSettings
+from pz_agents.training.settings import RankSettings, TrainSettings, WeightSettings
 from pz_envs.errors import ConfigError
 
 
@@ -118,9 +118,30 @@ class LanguageLearnerSettings(WeightSettings):
     weight_decay: float = pydantic.Field(default=0.0, ge=0)
     """Weight decay of AdamW."""
     microbatch: int = pydantic.Field(default=4, ge=1)
-    """Decisions in one pass through the network."""
+    """Times `accumulate`: the decisions of one optimizer step."""
     accumulate: int = pydantic.Field(default=8, ge=1)
-    """Micro-batches of one optimizer step."""
+    """Times `microbatch`: the decisions of one optimizer step."""
+    max_tokens_per_microbatch: int = pydantic.Field(default=4096, ge=0)
+    """Token limit of one pass through the network (0: none); halved when memory runs out."""
+    thought_weight: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
+    """With `language.kind=reason`, the advantage of a thought's tokens relative to that of the
+    command's; 0: thoughts are not trained."""
+    format_weight: float = pydantic.Field(default=0.0, ge=0, lt=1)
+    """The advantage A becomes (1 - w) A + w for a well-formed reply, else (1 - w) A."""
+    warmup_updates: int = pydantic.Field(default=0, ge=0)
+    """Updates over which the learning rate rises."""
+    cosine_updates: int = pydantic.Field(default=0, ge=0)
+    """The update at which a cosine has lowered the learning rate to a tenth; 0: a constant rate."""
+
+    @property
+    def batch(self) -> int:
+        """The decisions of one optimizer step."""
+        return self.microbatch * self.accumulate
+
+    def for_updater(self) -> dict[str, Any]:
+        """Return the ``TrainSettings`` that follow from these."""
+        names = {*WeightSettings.model_fields, "max_tokens_per_microbatch", "warmup_updates"}
+        return self.model_dump(include=names) | {"options": {"beta": self.kl}}
 
 
 class PriorZeroSettings(GuidedSettings):
@@ -135,3 +156,11 @@ class PriorZeroSettings(GuidedSettings):
     def trains_language(self) -> bool:
         """Whether the language model learns at all."""
         return super().trains_language and self.language_learner is not None
+
+    def training(self) -> TrainSettings:
+        """Return the settings of the language model's learner."""
+        assert self.language_learner is not None
+        values = self.model_dump(include={"env", "steps", "seed", *RankSettings.model_fields})
+        return TrainSettings(
+            model=self.guide.model, **values, **self.language_learner.for_updater()
+        )

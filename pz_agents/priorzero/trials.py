@@ -35,7 +35,7 @@ from pz_agents.models.protocol import (
     encode_after,
     training_sample,
 )
-from pz_agents.priorzero._prompts import fit_transcript, shorten
+from pz_agents.priorzero._prompts import drop_reply_format, fit_transcript, shorten
 from pz_agents.priorzero.prior import (
     LanguagePrior,
     LanguageSettings,
@@ -200,7 +200,7 @@ class AnswerPrior(LanguagePrior):
         values = {
             "bos_token": _BOS,
             "compact": self.numbered,
-            "instruction": moment.instruction.strip(),
+            "instruction": drop_reply_format(moment),
             "observation": moment.observation,
             "commands": moment.commands,
             "history": [

@@ -71,10 +71,11 @@ def fraction(course: Course, position: int, rise: int, end: int) -> float:
 class Schedule:
     """The course of a run's learning rate.
 
-    It rises for ``warmup`` of all ``updates``.
+    It rises for ``warmup`` of all ``updates``, and its course ends at ``floor``.
     """
 
-    def __init__(self, course: Course, warmup: int, updates: int) -> None:
+    def __init__(self, course: Course, warmup: int, updates: int, floor: float = 0.0) -> None:
+        self._floor = floor
         self._course: Course = course
         self._warmup = warmup
         self._updates = updates
@@ -84,9 +85,9 @@ class Schedule:
     def rate(self, updates: int) -> float:
         """Return the fraction for the update after ``updates`` others; it is never 0."""
         # Counted from 1, so that neither the first update nor the last is at 0.
-        return self._scale * fraction(
-            self._course, updates + 1, self._warmup + 1, self._updates + 1
-        )
+        share = fraction(self._course, updates + 1, self._warmup + 1, self._updates + 1)
+        floor = self._floor if updates >= self._warmup else 0.0
+        return self._scale * (floor + (1 - floor) * share)
 
     def observe(self, reward: float) -> None:
         """Take note of a step's reward; without effect unless the course is a plateau."""

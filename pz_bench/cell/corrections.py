@@ -10,11 +10,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from pz_agents.algorithms import base_name, imitates
+from pz_envs.catalog import find
 
 CORRECTIONS = {
     "graphgpo-epsilon": "GraphGPO now adds its authors' epsilon to the deviation, 1e-6",
     "imitation-choices": "imitation now learns the softmax over the admissible commands",
     "distill-exact": "distill now minimises the exact KL, since the sampled one could collapse",
+    "prior-prompts": "PriorZero's prompts now ask for one format, and its replies are read better",
 }
 """What each correction changed, by its name in ids. Never rename one."""
 
@@ -34,5 +36,16 @@ def find_corrections(settings: Any) -> list[str]:
         "graphgpo-epsilon": base_name(name) == "graphgpo",
         "imitation-choices": imitates(name) and settings.choose and not settings.datasets,
         "distill-exact": name == "distill" and settings.options.get("divergence") != "sampled",
+        "prior-prompts": _has_corrected_prior(settings),
     }
     return [correction for correction in CORRECTIONS if applies[correction]]
+
+
+def _has_corrected_prior(settings: Any) -> bool:
+    """Return whether a prior writes, or reads an instruction that may ask for reply tags."""
+    kind = getattr(getattr(settings, "language", None), "kind", "")
+    if kind != "score" or settings.language.model == "tiny":  # which is shown no instruction
+        return kind in ("reason", "generate")
+    tagged = ("jericho", "textworld", "scienceworld")
+    rows = map(find, settings.games)
+    return any(row.family in tagged or not row.id.startswith("pz/") for row in rows)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import math
 from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
+import prior_gradients
 import pytest
 import torch
 from golden_losses import golden_cases
@@ -17,8 +19,9 @@ from walkthrough_prior import Lesson, WarmupRecipe, lessons_of, ranks, warm_up
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.algorithms.losses import soft_cross_entropy
 from pz_agents.errors import ModelError
+from pz_agents.learner import command_imitation
 from pz_agents.models import load_model
-from pz_agents.models._trie_scores import candidate_log_probs
+from pz_agents.models._trie_scores import candidate_log_probs, score_tries
 from pz_agents.models.network.architecture import head_is_plain
 from pz_agents.models.network.trie_layers import reads_tries
 from pz_agents.models.scripted import ScriptedModel
@@ -26,6 +29,7 @@ from pz_agents.models.transformers import TransformersModel
 from pz_agents.priorzero.advantages import normalised
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.prior import Decision, LanguagePrior, LanguageSettings, make_prior
+from pz_agents.priorzero.rows import make_rows
 from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_agents.search.mcts import softmax
 from pz_envs.datasets import find_file
@@ -263,7 +267,7 @@ def test_no_other_commands_logits_get_a_policy_gradient(folder):
         one.learn([lesson])
         handle.remove()
         args_retain.remove()
-        return kept[0].grad
+        return torch.cat([logits.grad for logits in kept])
 
     without = logit_gradients(rft_weight=0.0)
     moved = logit_gradients(rft_weight=0.3) - without
@@ -280,8 +284,9 @@ def test_micro_batches_change_nothing(folder, rft):
     lessons = decisions(fresh(folder), count=7)
     changes = {"kl": 0.1, "rft": rft, "accumulate": 8, "critic": "world_model"}
     whole, figures = gradients(learner(fresh(folder), microbatch=8, **changes), lessons)
-    for microbatch in (1, 2, 3):
-        split, others = gradients(learner(fresh(folder), microbatch=microbatch, **changes), lessons)
+    for tokens in (1, 100, 200):
+        one = learner(fresh(folder), max_tokens_per_microbatch=tokens, **changes)
+        split, others = gradients(one, lessons)
         assert close(split, whole)
         for name, value in figures.items():
             assert others[name] == pytest.approx(value, abs=1e-5), name
@@ -313,8 +318,9 @@ def test_the_clip_range_and_the_targets_temperature_are_settings(folder):
     clipped = {"rft": "clipped", "sft_weight": 0.0}
     assert figure("llm_rft_loss", clip=1e-6, **clipped) != figure("llm_rft_loss", **clipped)
     decision = replace(lessons[0], visits=np.array([1.0, 2.0, 0.0]))
-    (lesson,) = learner(fresh(folder), target_temperature=0.5)._examples([decision])
-    assert lesson.shares == pytest.approx([0.2, 0.8, 0.0])
+    settings = LanguageLearnerSettings(target_temperature=0.5)
+    (row,), _ = make_rows([decision], settings, np.random.default_rng(0))
+    assert np.exp(row.targets[0][1].log_probs) == pytest.approx([0.2, 0.8, 0.0])
 
 
 def test_turns_without_a_reward_have_no_part_in_the_policy_gradient(folder):
@@ -342,6 +348,47 @@ def test_the_kl_is_to_the_start_and_holds_the_model_there(folder):
     free, held = drift(1e-6), drift(20.0)
     assert free[0] == pytest.approx(0.0, abs=1e-6)
     assert free[-1] > 5 * held[-1] > 0.0
+
+
+@pytest.mark.parametrize("case", prior_gradients.CASES)
+def test_with_thoughts_at_weight_0_the_gradient_is_that_of_release_0_5(case):
+    stored = json.loads(Path(prior_gradients.__file__).with_suffix(".json").read_text())[case]
+    projections = prior_gradients.project_gradients(case, thought_tokens=4)
+    assert close(torch.tensor(projections), torch.tensor(stored), 1e-3)
+
+
+def test_thoughts_and_the_format_have_their_weights_in_the_loss(folder):
+    model = fresh(folder)
+    turns = [
+        replace(turn, thought_tokens=3, well_formed=number > 0)
+        for number, turn in enumerate(decisions(model, count=3))
+    ]
+    terms = []
+    for turn in turns:
+        reply = np.append(turn.prefix_ids[-3:], turn.candidates[turn.played])
+        [log_probs] = model.score(turn.prefix_ids[:-3], [reply])
+        advantage = 0.75 * turn.advantage + 0.25 * turn.well_formed
+        terms += [*(-0.1 * advantage * log_probs[:3]), *(-advantage * log_probs[3:])]
+    metrics = learner(model, thought_weight=0.1, format_weight=0.25).learn(turns)
+    assert metrics["llm_rft_loss"] == pytest.approx(np.mean(terms), abs=1e-4)
+
+
+def test_the_rate_warms_up_and_falls_to_a_tenth(folder):
+    one = learner(fresh(folder), warmup_updates=1, cosine_updates=3)
+    turns = decisions(one.model, count=1)
+    rates = [one.learn(turns)["llm_learning_rate"] for _ in range(5)]
+    assert rates == pytest.approx([5e-4, 1e-3, 5.5e-4, 1e-4, 1e-4])
+
+
+def test_a_stored_budget_of_decisions_is_not_read_as_tokens(folder, tmp_path):
+    one = learner(fresh(folder))
+    one.save(tmp_path)
+    saved = torch.load(tmp_path / "language.pt")
+    del saved["state"]["kl_weight"]
+    saved["state"]["budget"] = 4
+    torch.save(saved, tmp_path / "language.pt")
+    one.load(tmp_path)
+    assert one.budget == 4096
 
 
 # Adapters
@@ -401,21 +448,22 @@ def test_with_nothing_to_learn_nothing_moves(folder):
 
 
 def test_when_memory_runs_out_the_update_is_made_in_smaller_parts(folder, monkeypatch):
-    from pz_agents.priorzero import language
-
     lessons = decisions(fresh(folder))
     whole, _ = gradients(learner(fresh(folder)), lessons)
 
     def score_if_small(network, prefixes, *others):
         if len(prefixes) > 2:
             raise torch.OutOfMemoryError("out of memory")
-        return candidate_log_probs(network, prefixes, *others)
+        return score_tries(network, prefixes, *others)
 
-    monkeypatch.setattr(language, "candidate_log_probs", score_if_small)
+    monkeypatch.setattr(command_imitation, "score_tries", score_if_small)
     split, _ = gradients(learner(fresh(folder)), lessons)
     assert close(split, whole)
     monkeypatch.setattr(
-        language, "candidate_log_probs", lambda *_: score_if_small(None, [0] * 3, ())
+        command_imitation, "score_tries", lambda *_: score_if_small(None, [0] * 3, ())
+    )
+    monkeypatch.setattr(
+        "pz_agents.learner.policy.log_probs_of", lambda *_, **__: score_if_small(None, [0] * 3)
     )
     with pytest.raises(ModelError, match="one decision"):
         learner(fresh(folder)).learn(lessons)

@@ -195,13 +195,42 @@ def test_thoughts_come_first_and_end_before_the_answer():
     prior = LanguagePrior(model, LanguageSettings(kind="reason"))
     (opinion,) = prior.score_actions([MOMENT])
     text = model.decode(opinion.prefix_ids)
-    assert text.endswith("Reasoning: The lamp is useful.\n\nAction:")
+    assert text.endswith("Reasoning: The lamp is useful.\nAction:")
     assert opinion.scores.shape == (4,)
     decision = prior.decision(opinion.prefix_ids, COMMANDS, np.array([1, 2, 3, 4]), 2, 0.5)
     np.testing.assert_array_equal(decision.prefix_ids, opinion.prefix_ids)
     assert [list(each) for each in decision.candidates] == [
         list(each) for each in prior.candidates(COMMANDS)
     ]
+
+
+@pytest.mark.parametrize("gap", [" ", "\n"])
+def test_a_prompt_asks_for_one_format_and_may_leave_out_the_commands(gap):
+    rules = f"Find the lamp.{gap}Use <action> tags, e.g. <action>go</action>.{gap}Be quick."
+    model = ScriptedModel(["-"], template="chat")
+    prior = make_prior(model, LanguageSettings(list_commands=False))
+    prompt = model.decode(prior.prefix(PriorInput("A hall.", rules, COMMANDS)))
+    assert f"Find the lamp.{gap}Be quick." in prompt
+    assert not any(text in prompt.lower() for text in ("<action>", "valid actions", "take lamp"))
+
+
+@pytest.mark.parametrize(
+    ("reply", "kept", "well_formed"),
+    [
+        (" Dark.\nAction: look", " Dark.", True),
+        (" Dark.\n\nMore.", " Dark.", True),
+        (" Dark.", " Dark.", True),
+        ("\n\n", "", False),
+        ("x" * 50, "x" * 20, False),
+    ],
+)
+def test_a_stored_turn_knows_its_thought_and_its_format(reply, kept, well_formed):
+    model, moment = ScriptedModel([reply], template="chat"), PriorInput("A hall.", "", COMMANDS)
+    prior = make_prior(model, LanguageSettings(kind="reason", max_new_tokens=20))
+    prefix = prior.score_actions([moment])[0].prefix_ids
+    decision = prior._mark_thought(prior.decision(prefix, COMMANDS, np.ones(4), 0, 0.0), moment)
+    assert model.decode(prefix[-decision.thought_tokens :]) == f"{kept}\nAction:"
+    assert decision.well_formed == well_formed
 
 
 # Ranked lists
@@ -215,6 +244,8 @@ def test_thoughts_come_first_and_end_before_the_answer():
         ("1. take the lamp\n2. walk north", [0, 1 / 3, 2 / 3, 0]),
         ("1. look\n2. look\n3. take lamp", [0, 0, 1 / 3, 2 / 3]),
         ("1. sing\n2. look", [0, 0, 0, 1]),
+        ("1. look\n2. It is dark.\n\nBest:\n1. **take lamp** - for light", [0, 0, 1, 0]),
+        ("1. north is a waste of time\n2. drop lamp\n3. Action: look", [0, 0, 0, 1]),
     ],
 )
 def test_a_ranked_list_is_read(text, weights):

@@ -15,6 +15,7 @@ from pz_agents.models import _trie_scores, load_model, model_folder
 from pz_agents.policy_records.play import PlayRecord, read_play_record, write_play_record
 from pz_agents.priorzero.prior import LanguageSettings, TranscriptPrior, make_prior
 from pz_agents.priorzero.replay_view import ReplayView
+from pz_agents.priorzero.rows import make_rows
 from pz_agents.priorzero.ruin_check import RuinCheck
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout import Limits
@@ -239,7 +240,8 @@ def test_turns_of_an_episode_share_a_row_and_give_the_gradient_of_separate_rows(
     assert {segment for segment, _ in drawn} == set(list(trainer.replay.segments)[1:])
 
     learner = trainer.prior_trainer._learner
-    examples = learner._examples(view.decisions(drawn, trainer.prior, None))
+    decisions = view.decisions(drawn, trainer.prior, None)
+    rows, _ = make_rows(decisions, learner.options, np.random.default_rng(0))
     tries, merge_rows = [], _trie_scores.merge_rows
     monkeypatch.setattr(
         _trie_scores, "merge_rows", lambda rows: tries.append(merge_rows(rows)) or tries[-1]
@@ -247,7 +249,7 @@ def test_turns_of_an_episode_share_a_row_and_give_the_gradient_of_separate_rows(
 
     def gradient():
         learner.module.zero_grad()
-        learner.accumulate(learner._step(examples, [np.arange(5)]))
+        learner.accumulate(learner.step_rows(rows))
         return torch.cat([weight.grad.flatten() for weight in learner.module.parameters()])
 
     shared = gradient()
