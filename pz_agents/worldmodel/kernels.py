@@ -1,4 +1,4 @@
-"""The world model's compiled code for CPUs: products in 16-bit integers, GELU and attention.
+"""The world model's compiled code for CPUs: products in 16-bit integers, and the small layers.
 
 The products themselves are in ``pz_agents/cpu/integer_products.py``. Everything runs on one thread.
 """
@@ -18,14 +18,12 @@ from pz_agents.cpu.integer_products import IntegerLinear as IntegerLinear
 from pz_agents.cpu.integer_products import LinearWithGradient, Singles, to_array
 from pz_agents.cpu.kernel_cache import compile_kernel
 
+_NORM_EPSILON = 1e-5  # torch's
 _NARROWEST = 256  # in narrower layers, rounding at every call costs more than it saves
 
 
 class IntegerProducts(TorchFunctionMode):
-    """Like ``torch.autocast``: inside it, wide linear layers and their gradients use integers.
-
-    GELU is the compiled one there.
-    """
+    """Like ``torch.autocast``: inside it, wide linear layers and their gradients use integers."""
 
     def __torch_function__(
         self, func: Callable[..., Any], types: Any, args: Sequence[Any] = (), kwargs: Any = None
@@ -35,9 +33,6 @@ class IntegerProducts(TorchFunctionMode):
             rows, weight, bias = args
             out = LinearWithGradient.apply(rows.flatten(0, -2), weight, bias)  # type: ignore[no-untyped-call]
             return out.unflatten(0, rows.shape[:-1])
-        if func is functional.gelu and kwargs == {"approximate": "tanh"}:
-            out = _Gelu.apply(args[0].flatten(0, -2))  # type: ignore[no-untyped-call]
-            return out.view_as(args[0])
         return func(*args, **kwargs or {})
 
 
@@ -45,21 +40,73 @@ class _Gelu(torch.autograd.Function):
     @staticmethod
     def forward(context: Any, rows: torch.Tensor) -> torch.Tensor:
         context.save_for_backward(rows)
-        return gelu(rows)
+        return torch.from_numpy(_gelu(to_array(rows), None))
 
     @staticmethod
     def backward(context: Any, gradient: torch.Tensor) -> torch.Tensor:
         return torch.from_numpy(_gelu(to_array(*context.saved_tensors), to_array(gradient)))
 
 
+class _BagMeans(torch.autograd.Function):
+    @staticmethod
+    def forward(
+        context: Any, table: torch.Tensor, ids: torch.Tensor, offsets: torch.Tensor
+    ) -> torch.Tensor:
+        if len(ids) and int(ids.max()) >= len(table):  # compiled code checks no bounds
+            raise IndexError(f"bucket {int(ids.max())} of a table with {len(table)}")
+        context.bags, context.rows = (ids.numpy(), np.append(offsets.numpy(), len(ids))), len(table)
+        return torch.from_numpy(_bag_means(to_array(table), *context.bags))
+
+    @staticmethod
+    def backward(context: Any, gradient: torch.Tensor) -> tuple[torch.Tensor, None, None]:
+        ids, bounds = context.bags
+        of_table = _spread_over_bags(to_array(gradient), ids, bounds, context.rows)
+        return torch.from_numpy(of_table), None, None
+
+
+def _suits_kernels(tensor: torch.Tensor) -> bool:
+    return tensor.is_cpu and tensor.dtype is torch.float32 and torch.get_num_threads() == 1
+
+
 def gelu(rows: torch.Tensor) -> torch.Tensor:
-    """Return torch's GELU with tanh of float32 rows [M, N], without gradients."""
-    return torch.from_numpy(_gelu(to_array(rows), None))
+    """Return GELU with tanh; on one thread of a CPU, by a kernel that is faster than torch's."""
+    if not _suits_kernels(rows):
+        return functional.gelu(rows, approximate="tanh")
+    out: torch.Tensor = _Gelu.apply(rows.reshape(-1, rows.shape[-1]))  # type: ignore[no-untyped-call]
+    return out.view_as(rows)
 
 
-def attend(
-    states: torch.Tensor, cache: torch.Tensor, windows: NDArray[np.int64], bias: torch.Tensor
-) -> torch.Tensor:
+def bag_means(table: torch.Tensor, ids: torch.Tensor, offsets: torch.Tensor) -> torch.Tensor:
+    """Return what ``torch.nn.EmbeddingBag`` does; on a CPU, its gradient needs no sorting."""
+    if not _suits_kernels(table):
+        return functional.embedding_bag(ids, table, offsets, mode="mean")
+    out: torch.Tensor = _BagMeans.apply(table, ids, offsets)  # type: ignore[no-untyped-call]
+    return out
+
+
+def freeze(module: torch.nn.Module) -> Callable[[Singles], Singles]:
+    """Return a norm, a linear layer or an MLP as a function of arrays [M, N], without gradients.
+
+    A search has few rows at a time, so torch would take longer to call than to compute.
+    """
+    if isinstance(module, torch.nn.Sequential):
+        first, last = freeze(module[0]), freeze(module[-1])
+        return lambda rows: last(_gelu(first(rows), None))
+    if isinstance(module, torch.nn.LayerNorm):
+        weight, bias = (to_array(parameter).copy() for parameter in module.parameters())
+        return lambda rows: _layer_norm(rows, weight, bias)
+    assert isinstance(module, torch.nn.Linear)
+    return freeze_linear(module.weight, module.bias)
+
+
+def freeze_linear(weight: torch.Tensor, bias: torch.Tensor | None) -> Callable[[Singles], Singles]:
+    """Return the linear layer of ``weight`` [O, I] and ``bias`` [O] as a function of arrays."""
+    layer, outputs = IntegerLinear(weight, bias), len(weight)
+    panels = slice(0, layer.panel_count)
+    return lambda rows: np.ascontiguousarray(layer.multiply_panels(rows, panels)[:, :outputs])
+
+
+def attend(states: Singles, cache: Singles, windows: NDArray[np.int64], bias: Singles) -> Singles:
     """Store the key and value of each token, and return what it sees in its window: [M, E].
 
     Args:
@@ -68,9 +115,66 @@ def attend(
         windows: [M, window] rows of the cache, the token's own last; -1 is nothing.
         bias: [heads, window] added to the scores.
     """
-    parts = to_array(states).reshape(len(windows), 3, *cache.shape[2:])
-    mixed = _attend(parts, cache.numpy(), windows.copy(), bias.numpy())
-    return torch.from_numpy(mixed.reshape(len(windows), -1))
+    parts = states.reshape(len(windows), 3, *cache.shape[2:])
+    return _attend(parts, cache, windows.copy(), bias).reshape(len(windows), -1)
+
+
+@compile_kernel()
+def expectation(logits: Singles, epsilon: float) -> NDArray[np.float64]:
+    """Return ``network.expectation`` of logits [M, atoms]; ``epsilon`` is that of its transform."""
+    count, atoms = logits.shape
+    values = np.empty(count)
+    for row in range(count):
+        most, total, mean = logits[row, 0], 0.0, 0.0
+        for atom in range(atoms):
+            most = max(most, logits[row, atom])
+        for atom in range(atoms):
+            weight = np.exp(logits[row, atom] - most)
+            total += weight
+            mean += weight * (atom - atoms // 2)
+        root = np.sqrt(1 + 4 * epsilon * (abs(mean / total) + 1 + epsilon))
+        values[row] = np.sign(mean) * (((root - 1) / (2 * epsilon)) ** 2 - 1)
+    return values
+
+
+@compile_kernel("reassoc")
+def _layer_norm(rows: Singles, weight: Singles, bias: Singles) -> Singles:
+    out, (count, width) = np.empty(rows.shape, np.float32), rows.shape
+    for row in range(count):
+        mean = variance = 0.0
+        for column in range(width):
+            mean += rows[row, column]
+        mean /= width
+        for column in range(width):
+            variance += (rows[row, column] - mean) ** 2
+        scale = 1 / np.sqrt(variance / width + _NORM_EPSILON)
+        for column in range(width):
+            out[row, column] = (rows[row, column] - mean) * scale * weight[column] + bias[column]
+    return out
+
+
+@compile_kernel()
+def _bag_means(table: Singles, ids: NDArray[np.int64], bounds: NDArray[np.int64]) -> Singles:
+    means = np.zeros((len(bounds) - 1, table.shape[1]), np.float32)
+    for bag in range(len(means)):
+        share = np.float32(1 / (bounds[bag + 1] - bounds[bag]))
+        for row in ids[bounds[bag] : bounds[bag + 1]]:
+            for column in range(table.shape[1]):
+                means[bag, column] += share * table[row, column]
+    return means
+
+
+@compile_kernel()
+def _spread_over_bags(
+    gradient: Singles, ids: NDArray[np.int64], bounds: NDArray[np.int64], rows: int
+) -> Singles:
+    table = np.zeros((rows, gradient.shape[1]), np.float32)
+    for bag in range(len(gradient)):
+        share = np.float32(1 / (bounds[bag + 1] - bounds[bag]))
+        for row in ids[bounds[bag] : bounds[bag + 1]]:
+            for column in range(table.shape[1]):
+                table[row, column] += share * gradient[bag, column]
+    return table
 
 
 @compile_kernel()

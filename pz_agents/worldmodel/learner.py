@@ -148,6 +148,7 @@ class WorldModelLearner(Updater):
         )
         self.model = model
         self.target = copy.deepcopy(model).eval().requires_grad_(False)
+        self._followed: tuple[list[torch.Tensor], list[torch.Tensor]]
         self._followed = list(self.target.parameters()), list(model.parameters())
 
     @property
@@ -233,8 +234,7 @@ class WorldModelLearner(Updater):
 
     @torch.no_grad()
     def _follow(self) -> None:
-        for followed, leading in zip(*self._followed, strict=True):
-            followed.lerp_(leading, self.settings.target_rate)
+        torch._foreach_lerp_(*self._followed, self.settings.target_rate)
 
 
 def alarms(metrics: Mapping[str, float]) -> list[str]:
@@ -321,8 +321,10 @@ def loss(model: WorldModel, target: WorldModel, batch: Batch, settings: LearnerS
 def value_targets(
     target: WorldModel, batch: Batch, settings: LearnerSettings
 ) -> tuple[torch.Tensor, torch.Tensor]:
-    """Return the target network's latents [B, T, E] and the n-step value targets [B, H]."""
+    """Return the target network's latents [B, T, E] and the value targets [B, H]."""
     latents = target.encode_observations(batch.observations)[batch.observation_at]
+    if len(batch.values):
+        return latents, batch.values
     turns, ends = torch.arange(latents.shape[1], device=latents.device), batch.ends[:, None]
     bootstraps = (turns >= ends.clamp(max=settings.td_steps)) & (turns <= ends)
     needed = torch.stack([bootstraps, torch.zeros_like(bootstraps)], dim=-1)

@@ -23,6 +23,7 @@ from torch.nn import functional
 
 from pz_agents.config import Settings
 from pz_agents.cpu.features import has_bfloat16
+from pz_agents.worldmodel import kernels
 from pz_agents.worldmodel.texts import BUCKETS, Bags
 from pz_envs.errors import ConfigError
 
@@ -30,7 +31,7 @@ LatentNorm = Literal["layernorm", "simnorm"]
 
 LIMIT = 50
 ATOMS = 2 * LIMIT + 1
-_EPSILON = 0.001
+EPSILON = 0.001
 
 
 class NetworkSettings(Settings):
@@ -70,6 +71,16 @@ class NetworkSettings(Settings):
     def window(self) -> int:
         """Tokens that a token attends to, itself included."""
         return 2 * self.context_steps
+
+
+class _Gelu(nn.Module):
+    def forward(self, rows: torch.Tensor) -> torch.Tensor:
+        return kernels.gelu(rows)
+
+
+class _BagMeans(nn.EmbeddingBag):
+    def forward(self, ids: torch.Tensor, offsets: torch.Tensor) -> torch.Tensor:  # type: ignore[override]
+        return kernels.bag_means(self.weight, ids, offsets)
 
 
 class Block(nn.Module):
@@ -113,7 +124,7 @@ class Block(nn.Module):
         )
         seen = self.project(_pack(seen.transpose(1, 2).flatten(2), needed))
         tokens = _pack(tokens, needed[present]) + dropout(seen, self.dropout, self.training)
-        hidden = functional.gelu(self.expand(self.mlp_norm(tokens)), approximate="tanh")
+        hidden = kernels.gelu(self.expand(self.mlp_norm(tokens)))
         return tokens + dropout(self.contract(hidden), self.dropout, self.training)
 
     def mask(self, length: int) -> torch.Tensor:
@@ -148,9 +159,9 @@ class WorldModel(nn.Module):
         if text_width := text_width or settings.text_width:
             self.observation_features: nn.Module = nn.Linear(text_width, width)
         else:
-            self.observation_features = nn.EmbeddingBag(settings.buckets, width, mode="mean")
+            self.observation_features = _BagMeans(settings.buckets, width)
         self.observation_mlp = mlp(width, width)
-        self.action_features = nn.EmbeddingBag(settings.buckets, width, mode="mean")
+        self.action_features = _BagMeans(settings.buckets, width)
         self.action_mlp = mlp(width, width)
         self.kind = nn.Parameter(torch.zeros(2, width))
         self.blocks = nn.ModuleList(Block(settings) for _ in range(settings.layers))
@@ -190,13 +201,16 @@ class WorldModel(nn.Module):
 
     def encode_observations_at(self, texts: Bags | torch.Tensor, at: torch.Tensor) -> torch.Tensor:
         """Return latents [..., E] of the observations at the places ``at`` [...]."""
-        return self.encode_observations(texts)[at]
+        return functional.embedding(at, self.encode_observations(texts))
 
     def encode_actions(self, texts: Bags) -> torch.Tensor:
         """Return tokens [N, E] of commands."""
         texts = texts.to(self.device)
-        read = self.action_features(texts.ids, texts.offsets)
-        return texts.spread(self.action_mlp(self._scaled(read)))
+        return texts.spread(self.action_mlp(self.read_actions(texts)))
+
+    def read_actions(self, texts: Bags) -> torch.Tensor:
+        """Return the input of ``action_mlp`` for each bag, which is on the model's device."""
+        return self._scaled(self.action_features(texts.ids, texts.offsets))
 
     def _scaled(self, read: torch.Tensor) -> torch.Tensor:
         return functional.layer_norm(read, read.shape[-1:]) if self.settings.unit_scale else read
@@ -267,7 +281,8 @@ def dropout(tokens: torch.Tensor, share: float, training: bool) -> torch.Tensor:
 
 def _pack(tokens: torch.Tensor, mask: torch.Tensor) -> torch.Tensor:
     """Return [N, E] of [..., E] where ``mask`` is true; its gradient is quicker than indexing's."""
-    return tokens.flatten(0, -2).index_select(0, mask.flatten().nonzero()[:, 0])
+    rows, places = tokens.flatten(0, -2), mask.flatten().nonzero()[:, 0]
+    return rows if len(places) == len(rows) else rows.index_select(0, places)
 
 
 def _unpack(tokens: torch.Tensor, mask: torch.Tensor) -> torch.Tensor:
@@ -278,9 +293,7 @@ def _unpack(tokens: torch.Tensor, mask: torch.Tensor) -> torch.Tensor:
 
 def mlp(width: int, out: int) -> nn.Sequential:
     """Return two linear layers with a GELU between them."""
-    return nn.Sequential(
-        nn.Linear(width, width), nn.GELU(approximate="tanh"), nn.Linear(width, out)
-    )
+    return nn.Sequential(nn.Linear(width, width), _Gelu(), nn.Linear(width, out))
 
 
 def _initialise(module: nn.Module) -> None:
@@ -295,13 +308,13 @@ def _initialise(module: nn.Module) -> None:
 
 def transform(values: torch.Tensor) -> torch.Tensor:
     """Return h of each value."""
-    return torch.sign(values) * (torch.sqrt(values.abs() + 1) - 1) + _EPSILON * values
+    return torch.sign(values) * (torch.sqrt(values.abs() + 1) - 1) + EPSILON * values
 
 
 def inverse(scaled: torch.Tensor) -> torch.Tensor:
     """Return x for each h(x)."""
-    root = torch.sqrt(1 + 4 * _EPSILON * (scaled.abs() + 1 + _EPSILON))
-    return torch.sign(scaled) * (((root - 1) / (2 * _EPSILON)) ** 2 - 1)
+    root = torch.sqrt(1 + 4 * EPSILON * (scaled.abs() + 1 + EPSILON))
+    return torch.sign(scaled) * (((root - 1) / (2 * EPSILON)) ** 2 - 1)
 
 
 def two_hot(values: torch.Tensor) -> torch.Tensor:

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import itertools
 from collections import defaultdict, deque
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, fields
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -54,6 +54,7 @@ class Segment:
     origin: what whoever plays wants to know of it later.
     log_priors: [L] like ``visits``, what the policy head's logits were added to; empty: nothing.
     keeps_list: [L] whether the same commands were listed after the step; only with ``log_priors``.
+    values: [L] value targets in place of n-step returns, in all segments or none. Not saved.
     """
 
     observations: tuple[int, ...]
@@ -66,6 +67,7 @@ class Segment:
     origin: Any = None
     log_priors: tuple[NDArray[np.float64], ...] = ()
     keeps_list: tuple[bool, ...] = ()
+    values: tuple[float, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -84,6 +86,7 @@ class Batch:
     weights: [B] a window's weight.
     policy_prior: [P] the segments' ``log_priors``, or [0] where they have none.
     keeps_list: [B, T] 1 where a segment says so.
+    values: [B, H] the segments' value targets, or [0, H] where they have none.
     """
 
     observations: Bags | torch.Tensor
@@ -100,6 +103,7 @@ class Batch:
     weights: torch.Tensor
     policy_prior: torch.Tensor
     keeps_list: torch.Tensor
+    values: torch.Tensor = field(default_factory=lambda: torch.zeros(0))
 
     def to(self, device: torch.device) -> Batch:
         """Return the same batch on ``device``."""
@@ -160,6 +164,10 @@ class Replay:
     def favour(self, segments: Sequence[Segment], share: float) -> None:
         """Draw ``share`` of every batch from these episodes. They are not saved with the rest."""
         self._favoured, self._favoured_share = segments, share if segments else 0.0
+
+    def renew_targets(self, renew: Callable[[Segment], Segment]) -> None:
+        """Replace each episode by what ``renew`` makes of it: the same turns with new targets."""
+        self._segments = deque(map(renew, self._segments))
 
     def state(self) -> dict[str, torch.Tensor]:
         """Return everything that is remembered, as flat tensors."""
@@ -292,7 +300,10 @@ class Replay:
         commands: list[int] = []
         shares: list[NDArray[np.float64]] = []
         log_priors, keeps_list = [np.zeros(0)], np.zeros(shape, np.float32)
+        values = np.zeros((len(places) if places[0][0].values else 0, horizon), np.float32)
         for number, (segment, start) in enumerate(places):
+            if targets := segment.values[start : start + horizon]:
+                values[number, : len(targets)] = targets
             for step in range(length):
                 at = start + step
                 last = min(at, len(segment.actions))
@@ -326,4 +337,5 @@ class Replay:
             weights=torch.from_numpy(weights.astype(np.float32)),
             policy_prior=torch.from_numpy(np.concatenate(log_priors).astype(np.float32)),
             keeps_list=torch.from_numpy(keeps_list),
+            values=torch.from_numpy(values),
         )

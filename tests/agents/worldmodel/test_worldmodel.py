@@ -272,11 +272,21 @@ def test_integer_products_have_the_gradients_of_floats():
 def test_the_compiled_gelu_is_that_of_torch():
     rows = torch.linspace(-30, 30, 6001, requires_grad=True)[None]
     layer = torch.nn.GELU(approximate="tanh")
-    with kernels.IntegerProducts():
-        compiled = layer(rows)
-    assert compiled.equal(kernels.gelu(rows.detach()))
+    compiled = kernels.gelu(rows)
+    assert not compiled.equal(layer(rows))
     results = [(out, torch.autograd.grad(out, rows, rows.cos())) for out in (compiled, layer(rows))]
     torch.testing.assert_close(*results)
+
+
+def test_the_compiled_bags_are_those_of_torch():
+    layer, gradient = torch.nn.EmbeddingBag(9, 5, mode="mean"), torch.randn(3, 5)
+    bags = torch.tensor([1, 8, 1, 0, 8, 3]), torch.tensor([0, 3, 4])
+    means = kernels.bag_means(layer.weight, *bags), layer(*bags)
+    torch.testing.assert_close(
+        *[(x, torch.autograd.grad(x, layer.weight, gradient)) for x in means]
+    )
+    with pytest.raises(IndexError, match="bucket 8"):
+        kernels.bag_means(layer.weight[:8], *bags)
 
 
 def test_dropout_drops_its_share_everywhere_and_keeps_the_mean():
