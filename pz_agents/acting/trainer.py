@@ -25,56 +25,93 @@ from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import find
 
 
-class ActingTrainer(Trainer):
-    """Plays the episodes and keeps the counters; a subclass has the actors and learns."""
+class CollectingTrainer(Trainer):
+    """Plays and counts the episodes of a run's games. A subclass makes ``games``, and learns.
 
-    def __init__(
-        self, settings: PlaySettings, folder: Path, resumed: Path | None, texts: Texts
-    ) -> None:
-        self.settings, self.texts = settings, texts
+    Attributes:
+        played: the last collection of each game.
+    """
+
+    def __init__(self) -> None:
+        self.games: list[Collector] = []
+        self.played: list[tuple[Collector, list[Played]]] = []
         self.counters = dict.fromkeys(COUNTERS, 0)
-        if resumed:
-            state = read_json(resumed / "run.json")
-            self.counters |= state["counters"]
-            for text in state["texts"]:
-                texts.intern(text)
-        self._games = [
-            Collector(env, number, settings, texts, self._actor, ())
-            for number, env in enumerate(settings.games)
-        ]
-        self._played: list[Played] = []
         self._is_unchanged = False
-        self._whole_texts = len(texts)  # an interrupted step must not change their numbers
 
     @staticmethod
     def check(settings: Any, *, plays: bool = True) -> None:
-        """Raise where the environment or the function `eval_metrics` does not exist."""
+        """Raise where an environment or the function `eval_metrics` does not exist."""
         if settings.eval_metrics:
             load_function(settings.eval_metrics)
         for env in settings.games:
             find(env)
 
     def collect(self, step: int) -> None:
-        """Play the step's episodes."""
-        self._played = [episode for game in self._games for episode in game.collect(step)]
+        """Play the step's episodes.
 
-    def learn(self, step: int) -> dict[str, float]:
-        """Learn from the whole episodes and return the metrics."""
+        An interruption changes only the order of new texts, which is not saved.
+        """
+        self.played = [(game, game.collect(step)) for game in self.games]
+
+    def learned_tasks(self) -> Iterable[str]:
+        """Return the keys of the tasks of the last collection."""
+        return {key for game in self.games for key in game.collected_tasks}
+
+    def evaluated_tasks(self) -> Iterable[str]:
+        """Return the keys of the tasks of the last evaluation."""
+        return {key for game in self.games for key in game.evaluated_tasks}
+
+    def undo_step(self) -> bool:
+        """Return whether the step failed before it changed anything."""
+        return self._is_unchanged
+
+    @property
+    def _played(self) -> list[Played]:
+        """The last collection's episodes of all games, failed ones too."""
+        return [episode for _, played in self.played for episode in played]
+
+    def _count_collection(self, step: int) -> tuple[list[Played], dict[str, float]]:
+        """Add the last collection to the counters; return its whole episodes, and its metrics."""
         self._is_unchanged = True
         whole = count_episodes(self.counters, self._played, step)
         self._is_unchanged = False
-        metrics = self._learn_from(whole, step)
-        if len(self._games) > 1:
-            for game in self._games:
-                rewards = [episode.reward for episode in whole if episode.env == game.env]
-                metrics[f"collector_iter/{game.name}/reward_mean"] = mean(rewards)
+        metrics = collection_metrics(self._played)
+        for game, played in self.played if len(self.games) > 1 else ():
+            rewards = [episode.reward for episode in played if episode.error is None]
+            metrics[f"collector_iter/{game.name}/reward_mean"] = mean(rewards)
+        return whole, metrics
+
+
+class ActingTrainer(CollectingTrainer):
+    """Also evaluates, and saves the texts; a subclass has the actors and learns."""
+
+    def __init__(
+        self, settings: PlaySettings, folder: Path, resumed: Path | None, texts: Texts
+    ) -> None:
+        super().__init__()
+        self.settings, self.texts = settings, texts
+        if resumed:
+            state = read_json(resumed / "run.json")
+            self.counters |= state["counters"]
+            for text in state["texts"]:
+                texts.intern(text)
+        self.games = [
+            Collector(env, number, settings, texts, self._actor, ())
+            for number, env in enumerate(settings.games)
+        ]
+        self._whole_texts = len(texts)  # an interrupted step must not change their numbers
+
+    def learn(self, step: int) -> dict[str, float]:
+        """Learn from the whole episodes and return the metrics."""
+        whole, metrics = self._count_collection(step)
+        metrics |= self._learn_from(whole, step)
         self._whole_texts = len(self.texts)
-        return {**self.counters, **collection_metrics(self._played), **metrics}
+        return {**self.counters, **metrics}
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Play the held-out episodes."""
         result = evaluate(
-            self._games, self._actor, None, mixed=False, eval_metrics=self.settings.eval_metrics
+            self.games, self._actor, None, mixed=False, eval_metrics=self.settings.eval_metrics
         )
         self._whole_texts = len(self.texts)
         return result
@@ -85,23 +122,11 @@ class ActingTrainer(Trainer):
         try:
             return [
                 episode
-                for game in self._games
+                for game in self.games
                 for episode in game.play_held_out(self._actor(explore=False), numbers)
             ]
         finally:
             self.texts = texts
-
-    def learned_tasks(self) -> Iterable[str]:
-        """Return the keys of the tasks of the last collection."""
-        return {key for game in self._games for key in game.collected_tasks}
-
-    def evaluated_tasks(self) -> Iterable[str]:
-        """Return the keys of the tasks of the last evaluation."""
-        return {key for game in self._games for key in game.evaluated_tasks}
-
-    def undo_step(self) -> bool:
-        """Return whether the step failed before it changed anything."""
-        return self._is_unchanged
 
     def save(self, folder: Path) -> None:
         """Write the counters, the texts and the policy's settings."""
@@ -111,7 +136,7 @@ class ActingTrainer(Trainer):
 
     def close(self) -> None:
         """Close the environments."""
-        for game in self._games:
+        for game in self.games:
             game.close()
 
     def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
@@ -18,16 +18,13 @@ import torch
 
 from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import (
-    COUNTERS,
     Collector,
-    Played,
-    collection_metrics,
-    count_episodes,
     mean,
 )
 from pz_agents.acting.evaluation import evaluate
 from pz_agents.acting.policy_files import load_weights, policy_folder
 from pz_agents.acting.root_prior import RootPrior
+from pz_agents.acting.trainer import CollectingTrainer
 from pz_agents.latent.agent import TrainedAgent
 from pz_agents.latent.delay import DelayedBatches
 from pz_agents.latent.method import make_method
@@ -37,8 +34,6 @@ from pz_agents.latent.schedule import Schedule
 from pz_agents.latent.segments import make_segment
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.training._run_files import read_json, write_json, write_tensors
-from pz_agents.training.trainer import Trainer
-from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.network import device_names
 from pz_agents.worldmodel.replay import Replay, Segment
@@ -57,7 +52,7 @@ _LOSSES = (
 )
 
 
-class LatentTrainer(Trainer):
+class LatentTrainer(CollectingTrainer):
     """Trains a world model on episodes that its own search plays; ``method`` says which search.
 
     ``alter`` changes a step's episodes before they enter the replay, for control experiments.
@@ -74,6 +69,7 @@ class LatentTrainer(Trainer):
         *,
         alter: Alter | None = None,
     ) -> None:
+        super().__init__()
         torch.set_num_threads(settings.threads)
         self.settings, self.folder, self.alter = settings, folder, alter
         with torch.random.fork_rng(devices=[]):
@@ -86,18 +82,14 @@ class LatentTrainer(Trainer):
         self.learner = self.method.learner(model, settings.learner)
         self.replay = Replay(self.texts, settings.replay)
         self.delayed = DelayedBatches(self.texts, settings.off_policy)
-        self.played: list[tuple[Collector, list[Played]]] = []
-        self.counters = dict.fromkeys(COUNTERS, 0)
         self.schedule = Schedule(settings)
         self.prior: RootPrior | None = None
         self.lone_prior: RootPrior | None = None  # plays alone, where that is not `prior`
         self.searches_with_prior = False
-        self._is_unchanged = False
         with contextlib.ExitStack() as stack:
             self._start_prior(stack, start, resumed=resumed is not None)
             commands = self._load(resumed) if resumed else {}
             prior = self.prior if self.searches_with_prior else None
-            self.games = []
             for number, env in enumerate(settings.games):
                 known = commands.get(find(env).id, ())
                 collecting = partial(self._collecting_actor, find(env).id, prior=prior)
@@ -110,10 +102,7 @@ class LatentTrainer(Trainer):
     @staticmethod
     def check(settings: Any, *, plays: bool = True) -> None:
         """Raise where an environment, the device or the function `eval_metrics` does not exist."""
-        if settings.eval_metrics:
-            load_function(settings.eval_metrics)
-        for env in settings.games:
-            find(env)
+        CollectingTrainer.check(settings, plays=plays)
         # `device_names` starts CUDA, which must wait until a run on Ray knows its own GPU.
         known = ("auto", "cpu", "cuda") if torch.cuda.device_count() else ("auto", "cpu")
         if settings.device not in known and settings.device not in device_names():
@@ -127,16 +116,8 @@ class LatentTrainer(Trainer):
         """Return the agent that plays what was learned, from a run's or a policy's folder."""
         return TrainedAgent(folder=str(folder), **kwargs)
 
-    def collect(self, step: int) -> None:
-        """Play the step's episodes.
-
-        An interruption changes only the order of new texts, which is not saved.
-        """
-        self.played = [(game, game.collect(step)) for game in self.games]
-
     def learn(self, step: int) -> dict[str, float]:
         """Add the episodes to the replay, take the updates that are due and return the metrics."""
-        self._is_unchanged = bool(self.played)
         metrics = self._store(step) if self.played else {}
         metrics |= self._update(step)
         self._remember_order()
@@ -169,18 +150,6 @@ class LatentTrainer(Trainer):
             played += game.play_held_out(actor, numbers)
         return played
 
-    def learned_tasks(self) -> Iterable[str]:
-        """Return the keys of the tasks of the last collection."""
-        return {key for game in self.games for key in game.collected_tasks}
-
-    def evaluated_tasks(self) -> Iterable[str]:
-        """Return the keys of the tasks of the last evaluation."""
-        return {key for game in self.games for key in game.evaluated_tasks}
-
-    def undo_step(self) -> bool:
-        """Return whether the step failed before it changed anything."""
-        return self._is_unchanged
-
     def close(self) -> None:
         """Close the environments, and end what ``_start_prior`` started."""
         self._opened.close()
@@ -201,23 +170,14 @@ class LatentTrainer(Trainer):
 
     def _store(self, step: int) -> dict[str, float]:
         """Remember the whole episodes and return metrics of them all."""
-        counters = self.counters
-        episodes = [episode for _, played in self.played for episode in played]
-        segments = list(map(make_segment, count_episodes(counters, episodes, step)))
-        self._is_unchanged = False
+        whole, metrics = self._count_collection(step)
+        segments = list(map(make_segment, whole))
         if self.prior is not None:
-            counters["failed_priors"] += sum(episode.failed_priors for episode in episodes)
+            self.counters["failed_priors"] += sum(episode.failed_priors for episode in whole)
         for segment in self.delayed.push(self.alter(segments) if self.alter else segments):
             self.replay.add(segment)
             self.schedule.add_turns(len(segment.actions))
-        metrics = collection_metrics(episodes) | self.method.after_collection(
-            episodes, self.learner
-        )
-        if len(self.games) > 1:
-            for game, played in self.played:
-                rewards = [episode.reward for episode in played if episode.error is None]
-                metrics[f"collector_iter/{game.name}/reward_mean"] = mean(rewards)
-        return metrics
+        return metrics | self.method.after_collection(self._played, self.learner)
 
     def _update(self, step: int) -> dict[str, float]:
         """Take the updates that are due in ``step`` and return their mean metrics."""
