@@ -73,6 +73,7 @@ TRAINER_PLACES: Mapping[str, str] = {
 LATENT_METHODS: Mapping[str, str] = {
     "unizero": "pz_agents.unizero.method:UniZero",
     "lookahead": "pz_agents.lookahead.method:LookaheadMethod",
+    "exploring": "pz_agents.go_explore.exploring:Exploring",
     "frontier": "pz_agents.go_explore.frontier:Frontier",
 }
 """Where the methods are that share the trainers of a latent world model."""

@@ -15,15 +15,24 @@ from pz_agents.latent.sections import ExploreSettings
 class GraphActor(BaseActor):
     """Plays by the graph alone, with an ``Explorer`` for each episode."""
 
-    def use_graph(self, graph: StateGraph, settings: ExploreSettings, env: str) -> None:
+    def use_graph(
+        self, graph: StateGraph, settings: ExploreSettings, env: str, *, returns: bool = True
+    ) -> None:
         """Set the graph that episodes of the environment ``env`` read and add to."""
         self._graph, self._exploring, self._by_room = graph, settings, has_rooms(env)
+        self._returns = returns
         self._explorers: dict[int, Explorer] = {}
 
     def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
         """Choose where the episode returns to."""
         explorer = Explorer(
-            self._graph, self._exploring, position, turns, stream, by_room=self._by_room
+            self._graph,
+            self._exploring,
+            position,
+            turns,
+            stream,
+            by_room=self._by_room,
+            returns=self._returns,
         )
         self._explorers[position.slot] = explorer
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.acting.actor import Position
-from pz_agents.go_explore.goal_selection import choose_return
+from pz_agents.go_explore.goal_selection import Return, choose_return
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.novelty import NOVEL
 from pz_agents.go_explore.paths import Follower
@@ -16,16 +16,17 @@ from pz_agents.go_explore.states import News, State
 from pz_agents.go_explore.values import ActionValues
 from pz_agents.go_explore.visits import Ending, Visit
 from pz_agents.latent.sections import ExploreSettings
+from pz_agents.search.tree import Floats
 from pz_envs.catalog import find
 
-_FAMILIES_WITH_ROOMS = ("jericho", "textworld")
+FAMILIES_WITH_ROOMS = ("jericho", "textworld")
 _HORIZON = 50
 """Turns by which an episode may be longer than the best path, as in XTX (Tuyls et al., 2022)."""
 
 
 def has_rooms(env: str) -> bool:
     """Return whether an environment is a text adventure, which prints headings of rooms."""
-    return find(env).family in _FAMILIES_WITH_ROOMS
+    return find(env).family in FAMILIES_WITH_ROOMS
 
 
 def state_of(position: Position, *, by_room: bool) -> State:
@@ -42,6 +43,7 @@ class Explorer:
     Args:
         turns: the most that the episode may take.
         by_room: the game's places are its rooms.
+        returns: False explores from the first state.
 
     Attributes:
         recorded_command: the next command of the return; None once that is over.
@@ -57,12 +59,13 @@ class Explorer:
         random: np.random.Generator,
         *,
         by_room: bool,
+        returns: bool = True,
     ) -> None:
         self._graph, self._known = graph, graph.known
         self._patience, self._by_room = settings.patience, by_room
         start = state_of(position, by_room=by_room)
         self.is_new = start not in graph.goals
-        chosen = choose_return(graph, settings, start, turns, random)
+        chosen = choose_return(graph, settings, start, turns, random) if returns else Return([], [])
         moves, self._path, edit = chosen
         self._visit = Visit(None, "", start, position.state, edit=edit)
         graph.add(self._visit)
@@ -119,6 +122,10 @@ class Explorer:
     def explore(self, random: np.random.Generator) -> str:
         """Draw a command that explores."""
         return self._values.draw(random)
+
+    def chances(self, factors: Floats) -> Floats:
+        """Return the distribution that ``explore`` draws from, with a factor on each command."""
+        return self._values.chances(factors)
 
     def _follow(self, state: State, ending: Ending) -> Visit | None:
         """Go on with the return; where it fails, return the recorded visit that it missed."""

@@ -5,18 +5,17 @@ from __future__ import annotations
 import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from pz_agents.acting.actor import BaseActor, Choice, Position, PriorActor, prior_metrics
-from pz_agents.acting.collector import Played, merge_means
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.go_explore.actor import GraphActor
-from pz_agents.go_explore.graph import StateGraph, load_graphs, save_graphs
+from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.imitation import best_segments
+from pz_agents.go_explore.method import GraphMethod
 from pz_agents.go_explore.stopping import (
     StoppingActor,
     find_stop_scores,
@@ -26,26 +25,19 @@ from pz_agents.go_explore.stopping import (
 from pz_agents.latent.method import LatentMethod, SearchActor
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.search.mcts import softmax
-from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.replay import Replay
 from pz_agents.worldmodel.texts import Texts
-from pz_envs.catalog import find
 
 
-class Frontier(LatentMethod):
-    """Adds a graph of each game to the method ``search``."""
+class Frontier(GraphMethod):
+    """Collects by the graphs, and lets the method ``search`` imitate their best episodes."""
 
     def __init__(self, search: LatentMethod) -> None:
-        super().__init__(search.settings)
-        assert self.settings.frontier is not None
-        self._search, self._frontier = search, self.settings.frontier
+        assert search.settings.frontier is not None
+        self._frontier = search.settings.frontier
+        super().__init__(search, self._frontier.prior_power)
         self._stored_stop_scores: Mapping[str, float] | None = None
-
-    @cached_property
-    def graphs(self) -> dict[str, StateGraph]:
-        """The graph of each game, by id."""
-        return {find(env).id: StateGraph(self._frontier.prior_power) for env in self.settings.games}
 
     def actor(self, model: WorldModel, texts: Texts, **kwargs: Any) -> BaseActor:
         """Return an actor that searches until it has the best score of training."""
@@ -64,33 +56,15 @@ class Frontier(LatentMethod):
         assert isinstance(search, SearchActor)
         return FrontierActor(search, self.settings, env, self.graphs[env], kwargs.get("prior"))
 
-    def after_collection(
-        self, episodes: Sequence[Played], learner: WorldModelLearner
-    ) -> dict[str, float]:
-        """Add the step's turns to the graphs."""
-        for graph in self.graphs.values():
-            graph.commit()
-        return merge_means([graph.metrics() for graph in self.graphs.values()])
-
     def before_updates(self, replay: Replay, texts: Texts) -> None:
         """Give the best episodes their share of every batch."""
         best = [best_segments(graph, texts) for graph in self.graphs.values()]
         replay.favour(list(itertools.chain(*best)), self._frontier.best_share)
 
-    def after_updates(self) -> None:
-        """Let the search know of the new weights."""
-        self._search.after_updates()
-
     def save(self, folder: Path, texts: Texts, count: int) -> dict[str, Any]:
         """Write the graphs, and the policy's stop scores."""
-        save_graphs(self.graphs, folder)
         save_stop_scores(self.graphs, folder / "policy")
-        return {}
-
-    def load(self, folder: Path, state: Mapping[str, Any], texts: Texts) -> None:
-        """Also take over the graphs."""
-        super().load(folder, state, texts)
-        load_graphs(self.graphs, folder)
+        return super().save(folder, texts, count)
 
     def load_policy(self, policy: Path) -> None:
         """Read the stop scores."""

@@ -63,6 +63,11 @@ class StateGraph:
         self._advice: list[tuple[int, int, list[float]]] = []
         self._death_cost = 0.0
 
+    @property
+    def visits(self) -> Sequence[Visit]:
+        """All visits, oldest first."""
+        return self._visits
+
     def add(self, visit: Visit) -> None:
         """Record a visit; the one before it is recorded already."""
         visit.index = len(self._visits)

@@ -35,6 +35,12 @@ def best_segments(graph: StateGraph, texts: Texts) -> list[Segment]:
     return segments
 
 
+def best_commands(graph: StateGraph) -> dict[State, str]:
+    """Return what the best episode of each start plays in its states."""
+    paths = (shown_path(graph, end) for end, *_ in graph.best_ends())
+    return {state: command for path in paths for state, command in moves_of(path)}
+
+
 def shown_path(graph: StateGraph, end: Visit) -> list[Visit]:
     """Return an episode without the loops in which nothing happened.
 

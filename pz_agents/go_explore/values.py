@@ -63,6 +63,22 @@ class ActionValues:
 
     def draw(self, random: np.random.Generator) -> str:
         """Draw a command of the present state."""
+        drawn, left = self._state.commands[draw(self._weights(), random)], self._left_lying()
+        leaves = self._known.outcomes(self._state, drawn).target
+        return left if left and leaves and random.random() < _TAKING else drawn
+
+    def chances(self, factors: Floats) -> Floats:
+        """Return the distribution that ``draw`` draws from, with a factor on each command."""
+        weights, commands = self._weights(), self._state.commands
+        if left := self._left_lying():
+            leaves = [bool(self._known.outcomes(self._state, c).target) for c in commands]
+            moved = _TAKING * weights * leaves
+            weights -= moved
+            weights[commands.index(left)] += moved.sum()
+        weights *= factors
+        return weights / float(weights.sum())
+
+    def _weights(self) -> Floats:
         place, _, commands = self._state
         outcomes, beyond = self._known.places[place].outcomes, self._beyond()
         values = [
@@ -72,10 +88,16 @@ class ActionValues:
             for command in commands
         ]
         shares = np.array([self._state.shares[command] for command in commands])
-        drawn = commands[draw(shares * np.array(values) ** _GREED, random)]
-        takings = [c for c in commands if 2 * outcomes[c].takings > outcomes[c].tries]
-        left = [c for c in takings if c not in self._done and not self._played[place, c]]
-        return left[0] if left and outcomes[drawn].target and random.random() < _TAKING else drawn
+        return np.asarray(shares * np.array(values) ** _GREED)
+
+    def _left_lying(self) -> str | None:
+        """Return a command that usually gets a new thing here, and that the episode has left."""
+        place, _, commands = self._state
+        outcomes = self._known.places[place].outcomes
+        takings = (c for c in commands if 2 * outcomes[c].takings > outcomes[c].tries)
+        return next(
+            (c for c in takings if c not in self._done and not self._played[place, c]), None
+        )
 
     def _of(self, place: str, command: str) -> float:
         """Return the value of playing a command in a place, apart from where it leads."""

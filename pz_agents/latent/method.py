@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
-from pz_agents.acting.actor import BaseActor, Position, PriorActor
+import numpy as np
+
+from pz_agents.acting.actor import BaseActor, Choice, Position, PriorActor
 from pz_agents.acting.collector import Played
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.methods import LATENT_METHODS
+from pz_agents.search.tree import Floats
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.replay import Replay
@@ -17,11 +20,37 @@ from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import load_object
 
 
+class Root(NamedTuple):
+    """Where a search begins.
+
+    prior: [A] probabilities of the commands. value: the world model's.
+    scores: [A] the language model's, which are in ``prior`` already; None without one.
+    bonus: [A] added to the predicted rewards of the commands; None: nothing.
+    """
+
+    prior: Floats
+    value: float
+    scores: Floats | None
+    bonus: Floats | None = None
+
+
+ShapeRoot = Callable[[Position, Root, np.random.Generator], Root]
+
+
 class SearchActor(PriorActor):
     """An actor whose world model can also follow turns that another actor chose."""
 
     def watch(self, positions: Sequence[Position]) -> None:
         """Add positions to the world model's context of their episodes; ``choose`` does so too."""
+        raise NotImplementedError
+
+    def search(
+        self,
+        positions: Sequence[Position],
+        streams: Sequence[np.random.Generator],
+        shape: ShapeRoot | None = None,
+    ) -> list[Choice]:
+        """Search from all positions at once; ``shape`` changes each root in place of the noise."""
         raise NotImplementedError
 
 
@@ -73,7 +102,9 @@ class LatentMethod:
 
 
 def make_method(settings: LatentSettings) -> LatentMethod:
-    """Return the method that the sections `tasks` and `frontier` select."""
+    """Return the method that the sections `tasks`, `exploring` and `frontier` select."""
     method: LatentMethod
     method = load_object(LATENT_METHODS["lookahead" if settings.tasks else "unizero"])(settings)
+    if settings.exploring:
+        method = load_object(LATENT_METHODS["exploring"])(method)
     return load_object(LATENT_METHODS["frontier"])(method) if settings.frontier else method

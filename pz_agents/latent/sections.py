@@ -1,4 +1,4 @@
-"""The settings' sections that select a method: `frontier` (Go-Explore) and `tasks` (lookahead)."""
+"""The settings' sections that select a method: `exploring`, `frontier` and `tasks`."""
 
 from __future__ import annotations
 
@@ -31,6 +31,32 @@ class FrontierSettings(ExploreSettings):
     prior_power: float = Field(default=0.5, ge=0)
     """At first, an untried command's novelty is multiplied by its probability under the language
     model, relative to uniform, to this power. The factor then follows what such commands find."""
+
+
+class ExploringSettings(ExploreSettings):
+    """What a graph of the recorded turns adds to the training of the tree search."""
+
+    returns: bool = True
+    """Episodes first replay the path to a promising state. False: the search plays every turn."""
+
+    novelty: bool = True
+    """The root's noise and a bonus favour novel commands. False: symmetric Dirichlet noise."""
+
+    backups: bool = True
+    """Value and policy targets come from value iteration on the graph. False: from n-step returns
+    and the search's visits."""
+
+    best_share: float = Field(default=0.5, ge=0, lt=1)
+    """Share of every batch that comes from the best episodes, which the policy imitates."""
+
+    bonus: float = Field(default=0.5, ge=0, allow_inf_nan=False)
+    """The most novel command's bonus, in units of `search.value_floor` + 0.2 |root value|."""
+
+    advice_power: float = 0.0
+
+    prior_power: float = Field(default=1.0, ge=0, le=8)
+    """A command's novelty is multiplied by its probability under the language model to this
+    power."""
 
 
 class TaskSettings(Settings):

@@ -12,7 +12,7 @@ from pz_agents._legacy.run_settings import (
     flatten_loss_section,
 )
 from pz_agents.acting.settings import PlaySettings
-from pz_agents.latent.sections import FrontierSettings, TaskSettings
+from pz_agents.latent.sections import ExploringSettings, FrontierSettings, TaskSettings
 from pz_agents.search.mcts import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
 from pz_agents.worldmodel.learner import LearnerSettings
@@ -82,6 +82,10 @@ class LatentSettings(PlaySettings):
     root: PriorSettings = PriorSettings()
     """The prior and the noise at the search's root."""
 
+    exploring: ExploringSettings | None = None
+    """For one fixed game with rare rewards: returns, novelty at the root, graph backups and
+    self-imitation. None: the paper's method."""
+
     frontier: FrontierSettings | None = None
     """Collect by returning to promising states, and imitate the best episodes; None: the search
     plays every turn."""
@@ -92,7 +96,7 @@ class LatentSettings(PlaySettings):
 
     @pydantic.model_validator(mode="after")
     def _check_tasks(self) -> Self:
-        for name in ("frontier", "search", "branching"):
+        for name in ("exploring", "frontier", "search", "branching"):
             if self.tasks and getattr(self, name) != LatentSettings.model_fields[name].default:
                 raise ConfigError(
                     f"`{name}` has no effect with `tasks`, which has its own search: see "
@@ -103,6 +107,12 @@ class LatentSettings(PlaySettings):
                 f"`learner.{terms[0]}` has no effect with `tasks`, which has its own loss; "
                 "leave it out"
             )
+        return self
+
+    @pydantic.model_validator(mode="after")
+    def _check_exploring(self) -> Self:
+        if self.exploring and self.frontier:
+            raise ConfigError("`exploring` and `frontier` are two ways to collect; leave one out")
         return self
 
     @pydantic.model_validator(mode="after")

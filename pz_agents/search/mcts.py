@@ -31,6 +31,9 @@ from pz_envs.errors import ConfigError
 
 _RULES = {"puct": kernels.PUCT, "lightzero": kernels.LIGHTZERO, "gumbel": kernels.GUMBEL}
 
+_LEAST_SHARE = 0.1
+"""In a product, so much of the uniform distribution is added to a prior: it has no veto."""
+
 
 class SearchSettings(Settings):
     """How a search descends and how long."""
@@ -369,14 +372,15 @@ def _broken_answer(code: int, answer: Expansion, leaves: int) -> ModelError:
 class PriorSettings(Settings):
     """How a language model's prior enters at the root."""
 
-    mode: Literal["mix", "adaptive", "replace", "off"] = "mix"
+    mode: Literal["mix", "adaptive", "replace", "off", "product"] = "mix"
     """How the language model's prior is mixed with the world model's policy. ``mix``: (1 - w) world
     model + w language model with w = ``llm_prior_weight``; ``adaptive``: w = adaptive_base +
     adaptive_gain (1 - H / log n), at most 1, H the entropy of the world model's policy over n
     actions, so that the surer the world model, the larger w (PriorZero, 2026); ``replace``: w = 1;
-    ``off``: w = 0."""
+    ``off``: w = 0. ``product``: in proportion to world model x language model^w, so that a policy
+    that has learned a state overrules a wrong prior."""
     llm_prior_weight: float = Field(default=0.5, ge=0.0, le=1.0)
-    """The language model's share in mode ``mix``."""
+    """The language model's share in mode ``mix``, and its exponent in mode ``product``."""
     temperature: float = Field(default=1.0, gt=0.0)
     """The language model's scores are divided by it before the softmax."""
     noise_weight: float = Field(default=0.25, ge=0.0, le=1.0)
@@ -411,7 +415,7 @@ def mix_prior(
         settings: mode, weight and temperature.
 
     Returns:
-        [A] probabilities: exactly ``world`` with weight 0, exactly the language model's with 1.
+        [A] probabilities. A mix is exactly ``world`` at weight 0, the language model's at 1.
 
     Raises:
         ModelError: the two are of different length, or ``language`` holds NaN or no finite score.
@@ -424,6 +428,9 @@ def mix_prior(
             f"{np.max(language, initial=-np.inf)}; give one score a command, or None on failure"
         )
     other = softmax(language, settings.temperature)
+    if settings.mode == "product":
+        product = world * (other + _LEAST_SHARE / len(other)) ** settings.llm_prior_weight
+        return np.asarray(product / product.sum())
     weight = 1.0 if settings.mode == "replace" else settings.llm_prior_weight
     if settings.mode == "adaptive":
         certainty = 1.0 - entropy(world) / np.log(len(world)) if len(world) > 1 else 1.0

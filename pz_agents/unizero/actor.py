@@ -18,7 +18,7 @@ from pz_agents.acting.actor import (
     prior_metrics,
 )
 from pz_agents.acting.root_prior import RootPrior
-from pz_agents.latent.method import SearchActor
+from pz_agents.latent.method import Root, SearchActor, ShapeRoot
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.search.mcts import (
     Planner,
@@ -89,28 +89,34 @@ class Actor(SearchActor):
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Search from all positions at once; each has a slot and a random stream of its own."""
-        if self._alone or not positions:
+        if self._alone:
             return super().choose(positions, streams)
+        return self.search(positions, streams)
+
+    def search(
+        self,
+        positions: Sequence[Position],
+        streams: Sequence[np.random.Generator],
+        shape: ShapeRoot | None = None,
+    ) -> list[Choice]:
+        """Search from all positions at once; ``shape`` changes each root in place of the noise."""
+        if not positions:
+            return []
         opinions = self.ask_prior(positions, streams)
         slots = [position.slot for position in positions]
         imagination = self.imagination
         self.watch(positions)
         lists = [position.commands for position in positions]
         roots, policies = imagination.roots(slots, lists)
-        root = self._settings.root
-        if self._prior is not None:
-            policies = [
-                mix_prior(policy, opinion.scores, root)
-                for policy, opinion in zip(policies, opinions, strict=True)
-            ]
+        mixed = [
+            Root(mix_prior(policy, opinion.scores, self._settings.root), value, opinion.scores)
+            for policy, value, opinion in zip(policies, roots.values, opinions, strict=True)
+        ]
+        shaped = list(map(shape or self._add_noise, positions, mixed, streams))
+        imagination.add_bonuses([root.bonus for root in shaped])
         gumbel = self._settings.search.rule == "gumbel"
-        if self._explore and not gumbel:
-            policies = [
-                add_noise(policy, stream, root)
-                for policy, stream in zip(policies, streams, strict=True)
-            ]
         result = self._planner.search(
-            Roots.join(policies, roots.values),
+            Roots.join([root.prior for root in shaped], roots.values),
             imagination,
             streams if self._explore or not gumbel else None,
         )
@@ -135,6 +141,11 @@ class Actor(SearchActor):
                 )
             )
         return choices
+
+    def _add_noise(self, position: Position, root: Root, stream: np.random.Generator) -> Root:
+        if not self._explore or self._settings.search.rule == "gumbel":
+            return root
+        return root._replace(prior=add_noise(root.prior, stream, self._settings.root))
 
 
 def _q_values(position: Position, visits: Floats, q: Floats) -> dict[str, float]:

@@ -1,0 +1,90 @@
+"""The preset `exploring`: MCTS for one fixed game with rare rewards.
+
+In training, a graph of the recorded turns gives start states, the novelty at the search's root,
+value and policy targets, and the best episodes to imitate. The graph is no part of the policy: in
+evaluation, the search in the learned model chooses every command.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Any
+
+from pz_agents.acting.actor import BaseActor
+from pz_agents.acting.collector import Played
+from pz_agents.go_explore.backups import Backups
+from pz_agents.go_explore.exploring_actors import ExploringActor, LoopAvoidingActor
+from pz_agents.go_explore.imitation import best_commands, best_segments
+from pz_agents.go_explore.method import GraphMethod
+from pz_agents.latent.method import LatentMethod, SearchActor
+from pz_agents.worldmodel.learner import WorldModelLearner
+from pz_agents.worldmodel.network import WorldModel
+from pz_agents.worldmodel.replay import Replay, Segment
+from pz_agents.worldmodel.texts import Texts
+
+_MANY_STARTS = 32
+
+_logger = logging.getLogger(__name__)
+
+
+class Exploring(GraphMethod):
+    """Trains the method ``search`` with a graph of each game."""
+
+    def __init__(self, search: LatentMethod) -> None:
+        assert search.settings.exploring is not None
+        self._exploring = search.settings.exploring
+        super().__init__(search, self._exploring.advice_power)
+        self._backups: dict[str, Backups] = {}
+        self._warned: set[str] = set()
+
+    def actor(self, model: WorldModel, texts: Texts, **kwargs: Any) -> BaseActor:
+        """Return an actor that searches, without a graph."""
+        search = self._search.actor(model, texts, **kwargs)
+        if kwargs.get("alone"):
+            return search
+        assert isinstance(search, SearchActor)
+        return LoopAvoidingActor(search, self.settings, kwargs["slots"], kwargs.get("prior"))
+
+    def collecting_actor(
+        self, model: WorldModel, texts: Texts, env: str, **kwargs: Any
+    ) -> BaseActor:
+        """Return an actor that returns to a recorded state, and searches from there."""
+        settings, graph = self.settings, self.graphs[env]
+        search = self._search.collecting_actor(model, texts, env, **kwargs)
+        assert isinstance(search, SearchActor)
+        self._backups[env] = Backups(graph, settings.learner.discount, settings.max_turns)
+        return ExploringActor(search, settings, env, graph, kwargs.get("prior"))
+
+    def after_collection(
+        self, episodes: Sequence[Played], learner: WorldModelLearner
+    ) -> dict[str, float]:
+        """Also warn of a game whose first state seldom repeats."""
+        for env, graph in self.graphs.items():
+            starts, played = len(graph.goals), graph.edits.total()
+            if starts >= max(_MANY_STARTS, played / 2) and env not in self._warned:
+                self._warned.add(env)
+                _logger.warning(
+                    "%s began in %d different states in %d episodes. The preset `exploring` can "
+                    "return only from a first state that repeats. For new tasks in every episode, "
+                    "take --preset cpu or --algorithm planner",
+                    *(env, starts, played),
+                )
+        return super().after_collection(episodes, learner)
+
+    def before_updates(self, replay: Replay, texts: Texts) -> None:
+        """Renew the targets of all stored turns, and favour the best episodes."""
+        share, favoured = self._exploring.best_share, []
+        for env, graph in self.graphs.items():
+            best = best_segments(graph, texts) if share else []
+            if self._exploring.backups:
+                self._backups[env].update(best_commands(graph) if share else {})
+                best = list(map(self._backups[env].with_values, best))
+            favoured += best
+        replay.favour(favoured, share)
+        if self._exploring.backups:
+            replay.renew_targets(self._with_targets)
+
+    def _with_targets(self, segment: Segment) -> Segment:
+        backups = self._backups[segment.origin.env]
+        return backups.with_policies(backups.with_values(segment))
