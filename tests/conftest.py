@@ -119,6 +119,7 @@ _FORKING_FILES = {
     "agents/training/test_training.py",
     "agents/test_tune.py",
     "agents/worldmodel/test_worldmodel_device.py",
+    "docs/test_examples.py",
     "integration/test_fork_server.py",
 }
 """Files whose tests start many processes that import torch; these come from ``fork_server``.
