@@ -176,7 +176,7 @@ def _world_model_page(listed: Listed) -> list[str]:
     parts = [
         "# World-model settings",
         "Each setting is described once, here or in [Settings](settings.md). `pz-agents train "
-        "--algorithm NAME --env ID --steps 1 --print-config` lists all that one trainer takes.",
+        "--algorithm NAME --env ID --print-config` lists all that one trainer takes.",
     ]
     for name in TRAINER_PLACES:
         parts += [f"## {name}", _table(_rows(load_trainer(name).Settings, listed))]
