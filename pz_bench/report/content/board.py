@@ -445,13 +445,27 @@ class Leaderboard:
     mixed_code: tuple[tuple[str, tuple[str, ...]], ...] = ()
 
     def select(self, part: Part) -> Leaderboard:
-        """Return the leaderboard of one part alone."""
+        """Return the leaderboard of one part alone; its findings name no other row or column."""
         rows = {row.label: row for row in self.rows}
         columns = {column.name: column for column in self.environments}
+        places = {(row.label, name) for row in part.rows for name in part.columns}
         ranked = (
-            replace(rows[own.label], **{f.name: getattr(own, f.name) for f in fields(own)})
+            replace(
+                rows[own.label],
+                scores=tuple(s for s in rows[own.label].scores if s.environment in part.columns),
+                unselected=tuple(n for n in rows[own.label].unselected if n in part.columns),
+                **{f.name: getattr(own, f.name) for f in fields(own)},
+            )
             for own in part.rows
         )
+
+        def within(pairs: tuple[Comparison, ...]) -> tuple[Comparison, ...]:
+            return tuple(
+                pair
+                for pair in pairs
+                if {(pair.row, pair.environment), (pair.against, pair.environment)} <= places
+            )
+
         return replace(
             self,
             title=part.title,
@@ -462,6 +476,9 @@ class Leaderboard:
             shared=part.shared,
             answer_columns=(),
             leads=(),
+            comparisons=within(self.comparisons),
+            against_random=within(self.against_random),
+            warnings=(),
             parts=(),
         )
 
