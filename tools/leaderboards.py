@@ -3,15 +3,16 @@
     python tools/leaderboards.py [SUITE...]             what is committed, into leaderboards/
     python tools/leaderboards.py --all DIR [SUITE...]   also HTML, LaTeX and every plot
 
-The question, the answer and the layout are those of today's built-in matrix, so they can be edited
-without packing its store again. The repository keeps Markdown, CSV, JSON and the pictures that the
-Markdown shows. As a hook of MkDocs, this file adds the rest to the site, as leaderboards/SUITE.html
-and so on.
+The question, the answer and the layout are those of today's built-in matrix. Where they were
+edited, they are written into the store too, so that `pz-bench report --check` holds. The repository
+keeps Markdown, CSV, JSON, the pictures that the Markdown shows, and a front page, README.md. As a
+hook of MkDocs, this file adds the rest to the site, as leaderboards/SUITE.html and so on.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import re
 import sys
 import tempfile
@@ -29,6 +30,16 @@ LEADERBOARDS = Path(__file__).resolve().parents[1] / "leaderboards"
 
 _PAGE = ("question", "answer", "tables", "published", "controls")
 
+_FIRST = ("quickstart", "priorzero", "reflection", "study", "public-games", "untuned-games")
+_INTRODUCTION = """# Leaderboards
+
+<!-- Written by tools/leaderboards.py. -->
+
+Each table answers one question; its page has the controls, the caveats and the protocol. Brackets
+are 95 % intervals. `pz-bench run --matrix NAME` measures a table again.
+[Results](../docs/results.md) says what each method was tuned on.
+"""
+
 
 def suites() -> list[str]:
     """Return the names of the suites whose stores are committed."""
@@ -40,6 +51,37 @@ def unpack(suite: str, runs: Path) -> None:
     pack.unpack(LEADERBOARDS / f"{suite}.tar.xz", runs)
     matrix, stored = load_matrix(suite), store.read_suite(runs, suite)
     store.write_suite(runs, replace(stored, **{name: getattr(matrix, name) for name in _PAGE}))
+
+
+def update_store(suite: str) -> None:
+    """Write the matrix's answer and layout into a committed store; its cells stay as they are."""
+    archive, matrix = LEADERBOARDS / f"{suite}.tar.xz", load_matrix(suite)
+    with tempfile.TemporaryDirectory() as folder:
+        runs = Path(folder)
+        pack.unpack(archive, runs)
+        stored = store.read_suite(runs, suite)
+        if any(getattr(stored, name) != getattr(matrix, name) for name in _PAGE):
+            unpack(suite, runs)
+            paths = sorted(filter(Path.is_file, runs.rglob("*")))
+            files = ((path.relative_to(runs).as_posix(), path.read_bytes()) for path in paths)
+            write_atomic(archive, pack.compress(files))
+
+
+def front_page() -> str:
+    """Return README.md: each committed table's question, the start of its answer, and a picture."""
+    sections = [_INTRODUCTION]
+    for suite in sorted(suites(), key=lambda name: [*_FIRST, name].index(name)):
+        board = json.loads((LEADERBOARDS / f"{suite}.json").read_bytes())
+        answer = " ".join(re.split(r"(?<=\.) (?=[A-Z])", board["answer"])[:2])
+        mark = " §: rows of different code." if "§" in answer else ""
+        has_curves = (LEADERBOARDS / f"{suite}-training.svg").is_file()
+        words, kind = ("Learning curves", "training") if has_curves else ("Scores", "scores")
+        sections.append(
+            f"## [{board['title']}]({suite}.md)\n\n**{board['question']}**\n\n"
+            f"{answer}{mark} More in [`{suite}`]({suite}.md).\n\n"
+            f"![{words} of {suite}]({suite}-{kind}.svg)\n"
+        )
+    return "\n".join(sections)
 
 
 def all_files(names: Sequence[str]) -> Iterator[tuple[str, bytes]]:
@@ -84,3 +126,7 @@ if __name__ == "__main__":
             path = (arguments.all or LEADERBOARDS) / name
             write_atomic(path, content)
             print(path)
+    if not arguments.all:
+        for suite in arguments.suites or suites():
+            update_store(suite)
+        write_atomic(LEADERBOARDS / "README.md", front_page())

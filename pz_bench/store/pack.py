@@ -18,7 +18,7 @@ import re
 import shutil
 import tarfile
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path, PurePath
 from typing import Any
@@ -55,12 +55,17 @@ def pack(runs: Path, suites: Sequence[str] = (), transcripts: int | None = TRANS
     names = sorted(set(suites)) or store.suite_names(runs)
     if not names:
         raise ConfigError(f"{runs} holds no suite yet. Begin with: pz-bench run --matrix")
+    return compress(_packed_files(runs, names, transcripts))
+
+
+def compress(files: Iterable[tuple[str, bytes]]) -> bytes:
+    """Return the archive of these (name, content) pairs."""
     packed = io.BytesIO()
     with (
         lzma.LZMAFile(packed, "wb", filters=_FILTERS) as stream,
         tarfile.open(fileobj=stream, mode="w", format=tarfile.PAX_FORMAT) as archive,
     ):
-        for name, content in _packed_files(runs, names, transcripts):
+        for name, content in files:
             entry = tarfile.TarInfo(name)
             entry.size = len(content)
             archive.addfile(entry, io.BytesIO(content))

@@ -20,6 +20,7 @@ from pz_bench.matrix import load_matrix
 from pz_bench.report._check import number_differences
 from pz_bench.report.content.answer import FIGURE
 from pz_bench.report.plots.curves import trained_environments
+from pz_bench.store.pack import unpack
 from pz_envs._formats import NewerFormatError
 
 ROOT = Path(__file__).parents[2]
@@ -38,7 +39,20 @@ def test_the_repository_keeps_stores_tables_and_the_pictures_they_show():
     if not (ROOT / ".git").exists() or shutil.which("git") is None:
         pytest.skip("only git knows which other files are committed")
     listed = subprocess.check_output(["git", "ls-files"], cwd=LEADERBOARDS, text=True)
-    assert set(listed.split()) <= kept
+    assert set(listed.split()) <= {*kept, "README.md"}
+
+
+def test_the_front_page_is_that_of_the_committed_tables():
+    page = (LEADERBOARDS / "README.md").read_text("utf-8")
+    assert page == TOOL["front_page"]()
+    assert all((LEADERBOARDS / link).is_file() for link in re.findall(r"\]\((.*?)\)", page))
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize("suite", SUITES)
+def test_a_committed_store_gives_its_committed_files(suite, tmp_path):
+    unpack(LEADERBOARDS / f"{suite}.tar.xz", tmp_path)
+    assert report.differences(tmp_path, [suite], LEADERBOARDS) == []
 
 
 def test_no_published_file_is_above_5_megabytes():
@@ -52,8 +66,10 @@ def csv_values(text):
 
 @pytest.mark.parametrize("suite", SUITES)
 def test_a_committed_table_has_the_numbers_of_its_store(suite, tmp_path):
-    TOOL["unpack"](suite, tmp_path)
+    unpack(LEADERBOARDS / f"{suite}.tar.xz", tmp_path)
     assert store.verify(tmp_path) == []
+    stored, matrix = store.read_suite(tmp_path, suite), load_matrix(suite)
+    assert [key for key in TOOL["_PAGE"] if getattr(stored, key) != getattr(matrix, key)] == []
     board = report.load(tmp_path, suite)
     written = {k: (LEADERBOARDS / f"{suite}.{k}").read_text("utf-8") for k in ("md", "csv", "json")}
     assert number_differences(json.loads(written["json"]), json.loads(report.as_json(board))) == []
