@@ -11,6 +11,7 @@ import contextlib
 import gc
 import json
 import sys
+import textwrap
 import threading
 from collections import Counter
 from collections.abc import Sequence
@@ -102,6 +103,7 @@ def list_environments(
         )
     table: list[dict[str, Any]] = []
     lines = []
+    lacking: dict[tuple[str, str], list[str]] = {}
     for row in rows():
         if family not in (None, row.family):
             continue
@@ -113,7 +115,15 @@ def list_environments(
         elif lack is None and (edition := edition_of(row.id)) is not None:
             table[-1]["stand_in"] = edition._asdict()
             state = f"playable as the stand-in `{edition.name}`: {describe(edition)}"
-        lines.append(f"{row.id:<24} {row.family:<10} {state}")
+        if state == lack and family is None:
+            lacking.setdefault((row.family, state), []).append(row.id)
+        else:
+            lines.append(f"{row.id:<24} {row.family:<10} {state}")
+    for (name, state), ids in lacking.items():
+        lines.append(f"{ids[0] if len(ids) == 1 else f'{len(ids)} ids':<24} {name:<10} {state}")
+        if len(ids) > 1:
+            wrapped = textwrap.wrap(" ".join(ids), 96, break_on_hyphens=False)
+            lines += [f"    {line}" for line in wrapped]
     if as_json:
         print(json.dumps(table, indent=1))
         return

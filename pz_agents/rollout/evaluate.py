@@ -18,6 +18,7 @@ from pz_agents.types import Trajectory, drop_untold, share_cut
 from pz_envs import catalog
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import evaluation_seed
+from pz_envs.twx.repeats import first_equal_task
 
 MAX_EPISODES = 1_000_000
 """The most episodes of one evaluation."""
@@ -100,7 +101,7 @@ def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
         number that ``failed``. Success and ``score_norm`` are absent where no maximum is told.
     """
     success = _mean([float(item.success) for item in played])
-    tasks = len({item.task_id for item in played})
+    tasks = len({first_equal_task(item.task_id) for item in played})
     # A game that is the only task is sampled by its luck: then each episode counts.
     trials = tasks if tasks > 1 else len(played)
     low, high = wilson(success * trials, trials)

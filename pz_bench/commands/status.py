@@ -80,7 +80,7 @@ class CellStatus:
     the wall clock that its finished processes took, ``code`` the versions of pz's code that
     measured it, ``metrics`` the last line of its training metrics. ``mark`` is set for an old
     cell: ``old tasks`` if it played an earlier release's tasks, ``in no table`` if it is finished
-    and no suite lists it.
+    and no suite lists it. ``task_score`` and ``task_success`` count each task once, as tables do.
     """
 
     id: str
@@ -98,6 +98,8 @@ class CellStatus:
     code: tuple[str, ...]
     metrics: Mapping[str, Any]
     mark: str = ""
+    task_score: float | None = None
+    task_success: float | None = None
 
 
 def list_cells(runs: Path, suite: str | None = None) -> list[Entry]:
@@ -305,8 +307,8 @@ def _texts(cell: CellStatus) -> tuple[str, ...]:
         printable(f"{cell.title} [{cell.mark}]" if cell.mark else cell.title),
         f"{cell.phase} {cell.done}/{cell.total}".strip(),
         _duration(cell.seconds_left),
-        "" if cell.score is None else f"{100 * cell.score:.1f}",
-        "" if cell.success is None else f"{100 * cell.success:.1f}",
+        "" if cell.task_score is None else f"{100 * cell.task_score:.1f}",
+        "" if cell.task_success is None else f"{100 * cell.task_success:.1f}",
         ", ".join(f"{k} {v:.3g}" for k, v in metrics.items() if isinstance(v, int | float)),
     )
 
@@ -345,6 +347,8 @@ def read_status(runs: Path, entry: Entry) -> CellStatus:
         code=known.code,
         metrics=_last_line(folder / "train" / "metrics.jsonl"),
         mark=_OLD_TASKS if task_set(known) else mark,
+        task_score=played.task_score if played.rated else None,
+        task_success=played.task_success if played.rated else None,
     )
 
 

@@ -4,11 +4,10 @@ name: priors
 title: A pretrained model as the planner's prior
 question: Does a pretrained model help the planner, and can the planner teach a language model?
 answer: >-
-  With a learned prior on SmolLM2-135M, the planner scores {pretrained prior @ TWC, one object} % on
-  unseen objects, and {no prior @ TWC, one object} % without. The same prior on random weights
-  reaches {random weights @ TWC, one object} %, so here pretraining saves only turns and mistakes. With
-  three objects these three score {pretrained prior @ TWC, three objects}, {no prior @ TWC, three
-  objects} and {random weights @ TWC, three objects} %. The planner does not search TWC, and adds
+  A learned prior helps, but pretraining adds little to it. After 256 episodes of TWC with one object,
+  the planner scores {pretrained prior @ TWC, one object} % with a prior on SmolLM2-135M, {random
+  weights @ TWC, one object} % with one on random weights, and {no prior @ TWC, one object} %
+  without. The planner does not search TWC, and adds
   nothing to the prior alone. Where words tell nothing, in Sokoban, the prior changes the score by
   {pretrained prior - no prior @ Sokoban 6×6, new rooms} points. Taught by the planner's search, the
   small model mini gains {taught > baselines @ FrozenLake} on new FrozenLake maps, {taught >

@@ -10,6 +10,7 @@ import numpy as np
 from pz_bench import stats
 from pz_bench.store import CellResult, EpisodeRecord
 from pz_envs.seeding import derive_seed
+from pz_envs.twx.repeats import first_equal_task
 
 ANCHORS = ("random", "expert")
 
@@ -40,9 +41,11 @@ def count_needed_seeds(cells: Sequence[CellResult]) -> int:
 def origin_of(task_id: str) -> str:
     """Return the name that a task shares with those of the same origin.
 
-    ALFWorld's games are trials of a task configuration: one room, object and goal.
+    ALFWorld's games are trials of a task configuration: one room, object and goal. Some of TWC's
+    games are equal.
     """
-    return task_id.rpartition("/")[0] if task_id.startswith("alfworld/") else task_id
+    is_trial = task_id.startswith("alfworld/")
+    return task_id.rpartition("/")[0] if is_trial else first_equal_task(task_id)
 
 
 def clusters_of(cells: Sequence[CellResult], instances: Iterable[int] | None = None) -> list[str]:

@@ -29,6 +29,7 @@ from pz_bench.scores.returns import ReturnRange
 from pz_bench.store import CellResult, EpisodeRecord
 from pz_bench.store.task_sets import task_set
 from pz_envs.families import EnvRow
+from pz_envs.twx.repeats import first_equal_task
 
 BEST_STEPS = 100
 """Within how many steps the best score of an episode is looked for."""
@@ -164,7 +165,7 @@ def score(
     if not episodes:
         return result
     values = matrix(cells, row.metric)
-    tasks = len({episode.task_id for episode in episodes if episode.task_id})
+    tasks = len({first_equal_task(episode.task_id) for episode in episodes if episode.task_id})
     is_game = tasks == 1 and row.metric == "score_norm"
     can_repeat = is_game or cells[0].spec.algorithm == "expert"
     good = (episode for episode in episodes if episode.status == "ok")

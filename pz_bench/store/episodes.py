@@ -276,6 +276,9 @@ class Totals(NamedTuple):
     sampled_tokens: int = 0
     rated: bool = False
     """Whether shares can be given: some score lies between 0 and a maximum that the game tells."""
+    task_score: float = 0.0
+    task_success: float = 0.0
+    """These two are means in which a task that was played several times counts once."""
 
 
 def read_totals(folder: Path) -> Totals:
@@ -301,4 +304,15 @@ def _add_episodes(folder: Path, size: int) -> Totals:
         sum(episode.prompt_tokens for episode in episodes),
         sum(episode.sampled_tokens for episode in episodes),
         any(e.max_score and not is_clipped(e) for e in good) if good else bool(episodes),
+        _mean_over_tasks(episodes, "score_norm"),
+        _mean_over_tasks(episodes, "success"),
     )
+
+
+def _mean_over_tasks(episodes: Sequence[EpisodeRecord], metric: str) -> float:
+    is_one_game = len({episode.task_id for episode in episodes} - {""}) < 2
+    values: dict[object, list[float]] = {}
+    for episode in episodes:
+        task = episode.env_seed if is_one_game or not episode.task_id else episode.task_id
+        values.setdefault(task, []).append(getattr(episode, metric) * (episode.status == "ok"))
+    return sum(sum(own) / len(own) for own in values.values()) / max(len(values), 1)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from pz_bench.store import CellResult, EpisodeRecord
@@ -13,37 +13,49 @@ from pz_bench.store import CellResult, EpisodeRecord
 def to_inspect(cell: CellResult) -> str:
     """Return the log as JSON: a sample an episode, with its turns as messages.
 
-    A task that was played again is another epoch of its sample. Tokens are not in it. Where
-    the environment tells no maximum, the plain score stands in place of success and share.
+    If all tasks were played equally often, their repeats are epochs. Otherwise each repeat is a
+    sample of its own. Tokens are not in it. Where the environment tells no maximum, the plain
+    score stands in place of success and share.
     """
     has_maximum = any(episode.max_score for episode in cell.episodes)
     scores = ("success", "score_norm") if has_maximum else ("score",)
-    epochs: Counter[str] = Counter()
-    samples = []
+    repeats: Counter[str] = Counter()
+    samples: list[dict[str, Any]] = []
     for episode in cell.episodes:
-        epochs[episode.task_id] += 1
-        samples.append(_sample(episode, epochs[episode.task_id], scores))
-    spec = cell.spec
+        repeats[task := episode.task_id or str(episode.env_seed)] += 1
+        samples.append({"id": task, "epoch": repeats[task], **_sample(episode, scores)})
+    if len(set(repeats.values())) > 1:
+        for sample in samples:
+            if sample["epoch"] > 1:
+                sample |= {"id": f"{sample['id']} #{sample['epoch']}", "epoch": 1}
+    ids = list(dict.fromkeys(sample["id"] for sample in samples))
+    spec, now = cell.spec, datetime.now(UTC)
+    began, ended = (
+        time.isoformat(timespec="seconds") for time in (now - timedelta(seconds=cell.seconds), now)
+    )
     played = [episode for episode in cell.episodes if episode.status == "ok"]
     log = {
         "version": 2,
         "status": "success" if cell.status == "done" else "error",
         "eval": {
             "run_id": cell.id,
-            "created": datetime.now(UTC).isoformat(timespec="seconds"),
+            "created": began,
             "task": spec.env,
             "task_args": dict(spec.env_kwargs),
             "solver": spec.player,
-            "dataset": {"name": spec.env, "samples": len(epochs)},
+            "dataset": {"name": spec.env, "samples": len(ids), "sample_ids": ids},
             "model": spec.model or "none/none",
-            "config": {"epochs": max(epochs.values(), default=1)},
+            "config": {"epochs": max((sample["epoch"] for sample in samples), default=1)},
             "packages": dict(cell.versions),
         },
+        "plan": {"name": spec.player, "steps": [], "config": {}},
         "results": {
             "total_samples": spec.episodes,
             "completed_samples": len(played),
             "scores": [_mean(cell, name) for name in scores],
         },
+        # A store keeps the duration and no date, so the log ends when it is exported.
+        "stats": {"started_at": began, "completed_at": ended, "model_usage": {}},
         "samples": samples,
     }
     return json.dumps(log, ensure_ascii=False)
@@ -55,7 +67,7 @@ def _mean(cell: CellResult, name: str) -> dict[str, Any]:
     return {"name": name, "scorer": name, "metrics": {"mean": mean}}
 
 
-def _sample(episode: EpisodeRecord, epoch: int, scores: tuple[str, ...]) -> dict[str, Any]:
+def _sample(episode: EpisodeRecord, scores: tuple[str, ...]) -> dict[str, Any]:
     messages = [{"role": "system", "content": episode.instruction}] if episode.instruction else []
     for turn in () if episode.scores_only else episode.steps:
         messages.append({"role": "user", "content": turn["observation"]})
@@ -63,8 +75,6 @@ def _sample(episode: EpisodeRecord, epoch: int, scores: tuple[str, ...]) -> dict
     if episode.final_observation:
         messages.append({"role": "user", "content": episode.final_observation})
     sample: dict[str, Any] = {
-        "id": episode.task_id or str(episode.env_seed),
-        "epoch": epoch,
         "input": next((item["content"] for item in messages if item["role"] == "user"), ""),
         "target": "",
         "messages": messages,

@@ -163,7 +163,7 @@ def _list(title: str, episodes: Sequence[tuple[str, EpisodeRecord]]) -> Table:
         table.add_row(
             name,
             _text(episode.task_id),
-            f"{episode.score:g} of {episode.max_score:g}",
+            failures.score_text(episode),
             str(episode.turns),
             str(episode.invalid),
             str(episode.sampled_tokens),
@@ -254,7 +254,7 @@ def turn_by_turn(cell: CellResult, *, full: bool = False) -> RenderableType:
         title = f"{cell.title}, episode {episode.episode}: {outcome(episode)}"
         parts.append(Rule(_text(title)))
         if episode.scores_only:
-            score = f"score {episode.score:g} of {episode.max_score:g} in {episode.turns} turns"
+            score = f"score {failures.score_text(episode)} in {episode.turns} turns"
             parts.append(_text(f"{episode.task_id}: {score}, {failures.ending(episode)}."))
             parts.append(_text(page.NO_TRANSCRIPT, "yellow"))
             continue

@@ -30,10 +30,20 @@ class Tally(NamedTuple):
 
 
 def outcome(episode: EpisodeRecord) -> str:
-    """Return ``success``, ``no success`` or the status of an episode that broke."""
+    """Return ``success``, ``no success`` or the status of an episode that broke.
+
+    It is ``ended`` where the game tells neither a maximum nor a win.
+    """
     if episode.status != "ok":
         return episode.status
+    if not (episode.success or episode.max_score):
+        return "ended"
     return "success" if episode.success else "no success"
+
+
+def score_text(episode: EpisodeRecord) -> str:
+    """Return the score, with its maximum if the game tells one."""
+    return f"{episode.score:g}" + (f" of {episode.max_score:g}" if episode.max_score else "")
 
 
 def has_failed(episode: EpisodeRecord) -> bool:
@@ -52,6 +62,8 @@ def ending(episode: EpisodeRecord) -> str:
         limit = _LIMITS.get(episode.truncated, f"limit: {episode.truncated}")
         is_mostly_invalid = 2 * episode.invalid > episode.turns and episode.truncated != "invalid"
         return f"mostly invalid actions until the {limit}" if is_mostly_invalid else limit
+    if not episode.max_score:
+        return "game over"
     return "game over, partial score" if episode.score > 0 else "game over, no score"
 
 

@@ -74,7 +74,6 @@ class ArenaEnv(TextEnv):
                 stacklevel=1,
             )
         self._name, self._start_credit = name, 0.0
-        self._max_score = float(self._scoring.maximum)
         self._opponent = opponent or "random"
         self._rules = json.dumps(
             [name, settings or {}, self._opponent], sort_keys=True, default=str
@@ -98,7 +97,7 @@ class ArenaEnv(TextEnv):
         if self._players == 1:
             patch_invalid_moves(self._game.state)
         self._start_credit = self._scoring.credit(self._game)
-        self._instruction = "Play the game."
+        self._instruction, self._max_score = "Play the game.", float(self._scoring.maximum)
         outcome = self._show(valid=True)
         by_texts = name_by_texts(self._instruction, outcome.observation)
         self._task_id = f"textarena/{self._name}/{by_texts if self._scoring.shows_task else seed}"

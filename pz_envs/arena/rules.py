@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import combinations
 from typing import Any
 
 _MAX_CREDIT = 0.99
@@ -68,22 +67,14 @@ def _patch_set(game: Any) -> None:
 
 
 def _patch_fifteen(game: Any) -> None:
-    """Deal only boards that can be solved, and let a win end the game, where it would raise."""
-    deal, step = game._generate_board, game.step
-
-    def deal_solvable() -> Any:
-        while True:
-            board = deal()
-            tiles = [tile for row in board for tile in row]
-            inversions = sum(a > b for a, b in combinations(filter(None, tiles), 2))
-            if (inversions + tiles.index(None) // 4) % 2:
-                return board
+    """Let a win end the game. It calls a method that only the games for several players have."""
+    step = game.step
 
     def play(move: str) -> None:
         game.state.set_winners = lambda player_ids, reason: game.state.set_outcome(1.0, reason)
         step(move)
 
-    game._generate_board, game.step = deal_solvable, play
+    game.step = play
 
 
 def patch_invalid_moves(state: Any) -> None:

@@ -7,7 +7,8 @@ import pytest
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, identity
 from pz_bench.commands.notes import list_stale
-from pz_bench.matrix import changes
+from pz_bench.matrix import Matrix, changes
+from pz_bench.matrix.suites import update_suite
 
 
 def parts_of(algorithm, **train):
@@ -51,3 +52,39 @@ def test_a_cell_with_jerichos_old_lists_is_kept_and_named(release, mode, warns, 
     (job,) = runner.plan(tmp_path, [spec])
     assert job.state == "done"
     assert any("--fresh random" in line for line in list_stale([job])) == warns
+
+
+GAMES = """
+import gymnasium as gym
+def lake(**kwargs): return gym.wrappers.ClipReward(gym.make("pz/FrozenLake-v0", **kwargs), 0, 1)
+def short(): return gym.wrappers.TimeLimit(gym.make("pz/NumberLine-v0"), 2)
+def bare(): return gym.make("pz/NumberLine-v0")
+def turned(): return gym.wrappers.TransformAction(gym.make("FrozenLake-v1"), lambda a: 3 - a, None)
+"""
+
+
+@pytest.mark.parametrize(
+    ("release", "game", "kwargs", "cause"),
+    [
+        ("0.4.0", "short", {}, "without its wrappers"),
+        ("0.5.0", "short", {}, ""),
+        ("0.4.0", "bare", {}, ""),
+        ("0.5.0", "lake", {}, "same split"),
+        ("0.5.0", "lake", {"split": "test"}, ""),
+        ("0.6.0", "lake", {}, ""),
+        ("0.5.0", "turned", {}, "names of the actions"),
+        ("0.5.0", "textarena:Bandit-v0", {}, "rewards"),
+    ],
+)
+def test_a_misplayed_cell_is_kept_without_a_rank(release, game, kwargs, cause, tmp_path):
+    (tmp_path / "games.py").write_text(GAMES)
+    env = game if ":" in game else f"{tmp_path}/games.py:{game}"
+    spec, runs = CellSpec(algorithm="random", env=env, env_kwargs=kwargs), tmp_path / "runs"
+    (job,) = runner.plan(runs, [spec])
+    cell = store.CellResult(spec, job.id, job.parts, "done", release=release)
+    store.write_cell(store.cell_folder(runs, job.id), cell)
+    jobs = runner.plan(runs, [spec])
+    matrix = Matrix(name="m", rows=[{"algorithms": ["random"], "environments": [env]}])
+    update_suite(runs, matrix, jobs, [], by_hand=False)
+    assert store.read_suite(runs, "m").cells[0].superseded == bool(cause)
+    assert cause in "".join(list_stale(jobs))

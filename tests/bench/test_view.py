@@ -297,3 +297,21 @@ def test_a_column_is_chosen_by_the_heading_that_the_table_gives_it(tmp_path):
     (group,) = select(tmp_path, "random", env="Countdown (tries=3)").groups
     assert group.cells[0].spec.env_kwargs == {"tries": 3}
     assert len(select(tmp_path, "random", env="pz/Countdown-v0").groups) == 2
+
+
+def test_inspect_gets_its_header_and_no_epochs_for_unequal_repeats(make_cell):
+    cell = make_cell("random", "pz/Countdown-v0", [1, 0, 1])
+    played = tuple(replace(e, task_id=task) for e, task in zip(cell.episodes, "aba", strict=True))
+    log = json.loads(to_inspect(replace(cell, episodes=played)))
+    assert {"status", "eval", "plan", "stats"} <= log.keys()
+    assert [sample["id"] for sample in log["samples"]] == ["a", "b", "a #2"]
+    assert (log["eval"]["dataset"]["samples"], log["eval"]["config"]["epochs"]) == (3, 1)
+
+
+def test_a_game_without_a_maximum_is_not_called_lost(make_cell):
+    cell = make_cell("random", "CliffWalking-v1", [0])
+    episode = replace(cell.episodes[0], score=1.0, max_score=0.0, scores_only=True)
+    cell = replace(cell, episodes=(episode,))
+    text = text_of(view.turn_by_turn(cell))
+    assert "score 1 in 4 turns, game over." in text
+    assert "no success" not in text

@@ -85,13 +85,8 @@ def test_full_credit_without_the_goal_is_no_win():
     assert play(env, "??") == (0.99, False)
 
 
-def test_the_fifteen_puzzle_deals_solvable_boards_and_can_be_won():
-    for seed in range(8):
-        env = begin("FifteenPuzzle", seed)
-        for move in ["up", "left"] * 3:
-            env._game._move(move)
-        *tiles, gap = itertools.chain(*env._game.board)
-        assert (gap, sum(a > b for a, b in itertools.combinations(tiles, 2)) % 2) == (None, 0)
+def test_the_fifteen_puzzle_can_be_won():
+    env = begin("FifteenPuzzle")
     env._game.board = [[1, 2, 3, 4], [5, 6, 7, 8], [9, 10, 11, 12], [13, 14, None, 15]]
     assert play(env, ["left"]) == (1, True)
 

@@ -51,7 +51,7 @@ def test_list_says_what_is_playable_and_what_is_missing(nothing: dict[str, str])
     assert done.returncode == 0
     lines = done.stdout.splitlines()
     assert lines[0].split() == ["pz/Countdown-v0", "countdown", "playable"]
-    playable = {line.split()[0] for line in lines[:-1] if line.split()[2] == "playable"}
+    playable = {line.split()[0] for line in lines[:-1] if line.split()[2:3] == ["playable"]}
     assert {row.id for row in pz_envs.rows() if row.dataset is None and not row.extra} <= playable
     assert lines[-1] == f"{len(playable)} of {len(pz_envs.rows())} playable"
     assert any(line.startswith("pz/Zork1-v0") and "pz-envs data get" in line for line in lines)
@@ -189,3 +189,13 @@ def test_serve_plays_until_it_is_interrupted() -> None:
             assert json.load(answer)["name"] == "pz/NumberLine-v0"
         process.send_signal(signal.SIGINT)
         assert process.wait(60) == 0
+
+
+def test_the_list_gives_a_familys_install_hint_once(monkeypatch, capsys):
+    from pz_envs.cli import list_environments
+
+    monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
+    list_environments()
+    printed = capsys.readouterr().out
+    assert printed.count("`jericho` is not installed") == 1
+    assert {row.id for row in pz_envs.rows()} <= set(printed.split())

@@ -8,6 +8,7 @@ import pytest
 
 from pz_envs import ConfigError, DataError, find, make_env, missing, rows
 from pz_envs.checks import check_env
+from pz_envs.twx.repeats import first_equal_task
 
 
 def needs(env_id):
@@ -70,6 +71,15 @@ class TestExpress:
             other.restore(start)
             for command, expected in zip(commands, alone, strict=True):
                 assert one.step(command) == other.step(command) == expected
+
+    @pytest.mark.parametrize("use_dev", [False, pytest.param(True, marks=pytest.mark.sweep)])
+    @pytest.mark.parametrize("name", ["TWC1", pytest.param("TWC3", marks=pytest.mark.sweep)])
+    def test_games_with_equal_starts_count_as_one(self, name, use_dev):
+        first = {}
+        with closing(make_env(f"pz/TWX-{name}-v0", purpose="eval", use_dev=use_dev)) as env:
+            for index in range(100):
+                text, info = env.reset(options={"index": index})
+                assert first_equal_task(info["task_id"]) == first.setdefault(text, info["task_id"])
 
     def test_a_fatal_mistake_is_punished_and_scores_zero(self):
         with closing(make_env("pz/TWX-SimonSays-v0")) as env:

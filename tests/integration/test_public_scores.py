@@ -1,0 +1,52 @@
+"""A public game has one true score in `eval`, `status` and the table."""
+
+import json
+import linecache
+import sys
+from types import ModuleType
+
+import pytest
+from typer.testing import CliRunner
+
+import pz_bench
+from pz_agents.cli import app
+from pz_bench.commands.status import list_cells, read_status
+from pz_envs import find, missing
+
+NOTEBOOK = """
+import gymnasium
+class Hall(gymnasium.Env):
+    action_space = gymnasium.spaces.Discrete(3)
+    def reset(self, *, seed=None, options=None): return "A hall.", {"max_score": 1}
+    def step(self, action): return "Out.", float(action.strip() == "north"), True, False, {}
+def north(observation, info): return "north"
+"""
+
+
+def measure(agent, env, episodes, runs):
+    row = {"algorithms": [agent], "environments": [env], "episodes": episodes}
+    return pz_bench.run({"name": "m", "rows": [row]}, runs=runs, jobs=1).to_frame().value.iloc[0]
+
+
+@pytest.mark.skipif(bool(missing(find("pz/Hanoi-v0"))), reason="needs textarena")
+@pytest.mark.parametrize(("flag", "score"), [("", 1), ("--max-turns 64", 1 / 7)])
+def test_eval_takes_the_games_limit_or_pays_at_its_own_and_says_so(flag, score):
+    command = "eval --agent expert --env textarena:TowerOfHanoi-v0-extreme -n 2 --json"
+    result = CliRunner().invoke(app, f"{command} {flag}")
+    figures = json.loads(result.stdout)
+    assert figures["score_norm"] == figures["reward"] == pytest.approx(score)
+    assert ("turn limit of 64" in result.stderr) == bool(flag)
+
+
+def test_status_counts_a_repeated_task_once_as_the_table_does(tmp_path):
+    value = measure("random", "pz/NumberLine-v0", 40, tmp_path)
+    status = read_status(tmp_path, *list_cells(tmp_path))
+    assert status.task_success == pytest.approx(value, abs=1e-6) != status.success
+
+
+def test_a_notebooks_game_gets_text_in_the_cells_process(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setitem(sys.modules, "__main__", main := ModuleType("__main__"))
+    monkeypatch.setitem(linecache.cache, "<cell>", (0, None, NOTEBOOK.splitlines(True), "<cell>"))
+    exec(compile(NOTEBOOK, "<cell>", "exec"), vars(main))
+    assert measure(main.north, main.Hall, 1, tmp_path / "runs") == 1
