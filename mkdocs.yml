@@ -108,6 +108,7 @@ nav:
       - Statistics: statistics.md
       - RL on small models: studies/small-models.md
       - The R3L study: studies/r3l.md
+      - The planner's mechanisms: studies/planner-ablation.md
       - Results: results.md
       - Speeds: speeds.md
   - Reference:
