@@ -17,6 +17,18 @@ class ModelError(PzError):
     """A language model could not be loaded, or failed to answer."""
 
 
+class RefusedError(ModelError):
+    """A model's server refused a request, with this HTTP ``status`` and JSON ``body``."""
+
+    def __init__(self, message: str, status: int = 400, body: object = None) -> None:
+        super().__init__(message)
+        self.status, self.body = status, body
+
+
+class RequestFailedError(AgentError):
+    """A program got no reply to a request, for a reason outside the model."""
+
+
 class FailureBudgetError(InfraError):
     """So many episodes failed that the run is broken."""
 

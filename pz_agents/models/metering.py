@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple
 
 from pz_agents.models.protocol import Completion, GenerateRequest
 
@@ -12,7 +12,8 @@ from pz_agents.models.protocol import Completion, GenerateRequest
 class Spending(NamedTuple):
     """Tokens as a server bills them, and the number of billed requests.
 
-    ``cached_tokens`` are part of ``prompt_tokens``, and ``reasoning_tokens`` of ``sampled_tokens``.
+    ``cached_tokens`` were read from the server's cache, and ``cache_write_tokens`` written to it.
+    Both are part of ``prompt_tokens``, and ``reasoning_tokens`` are part of ``sampled_tokens``.
     """
 
     prompt_tokens: int = 0
@@ -20,6 +21,14 @@ class Spending(NamedTuple):
     cached_tokens: int = 0
     reasoning_tokens: int = 0
     requests: int = 0
+    cache_write_tokens: int = 0
+
+
+class Answered(NamedTuple):
+    """A server's whole ``answer``, and the fields that were ``sent`` for it."""
+
+    answer: Any
+    sent: Mapping[str, Any]
 
 
 def sum_spending(parts: Iterable[Spending]) -> Spending:
@@ -39,6 +48,10 @@ class Meter:
 
     def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
         """Return the completion of ``request``; ``ask`` gets it from the server."""
+        return ask()
+
+    def relay(self, key: object, ask: Callable[[], Answered]) -> Answered:
+        """Return the answer to a client's own request, which the JSON value ``key`` identifies."""
         return ask()
 
     def admit(self) -> None:

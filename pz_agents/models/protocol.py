@@ -88,6 +88,7 @@ class Completion:
     cached_tokens: prompt tokens that an engine read from its prefix cache; None: it does not tell.
     tool_calls: those that a server has parsed; they are not in ``text``.
     masks: for each token, those that the request's grammar allowed; see ``Sample``.
+    message: a server's reply in a chat with tools, with the fields that it wants back.
 
     A server that does not tell ids or log-probs leaves ``log_probs`` (and ``token_ids``, where it
     does not tell those) empty; such a completion can be played but not trained on.
@@ -103,6 +104,7 @@ class Completion:
     cached_tokens: int | None = None
     tool_calls: tuple[ToolCall, ...] = ()
     masks: tuple[bytes, ...] = ()
+    message: Message | None = None
 
 
 def counted(notes: Mapping[str, Any], prompt_ids: Ids, *completions: Completion) -> dict[str, Any]:

@@ -43,13 +43,17 @@ class ByteTokenizer:
         ids = self._record({"tools": list(tools)}) if tools and not continuation else []
         for message in messages:
             role = message["role"]
-            if role == "tool" or message.get("tool_calls"):
+            if self._needs_record(message):
                 ids += self._record(message)
             elif role in _ROLE_IDS:
                 ids += [_ROLE_IDS[role], *self.encode(message["content"]).tolist(), END]
             else:
                 raise ModelError(f"No role `{role}`. Allowed: {', '.join(_ROLES)}, tool")
         return np.asarray([*ids, _ROLE_IDS["assistant"]], np.int32)
+
+    def _needs_record(self, message: Message) -> bool:
+        """Return whether a message has more to keep than its role and its text."""
+        return message["role"] == "tool" or bool(message.get("tool_calls"))
 
     def _record(self, value: Mapping[str, Any]) -> list[int]:
         """Return the ids of JSON data. They begin with an end mark, which no message does."""

@@ -5,9 +5,9 @@ what vLLM serves (``return_token_ids``), and what training needs. Without one, m
 ``/chat/completions``, which any server has; then ids and log-probs are empty, so episodes can be
 played and not trained on. Tokens are counted as the server counts them.
 
-Requests run side by side; those that fail for a while are repeated, and a limit of rate is waited
-for. Every try passes the model's ``meter``. Seeds are sent, but whether equal seeds give equal
-samples is up to the server.
+``generate`` serves pz's own agents. ``relay`` passes on a program's request as it was sent.
+Requests run side by side, through one ``Connection``. Whether equal seeds give equal samples is up
+to the server.
 
 A spec reads ``openai:MODEL@URL?tokenizer=FOLDER&timeout=60``; the options are the fields of
 ``ServerSettings``. The key is taken from ``OPENAI_API_KEY``.
@@ -16,13 +16,12 @@ A spec reads ``openai:MODEL@URL?tokenizer=FOLDER&timeout=60``; the options are t
 from __future__ import annotations
 
 import functools
+import json
 import logging
-import os
 import threading
-import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Literal
 
@@ -31,27 +30,19 @@ import pydantic
 
 from pz_agents._interleave import let_others_run
 from pz_agents.config import Settings
-from pz_agents.errors import ModelError, NoAccessError
+from pz_agents.errors import ModelError
 from pz_agents.models._specs import parse_name
+from pz_agents.models.chat.message import ParsedReply, Tools
 from pz_agents.models.chat.tokenizer import ChatTokenizer
-from pz_agents.models.metering import Meter, Spending
+from pz_agents.models.metering import Answered, Meter, Spending
+from pz_agents.models.openai.connection import Connection, OutOfTokensError, TooLongError
 from pz_agents.models.openai.pieces import PieceTokenizer
-from pz_agents.models.openai.refusals import (
-    NO_FILTERS,
-    Habits,
-    Refusal,
-    context_length,
-    denies_access,
-    is_out_of_tokens,
-    is_over_quota,
-    is_spent,
-    parse_refusal,
-    pause_of,
-    read_context,
-    read_refusal,
-)
+from pz_agents.models.openai.refusals import NO_FILTERS, fill_empty, read_context
 from pz_agents.models.openai.replies import (
-    is_aborted,
+    Choice,
+    add_vendor_fields,
+    describe_withheld,
+    first_choice,
     read_finish,
     read_reply,
     read_tool_calls,
@@ -59,6 +50,7 @@ from pz_agents.models.openai.replies import (
     restore_stop,
     write_as_command,
 )
+from pz_agents.models.openai.responses import STATELESS, TOKEN_LIMITS, read_response, write_request
 from pz_agents.models.protocol import (
     ChatModel,
     Completion,
@@ -69,15 +61,17 @@ from pz_agents.models.protocol import (
     tokens_to_stop,
 )
 from pz_agents.types import Ids, LogProbs
-from pz_envs.errors import require
-from pz_envs.platforms import raise_open_file_limit
 
 _NO_LOG_PROBS = np.empty(0, np.float32)
 _NO_IDS = np.empty(0, np.int32)
 _USUAL_CONTEXT = 32_768
-_SHORTEST_PAUSE, _LONGEST_PAUSE = 0.5, 8.0
-_LONGEST_WAIT = 600.0
-"""Seconds that a request waits between its tries, all together."""
+_ADAPTABLE: Mapping[str, type | tuple[type, ...]] = {
+    **dict.fromkeys(("max_tokens", "max_completion_tokens", "seed", "top_k"), int),
+    **dict.fromkeys(("temperature", "top_p"), (int, float)),
+    **dict.fromkeys(("stop", "verbosity", "store", "metadata", "prompt_cache_key"), object),
+}
+"""A program's fields that are adapted once the server refuses them, if they have these types."""
+_NO_REASONING = ("reasoning_effort", "none")
 _OWN_FIELDS = frozenset({"model", "messages", "prompt", "stream", "n"})
 
 _logger = logging.getLogger(__name__)
@@ -107,6 +101,8 @@ class ServerSettings(Settings):
     """How long a reasoning model thinks, such as `low` or `high`; None: it is not sent."""
     extra_body: pydantic.Json[dict[str, Any]] | None = None
     """More fields of every request, as a JSON object. They replace pz's fields of their name."""
+    api: Literal["chat", "responses"] = "chat"
+    """Which API is called: Chat Completions, or Responses."""
 
     @pydantic.field_validator("extra_body")
     @classmethod
@@ -152,6 +148,8 @@ class OpenAIModel(ChatModel):
 
     Attributes:
         meter: counts what the server bills; it may be replaced.
+        api: ``chat`` or ``responses``, as in the settings.
+        tells_ids: whether it has a tokenizer folder, and so exchanges token ids.
 
     Raises:
         ConfigError: the package ``openai`` is not installed.
@@ -159,7 +157,6 @@ class OpenAIModel(ChatModel):
     """
 
     def __init__(self, name: str, url: str, settings: ServerSettings) -> None:
-        self._openai = require("openai", "pz-agents[openai]")
         self._pieces = PieceTokenizer()
         folder = settings.tokenizer
         self._template_arguments = settings.model_dump(
@@ -169,15 +166,12 @@ class OpenAIModel(ChatModel):
         super().__init__(name, chat)
         self._url = url
         self._settings = settings
-        raise_open_file_limit()  # a connection for each request in flight
-        self._client = self._openai.OpenAI(
-            base_url=url,
-            api_key=os.environ.get("OPENAI_API_KEY") or "none",
-            timeout=settings.timeout,
-            max_retries=0,  # `_call` repeats, for it knows which refusals to wait for
+        self.api = settings.api
+        self.tells_ids = folder is not None
+        self._left_out = frozenset(name.strip() for name in settings.leave_out.split(","))
+        self._connection = Connection(
+            name, url, timeout=settings.timeout, retries=settings.retries, left_out=self._left_out
         )
-        left_out = (name.strip() for name in settings.leave_out.split(","))
-        self._habits = Habits(left_out=frozenset(left_out))
         self._lock = threading.Lock()
         self.concurrent_requests = settings.concurrency
         self._free_requests = threading.Semaphore(settings.concurrency)  # for all callers together
@@ -193,8 +187,8 @@ class OpenAIModel(ChatModel):
     def max_context(self) -> int:
         """Most tokens of prompt and completion together, by what the server has told so far."""
         if self._context is None:
-            self._context = read_context(self._card) or _USUAL_CONTEXT
-        return int(self._context / self._density)
+            self._context = read_context(self._connection.card)
+        return int((self._context or _USUAL_CONTEXT) / self._density)
 
     def spent(self) -> Usage:
         """Return what all requests so far have taken."""
@@ -208,11 +202,14 @@ class OpenAIModel(ChatModel):
                 what cannot be read.
         """
         for request in requests:
-            check_request(self, request, " (option `context`)")
+            # A chat with tools is shortened here, and only once the context is known.
+            has_tools = not self.tells_ids and self._pieces.tools(request.prompt_ids)
+            checked = replace(request, prompt_ids=request.prompt_ids[:1], max_new_tokens=1)
+            check_request(self, checked if has_tools else request, " (option `context`)")
         if not requests:
             return []
         # vLLM and its kin tell `max_model_len`, and fill absent fields with the model's defaults.
-        neutral = NO_FILTERS if "max_model_len" in self._card else {}
+        neutral = NO_FILTERS if "max_model_len" in self._connection.card else {}
         complete = functools.partial(self._complete, neutral)
 
         def complete_in_turn(request: GenerateRequest) -> Completion:
@@ -223,6 +220,43 @@ class OpenAIModel(ChatModel):
         with let_others_run(), ThreadPoolExecutor(threads) as pool:
             return list(pool.map(complete_in_turn, requests))
 
+    def relay(self, body: Mapping[str, Any], stream: int = 0, *, native: bool = False) -> Answered:
+        """Send a client's request as it is, and return the whole answer.
+
+        Only the model's name is replaced, and the options of the spec apply.
+
+        Args:
+            body: of Chat Completions; it is not streamed.
+            stream: tells equal requests of different turns apart in the meter's log.
+            native: body and answer are those of the Responses API.
+
+        Raises:
+            ModelError: the server cannot be reached, refuses, or answers what cannot be read.
+        """
+        left_out = {"stream", "stream_options", *self._left_out}
+        fixed = {name: value for name, value in body.items() if name not in left_out}
+        adaptable = {
+            name: fixed.pop(name)
+            for name, value in list(fixed.items())
+            if isinstance(value, _ADAPTABLE.get(name, ())) or (name, value) == _NO_REASONING
+        }
+        size = len(json.dumps(fixed, ensure_ascii=False)) // 4
+
+        def ask() -> Answered:
+            if native:
+                answered = self._send("/responses", fixed, adaptable, size, _nest_effort)
+            else:
+                answered = self._send_chat(fixed, adaptable, size)
+            answer = read_response(answered.answer) if native else answered.answer
+            message = self._choice(answer, "message")["message"]
+            self._bill(answer, size, len(self.encode(_sampled_text(message))))
+            # The meter may log this, and the caller has the conversation.
+            sent = {k: v for k, v in answered.sent.items() if k not in ("messages", "input")}
+            return answered._replace(sent=sent)
+
+        with self._free_requests:
+            return self.meter.relay([stream, body], ask)
+
     def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
         """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``.
 
@@ -231,7 +265,7 @@ class OpenAIModel(ChatModel):
         Raises:
             ModelError: there is no tokenizer folder, or the server gives no prompt log-probs.
         """
-        if self.chat is self._pieces:
+        if not self.tells_ids:
             raise ModelError(
                 f"{self.name} cannot score without token ids. Add ?tokenizer=FOLDER to the spec"
             )
@@ -250,10 +284,10 @@ class OpenAIModel(ChatModel):
         )
 
     def _complete(self, neutral: Mapping[str, float], request: GenerateRequest) -> Completion:
-        ask = self._by_chat if self.chat is self._pieces else self._by_ids
+        ask = self._by_ids if self.tells_ids else self._by_chat
         try:
             completion = ask(request, {**neutral, **_sampling(request)})
-        except _OutOfTokens:
+        except OutOfTokensError:
             usage = self._count(None, request, request.max_new_tokens)
             completion = Completion(_NO_IDS, _NO_LOG_PROBS, "", "length", self.version, usage)
         if completion.finish == "length" and not (completion.text or completion.tool_calls):
@@ -274,22 +308,20 @@ class OpenAIModel(ChatModel):
 
     def _by_ids(self, request: GenerateRequest, sampling: Mapping[str, Any]) -> Completion:
         stops = {self.end_of_turn_id, *request.stop_ids}
-        answer = self._call(
-            self._client.completions.create,
-            {
-                **sampling,
-                "logprobs": 1,
-                "return_token_ids": True,
-                "add_special_tokens": False,
-                "stop_token_ids": sorted(stops),
-            },
-            prompt=np.asarray(request.prompt_ids).tolist(),
-        )
+        fields = {
+            **sampling,
+            "logprobs": 1,
+            "return_token_ids": True,
+            "add_special_tokens": False,
+            "stop_token_ids": sorted(stops),
+        }
+        prompt = np.asarray(request.prompt_ids).tolist()
+        answer = self._send("/completions", {"prompt": prompt}, fields, len(prompt)).answer
         choice = self._choice(answer, "text")
         finish = read_finish(choice)
-        ids = np.asarray(getattr(choice, "token_ids", None) or (), np.int32)
+        ids = np.asarray(choice.get("token_ids") or (), np.int32)
         log_probs = _NO_LOG_PROBS
-        told = getattr(choice.logprobs, "token_logprobs", None) if choice.logprobs else None
+        told = (choice.get("logprobs") or {}).get("token_logprobs")
         by_id = len(ids) > 0 and int(ids[-1]) in stops
         by_text = tokens_to_stop(self.decode, ids, request.stops) == len(ids)
         ended = finish == "length" or by_id or by_text
@@ -300,9 +332,7 @@ class OpenAIModel(ChatModel):
             log_probs = np.asarray(told, np.float32)
         shown = ids[:-1] if finish == "stop" and by_id else ids
         text = (
-            self.decode(shown)
-            if len(ids)
-            else restore_stop(choice, str(choice.text), request.stops)
+            self.decode(shown) if len(ids) else restore_stop(choice, choice["text"], request.stops)
         )
         usage = self._count(answer, request, len(ids) or len(self.encode(text)))
         text = self.reply_text(request.prompt_ids, text)
@@ -311,43 +341,68 @@ class OpenAIModel(ChatModel):
     def _by_chat(self, request: GenerateRequest, sampling: Mapping[str, Any]) -> Completion:
         messages = self._pieces.messages(request.prompt_ids)
         tools = self._pieces.tools(request.prompt_ids)
-        offered = {"tools": tools} if tools else {}
-        create = self._client.chat.completions.create
-        if self._template_arguments:
-            sampling = {**sampling, "chat_template_kwargs": self._template_arguments}
-        while True:
-            try:
-                answer = self._call(create, sampling, messages, **offered)
-                break
-            except _TooLong as error:
-                messages = self._drop_oldest(messages, request.max_new_tokens, error)
+        answer = self._ask_within_context(messages, tools, request, sampling)
         choice = self._choice(answer, "message")
-        finish = read_finish(choice)
-        text, thought = read_reply(choice.message)
-        calls = read_tool_calls(choice.message)
+        message, finish = choice["message"], read_finish(choice)
+        usage = self._count(answer, request, len(self.encode(_sampled_text(message))))
+        self._check_reply(choice)
+        text, thought = read_reply(message)
+        calls = read_tool_calls(message)
         # A thought without a reply is no answer, unless the model cannot have thought at all: some
         # servers file all text before a closing tag as a thought.
         is_empty = finish == "stop" and not text.strip() and not calls
         if is_empty and self._settings.enable_thinking is False:
             text, thought = thought, ""
         text = restore_stop(choice, text, request.stops)
-        arguments = "".join(call.arguments for call in calls)
-        usage = self._count(answer, request, len(self.encode(thought + text + arguments)))
         if calls and not tools:
             self._warn_once(
                 "the model `%s` calls tools, though none was offered. A call is read as its move"
             )
             text, calls = write_as_command(text, calls[0], messages), ()
-        return Completion(
-            _NO_IDS, _NO_LOG_PROBS, text, finish, self.version, usage, thought, tool_calls=calls
-        )
+        reply = Completion(_NO_IDS, _NO_LOG_PROBS, text, finish, self.version, usage, thought)
+        whole = add_vendor_fields(ParsedReply(text, calls).to_message(), message)
+        return replace(reply, tool_calls=calls, message=whole) if tools else reply
+
+    def _ask_within_context(
+        self,
+        messages: list[Message],
+        tools: Tools,
+        request: GenerateRequest,
+        sampling: Mapping[str, Any],
+    ) -> Any:
+        """Return the server's answer; the oldest exchanges are dropped until it has room."""
+        size, reserved = len(request.prompt_ids), request.max_new_tokens
+        is_too_long = size + reserved > self.max_context and self._context is not None
+        offered = {"tools": list(map(_without_return, tools))} if tools else {}
+        reserved += len(self.render([], tools=tools)) if tools else 0
+        if is_too_long:
+            messages = self._drop_oldest(messages, reserved) or messages
+        while True:
+            try:
+                fixed = {"messages": fill_empty(messages), **offered}
+                return self._send_chat(fixed, sampling, size).answer
+            except TooLongError as error:
+                self._learn_context(error.context, len(self.render(messages)), reserved)
+                if not (messages := self._drop_oldest(messages, reserved)):
+                    raise
+
+    def _check_reply(self, choice: Choice) -> None:
+        """Raise a ``ModelError`` for a withheld reply; warn of one that the model has spoilt."""
+        if reason := describe_withheld(choice):
+            raise ModelError(f"{self.name}: {reason}")
+        if refusal := choice["message"].get("refusal"):
+            self._warn_once("the model `%s` refused, which counts as its move: %.200s", refusal)
+        if "malformed" in str(choice.get("finish_reason")).lower():
+            self._warn_once(
+                "the model `%s` wrote a malformed tool call (`%s`), which counts as its move",
+                choice["finish_reason"],
+            )
 
     def _prompt_log_probs(self, ids: list[int]) -> LogProbs:
         asked = {"max_tokens": 1, "temperature": 0.0, "prompt_logprobs": 0}
-        answer = self._call(
-            self._client.completions.create, {**asked, "add_special_tokens": False}, prompt=ids
-        )
-        told: Any = getattr(self._choice(answer, "text"), "prompt_logprobs", None)
+        asked["add_special_tokens"] = False
+        answer = self._send("/completions", {"prompt": ids}, asked, len(ids)).answer
+        told: Any = self._choice(answer, "text").get("prompt_logprobs")
         try:
             return np.array(
                 [0.0, *(told[i][str(ids[i])]["logprob"] for i in range(1, len(ids)))], np.float32
@@ -358,156 +413,87 @@ class OpenAIModel(ChatModel):
                 f"{self.name} with vLLM, or load its folder as a local model"
             ) from error
 
-    def _call(
+    def _send_chat(
+        self, fixed: Mapping[str, Any], adaptable: Mapping[str, Any], size: int
+    ) -> Answered:
+        """Return the chat completion for a chat request, through the model's ``api``."""
+        if self._template_arguments:
+            adaptable = {**adaptable, "chat_template_kwargs": self._template_arguments}
+        if self.api == "chat":
+            return self._send("/chat/completions", fixed, adaptable, size)
+        answer, sent = self._send(
+            "/responses", fixed, {**STATELESS, **adaptable}, size, write_request
+        )
+        return Answered(read_response(answer, sent.get("stop")), sent)
+
+    def _send(
         self,
-        create: Any,
-        asked: Mapping[str, Any],
-        messages: Sequence[Message] = (),
-        **arguments: Any,
-    ) -> Any:
-        """Ask until there is an answer, each time as the server has shown that it wants to be.
+        route: str,
+        fixed: Mapping[str, Any],
+        adaptable: Mapping[str, Any],
+        size: int,
+        translate: Callable[[Mapping[str, Any]], dict[str, Any]] = dict,
+    ) -> Answered:
+        """Send a request with the fields of the spec, which are never changed or left out."""
+        replaced = set(self._extra_fields)
+        if replaced.intersection(TOKEN_LIMITS):
+            replaced.update(TOKEN_LIMITS)
+        adaptable = {name: value for name, value in adaptable.items() if name not in replaced}
+        fixed = {**fixed, **self._extra_fields}
+        return self._connection.send(route, fixed, adaptable, self.meter, size, translate)
 
-        Raises:
-            ModelError: the server cannot be reached, refuses, or answers what cannot be read.
-        """
-        settings, tries = self._settings, _Tries(self._settings.retries)
-        # A field that the user has set is never changed or left out.
-        adaptable = {name: value for name, value in asked.items() if name not in self._extra_fields}
-        while True:
-            habits = self._habits
-            if messages:
-                arguments["messages"] = habits.messages(messages)
-            self.meter.admit()
-            try:
-                answer = create(
-                    model=self.name, extra_body=self._fields(habits, asked), **arguments
-                )
-                self.meter.add(read_usage(answer))
-                failure = _failure_in(answer)
-                if failure is None:
-                    return answer
-                status, refusal = failure
-            except self._openai.APIStatusError as error:
-                status, refusal = error.status_code, parse_refusal(error.response)
-            except self._openai.APIConnectionError as error:
-                if type(error.__cause__).__name__ == "ReadTimeout":  # the server has got it
-                    size = len(arguments.get("prompt") or self.render(messages))
-                    self.meter.add(Spending(size, asked["max_tokens"], requests=1))
-                if tries.failures == settings.retries:
-                    raise ModelError(self._unreachable(error)) from error
-                status, refusal = 503, Refusal(None, "")
-            except (self._openai.OpenAIError, ValueError) as error:
-                raise ModelError(f"{self._url} answered what cannot be read: {error}") from error
-            problem = self._refused(status, refusal)
-            pause = tries.pause(status, refusal)
-            if pause is not None:
-                time.sleep(pause)
-            elif denies_access(status, refusal):
-                raise NoAccessError(problem)
-            elif is_out_of_tokens(refusal):
-                raise _OutOfTokens(problem)
-            elif (context := context_length(refusal)) is not None:
-                raise _TooLong(problem, context)
-            elif not self._learn(habits, habits.after(refusal, adaptable, messages)):
-                raise ModelError(problem)
-
-    def _fields(self, habits: Habits, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the fields to send: those of ``asked`` that the server takes, and the user's."""
-        fields = habits.fields(asked)
-        if "max_completion_tokens" in self._extra_fields:
-            fields.pop("max_tokens", None)
-        return fields | self._extra_fields
-
-    def _learn(self, habits: Habits, change: tuple[Habits, str] | None) -> bool:
-        """Return whether there is another way to ask than with ``habits``, which were refused."""
+    def _learn_context(self, context: int, size: int, reserved: int) -> None:
+        """Note that a prompt of ``size`` ids was refused; ``context`` is the server's, or 0."""
         with self._lock:
-            if self._habits is not habits:
-                return True  # another request has learned something in the meantime
-            if change is not None:
-                self._habits, difference = change
-                _logger.warning("%s at %s: %s", self.name, self._url, difference)
-            return change is not None
-
-    def _drop_oldest(self, messages: list[Message], new: int, error: _TooLong) -> list[Message]:
-        """Return messages that the server should have room for, without the oldest exchanges.
-
-        Raises:
-            ModelError: the newest turn alone is too long.
-        """
-        size = len(self.render(messages))
-        with self._lock:
-            if error.context and error.context < (self._context or _USUAL_CONTEXT):
-                self._context = error.context
-                _logger.warning("%s has a context of %d tokens", self.name, error.context)
-            elif size + new <= self.max_context:
+            if context and (self._context is None or context < self._context):
+                self._context = context
+                _logger.warning("%s has a context of %d tokens", self.name, context)
+            elif size + reserved <= self.max_context:
                 self._longest = size
-                self._density *= 1.25 * self.max_context / (size + new)
-        first = int(messages[0]["role"] == "system")
-        while len(messages) > first + 1:
-            later = messages[first + 2 :]
-            while later[1:] and later[0]["role"] != "user":  # results go with their call
-                later = later[1:]
-            if later and later[0]["role"] == "tool":
-                break
-            messages = [*messages[:first], *later]
-            if len(self.render(messages)) + new <= self.max_context:
-                return messages
-        raise error
+                self._density *= 1.25 * self.max_context / (size + reserved)
+            elif self._context is None:
+                self._context = int((size + reserved) * self._density / 1.25)
 
-    def _count(self, answer: Any, request: GenerateRequest, sampled: int) -> Usage:
-        """Return what a request took, and count the tokens that ``answer`` did not tell."""
-        size, told = len(request.prompt_ids), read_usage(answer)
-        read = told.prompt_tokens or size
-        usage = Usage(read, told.sampled_tokens or sampled)
-        untold = (read - told.prompt_tokens, usage.sampled_tokens - told.sampled_tokens)
+    def _drop_oldest(self, messages: list[Message], reserved: int) -> list[Message]:
+        """Return the messages without their oldest exchanges, so that ``reserved`` tokens are free.
+
+        A chat with tool calls keeps its task. Empty: the newest exchange alone is too long.
+        """
+        has_calls = any(message.get("tool_calls") for message in messages)
+        kept = int(messages[0]["role"] == "system") + has_calls
+        for start in range(kept + 1, len(messages)):
+            if messages[start]["role"] == ("assistant" if has_calls else "user"):
+                shorter = [*messages[:kept], *messages[start:]]
+                if len(self.render(shorter)) + reserved <= self.max_context:
+                    if has_calls:
+                        self._warn_once("the context of `%s` is full: old tool calls are dropped")
+                    return shorter
+        return []
+
+    def _bill(self, answer: Any, size: int, sampled: int) -> Usage:
+        """Return what a request took. The estimates count where ``answer`` tells no tokens."""
+        told = read_usage(answer)
+        usage = Usage(told.prompt_tokens or size, told.sampled_tokens or sampled)
+        untold = (usage[0] - told.prompt_tokens, usage[1] - told.sampled_tokens)
         if any(untold):
             self.meter.add(Spending(*untold, requests=int(answer is None)))
-        with self._lock:
-            if self.chat is self._pieces and size > self._longest:
-                self._longest, self._density = size, max(read / size, 1.0)
         return usage
 
-    @functools.cached_property
-    def _card(self) -> Mapping[str, Any]:
-        """The model's entry in the server's ``/models``; empty if there is none."""
-        client = self._client.with_options(timeout=min(self._settings.timeout, 10.0))
-        try:
-            cards = [card.model_dump() for card in client.models.list().data or ()]
-        except (self._openai.OpenAIError, AttributeError, TypeError, ValueError):
-            return {}  # what is wrong with the server is said when it is asked for a reply
-        own = [card for card in cards if str(card.get("id")).endswith(self.name)] or cards[:1]
-        return own[0] if own else {}
+    def _count(self, answer: Any, request: GenerateRequest, sampled: int) -> Usage:
+        """Return what a request took, and learn how many tokens the server makes of an id."""
+        size = len(request.prompt_ids)
+        usage = self._bill(answer, size, sampled)
+        with self._lock:
+            if not self.tells_ids and self._longest < size <= self.max_context:
+                self._longest, self._density = size, max(usage.prompt_tokens / size, 1.0)
+        return usage
 
-    def _refused(self, status: int, refusal: Refusal) -> str:
-        url = self._url
-        hint = f"See what it serves: curl {url}/models"
-        if status != 404 and denies_access(status, refusal):
-            hint = "Look at the account of the key in OPENAI_API_KEY"
-        return (
-            f"{url} refused a request for `{self.name}` with status {status}: "
-            f"{refusal.text[:300]}. {hint}"
-        )
-
-    def _unreachable(self, error: Exception) -> str:
-        url, settings = self._url, self._settings
-        if isinstance(error, self._openai.APITimeoutError):
-            return (
-                f"{url} did not answer within {settings.timeout:g} s, "
-                f"{settings.retries + 1} times. Raise `timeout` in the spec, or ask for fewer "
-                "tokens"
-            )
-        return (
-            f"No connection to {url}, tried {settings.retries + 1} times. Is the "
-            f"server up? Try: curl {url}/models"
-        )
-
-    def _choice(self, answer: Any, part: Literal["message", "text"]) -> Any:
+    def _choice(self, answer: Any, part: Literal["message", "text"]) -> Choice:
         """Return the answer's first choice, which must have ``part``."""
-        choice = _first_choice(answer)
-        reply = getattr(choice, part, None)
-        if isinstance(reply, str) if part == "text" else hasattr(reply, "content"):
+        choice = first_choice(answer)
+        if isinstance(choice.get(part), str if part == "text" else Mapping):
             return choice
-        if reason := getattr(choice, "finish_reason", None):
+        if reason := choice.get("finish_reason"):
             raise ModelError(f"{self._url} sent no `{part}`; its finish_reason is `{reason}`")
         raise ModelError(
             f"{self._url} answered without a completion: {answer!r:.80}. Is it an "
@@ -515,61 +501,24 @@ class OpenAIModel(ChatModel):
         )
 
 
-def _first_choice(answer: Any) -> Any:
-    choices = getattr(answer, "choices", None)
-    return choices[0] if isinstance(choices, list) and choices else None
+def _sampled_text(message: Message) -> str:
+    """Return all that the model wrote in a reply: its thought, its text and its calls."""
+    text, thought = read_reply(message)
+    return thought + text + "".join(call.arguments for call in read_tool_calls(message))
 
 
-def _failure_in(answer: Any) -> tuple[int, Refusal] | None:
-    """Return the status and the refusal that an answer with status 200 stands for, if any."""
-    choice = _first_choice(answer)
-    if is_aborted(choice):
-        return 503, Refusal(
-            None, f"the reply was given up (finish_reason `{choice.finish_reason}`)"
-        )
-    error = getattr(answer, "error", None)
-    return read_refusal(error) if error and choice is None else None
+def _without_return(tool: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a tool's schema without ``return``, which transformers adds and APIs do not have."""
+    function = {name: part for name, part in tool.get("function", {}).items() if name != "return"}
+    return {**tool, "function": function} if function else tool
 
 
-@dataclass(slots=True)
-class _Tries:
-    """How often a request has failed, and how long it has waited for a limit of rate."""
-
-    retries: int
-    failures: int = 0
-    limits: int = 0
-    waited: float = 0.0
-
-    def pause(self, status: int, refusal: Refusal) -> float | None:
-        """Return the seconds after which to ask again just so; None: it would not help."""
-        limited = status == 429
-        if limited and (is_spent(refusal) or is_over_quota(refusal)):
-            return None
-        passes = status >= 500 or status in (408, 409, 425)
-        if not limited and (self.failures == self.retries or not passes):
-            return None
-        tries = self.limits if limited else self.failures
-        asked = pause_of(refusal)
-        pause = min(_SHORTEST_PAUSE * 2.0**tries, _LONGEST_PAUSE)
-        pause = pause if asked is None else max(asked, _SHORTEST_PAUSE)
-        if self.waited + pause > _LONGEST_WAIT:
-            return None
-        self.waited += pause
-        self.limits += limited
-        self.failures += not limited
-        return pause
-
-
-class _OutOfTokens(ModelError):
-    """The model used all the tokens of a reply before it said anything."""
-
-
-class _TooLong(ModelError):
-    """A request was longer than the server's ``context``; 0: it did not say how long that is."""
-
-    def __init__(self, message: str, context: int) -> None:
-        super().__init__(message)
-        self.context = context
+def _nest_effort(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a Responses body with the spec's ``reasoning_effort`` in its place."""
+    body = dict(fields)
+    if effort := body.pop("reasoning_effort", None):
+        body["reasoning"] = {**(body.get("reasoning") or {}), "effort": effort}
+    return body
 
 
 def _sampling(request: GenerateRequest) -> dict[str, Any]:

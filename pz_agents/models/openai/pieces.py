@@ -8,6 +8,8 @@ import re
 import numpy as np
 
 from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
+from pz_agents.models.chat.message import Message
+from pz_agents.models.openai.replies import vendor_fields
 from pz_agents.types import Ids
 
 _PIECE = re.compile(r"[\x00-\x7f]{1,4}|[^\x00-\x7f]")
@@ -36,6 +38,10 @@ class PieceTokenizer(ByteTokenizer):
     def decode(self, ids: Ids) -> str:
         """Return the text of the ids; marks are left out."""
         return "".join(_text(int(number)) for number in ids if number >= _FIRST)
+
+    def _needs_record(self, message: Message) -> bool:
+        has_more = message["role"] == "assistant" and bool(vendor_fields(message))
+        return has_more or super()._needs_record(message)
 
 
 @functools.lru_cache(maxsize=2**16)

@@ -15,13 +15,13 @@ from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
 from typing import Any
 
+from pz_agents.models.openai.replies import vendor_fields
 from pz_agents.models.protocol import Message
 
 _LARGEST_SEED = 2**31 - 1
 _FEWEST_TOKENS = 16
 _NEARLY_GREEDY = 0.01
 _NOTHING = "(nothing)"
-_TOOL_KEYS = ("tool_calls", "tool_call_id")
 
 NO_FILTERS: Mapping[str, float] = {"top_k": -1, "repetition_penalty": 1.0, "min_p": 0.0}
 """Switches off what vLLM would else take from the model's ``generation_config.json``."""
@@ -51,6 +51,9 @@ _CONTEXT_LENGTH = (
     re.compile(r"\[\s*\d+\s*,\s*([\d,]{3,})\s*\]"),
 )
 _UNKNOWN = re.compile(r"unknown|unrecogni[sz]ed|unsupported|extra|permitted|no such", re.IGNORECASE)
+_UNWANTED = re.compile(
+    r"unknown|unrecogni[sz]ed|unsupported|not (?:permitted|allowed|supported)|remove", re.IGNORECASE
+)
 _SYSTEM = re.compile(r"\b(system|developer|roles?)\b", re.IGNORECASE)
 _SPENT = re.compile(r"insufficient|billing|balance|credits?\b|payment|spen[dt]", re.IGNORECASE)
 _OVER_QUOTA = re.compile(r"request (?:is )?too large|must be reduced", re.IGNORECASE)
@@ -83,6 +86,9 @@ class Habits:
     names: fields that are sent under another name.
     most, least: bounds of numbers; a seed above its bound is cut to its lower bits.
     joins_system: the system message is sent at the beginning of the first user message.
+    renames_developer: the role ``developer`` is sent as ``system``.
+    left_out_of_messages: fields that the server puts on its replies and does not take back.
+    tools_without_reasoning: a request with tools has ``reasoning_effort="none"``.
     """
 
     left_out: frozenset[str] = frozenset()
@@ -90,6 +96,18 @@ class Habits:
     most: Mapping[str, float] = field(default_factory=dict)
     least: Mapping[str, float] = field(default_factory=dict)
     joins_system: bool = False
+    renames_developer: bool = False
+    left_out_of_messages: frozenset[str] = frozenset()
+    tools_without_reasoning: bool = False
+
+    def apply(self, fixed: Mapping[str, Any], adaptable: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the body to send. Until something has been refused, it is the given fields."""
+        body = {**self.fields(adaptable), **fixed}
+        if "messages" in body:
+            body["messages"] = self.messages(body["messages"])
+        if self.tools_without_reasoning and body.get("tools"):
+            body.setdefault("reasoning_effort", "none")
+        return body
 
     def fields(self, asked: Mapping[str, Any]) -> dict[str, Any]:
         """Return the fields to send for those that are ``asked`` for."""
@@ -107,50 +125,61 @@ class Habits:
         return sent
 
     def messages(self, messages: Sequence[Message]) -> list[Message]:
-        """Return the messages to send.
-
-        Only one with tool calls is empty: many servers refuse an empty message, and a model that
-        spent all its tokens on a thought has said nothing.
-        """
+        """Return the messages to send."""
         said: list[Message] = []
         for message in messages:
-            kept = {name: message[name] for name in _TOOL_KEYS if message.get(name)}
-            content = message.get("content") or ""
-            if not content.strip():
-                content = None if "tool_calls" in kept else _NOTHING
-            said.append({"role": message["role"], "content": content, **kept})
-        if self.joins_system and len(said) > 1 and said[0]["role"] == "system":
-            first, second, *rest = said
-            both = f"{first['content']}\n\n{second['content']}"
-            return [{"role": "user", "content": both}, *rest]
+            kept = {k: v for k, v in message.items() if k not in self.left_out_of_messages}
+            is_renamed = self.renames_developer and kept.get("role") == "developer"
+            said.append({**kept, "role": "system"} if is_renamed else kept)
+        if self.joins_system and len(said) > 1 and said[0].get("role") == "system":
+            first, second = (message.get("content") for message in said[:2])
+            if isinstance(first, str) and isinstance(second, str):
+                return [{"role": "user", "content": f"{first}\n\n{second}"}, *said[2:]]
         return said
 
     def after(
-        self, refusal: Refusal, asked: Mapping[str, Any], messages: Sequence[Message] = ()
+        self, refusal: Refusal, asked: Mapping[str, Any], sent: Mapping[str, Any]
     ) -> tuple[Habits, str] | None:
         """Return the habits that the refusal asks for, and in words what changes.
 
         Args:
             refusal: of a request with these habits.
-            asked: the fields that were asked for, by their own names.
-            messages: that were sent.
+            asked: the fields that may be changed, by their own names.
+            sent: the whole body that was refused.
 
         Returns:
             None where the refusal names nothing that could be sent otherwise.
         """
+        if needs_no_reasoning(refusal) and sent.get("tools") and "reasoning_effort" not in sent:
+            told = (
+                "tools are sent with reasoning_effort=none, as the server demands. For tools with "
+                "reasoning, add ?api=responses to the model"
+            )
+            return replace(self, tools_without_reasoning=True), told
         left = {name: value for name, value in asked.items() if name not in self.left_out}
         name = _refused_field(refusal, left, self.names)
         if name is None:
-            system = any(message["role"] == "system" for message in messages)
-            if system and not self.joins_system and _SYSTEM.search(refusal.text):
-                told = "the system message joins the first user message"
-                return replace(self, joins_system=True), told
-            return None
+            return self._other_messages(sent.get("messages", ()), refusal.text)
         other = self._otherwise(name, left[name], refusal.text)
         if other is not None:
             return other
         told = f"`{name}` is left out, so the server's own value holds"
         return replace(self, left_out=self.left_out | {name}), told
+
+    def _other_messages(self, messages: Sequence[Message], text: str) -> tuple[Habits, str] | None:
+        """Return how to send refused messages otherwise; None: the refusal is not about them."""
+        replies = (message for message in messages if message.get("role") == "assistant")
+        for name in sorted({name for reply in replies for name in vendor_fields(reply)}):
+            if re.search(rf"\b{re.escape(name)}\b", text) and _UNWANTED.search(text):
+                names = self.left_out_of_messages | {name}
+                return replace(self, left_out_of_messages=names), f"`{name}` is not sent back"
+        roles = [message.get("role") for message in messages] if _SYSTEM.search(text) else []
+        if "developer" in roles:
+            return replace(self, renames_developer=True), "the role `developer` is sent as `system`"
+        if "system" in roles and not self.joins_system and "tool_call" not in text:
+            told = "the system message joins the first user message"
+            return replace(self, joins_system=True), told
+        return None
 
     def _otherwise(self, name: str, value: Any, text: str) -> tuple[Habits, str] | None:
         """Return how to send a refused field otherwise; None: not at all."""
@@ -164,6 +193,9 @@ class Habits:
                 other = "max_completion_tokens"
                 told = f"`{name}` is sent as `{other}`"
                 return replace(self, names={**self.names, name: other}), told
+        elif name == "max_completion_tokens" and name not in self.names:
+            told = f"`{name}` is sent as `max_tokens`"
+            return replace(self, names={**self.names, name: "max_tokens"}), told
         elif name == "seed" and name not in self.most and not _UNKNOWN.search(text):
             return self._at_most(name, _LARGEST_SEED)
         elif name == "temperature" and value > 1 and name not in self.most:
@@ -176,6 +208,26 @@ class Habits:
 
     def _at_most(self, name: str, most: float) -> tuple[Habits, str]:
         return replace(self, most={**self.most, name: most}), f"`{name}` is at most {most}"
+
+
+def fill_empty(messages: Sequence[Message]) -> list[Message]:
+    """Return the messages of pz's own agents as every server takes them.
+
+    Only one with tool calls is empty: many servers refuse an empty message, and a model that spent
+    all its tokens on a thought has said nothing. Only chat templates read a result's ``name``.
+    """
+    filled: list[Message] = []
+    for message in messages:
+        kept = {name: value for name, value in message.items() if name != "name"}
+        if not (kept.get("content") or "").strip():
+            kept["content"] = None if kept.get("tool_calls") else _NOTHING
+        filled.append(kept)
+    return filled
+
+
+def needs_no_reasoning(refusal: Refusal) -> bool:
+    """Return whether the server takes tools only with ``reasoning_effort="none"``."""
+    return all(word in refusal.text.lower() for word in ("reasoning_effort", "tool"))
 
 
 def context_length(refusal: Refusal) -> int | None:

@@ -11,27 +11,56 @@ from pz_agents.models.chat.message import Message, ToolCall
 from pz_agents.models.metering import Spending
 from pz_agents.types import Finish
 
+Choice = Mapping[str, Any]
+
+_WITHHELD = re.compile(
+    r"content_filter|safety|recitation|prohibited|blocklist|spii|sensitive", re.I
+)
+_USUAL_FIELDS = (
+    *("role", "content", "name", "tool_calls", "tool_call_id", "refusal", "annotations", "audio"),
+    *("function_call", "id", "type", "function", "index"),
+)
+"""The fields of OpenAI's messages and of their tool calls."""
 _ABORTED = ("abort", "aborted", "error", "cancelled", "insufficient_system_resource")
 _REPLY_TAG = re.compile(r"</(action|answer)>")
 _MEANS_ANY_MOVE = re.compile(r"(?:.*_)?(?:act|action|step|play|command|cmd|answer|submit|input)")
 """Names of tools and arguments that say nothing about the move."""
 
 
-def is_aborted(choice: Any) -> bool:
+def objects_in(value: Any) -> list[Mapping[str, Any]]:
+    """Return the objects in a JSON list; none if ``value`` is no list."""
+    return [item for item in value if isinstance(item, Mapping)] if isinstance(value, list) else []
+
+
+def first_choice(answer: Any) -> Choice:
+    """Return an answer's first choice; an empty one if it has none."""
+    choices = objects_in(answer.get("choices")) if isinstance(answer, Mapping) else []
+    return choices[0] if choices else {}
+
+
+def describe_withheld(choice: Choice) -> str:
+    """Return why the service withheld a reply; empty if it did not."""
+    reason = str(choice.get("finish_reason"))
+    if not _WITHHELD.match(reason):
+        return ""
+    return f"the service's content filter withheld a reply (finish_reason `{reason}`)"
+
+
+def is_aborted(choice: Choice) -> bool:
     """Return whether the server gave up on a reply, so that its text is only a beginning."""
-    return str(getattr(choice, "finish_reason", None)).lower() in _ABORTED
+    return str(choice.get("finish_reason")).lower() in _ABORTED
 
 
-def read_finish(choice: Any) -> Finish:
+def read_finish(choice: Choice) -> Finish:
     """Return whether a reply ended by itself or was cut at its longest."""
-    reason = str(getattr(choice, "finish_reason", None))
+    reason = str(choice.get("finish_reason"))
     return "length" if "length" in reason or "max_tokens" in reason else "stop"
 
 
-def read_reply(message: Any) -> tuple[str, str]:
+def read_reply(message: Message) -> tuple[str, str]:
     """Return a reply's text and the thoughts that the server tells beside it."""
-    thought = getattr(message, "reasoning_content", None) or getattr(message, "reasoning", None)
-    content = message.content or ""
+    thought = message.get("reasoning_content") or message.get("reasoning")
+    content = message.get("content") or ""
     if not isinstance(content, str):  # parts, of which some are thoughts
         listed = content if isinstance(content, list) else [content]
         parts = [part for part in listed if isinstance(part, Mapping)]
@@ -46,7 +75,7 @@ def _text_in(value: Any) -> str:
     return value if isinstance(value, str) else ""
 
 
-def restore_stop(choice: Any, text: str, stops: Sequence[str]) -> str:
+def restore_stop(choice: Choice, text: str, stops: Sequence[str]) -> str:
     """Return the text with the stop text that ended it, which servers cut off.
 
     It is the one that the server names or, where it names none, the end of a tag that is open.
@@ -54,7 +83,7 @@ def restore_stop(choice: Any, text: str, stops: Sequence[str]) -> str:
     if read_finish(choice) == "length" or any(stop in text for stop in stops):
         return text
     for name in ("stop_reason", "matched_stop"):
-        if (told := getattr(choice, name, None)) in stops:
+        if (told := choice.get(name)) in stops:
             return text + str(told)
     opened = {
         text.rfind(stop.strip().replace("</", "<", 1)): stop
@@ -65,17 +94,36 @@ def restore_stop(choice: Any, text: str, stops: Sequence[str]) -> str:
     return text + opened[last] if last >= 0 else text
 
 
-def read_tool_calls(message: Any) -> tuple[ToolCall, ...]:
+def read_tool_calls(message: Message) -> tuple[ToolCall, ...]:
     """Return a reply's calls of functions, each with an id and with its arguments as JSON text."""
-    listed = getattr(message, "tool_calls", None)
     calls = []
-    for number, call in enumerate(listed if isinstance(listed, list) else ()):
-        function = getattr(call, "function", None)
-        if name := getattr(function, "name", None):
-            arguments = getattr(function, "arguments", None) or "{}"
-            text = arguments if isinstance(arguments, str) else json.dumps(arguments)
-            calls.append(ToolCall(str(getattr(call, "id", "") or f"call_{number}"), name, text))
+    for number, call in enumerate(_function_calls(message)):
+        name, arguments = call["function"]["name"], call["function"].get("arguments") or "{}"
+        text = arguments if isinstance(arguments, str) else json.dumps(arguments)
+        calls.append(ToolCall(str(call.get("id") or f"call_{number}"), str(name), text))
     return tuple(calls)
+
+
+def _function_calls(message: Message) -> list[Mapping[str, Any]]:
+    calls = objects_in(message.get("tool_calls"))
+    return [
+        c for c in calls if isinstance(c.get("function"), Mapping) and c["function"].get("name")
+    ]
+
+
+def vendor_fields(value: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields that a server has added to a message or a tool call, such as reasoning."""
+    return {k: v for k, v in value.items() if k not in _USUAL_FIELDS and v is not None}
+
+
+def add_vendor_fields(message: Message, original: Message) -> Message:
+    """Return ``message`` with the vendor's fields that it lacks of ``original``, the same reply."""
+    restored = {**vendor_fields(original), **message}
+    calls, originals = objects_in(message.get("tool_calls")), _function_calls(original)
+    if calls and len(calls) == len(originals):
+        pairs = zip(calls, originals, strict=True)
+        restored["tool_calls"] = [{**vendor_fields(first), **call} for call, first in pairs]
+    return restored
 
 
 def write_as_command(text: str, call: ToolCall, messages: Sequence[Message]) -> str:
@@ -104,15 +152,26 @@ def write_as_command(text: str, call: ToolCall, messages: Sequence[Message]) -> 
 def read_usage(answer: Any) -> Spending:
     """Return what an answer says that it took; 0 for each count that it does not tell."""
 
-    def count(*path: str) -> int:
-        value = getattr(answer, "usage", None)
-        for name in path:
-            value = getattr(value, name, None)
-        return value if isinstance(value, int) and value > 0 else 0
+    def count(*paths: str) -> int:
+        for path in paths:
+            value = answer
+            for name in ("usage", *path.split(".")):
+                value = value.get(name) if isinstance(value, Mapping) else None
+            if isinstance(value, int) and value > 0:
+                return value
+        return 0
 
-    read = count("prompt_tokens")
+    def count_in_prompt(name: str, *others: str) -> int:
+        return count(f"prompt_tokens_details.{name}", f"input_tokens_details.{name}", *others)
+
+    read = count("prompt_tokens", "input_tokens")
     # Some servers count thoughts in the total alone.
-    sampled = max(count("completion_tokens"), count("total_tokens") - read if read else 0)
-    cached = count("prompt_tokens_details", "cached_tokens") or count("prompt_cache_hit_tokens")
-    reasoning = count("completion_tokens_details", "reasoning_tokens")
-    return Spending(read, sampled, min(cached, read), min(reasoning, sampled), requests=1)
+    rest = count("total_tokens") - read if read else 0
+    sampled = max(count("completion_tokens", "output_tokens"), rest)
+    hits = count_in_prompt("cached_tokens", "prompt_cache_hit_tokens", "cache_read_input_tokens")
+    written = count_in_prompt("cache_write_tokens", "cache_creation_input_tokens")
+    reasoning = count(
+        "completion_tokens_details.reasoning_tokens", "output_tokens_details.reasoning_tokens"
+    )
+    cached = min(hits, read)
+    return Spending(read, sampled, cached, min(reasoning, sampled), 1, min(written, read - cached))

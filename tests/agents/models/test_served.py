@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 
 from pz_agents.errors import ModelError, NoAccessError
 from pz_agents.models import GenerateRequest, load_model
-from pz_agents.models.openai import PieceTokenizer, Refusal, context_length, is_spent, pause_of
+from pz_agents.models.openai import PieceTokenizer
+from pz_agents.models.openai.refusals import Refusal, context_length, is_spent, pause_of
 from pz_agents.prompting import ZeroShot
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk import load_agent

@@ -17,7 +17,7 @@ def ask(model, turns=1, **options):
 @pytest.fixture
 def pauses(monkeypatch):
     slept = []
-    monkeypatch.setattr("pz_agents.models.openai.time.sleep", slept.append)
+    monkeypatch.setattr("pz_agents.models.openai.connection.time.sleep", slept.append)
     return slept
 
 

@@ -1,0 +1,140 @@
+"""Calls a model through OpenAI's Responses API: a chat request in, a chat completion out.
+
+Nothing is stored at the server. A reply's output items, with its encrypted reasoning, stay in the
+chat message under ``OUTPUT_ITEMS`` and are sent back with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from pz_agents.models.chat.message import Message, ToolCall
+from pz_agents.models.openai.replies import objects_in
+
+OUTPUT_ITEMS = "output_items"
+STATELESS: Mapping[str, Any] = {"store": False, "include": ["reasoning.encrypted_content"]}
+"""The fields with which reasoning can be sent back although the server keeps nothing."""
+
+TOKEN_LIMITS = ("max_completion_tokens", "max_tokens", "max_output_tokens")
+"""The names that the limit of a reply has in OpenAI's APIs."""
+
+_FEWEST_TOKENS = 16
+_FINISH_REASONS = {"max_output_tokens": "length", "content_filter": "content_filter"}
+_USAGE = {
+    "input_tokens": "prompt_tokens",
+    "output_tokens": "completion_tokens",
+    "input_tokens_details": "prompt_tokens_details",
+    "output_tokens_details": "completion_tokens_details",
+}
+
+
+def read_token_limit(body: Mapping[str, Any]) -> int | None:
+    """Return the most tokens that a request allows its reply; None if it sets no limit."""
+    return next((body[name] for name in TOKEN_LIMITS if isinstance(body.get(name), int)), None)
+
+
+def write_request(chat: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the Responses body of a chat body. Unknown fields stay, for the server to judge.
+
+    That API has no ``seed`` and no ``stop``; ``read_response`` cuts the text instead.
+    """
+    dropped = ("messages", "seed", "stop", *TOKEN_LIMITS)
+    body = {key: value for key, value in chat.items() if key not in dropped and value is not None}
+    body["input"] = [item for message in chat["messages"] for item in _write_items(message)]
+    if body.get("n") == 1:
+        del body["n"]
+    if limit := read_token_limit(chat):
+        body["max_output_tokens"] = max(limit, _FEWEST_TOKENS)
+    if "tools" in body:  # strict is the default there, and not in a chat
+        body["tools"] = [{"strict": False, **_flatten(tool)} for tool in objects_in(body["tools"])]
+    if "tool_choice" in body:
+        body["tool_choice"] = _flatten(body["tool_choice"])
+    for name, section, key in (
+        ("response_format", "text", "format"),
+        ("verbosity", "text", "verbosity"),
+        ("reasoning_effort", "reasoning", "effort"),
+    ):
+        if name in body:
+            body[section] = {**body.get(section, {}), key: _flatten(body.pop(name))}
+    return body
+
+
+def _flatten(value: Any) -> Any:
+    """Return ``{"type": T, T: {...}}`` as ``{"type": T, ...}``, and any other value as it is."""
+    inner = value.get(str(value.get("type"))) if isinstance(value, Mapping) else None
+    return {"type": value["type"], **inner} if isinstance(inner, Mapping) else value
+
+
+def _write_items(message: Message) -> Iterator[Mapping[str, Any]]:
+    role, content = message.get("role"), message.get("content")
+    if isinstance(content, list):
+        content = [_write_part(part, role) for part in objects_in(content)]
+    if message.get(OUTPUT_ITEMS):
+        yield from objects_in(message[OUTPUT_ITEMS])
+    elif role == "tool":
+        call_id = message.get("tool_call_id")
+        yield {"type": "function_call_output", "call_id": call_id, "output": content or ""}
+    else:
+        if content:
+            yield {"role": role, "content": content}
+        for call in objects_in(message.get("tool_calls")):
+            yield {"type": "function_call", "call_id": call.get("id"), **call.get("function", {})}
+
+
+def _write_part(part: Mapping[str, Any], role: object) -> Mapping[str, Any]:
+    if part.get("type") == "image_url":
+        image = _flatten(part)
+        detail = image.get("detail", "auto")
+        return {"type": "input_image", "image_url": image.get("url"), "detail": detail}
+    if part.get("type") == "text":
+        return {**part, "type": "output_text" if role == "assistant" else "input_text"}
+    return {**_flatten(part), "type": "input_file"} if part.get("type") == "file" else part
+
+
+def read_response(response: Any, stop: Any = None) -> Any:
+    """Return a response as a chat completion, with its text up to the first ``stop`` text.
+
+    What is no response is returned as it is.
+    """
+    if not (isinstance(response, Mapping) and isinstance(response.get("output"), list)):
+        return response
+    message = _read_message(objects_in(response["output"]))
+    reason = str((response.get("incomplete_details") or {}).get("reason"))
+    finish = _FINISH_REASONS.get(reason, "tool_calls" if "tool_calls" in message else "stop")
+    choice = {"index": 0, "message": message, "finish_reason": finish}
+    for text in [stop] if isinstance(stop, str) else stop or ():
+        if text and text in (message["content"] or "") and "tool_calls" not in message:
+            message["content"] = message["content"].partition(text)[0]
+            choice |= {"finish_reason": "stop", "stop_reason": text}
+    usage = response.get("usage") or {}
+    return {
+        "id": response.get("id"),
+        "object": "chat.completion",
+        "created": int(response.get("created_at") or 0),
+        "model": response.get("model"),
+        "choices": [choice],
+        "usage": {_USAGE.get(name, name): count for name, count in usage.items()},
+    }
+
+
+def _read_message(items: list[Mapping[str, Any]]) -> dict[str, Any]:
+    def join(kind: str, field: str, key: str) -> str:
+        lists = (item.get(field) for item in items if item.get("type") == kind)
+        return "".join(str(part.get(key) or "") for parts in lists for part in objects_in(parts))
+
+    calls = [
+        ToolCall(*(item.get(key, "") for key in ("call_id", "name", "arguments"))).to_json()
+        for item in items
+        if item.get("type") == "function_call"
+    ]
+    thought = join("reasoning", "content", "text") or join("reasoning", "summary", "text")
+    has_reasoning = any(item.get("type") == "reasoning" for item in items)
+    more = {
+        "tool_calls": calls,
+        "refusal": join("message", "content", "refusal"),
+        "reasoning_content": thought,
+        OUTPUT_ITEMS: items if calls and has_reasoning else None,
+    }
+    message = {"role": "assistant", "content": join("message", "content", "text") or None}
+    return message | {name: value for name, value in more.items() if value}
