@@ -20,7 +20,7 @@ Ids = NDArray[np.int32]
 LogProbs = NDArray[np.float32]
 
 Finish = Literal["stop", "length"]
-Truncation = Literal["", "turns", "tokens", "time", "invalid", "repeats"]
+Truncation = Literal["", "turns", "tokens", "time", "invalid", "repeats", "calls", "context"]
 Status = Literal["ok", "failed", "rejected"]
 
 _UNSCORED = 1.0

@@ -20,6 +20,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from pz_agents.algorithms import imitates
 from pz_agents.commands.shared import say
 from pz_agents.methods import method_name
+from pz_agents.policy_records.play import spell_setting
 from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import format_seconds, show_status
@@ -127,7 +128,10 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
     """Yield what can be done with a finished run, each with its command."""
     run, agent = shlex.quote(str(folder)), getattr(settings, "agent", "zeroshot")
     if datasets := getattr(settings, "datasets", ()):
-        yield "evaluate", f"pz-agents eval --model {run} --data {shlex.quote(datasets[0].path)}"
+        flags = ["--data", datasets[0].path, *(() if agent == "zeroshot" else ("--agent", agent))]
+        for name, value in getattr(settings, "agent_kwargs", {}).items():
+            flags += ["--set", spell_setting(name, value)]
+        yield "evaluate", f"pz-agents eval --model {run} {shlex.join(flags)}"
     else:
         in_agent = f" -a {shlex.quote(agent)} -e {shlex.quote(settings.env)}"
         yield "watch", f"pz-bench view {run}{'' if agent in BUILT_IN else in_agent}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -214,15 +215,19 @@ def _play(
 def _report(played: Sequence[Trajectory], policy: str, as_json: bool) -> None:
     from pz_agents.policy_records.trained_tasks import episode_key
     from pz_agents.rollout.evaluate import summarize
+    from pz_agents.rollout.request_log import EpisodeLog, list_findings
 
     figures = summarize(played)
     if "success" in figures and not as_json:
         say(_headline(figures), err=True)
     _print_figures(figures, as_json)
     _say_overlap(policy, map(episode_key, played))
+    for text in list_findings([EpisodeLog.of(item) for item in played if not item.error]).values():
+        say(f"warning: {text}", err=True)
     if figures["failed"]:
-        errors = {item.error for item in played if item.error}
-        say(f"error: {figures['failed']} failed: {'; '.join(sorted(errors))}", err=True)
+        errors = Counter(item.error for item in played if item.error)
+        for error, count in sorted(errors.items()):
+            say(f"error: {count} failed: {error}", err=True)
         raise typer.Exit(1)
 
 

@@ -26,6 +26,7 @@ from pz_agents.policy_records.play import PlayRecord, record_of_settings
 from pz_agents.rollout import Limits, RolloutContext, Task
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluate import MAX_EPISODES, check_episodes, play_held_out, summarize
+from pz_agents.rollout.request_log import count_without_call, floor_stopped
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import Trajectory, drop_untold, share_cut
 from pz_envs.catalog import count_tasks, families
@@ -188,6 +189,11 @@ class Player:
         self, played: Sequence[Trajectory], split: Literal["train", "eval"] = "train"
     ) -> list[Trajectory]:
         """Return the episodes with what the settings' function and reward model pay for them."""
+        return floor_stopped(self._pay(played, split))
+
+    def _pay(
+        self, played: Sequence[Trajectory], split: Literal["train", "eval"]
+    ) -> list[Trajectory]:
         if self._rewards is None:
             return list(played)
         files = {
@@ -421,7 +427,7 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
     if reported:
         cached, read = map(sum, zip(*reported, strict=True))
         metrics["cached_share"] = cached / read
-    return drop_untold(metrics, first)
+    return drop_untold(metrics | count_without_call(first), first)
 
 
 def share_of_identical_groups(trajectories: Sequence[Trajectory]) -> float:

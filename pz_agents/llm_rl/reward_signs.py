@@ -5,7 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
+from pz_agents.errors import AgentError, FailureBudgetError
 from pz_agents.rollout.loop import FailureBudget
+from pz_agents.rollout.request_log import NO_CALL_CAUSES
 from pz_agents.types import Trajectory
 
 _logger = logging.getLogger(__name__)
@@ -43,6 +45,24 @@ class RewardSigns:
                 "the environment reports success or a rising score, but every reward is 0, and "
                 "only rewards are learned from. Set `reward` in the Outcome of each step"
             )
+
+
+def check_first_step(played: Sequence[Trajectory], agent: str) -> None:
+    """Stop a run whose first episodes show that it cannot learn.
+
+    Raises:
+        FailureBudgetError: all of them failed.
+        AgentError: a user's agent never called the model.
+    """
+    if played and all(episode.status == "failed" for episode in played):
+        raise FailureBudgetError(
+            f"all {len(played)} episodes of the first step failed. The first: {played[0].error}"
+        )
+    if played and agent != "zeroshot" and not any(episode.replies for episode in played):
+        raise AgentError(
+            f"the {len(played)} episodes of the first step made no call to the model, so there is "
+            f"nothing to train. {NO_CALL_CAUSES}"
+        )
 
 
 def _makes_progress(episode: Trajectory) -> bool:

@@ -14,6 +14,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -30,6 +31,7 @@ from pz_agents.models.network.architecture import context_of
 from pz_agents.models.protocol import ChatModel, Message
 from pz_agents.models.transformers import TransformersModel, default_device
 from pz_agents.sdk.recording import all_samples
+from pz_agents.sdk.tools import ENVIRONMENT
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
@@ -125,6 +127,9 @@ class Rewards:
             ],
             "trajectories": list(played),
         }
+        states = [item.steps[-1].notes.get(ENVIRONMENT) for item in played]
+        if any(state is not None for state in states):
+            columns_by_name["environments"] = [SimpleNamespace(**state or {}) for state in states]
         rows = [columns(item) if columns else {} for item in played]
         # A column `Final Answer` is also given as `final_answer`, which a parameter can be called.
         rows = [{normalize_name(name): row[name] for name in row} | dict(row) for row in rows]

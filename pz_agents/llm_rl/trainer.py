@@ -28,13 +28,14 @@ from pz_agents.llm_rl.checks import check
 from pz_agents.llm_rl.collector import Player, episode_metrics, share_of_identical_groups
 from pz_agents.llm_rl.environments import list_environments
 from pz_agents.llm_rl.publishing import Publisher
-from pz_agents.llm_rl.reward_signs import RewardSigns
+from pz_agents.llm_rl.reward_signs import RewardSigns, check_first_step
 from pz_agents.models import load_model, starting_model
 from pz_agents.policy_records.play import record_of_settings, write_play_record
 from pz_agents.policy_records.trained_tasks import chat_key, episode_key
 from pz_agents.rollout import ExperienceStore
 from pz_agents.rollout.evaluate import MAX_EPISODES
 from pz_agents.rollout.loop import FailureBudget
+from pz_agents.rollout.request_log import RequestWarnings
 from pz_agents.rollout.store import Role, check_free
 from pz_agents.runtime import open_runtime
 from pz_agents.training import checkpoint
@@ -102,6 +103,7 @@ class LanguageModelTrainer(Trainer):
         self.in_turn = wait is None and (fleet is None or settings.batches_ahead == 0)
         self.budget = FailureBudget()
         self._signs = RewardSigns()
+        self._requests = RequestWarnings()
         self.done = checkpoint.step_of(resumed) if resumed else 0
         with contextlib.ExitStack() as stack:
             self.store = stack.enter_context(_open_store(folder, resumed, _role(wait)))
@@ -240,6 +242,9 @@ class LanguageModelTrainer(Trainer):
         count = self.store.unspent() if self.in_turn else needed
         self._lease = self.store.lease(count, settings.sampling, seed=step)
         self._played = [episode for group in self._lease.groups for episode in group]
+        self._requests.observe(self._played)
+        if step == 1:
+            check_first_step(self._played, settings.agent)
         self._episodes = self.collector.apply_reward_functions(self._played)
         if self._has_own_rewards:
             self._signs.check_functions(self._played, self._episodes)

@@ -14,6 +14,7 @@ from typing import Any, Literal
 from pz_agents.protocols import Agent
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.loop import run_episodes
+from pz_agents.rollout.request_log import count_without_call
 from pz_agents.types import Trajectory, drop_untold, share_cut
 from pz_envs import catalog
 from pz_envs.errors import ConfigError
@@ -99,6 +100,7 @@ def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
         ``sampled_tokens``, each a mean an episode; ``cut_replies``, the share of replies that ended
         at their greatest length; ``truncated``, the share of episodes that a limit ended; and the
         number that ``failed``. Success and ``score_norm`` are absent where no maximum is told.
+        ``no_call`` counts a program's episodes that never asked the model, if there are any.
     """
     success = _mean([float(item.success) for item in played])
     tasks = len({first_equal_task(item.task_id) for item in played})
@@ -119,7 +121,7 @@ def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
         "truncated": _mean([float(item.truncated != "") for item in played]),
         "failed": sum(item.status == "failed" for item in played),
     }
-    return drop_untold(figures, played)
+    return drop_untold(figures | count_without_call(played), played)
 
 
 def _mean(values: Sequence[float]) -> float:

@@ -29,7 +29,7 @@ from typing import Any, TypeVar
 
 from pz_agents._interleave import Interleaver
 from pz_agents._user_code import describe_error
-from pz_agents.errors import AgentError, FailureBudgetError
+from pz_agents.errors import AgentError, FailureBudgetError, RequestFailedError
 from pz_agents.protocols import Agent, EndsEpisodes, PlaysEpisodes, StartsEpisodes
 from pz_agents.rollout._cache_budget import CacheBudget
 from pz_agents.rollout.activity import count_episode, count_turn
@@ -44,6 +44,7 @@ from pz_agents.rollout.episode import (
     close_slots,
 )
 from pz_agents.rollout.global_random import GlobalRandomWatch
+from pz_agents.rollout.request_log import stop_of
 from pz_agents.types import Action, Episode, Trajectory, Truncation, Turn
 from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
 from pz_envs.foreign import FullError
@@ -361,7 +362,9 @@ class _Rollout:
         truncated: Truncation = ""
         if not terminated:
             truncated = live.limit_reached(self.limits, self._now()) or ("turns" if cut else "")
-        if truncated and not cut:
+        if (stopped := stop_of(step.notes)) and (terminated or stopped == "context"):
+            truncated = stopped
+        if truncated and not (cut or terminated):
             live.add_credit_at_cut()
         if terminated or truncated:
             return [self._end(live, terminated, truncated)]
@@ -436,7 +439,7 @@ class _Rollout:
         live.record("", reward, {**live.info, **scores, "success": reward >= 1})
         step = live.steps[-1]
         count_turn(valid=step.valid, replies=step.replies, cut_replies=step.cut_replies)
-        return self._end(live, terminated=True)
+        return self._end(live, terminated=True, truncated=stop_of(step.notes))
 
     def _blame_missing_commands(self, live: LiveEpisode, error: Exception) -> Exception:
         """Return the agent's error, with its likely cause if that is a missing list of commands."""
@@ -487,7 +490,9 @@ class _Rollout:
         if error is not None:
             text = describe_error(error)
             told = None if isinstance(error, PzError) else error  # ours say what is needed
-            _logger.warning("episode %s failed: %s", live.spec.key, text, exc_info=told)
+            # Failed requests are counted, and each cause is shown once (`list_findings`).
+            level = logging.DEBUG if isinstance(error, RequestFailedError) else logging.WARNING
+            _logger.log(level, "episode %s failed: %s", live.spec.key, text, exc_info=told)
         now = self._now()
         trajectory = live.trajectory(now, terminated=terminated, truncated=truncated, error=text)
         if live.told and self._tell_end:

@@ -1,7 +1,7 @@
-"""Runs a Python script many times, and imports ``openai`` for it only once.
+"""Runs a Python script many times, and imports ``openai`` and the given modules only once.
 
-``python _fork_server.py`` reads one JSON line a run, ``{"argv", "variables", "folder"}``, and forks
-a child that runs the script as ``__main__``. The child's standard streams are files in the folder.
+``python _fork_server.py MODULE...`` reads a JSON line for each run, ``{"argv", "variables",
+"folder"}``, and forks a child that runs the script as ``__main__``, with its streams in the folder.
 It answers ``{"folder", "pid"}`` at the start and ``{"folder", "code"}`` at the end. When its input
 ends, it kills all children. It runs in the user's interpreter, so it imports nothing of pz.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import gc
+import importlib
 import json
 import os
 import runpy
@@ -27,6 +28,7 @@ def main() -> None:
     del sys.path[0]  # pz's own folder
     with contextlib.suppress(Exception):  # a script that needs it reports what is wrong
         _preload()
+    failure = _import_modules(sys.argv[1:])
     gc.freeze()
     woken, wake = os.pipe()
     os.set_blocking(wake, False)
@@ -45,7 +47,7 @@ def main() -> None:
                     return
                 *lines, unread = (unread + data).split(b"\n")
                 for run in map(json.loads, lines):
-                    children[_start(run)] = run["folder"]
+                    children[_start({**run, "failure": failure})] = run["folder"]
             _reap(children)
     finally:
         for pid in children:
@@ -61,6 +63,18 @@ def _preload() -> None:
 
     with openai.OpenAI(api_key="none") as client:
         client.chat.completions  # noqa: B018
+        client.responses  # noqa: B018
+
+
+def _import_modules(names: list[str]) -> str:
+    """Import the modules of the option ``preload``; return what went wrong, if anything."""
+    for name in names:
+        try:
+            with contextlib.redirect_stdout(sys.stderr):
+                importlib.import_module(name)
+        except Exception as error:  # every run reports it
+            return f"preload: `{name}` cannot be imported: {error!r}"
+    return ""
 
 
 def _start(run: dict[str, Any]) -> int:
@@ -98,7 +112,12 @@ def _run(run: dict[str, Any]) -> NoReturn:
         for number, name in enumerate(("stdin", "stdout", "stderr")):
             flags = os.O_WRONLY if number else os.O_RDONLY
             os.dup2(os.open(os.path.join(run["folder"], name), flags), number)
+        if run["failure"]:
+            os.write(2, run["failure"].encode())
+            os._exit(1)
         os.environ.update(run["variables"])
+        if "numpy.random" in sys.modules:  # unlike `random`, it is not seeded anew by a fork
+            sys.modules["numpy.random"].seed()
         sys.argv = run["argv"]
         sys.path.insert(0, os.path.dirname(os.path.realpath(sys.argv[0])))
         code = _run_script(os.path.abspath(sys.argv[0]))

@@ -19,15 +19,16 @@ import shutil
 import subprocess
 import threading
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import IO, Any, ClassVar
 
 from pz_agents.errors import AgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk._external import PREFIX, command_words
 from pz_agents.sdk.proxy import Recording, RecordingProxy
-from pz_agents.sdk.recording import recorded_action
-from pz_agents.types import Action, Trajectory, Turn
+from pz_agents.sdk.recording import Sampling
+from pz_agents.types import Action, Sample, Trajectory, Turn
 from pz_envs.errors import InfraError
 from pz_envs.process import Process
 
@@ -38,9 +39,16 @@ def external(command: str) -> Callable[..., ExternalAgent]:
     """Return what makes the agent of ``command``, as ``load_agent`` calls it."""
 
     def make(
-        model: LanguageModel, turn_seconds: float = 120.0, exit_seconds: float = 5.0
+        model: LanguageModel,
+        turn_seconds: float = 120.0,
+        exit_seconds: float = 5.0,
+        temperature: float | None = None,
+        max_new_tokens: int | None = None,
+        models: Mapping[str, str] | None = None,
     ) -> ExternalAgent:
-        return ExternalAgent(command, model, turn_seconds, exit_seconds)
+        agent = ExternalAgent(command, model, turn_seconds, exit_seconds, models)
+        agent.proxy.sampling = Sampling(temperature, max_new_tokens)
+        return agent
 
     return make
 
@@ -53,6 +61,7 @@ class ExternalAgent:
         model: what the proxy serves to it.
         turn_seconds: how long the program may work without an answer or a call of its model.
         exit_seconds: how long the program may take to end after its episode.
+        models: who answers for which name; see ``RecordingProxy``.
 
     Attributes:
         proxy: serves the model.
@@ -69,6 +78,7 @@ class ExternalAgent:
         model: LanguageModel,
         turn_seconds: float,
         exit_seconds: float,
+        models: Mapping[str, str] | None = None,
     ) -> None:
         self._words = command_words(command)
         if shutil.which(self._words[0]) is None:
@@ -80,7 +90,7 @@ class ExternalAgent:
         self._exit_seconds = exit_seconds
         self._model_name = model.name
         self._programs: dict[str, _Program] = {}
-        self.proxy = RecordingProxy(model, in_rounds=True)
+        self.proxy = RecordingProxy(model, in_rounds=True, models=models)
         self._end = weakref.finalize(self, _close, self.proxy, self._programs)
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:
@@ -180,13 +190,15 @@ class _Program:
             AgentError: there is none; the program is gone then.
         """
         outcome = self.recording.outcome
+        if self._action is None:
+            self._failed = self._failed or self.recording.find_failure()
         if self._failed is None and isinstance(outcome, TimeoutError):
             self._fail(f"did not answer turn {turn.index} within {self._seconds:g} s")
         if self._failed is None and isinstance(outcome, EOFError):
             self._fail(f"ended in turn {turn.index} (exit code {self._process.wait(5)})")
         if self._failed is not None:
             raise self._failed
-        self._action = self._action or recorded_action(outcome, self.recording.take())
+        self._action = self._action or _note_earlier(self.recording.take_action(outcome))
         return self._action
 
     def end(self, last: Any, seconds: float) -> None:
@@ -238,6 +250,28 @@ class _Program:
             + (f". It wrote: {lines}" if lines else "")
             + self._process.last_words()
         )
+
+
+def _note_earlier(action: Action) -> Action:
+    """Return the action with its ``other_samples`` as JSON in the note ``earlier``.
+
+    Programs that were written for 0.4.0 read them there.
+    """
+
+    def as_json(sample: Sample) -> dict[str, Any]:
+        arrays = {
+            name: getattr(sample, name).tolist()
+            for name in ("prompt_ids", "token_ids", "log_probs")
+        }
+        return arrays | {
+            name: getattr(sample, name) for name in ("finish", "version", "temperature")
+        }
+
+    if "calls" not in action.notes:
+        return action
+    return replace(
+        action, notes={**action.notes, "earlier": list(map(as_json, action.other_samples))}
+    )
 
 
 def _action_in(line: str) -> str | None:

@@ -63,12 +63,15 @@ class Job:
 class CommandLauncher:
     """Starts a command for each job, with the task on its standard input.
 
-    On Linux, ``python SCRIPT.py`` is forked from one process that has imported ``openai``.
+    On Linux, ``python SCRIPT.py`` is forked from one process that has imported ``openai`` and the
+    modules in ``preload``.
     """
 
-    def __init__(self, words: Sequence[str], *, fork: bool = True) -> None:
+    def __init__(
+        self, words: Sequence[str], *, fork: bool = True, preload: Sequence[str] = ()
+    ) -> None:
         self.name = f"`{shlex.join(words)}`"
-        self._words = words
+        self._words, self._preload = words, preload
         is_script = len(words) > 1 and words[1].endswith(".py")
         is_python = is_script and _PYTHON.fullmatch(Path(words[0]).name) is not None
         self._forks = fork and is_python and sys.platform == "linux"
@@ -107,10 +110,16 @@ class CommandLauncher:
         if self._server is not None:
             self._server.close()
 
-    def _fork(self, words: Sequence[str], *arguments: Any) -> Callable[[], None]:
+    def _fork(
+        self, words: Sequence[str], variables: Mapping[str, str], *arguments: Any
+    ) -> Callable[[], None]:
         if self._server is None or not self._server.is_alive:
-            self._server = _ForkServer(words[0])
-        return self._server.start(words[1:], *arguments)
+            # A module that reads the address when it is imported must reach neither its vendor nor
+            # this episode's session. It is refused by the proxy.
+            key = variables["OPENAI_API_KEY"]
+            keyless = {name: text.replace(key, "preloaded") for name, text in variables.items()}
+            self._server = _ForkServer([words[0], str(_FORK_SERVER), *self._preload], keyless)
+        return self._server.start(words[1:], variables, *arguments)
 
     def _end(self, job: Job, folder: Path, code: int | None) -> None:
         with contextlib.suppress(OSError):  # it was stopped, and its files are gone
@@ -151,12 +160,12 @@ def _spawn(
 
 
 class _ForkServer:
-    """The process of ``_fork_server.py``, in the interpreter ``python``."""
+    """The process of ``_fork_server.py``, which ``command`` starts."""
 
-    def __init__(self, python: str) -> None:
+    def __init__(self, command: Sequence[str], variables: Mapping[str, str]) -> None:
         self.is_alive = True
         self._process = Process(
-            [python, str(_FORK_SERVER)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            command, environment=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
         self._lock = threading.Lock()
         self._on_exit: dict[str, Callable[[int | None], None]] = {}

@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from pz_agents._legacy.run_names import follow_run_name
 from pz_agents._user_code import describe_error, is_pz_object
 from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.protocols import Agent, AgentFunction
@@ -106,7 +107,7 @@ def load_agent(
         AgentError: no such name, file or attribute; it fails when called; it has no usable
             ``act``; it needs a model and there is none.
     """
-    spec = os.fspath(spec)
+    spec = follow_run_name(os.fspath(spec))
     target = load_object(spec)
     arguments = dict(kwargs or {})
     if _is_factory(target):

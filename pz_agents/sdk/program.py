@@ -9,25 +9,31 @@ is a program too. Neither imports pz. One that fails or hangs costs its episode 
 
 from __future__ import annotations
 
+import json
 import math
 import shutil
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, ClassVar
 
-from pz_agents.errors import AgentError, WrongAgentError
+from pz_agents.errors import AgentError, RequestFailedError, WrongAgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk._external import PROGRAM, command_words
 from pz_agents.sdk.launchers import Answer, CommandLauncher, FunctionLauncher, Job
 from pz_agents.sdk.proxy import Recording, RecordingProxy, TooManyCallsError
-from pz_agents.sdk.recording import Sampling, recorded_action, row_of
+from pz_agents.sdk.recording import Sampling, row_of
 from pz_agents.types import Action, Turn
+
+_SHARED_CLIENT = (
+    "other episodes made no call of their own, and used this one's client. Make a new client "
+    "from `base_url` in each call of the function"
+)
 
 
 class ProgramAgent:
-    """Plays through a program that calls ``model`` by OpenAI's API.
+    """Plays through a program that calls ``model`` by OpenAI's or Anthropic's API.
 
     Args:
         program: a command line, or a function.
@@ -37,6 +43,9 @@ class ProgramAgent:
         max_calls: most requests of a turn. One more stops the program, with an empty answer.
         seconds: how long it may work without a request or an answer; then its episode fails.
         fork: on Linux, fork ``python SCRIPT.py`` from a process that has imported ``openai``.
+        models: for a name or a glob, the spec of the model that answers, such as a judge. It is
+            not trained. ``model`` answers for all other names, and for the spec ``policy``.
+        preload: more modules that are imported once, before the script is forked.
 
     Attributes:
         proxy: serves the model.
@@ -56,17 +65,20 @@ class ProgramAgent:
         max_calls: int = 50,
         seconds: float = 120.0,
         fork: bool = True,
+        models: Mapping[str, str] | None = None,
+        preload: str | Sequence[str] = (),
     ) -> None:
         if not (max_calls >= 1 and 0 < seconds < math.inf):
             raise WrongAgentError(f"max_calls={max_calls}, seconds={seconds}: both must be above 0")
+        modules = preload.replace(",", " ").split() if isinstance(preload, str) else preload
         self._launcher: CommandLauncher | FunctionLauncher = (
-            CommandLauncher(find_command(program), fork=fork)
+            CommandLauncher(find_command(program), fork=fork, preload=modules)
             if isinstance(program, str)
             else FunctionLauncher(program)
         )
         self.model = model
         self._max_calls, self._seconds = int(max_calls), seconds
-        self.proxy = RecordingProxy(model, in_rounds=True)
+        self.proxy = RecordingProxy(model, in_rounds=True, models=models)
         self.proxy.sampling = Sampling(temperature, max_new_tokens)
         self._end = weakref.finalize(self, _close, self.proxy, self._launcher)
 
@@ -75,7 +87,13 @@ class ProgramAgent:
         with ExitStack() as stack:
             recordings = [self._start(turn, stack) for turn in turns]
             self.proxy.wait(recordings, self._seconds)
-            return list(map(self._read_action, recordings))
+            shared = self._find_shared(turns, recordings)
+            return [
+                RequestFailedError(_SHARED_CLIENT)
+                if recording in shared
+                else self._read_action(recording)
+                for recording in recordings
+            ]
 
     def close(self) -> None:
         """Stop the proxy and the launcher."""
@@ -96,7 +114,25 @@ class ProgramAgent:
         stack.callback(self._launcher.start(job))
         return recording
 
+    def _find_shared(
+        self, turns: Sequence[Turn], recordings: Sequence[Recording]
+    ) -> list[Recording]:
+        """Return the sessions in which the task of an episode without requests was asked too."""
+        pairs = zip(turns, recordings, strict=True)
+        tasks = {json.dumps(turn.observation)[1:-1] for turn, own in pairs if not own.exchanges}
+        if not (tasks and isinstance(self._launcher, FunctionLauncher)):
+            return []
+
+        def is_shared(recording: Recording) -> bool:
+            chats = [call.messages for item in recording.exchanges for call in item.calls[:1]]
+            openings = [json.dumps(chat) for chat in chats if len(chat) == len(chats[0])]
+            return len(openings) > 1 and any(task in chat for chat in openings for task in tasks)
+
+        return list(filter(is_shared, recordings))
+
     def _read_action(self, recording: Recording) -> Action | AgentError:
+        if failure := recording.find_failure():
+            return failure
         outcome = recording.outcome
         if isinstance(outcome, TooManyCallsError):
             outcome = Answer("")  # the model's fault, so the episode counts and is trained on
@@ -107,7 +143,7 @@ class ProgramAgent:
             )
         if isinstance(outcome, AgentError):
             return outcome
-        return recorded_action(outcome.text, recording.take(), outcome.reward)
+        return recording.take_action(outcome.text, outcome.reward)
 
 
 def find_command(command: str) -> list[str]:

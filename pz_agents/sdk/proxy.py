@@ -1,10 +1,8 @@
 """The recording proxy, through which agents in other frameworks call their model.
 
-It is an OpenAI-compatible server over any ``LanguageModel`` that answers only those who have a
-session's key, as API key or as ``/s/KEY`` in the address, and tells each session's calls apart by
-it. An agent needs ``OPENAI_BASE_URL`` and ``OPENAI_API_KEY`` and nothing of ours, and may ask for
-any model's name. The prompt's and the sampled ids of each call are what the model read and drew,
-so they can be trained on; a conversation that goes on from a reply is continued from its ids.
+It is a ``ModelServer`` that answers only those who have a session's key. A session keeps every
+request with what came of it. The policy answers for any model's name, unless the user has given
+that name another model. Only the policy's replies that a client has read are trained on.
 
 A model that samples whole batches is asked in rounds: once every program waits for it, in the order
 of the episodes. Batches are then as large as they can be, and the same in every run.
@@ -12,21 +10,33 @@ of the episodes. Batches are then as large as they can be, and the same in every
 
 from __future__ import annotations
 
+import os
 import secrets
+import shutil
+import tempfile
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import replace
 from typing import Any
 
-from pz_agents.errors import AgentError
+from pz_agents.errors import AgentError, RequestFailedError, WrongAgentError
+from pz_agents.models import load_model
+from pz_agents.models.globs import best_glob
 from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel
+from pz_agents.rollout.request_log import POLICY
+from pz_agents.sdk.exchanges import RequestLog, find_failure, policy_calls
 from pz_agents.sdk.recording import Sampling
 from pz_agents.sdk.recording import all_samples as all_samples
 from pz_agents.sdk.recording import recorded_action as recorded_action
 from pz_agents.serving.api import ApiError, Call
-from pz_agents.serving.server import ModelServer, Session
+from pz_agents.serving.backend import Backend
+from pz_agents.serving.server import ModelServer
+from pz_agents.serving.sessions import Exchange, Session
+from pz_agents.types import Action
+from pz_envs.errors import InfraError
 from pz_envs.seeding import derive_seed
 from pz_envs.web import LOOPBACK
 
@@ -46,14 +56,29 @@ class RecordingProxy(ModelServer):
         host: where to listen.
         port: 0 takes a free one.
         in_rounds: requests are answered only during ``wait``, unless the model batches them itself.
+        models: for a name or a glob that clients ask for, the spec of its model, or ``policy``.
+
+    Raises:
+        WrongAgentError: ``models`` is no such mapping.
 
     Attributes:
+        other_models: those of ``models``, by their specs.
         sampling: replaces the clients' settings in sessions that are opened from now on.
     """
 
     def __init__(
-        self, model: LanguageModel, *, host: str = LOOPBACK, port: int = 0, in_rounds: bool = False
+        self,
+        model: LanguageModel,
+        *,
+        host: str = LOOPBACK,
+        port: int = 0,
+        in_rounds: bool = False,
+        models: Mapping[str, str] | None = None,
     ) -> None:
+        self._specs = _check_models(models or {})
+        specs = dict.fromkeys(spec for spec in self._specs.values() if spec != POLICY)
+        self.other_models = {spec: load_model(spec) for spec in specs}
+        self._backends = {spec: Backend(other) for spec, other in self.other_models.items()}
         self.sampling = Sampling()
         self._recordings: dict[str, Session] = {}
         self._changed = threading.Condition()
@@ -70,6 +95,7 @@ class RecordingProxy(ModelServer):
             sampling=self.sampling,
             holds=self._in_rounds,
             max_calls=max_calls,
+            log=RequestLog(self._find_spec),
         )
         self._recordings[recording.key] = recording
         return recording
@@ -90,7 +116,22 @@ class RecordingProxy(ModelServer):
     def close(self) -> None:
         """Stop answering anybody."""
         self._recordings.clear()
+        for backend in self._backends.values():
+            backend.close()
         super().close()
+
+    def _find_spec(self, name: str) -> str | None:
+        glob = best_glob(name, self._specs)
+        return None if glob is None else self._specs[glob]
+
+    def _choose_backend(self, session: Session, exchange: Exchange) -> tuple[Backend, Session]:
+        """Give another model its own session, in which the client's sampling holds."""
+        spec = self._find_spec(exchange.name)
+        if spec is None or spec == POLICY or not isinstance(session, Recording):
+            return self._backend, session
+        exchange.other_model, other = spec, session.others[spec]
+        other.seed, other.fits_limits = session.seed, True
+        return self._backends[spec], other
 
     def _await_round(self, recordings: Sequence[Recording], seconds: float) -> list[_Held]:
         """Return the requests of the next round; none when all sessions have an outcome."""
@@ -99,8 +140,11 @@ class RecordingProxy(ModelServer):
                 now = time.monotonic()
                 working = [recording for recording in live if not recording.held]
                 is_quiet = now - max(recording.active for recording in live) > _PATIENCE_SECONDS
-                if not working or (is_quiet and len(working) < len(live)):
-                    return [request for recording in live for request in recording.take_held()]
+                # A finished session still gets requests where episodes share its client.
+                if (not working or is_quiet) and any(recording.held for recording in recordings):
+                    return [
+                        request for recording in recordings for request in recording.take_held()
+                    ]
                 for recording in working:
                     # A slow model is not the program's fault.
                     if not recording.waiting and now - recording.active > seconds:
@@ -109,7 +153,8 @@ class RecordingProxy(ModelServer):
         return []
 
     def _answer_round(self, held: Sequence[_Held]) -> None:
-        results = self._batcher.generate_each([requests for requests, _ in held])
+        held = [(requests, answer) for requests, answer in held if not answer.cancelled()]
+        results = self._backend.batcher.generate_each([requests for requests, _ in held])
         for (_, answer), result in zip(held, results, strict=True):
             if not answer.set_running_or_notify_cancel():
                 continue
@@ -120,6 +165,27 @@ class RecordingProxy(ModelServer):
 
     def _check_name(self, name: Any) -> None:
         """Accept any name: a script asks for the model that it was written for."""
+
+
+def _check_models(models: object) -> dict[str, str]:
+    if isinstance(models, Mapping) and all(isinstance(spec, str) for spec in models.values()):
+        return {str(name): spec for name, spec in models.items()}
+    raise WrongAgentError(
+        f"models={models!r:.200} must map each name that the program asks for to a model, e.g. "
+        """models={"gpt-4.1": "openai:gpt-4.1@https://api.openai.com/v1"}"""
+    )
+
+
+def client_variables(root: str, key: str, model: str) -> dict[str, str]:
+    """Return the environment variables that lead OpenAI's and Anthropic's clients to ``root``."""
+    tracing = "OPENAI_AGENTS_DISABLE_TRACING"  # that SDK uploads every conversation by default
+    return {
+        **dict.fromkeys(("OPENAI_BASE_URL", "OPENAI_API_BASE"), f"{root}/v1"),
+        **dict.fromkeys(("ANTHROPIC_BASE_URL", "ANTHROPIC_API_BASE", "ANTHROPIC_API_URL"), root),
+        **dict.fromkeys(("OPENAI_API_KEY", "ANTHROPIC_API_KEY"), key),
+        "OPENAI_MODEL": model,
+        tracing: os.environ.get(tracing, "1"),
+    }
 
 
 class TooManyCallsError(AgentError):
@@ -135,7 +201,11 @@ class Recording(Session):
         outcome: how the program's turn has ended; None while it works.
         active: the clock's time when its program last sent a request or got an answer.
         held: its requests that wait for the next round.
+        exchanges: its requests since the last action.
+        others: its conversations with other models than the policy, by their specs.
     """
+
+    fits_limits = True  # a program was written for another model's context
 
     def __init__(
         self,
@@ -146,6 +216,7 @@ class Recording(Session):
         sampling: Sampling,
         holds: bool,
         max_calls: int | None,
+        log: RequestLog,
     ) -> None:
         super().__init__()
         self.key = f"pz-{secrets.token_urlsafe(18)}"
@@ -153,18 +224,24 @@ class Recording(Session):
         self.held: list[_Held] = []
         self._changed, self._forget = changed, forget
         self._sampling, self._holds, self._max_calls = sampling, holds, max_calls
-        self._calls: list[Call] = []
+        self.exchanges: list[Exchange] = []
+        self.others: dict[str, Session] = defaultdict(Session)
+        self._log = log
+        self._cache = os.path.join(tempfile.gettempdir(), f"pz-cache-{secrets.token_hex(12)}")
         self.begin(0)
 
     def variables(self, model: str) -> dict[str, str]:
-        """Return the environment variables that lead OpenAI's clients to this session."""
-        address = dict.fromkeys(("OPENAI_BASE_URL", "OPENAI_API_BASE"), self.url)
-        return {**address, "OPENAI_API_KEY": self.key, "OPENAI_MODEL": model}
+        """Return the environment of this session's program.
+
+        DSPy gets an empty cache: it would answer with the replies of other episodes and models.
+        """
+        clients = client_variables(self.url.removesuffix("/v1"), self.key, model)
+        return {**clients, "DSPY_CACHEDIR": self._cache}
 
     def begin(self, seed: int) -> None:
         """Begin a turn: requests without a seed draw from streams of ``seed``."""
         with self._changed:
-            self._seed, self._asked = seed, 0
+            self.seed, self._asked = seed, 0
             self.outcome: Any = None
             self.active = time.monotonic()
 
@@ -176,10 +253,31 @@ class Recording(Session):
                 self._changed.notify_all()
 
     def take(self) -> list[Call]:
-        """Return the calls since the last ``take``, in the order they were answered."""
+        """Return the policy's calls since the last action or ``take``."""
+        return policy_calls(self._take_exchanges())
+
+    def take_action(self, text: str, reward: float | None = None) -> Action:
+        """Return the turn's action, with its samples and the record of its requests."""
+        stopped = isinstance(self.outcome, TooManyCallsError)
+        exchanges = self._take_exchanges()
+        return self._log.make_action(text, exchanges, reward, "calls" if stopped else "")
+
+    def find_failure(self) -> RequestFailedError | None:
+        """Return why the turn has no score, if one of its requests failed outside the model.
+
+        Raises:
+            InfraError: no request can be answered any more, so the run must end.
+        """
+        for exchange in self.exchanges:
+            if isinstance(exchange.error, InfraError):
+                raise exchange.error
+        was_stopped = isinstance(self.outcome, TooManyCallsError)
+        return find_failure(list(self.exchanges), was_stopped=was_stopped)
+
+    def _take_exchanges(self) -> list[Exchange]:
         with self._changed:
-            calls, self._calls = self._calls, []
-        return calls
+            exchanges, self.exchanges = self.exchanges, []
+        return exchanges
 
     def take_held(self) -> list[_Held]:
         """Return the requests that wait for a round, which has them from now on."""
@@ -190,9 +288,16 @@ class Recording(Session):
     def close(self) -> None:
         """Refuse further requests, and those that wait."""
         self._forget(self.key, None)
+        shutil.rmtree(self._cache, ignore_errors=True)
         for _, answer in self.take_held():
             if answer.set_running_or_notify_cancel():
                 answer.set_exception(ApiError("This episode has ended", status=401))
+
+    def receive(self, exchange: Exchange) -> None:
+        """Keep the record of a request, unless the request is one too many."""
+        with self._changed:
+            if self._asked != self._max_calls:
+                self.exchanges.append(exchange)
 
     def next_seed(self) -> int:
         """Return the seed of a request that has none: the next of the turn.
@@ -205,21 +310,15 @@ class Recording(Session):
                 self.finish(TooManyCallsError())
                 raise ApiError(f"This turn has had its {self._asked} calls (`max_calls`)")
             self._asked += 1
-            return derive_seed(self._seed, "request", self._asked - 1)
+            return derive_seed(self.seed, "request", self._asked - 1)
 
     def adjust_body(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return a request's JSON with the session's limit of tokens, before that is checked."""
-        limit = self._sampling.max_new_tokens
-        longer = {
-            name: None
-            for name in ("max_tokens", "max_completion_tokens")
-            if limit is not None and isinstance(body.get(name), int) and body[name] > limit
-        }
-        return {**body, **longer, "max_tokens": limit} if longer else body
+        """Return a request's JSON with the session's sampling."""
+        return self._sampling.apply_to_body(body)
 
     def adjust_request(self, request: GenerateRequest) -> GenerateRequest:
         """Return a request as this session samples it; its conversation is likely to go on."""
-        return replace(self._sampling.apply(request, self._seed), goes_on=True)
+        return replace(self._sampling.apply(request, self.seed), goes_on=True)
 
     def hold(self, requests: Sequence[GenerateRequest]) -> Future[list[Completion]] | None:
         """Keep requests for the next round, if the proxy answers in rounds."""
@@ -232,7 +331,6 @@ class Recording(Session):
             return self.held[-1][1]
 
     def record(self, calls: Sequence[Call]) -> None:
-        """Keep the choices of a request for ``take``."""
+        """Note that the program works again."""
         with self._changed:
-            self._calls += calls
             self.active = time.monotonic()

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from pz_agents.models.openai.responses import TOKEN_LIMITS, read_token_limit
 from pz_agents.models.protocol import GenerateRequest, counted, training_sample
 from pz_agents.serving.conversations import Call
 from pz_agents.types import Action, Sample, Trajectory, Turn
@@ -37,6 +38,18 @@ class Sampling:
         if turn_seed is not None and seed != turn_seed:
             seed = derive_seed(turn_seed, "request", seed)
         return replace(request, temperature=self.temperature, top_p=1.0, top_k=0, seed=seed)
+
+    def apply_to_body(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the JSON of a request with these settings."""
+        changed = dict(body)
+        if self.temperature is not None:
+            changed = {name: body[name] for name in body if name not in ("top_p", "top_k")}
+            changed["temperature"] = self.temperature
+        is_unlimited_text = "prompt" in body and read_token_limit(body) is None  # it has a default
+        if (limit := self.max_new_tokens) is not None and not is_unlimited_text:
+            given = (name for name in TOKEN_LIMITS if isinstance(body.get(name), int))
+            changed |= {name: min(body[name], limit) for name in given} or {"max_tokens": limit}
+        return changed
 
 
 def recorded_action(text: str, calls: Sequence[Call], reward: float | None = None) -> Action:

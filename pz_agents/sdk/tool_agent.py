@@ -10,8 +10,10 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
+import logging
 from collections import deque
 from collections.abc import Awaitable, Generator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -25,10 +27,19 @@ from pz_agents.models.protocol import (
     render_with_tools,
 )
 from pz_agents.models.remote import Batcher
-from pz_agents.sdk.recording import recorded_action, row_of
-from pz_agents.sdk.tools import Tool, describe_tools, load_tools, methods_of
+from pz_agents.sdk.exchanges import RequestLog
+from pz_agents.sdk.recording import row_of
+from pz_agents.sdk.tools import (
+    ENVIRONMENT,
+    Tool,
+    describe_tools,
+    load_tools,
+    methods_of,
+    read_state,
+)
 from pz_agents.serving.conversations import Call, Memory
-from pz_agents.types import Action, Trajectory, Turn
+from pz_agents.serving.sessions import Exchange
+from pz_agents.types import Trajectory, Truncation, Turn
 from pz_envs.errors import InfraError
 from pz_envs.seeding import derive_seed
 
@@ -36,6 +47,8 @@ _Waiting = Generator[GenerateRequest | Awaitable[Any], Any, Any]
 """Code that yields what it waits for, a completion or a coroutine's result, and is sent that."""
 
 _NO_CALL = "Call the tool `act` to play."
+
+_logger = logging.getLogger(__name__)
 
 
 def act(command: str) -> str:
@@ -60,6 +73,7 @@ class _Chat:
     environments: list[Any]
     is_game: bool
     memory: Memory = field(default_factory=Memory)
+    log: RequestLog = field(default_factory=RequestLog)
     calls: deque[ToolCall] = field(default_factory=deque)
 
     def add_result(self, result: object) -> None:
@@ -79,6 +93,7 @@ class ToolAgent:
         temperature: 0 is greedy.
         max_new_tokens: most tokens of one reply.
         max_calls: most replies in a turn. After them, or with a full context, the answer is empty.
+            An API model's oldest calls are dropped to fit its context.
 
     Raises:
         WrongAgentError: a tool cannot be loaded or described, an argument is out of range, or the
@@ -108,6 +123,9 @@ class ToolAgent:
         self._chats: dict[str, _Chat] = {}
         self._idle: list[list[Any]] = [[make() for make in self._classes]]
         self._schemas = describe_tools(self._tools_of(self._idle[0]))
+        if self._schemas:
+            _logger.info("tools: %s", ", ".join(s["function"]["name"] for s in self._schemas))
+        self._is_api = not getattr(model, "tells_ids", True)
         try:
             render_with_tools(model, [{"role": "user", "content": "?"}], describe_tools([act]))
         except ModelError as error:
@@ -144,10 +162,19 @@ class ToolAgent:
         requests = {n: wait for n, wait in waits.items() if isinstance(wait, GenerateRequest)}
         coroutines = {n: wait for n, wait in waits.items() if n not in requests}
         results = dict(zip(coroutines, wait_for(_gather(coroutines.values())), strict=True))
-        batches = Batcher(self.model).generate_each([[request] for request in requests.values()])
+        batches = self._generate([[request] for request in requests.values()])
         for number, batch in zip(requests, batches, strict=True):
             results[number] = batch if isinstance(batch, Exception) else batch[0]
         return dict(sorted(results.items()))
+
+    def _generate(self, groups: Sequence[Sequence[GenerateRequest]]) -> Sequence[Any]:
+        """Return each group's completions, or its error."""
+        if not (self._is_api and groups):
+            return Batcher(self.model).generate_each(groups)
+        # A batch with one failure would be asked again, and paid twice.
+        with ThreadPoolExecutor(len(groups)) as pool:
+            futures = [pool.submit(self.model.generate, group) for group in groups]
+        return [future.exception() or future.result() for future in futures]
 
     def _tools_of(self, environments: Sequence[Any]) -> list[Tool]:
         return [*self._functions, *(tool for env in environments for tool in methods_of(env))]
@@ -182,6 +209,7 @@ class ToolAgent:
         chat = self._chats[key]
         replies: list[Call] = []
         text, errors = "", 0
+        stopped: Truncation = ""
         while True:
             if chat.calls:
                 try:
@@ -192,6 +220,7 @@ class ToolAgent:
                     errors += 1
                     chat.add_result({"error": str(error)})
             elif len(replies) == self._max_calls or not (yield from self._ask(chat, turn, replies)):
+                stopped = "calls" if len(replies) == self._max_calls else "context"
                 break
             elif not chat.calls:
                 text = "" if chat.is_game else replies[-1].reply.content
@@ -200,13 +229,23 @@ class ToolAgent:
         for environment in chat.environments:
             if hasattr(environment, "get_reward"):
                 reward = (reward or 0.0) + float((yield from _resolve(environment.get_reward())))
-        action: Action = recorded_action(text, replies, reward)
-        return replace(action, notes={**action.notes, "tool_errors": errors})
+        action = chat.log.make_action(text, list(map(self._as_exchange, replies)), reward, stopped)
+        notes = {**action.notes, "tool_errors": errors}
+        if chat.environments:
+            notes[ENVIRONMENT] = read_state(chat.environments)
+        return replace(action, notes=notes)
+
+    def _as_exchange(self, call: Call) -> Exchange:
+        sampling = {"temperature": call.temperature, "max_tokens": self._max_new_tokens}
+        body = {"messages": list(call.messages), "tools": call.tools, **sampling}
+        return Exchange("/chat/completions", body=body, calls=[call])
 
     def _ask(self, chat: _Chat, turn: Turn, replies: list[Call]) -> _Waiting:
         """Add the model's next reply to the chat and to ``replies``; False: the context is full."""
         prompt = chat.memory.render(self.model, chat.messages, chat.schemas)
-        room = min(self._max_new_tokens, self.model.max_context - len(prompt))
+        room = self._max_new_tokens
+        if not self._is_api:
+            room = min(room, self.model.max_context - len(prompt))
         if room < 1 and (replies or turn.index):
             return False
         seed = derive_seed(turn.seed, "request", len(replies))
@@ -217,7 +256,7 @@ class ToolAgent:
         asked = (self._temperature, tuple(chat.messages), chat.schemas)
         replies.append(call := Call("chat", prompt, completion, *asked, parsed))
         chat.memory.add(self.model, call)
-        chat.messages.append(call.reply.to_message())
+        chat.messages.append(call.message)
         chat.calls += call.reply.tool_calls
         return True
 

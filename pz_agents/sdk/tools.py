@@ -7,7 +7,11 @@ class gets one instance for each episode. ``reset(**row)`` may return text that 
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import inspect
+import json
+import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -19,6 +23,12 @@ from pz_envs.errors import ConfigError
 Tool = Callable[..., Any]
 
 _NO_TOOLS = ("reset", "get_reward")
+_LONGEST_STATE = 10_000
+
+ENVIRONMENT = "environment_state"
+"""The key in a step's notes of what ``read_state`` returns."""
+
+_logger = logging.getLogger(__name__)
 
 
 def load_tools(given: str | Tool | Sequence[str | Tool]) -> tuple[list[Tool], list[Tool]]:
@@ -58,22 +68,94 @@ def _load_entry(entry: Any) -> list[Any]:
         raise WrongAgentError(f"tools: {error}") from error
     if not entry.endswith(".py"):
         return list(loaded) if isinstance(loaded, list | tuple) else [loaded]
-    tools = [
-        value
-        for name, value in loaded.items()
-        if not name.startswith("_") and getattr(value, "__module__", None) == loaded["__name__"]
-        if inspect.isfunction(value) or hasattr(_class_of(value), "reset")
-    ]
+    tools = []
+    for name, value in loaded.items():
+        if name.startswith("_") or not _is_defined_in(value, loaded["__name__"]):
+            continue
+        if inspect.isfunction(value) or hasattr(_class_of(value), "reset"):
+            tools.append(value)
+        elif not _class_of(value):
+            tools += _offer(value, name, entry)
     if not tools:
         raise WrongAgentError(f"{entry} defines no public function and no class with `reset`")
     return tools
 
 
+def _is_defined_in(value: Any, module: str) -> bool:
+    """Return whether ``value`` is a callable of ``module``, or an object that wraps one."""
+    if inspect.ismodule(value):
+        return False
+    is_plain = inspect.isroutine(value) or inspect.isclass(value)
+    held = [] if is_plain else filter(inspect.isfunction, getattr(value, "__dict__", {}).values())
+    closure = value.__closure__ if inspect.isfunction(value) else None
+    parts = [value, getattr(value, "func", None), *held]
+    parts += inspect.getclosurevars(value).nonlocals.values() if closure else ()
+    return any(callable(part) and getattr(part, "__module__", None) == module for part in parts)
+
+
+def _offer(value: Any, name: str, owner: str) -> list[Tool]:
+    """Return a callable that is no plain function as a tool; warn if it cannot be one."""
+    try:
+        tool = _as_function(value, name)
+        describe_tools([tool])
+    except (WrongAgentError, TypeError, ValueError) as error:
+        _warn_once(f"`{name}` of {owner} is not offered as a tool: {error}")
+        return []
+    return [tool]
+
+
+@functools.cache
+def _warn_once(text: str) -> None:
+    _logger.warning("%s", text)
+
+
+def _as_function(tool: Any, name: str = "") -> Tool:
+    """Return a plain function that calls ``tool``, with its signature and a tidy docstring.
+
+    The arguments that a ``partial`` has fixed are not offered.
+    """
+    signature = inspect.signature(tool, eval_str=True)
+    fixed, inner = (tool.keywords, tool.func) if isinstance(tool, partial) else ({}, tool)
+    parameters = [p for p in signature.parameters.values() if p.name not in fixed]
+    is_object = not hasattr(inner, "__name__")
+    doc = (is_object and inner.__call__.__doc__) or inspect.getdoc(inner) or ""
+
+    def function(**arguments: Any) -> Any:
+        return tool(**arguments)
+
+    hints = {p.name: p.annotation for p in parameters} | {"return": signature.return_annotation}
+    function.__name__ = name or (type(inner) if is_object else inner).__name__
+    function.__doc__ = "\n".join(line.rstrip() for line in doc.splitlines())
+    function.__annotations__ = {k: hint for k, hint in hints.items() if hint is not signature.empty}
+    vars(function)["__signature__"] = signature.replace(parameters=parameters)
+    return function
+
+
 def methods_of(environment: object) -> list[Tool]:
     """Return the tools of an instance of an environment class, in TRL's order."""
-    members = inspect.getmembers(type(environment), predicate=inspect.isfunction)
-    names = (name for name, _ in members if not name.startswith("_") and name not in _NO_TOOLS)
-    return [getattr(environment, name) for name in names]
+    tools = []
+    for name, member in inspect.getmembers(type(environment), predicate=callable):
+        if name.startswith("_") or name in _NO_TOOLS or inspect.isclass(member):
+            continue
+        method = getattr(environment, name)
+        is_plain = inspect.isfunction(member) and not isinstance(method, partial)
+        tools += [method] if is_plain else _offer(method, name, type(environment).__name__)
+    return tools
+
+
+def read_state(environments: Sequence[object]) -> dict[str, Any]:
+    """Return the environments' public attributes that are short JSON, for reward functions."""
+    state = {}
+    for environment in environments:
+        for name, value in getattr(environment, "__dict__", {}).items():
+            if name.startswith("_") or (
+                isinstance(value, list | dict) and len(value) > _LONGEST_STATE
+            ):
+                continue
+            with contextlib.suppress(TypeError, ValueError, RecursionError):
+                if len(text := json.dumps(value, allow_nan=False)) <= _LONGEST_STATE:
+                    state[name] = json.loads(text)
+    return state
 
 
 def describe_tools(tools: Sequence[Tool]) -> list[dict[str, Any]]:
@@ -89,7 +171,7 @@ def describe_tools(tools: Sequence[Tool]) -> list[dict[str, Any]]:
     )
 
     try:
-        schemas = [get_json_schema(tool) for tool in tools]
+        schemas = [get_json_schema(_as_function(tool)) for tool in tools]
     except (DocstringParsingException, TypeHintParsingException) as error:
         raise WrongAgentError(
             f"{str(error).rstrip('.!')}. A tool needs type hints, and a docstring whose `Args:` "

@@ -4,6 +4,8 @@ A program's calls pass the proxy, and ``tools`` records its own. Every other age
 records, and is asked about one turn at a time, each in a thread of its own. Only one of these
 threads runs at any moment, and they change over only where one waits for the model. So the agent
 needs no locks, and the requests of all turns still make one batch, in the order of the turns.
+A call from a thread that the agent has started belongs to the turn that is running. After the first
+such call, each turn runs to its end before the next one goes on.
 """
 
 from __future__ import annotations
@@ -81,7 +83,9 @@ def load_trainee(
         return load_agent(spec, model=model, kwargs={**taken, **kwargs})
     taken.pop("temperature", None)  # the model sets it; best-of-n would refuse a greedy one
     recorder: Any = _RecordingModel(model, sampling)
-    return RecordedAgent(load_agent(spec, model=recorder, kwargs={**taken, **kwargs}), model)
+    return RecordedAgent(
+        load_agent(spec, model=recorder, kwargs={**taken, **kwargs}), model, recorder.scheduler
+    )
 
 
 def _parameters(spec: str) -> Mapping[str, inspect.Parameter]:
@@ -94,9 +98,9 @@ def _parameters(spec: str) -> Mapping[str, inspect.Parameter]:
 class RecordedAgent:
     """Plays as ``agent`` does, whose model is a ``_RecordingModel`` of ``model``."""
 
-    def __init__(self, agent: Any, model: LanguageModel) -> None:
+    def __init__(self, agent: Any, model: LanguageModel, scheduler: _Scheduler) -> None:
         self.model = model
-        self._agent = agent
+        self._agent, self._scheduler = agent, scheduler
         for name in _CAPABILITIES:
             if hasattr(agent, name):
                 setattr(self, name, getattr(agent, name))
@@ -106,7 +110,7 @@ class RecordedAgent:
     def act(self, turns: Sequence[Turn]) -> list[Any]:
         """Return each turn's action with all its calls, or its error."""
         strands = [_Strand(partial(self._act_alone, turn), turn.seed) for turn in turns]
-        _run_together(strands, self.model)
+        self._scheduler.run(strands)
         actions = [Action(s.outcome) if isinstance(s.outcome, str) else s.outcome for s in strands]
         return [
             _add_calls(action, strand.calls) if isinstance(action, Action) else action
@@ -131,7 +135,7 @@ class RecordedAgent:
         waiting = iter(specs)
         while batch := list(islice(waiting, concurrency)):
             strands = [_Strand(partial(play, s), derive_seed(seed, s.key)) for s in batch]
-            _run_together(strands, self.model)
+            self._scheduler.run(strands)
             for strand in strands:
                 if isinstance(strand.outcome, Exception):
                     raise strand.outcome
@@ -186,6 +190,7 @@ class _RecordingModel:
 
     def __init__(self, model: LanguageModel, sampling: Sampling) -> None:
         self._model, self._sampling = model, sampling
+        self.scheduler = _Scheduler(model)
 
     def __getattr__(self, name: str) -> Any:
         if name in ("_model", "generate_async"):
@@ -193,10 +198,17 @@ class _RecordingModel:
         return getattr(self._model, name)
 
     def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
-        strand = _current.get()
+        own = _current.get()
+        strand = own or self.scheduler.running
         if strand is None:
-            return self._model.generate([self._sampling.apply(request) for request in requests])
-        return strand.generate([self._sampling.apply(request, strand.seed) for request in requests])
+            return self.scheduler.batcher.generate(list(map(self._sampling.apply, requests)))
+        requests = [self._sampling.apply(request, strand.seed) for request in requests]
+        if own:
+            return strand.generate(requests)
+        self.scheduler.has_threads = True
+        completions = self.scheduler.batcher.generate(requests)
+        strand.calls.extend(zip(requests, completions, strict=True))
+        return completions
 
 
 class _Abandoned(BaseException):
@@ -254,18 +266,39 @@ class _Strand:
         self._paused.release()
 
 
-def _run_together(strands: Sequence[_Strand], model: LanguageModel) -> None:
-    """Advance the strands in turn until all have ended; their requests make one batch a round."""
-    live = list(strands)
-    answers: Sequence[list[Completion] | Exception] = [[] for _ in live]
-    try:
-        while live:
-            for strand, answer in zip(live, answers, strict=True):
-                strand.advance(answer)
-                if isinstance(strand.outcome, InfraError | KeyboardInterrupt | SystemExit):
-                    raise strand.outcome
-            live = [strand for strand in live if strand.requests is not None]
-            answers = Batcher(model).generate_each([strand.requests or () for strand in live])
-    finally:
-        for strand in live:
-            strand.advance(_Abandoned())
+class _Scheduler:
+    """Advances strands in turn; the requests of those that run together make one batch a round.
+
+    Attributes:
+        batcher: lets the agent's threads share the model.
+        running: the strand that was advanced last; None outside ``run``.
+        has_threads: the agent has called its model from a thread of its own.
+    """
+
+    def __init__(self, model: LanguageModel) -> None:
+        self.batcher = Batcher(model)
+        self.running: _Strand | None = None
+        self.has_threads = False
+
+    def run(self, strands: Sequence[_Strand]) -> None:
+        """Return when all strands have ended."""
+        live = list(strands)
+        answers: Sequence[list[Completion] | Exception] = [[] for _ in live]
+        try:
+            while live:
+                for strand, answer in zip(live, answers, strict=True):
+                    self._advance(strand, answer)
+                live = [strand for strand in live if strand.requests is not None]
+                answers = self.batcher.generate_each([strand.requests or () for strand in live])
+        finally:
+            self.running = None
+            for strand in live:
+                strand.advance(_Abandoned())
+
+    def _advance(self, strand: _Strand, answer: list[Completion] | Exception) -> None:
+        self.running = strand
+        strand.advance(answer)
+        while self.has_threads and strand.requests is not None:
+            strand.advance(self.batcher.generate_each([strand.requests])[0])
+        if isinstance(strand.outcome, InfraError | KeyboardInterrupt | SystemExit):
+            raise strand.outcome

@@ -21,6 +21,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, Validati
 
 from pz_agents.errors import ModelError
 from pz_agents.models.chat.message import Message, ParsedReply, ToolCall, Tools
+from pz_agents.models.grammar import Grammar, chat_grammar
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
@@ -48,9 +49,9 @@ _ROLES = {**{role: role for role in ("system", "user", "assistant", "tool")}, "d
 _PASSED_OVER = (
     *("user", "metadata", "store", "service_tier", "safety_identifier", "request_id", "priority"),
     *("prompt_cache_key", "prompt_cache_retention", "cache_salt", "prediction"),
-    "parallel_tool_calls",
+    *("prompt_cache_options", "parallel_tool_calls", "verbosity", "reasoning_effort"),
 )
-"""Fields that say who asks, how the request travels, or what is kept of it elsewhere."""
+"""Fields that say who asks, how the request travels or what is kept of it, and hints on style."""
 
 _REFUSED: Mapping[str, tuple[Any, ...]] = {
     **dict.fromkeys(("audio", "chat_template", "guided_choice", "guided_decoding_backend"), ()),
@@ -66,13 +67,11 @@ _REFUSED: Mapping[str, tuple[Any, ...]] = {
     **dict.fromkeys(("add_generation_prompt", "skip_special_tokens"), (True,)),
     **dict.fromkeys(("function_call", "tool_choice"), ("none", "auto")),
     "modalities": (["text"],),
-    "reasoning_effort": ("none",),
     "response_format": ({"type": "text"},),
     "return_tokens_as_token_ids": (False,),
     "spaces_between_special_tokens": (True,),
     "suffix": ("",),
     "top_logprobs": (0,),
-    "verbosity": ("medium",),
 }
 """Fields that are not supported, each with the values that ask for nothing."""
 
@@ -93,6 +92,9 @@ class ApiError(Exception):
     status: int = field(default=400, kw_only=True)
     param: str | None = field(default=None, kw_only=True)
     code: str | None = field(default=None, kw_only=True)
+
+    def __str__(self) -> str:
+        return self.message
 
     @property
     def body(self) -> dict[str, Any]:
@@ -144,7 +146,8 @@ class ChatFields(Fields):
     messages: Any = None
     logprobs: bool = False
     tools: list[Any] = []
-    tool_choice: Literal["auto", "none"] = "auto"
+    tool_choice: Any = "auto"
+    response_format: Any = None
     parallel_tool_calls: bool = True
 
 
@@ -170,7 +173,13 @@ class Asked:
 
 
 def parse(
-    kind: Kind, body: Mapping[str, Any], model: LanguageModel, memory: Memory, seed: int
+    kind: Kind,
+    body: Mapping[str, Any],
+    model: LanguageModel,
+    memory: Memory,
+    seed: int,
+    *,
+    fits_limit: bool = False,
 ) -> Asked:
     """Return what ``body`` asks for.
 
@@ -180,6 +189,7 @@ def parse(
         model: renders and encodes.
         memory: of the conversations so far.
         seed: for a body that has none; choice k > 0 draws from a stream of its own.
+        fits_limit: lower a token limit that exceeds the context, in place of refusing it.
 
     Raises:
         ApiError: a field is wrong, missing or not supported; the prompt is too long.
@@ -187,6 +197,7 @@ def parse(
     fields = _read(kind, body)
     messages: tuple[Message, ...] = ()
     tools: Tools = None
+    grammar = None
     if isinstance(fields, ChatFields):
         messages, tools = _messages(fields.messages), _tools(fields.tools)
         _check_texts([message["content"] for message in messages], model, "messages")
@@ -198,19 +209,21 @@ def parse(
             prompts = [memory.render(model, messages, tools)]
         except ModelError as error:  # the chat template refuses these messages
             raise ApiError(str(error), param="messages") from None
+        grammar = _grammar(fields, tools, model)
     else:
         prompts = _prompts(fields.prompt, model, fields.n)
     seed = (seed if fields.seed is None else fields.seed) % 2**63
     requests = tuple(
         GenerateRequest(
             prompt_ids=prompt,
-            max_new_tokens=_room(fields, model, len(prompt)),
+            max_new_tokens=_room(fields, model, len(prompt), fits_limit),
             seed=seed if choice == 0 else derive_seed(seed, "choice", choice),
             temperature=fields.temperature,
             top_p=fields.top_p,
             top_k=max(0, fields.top_k),
             stop_ids=tuple(dict.fromkeys(fields.stop_token_ids)),
             stops=tuple(filter(None, fields.stop)),
+            grammar=grammar,
         )
         for prompt in prompts
         for choice in range(fields.n)
@@ -218,12 +231,23 @@ def parse(
     return Asked(kind, fields, requests, messages, tools)
 
 
+def _grammar(fields: ChatFields, tools: Tools, model: LanguageModel) -> Grammar | None:
+    choice = fields.tool_choice
+    try:
+        return chat_grammar(
+            model, fields.response_format, tools, choice, fields.parallel_tool_calls
+        )
+    except ModelError as error:
+        param = "response_format" if choice in ("auto", "none") else "tool_choice"
+        raise ApiError(f"`{param}` cannot be served. {error}", param=param) from None
+
+
 def read_calls(asked: Asked, completions: Sequence[Completion], model: LanguageModel) -> list[Call]:
     """Return the choices that were served, each with the tool calls that the client is given."""
     fields, calls = asked.fields, []
     for request, completion in zip(asked.requests, completions, strict=True):
         prompt, parsed = request.prompt_ids, None
-        if isinstance(fields, ChatFields) and fields.tool_choice == "auto":
+        if isinstance(fields, ChatFields) and fields.tool_choice != "none":
             parsed = find_tool_calls(model, prompt, completion, asked.tools)
             if parsed and not fields.parallel_tool_calls:
                 parsed = parsed._replace(tool_calls=parsed.tool_calls[:1])
@@ -255,11 +279,17 @@ def answer(
         choice: dict[str, Any] = {"index": index, "finish_reason": completion.finish}
         if chat:
             choice["message"] = {**call.reply.to_message(), "refusal": None}
+            if completion.thought:
+                choice["message"]["reasoning_content"] = completion.thought
             if call.parsed:
                 choice["message"]["content"] = call.parsed.content or None
                 choice["finish_reason"] = "tool_calls"
         else:
             choice["text"] = _continuation(completion, model)
+        if request.stops and completion.finish == "stop":
+            text = model.decode(completion.token_ids)
+            found = (stop for stop in request.stops if stop in text)
+            choice["stop_reason"] = min(found, key=text.find, default=None)
         choice["logprobs"] = _log_probs(asked, completion, model) if asked.fields.logprobs else None
         if asked.fields.return_token_ids:
             choice["token_ids"] = completion.token_ids.tolist()
@@ -271,7 +301,7 @@ def answer(
             choice["prompt_logprobs"] = [None, *rows]
         choices.append(choice)
     versions = sorted({completion.version for completion in completions})
-    read = sum(len(request.prompt_ids) for request in asked.requests)
+    read = sum(len(request.prompt_ids) for request in asked.requests[:: asked.fields.n])
     sampled = sum(len(completion.token_ids) for completion in completions)
     return {
         "id": f"{'chatcmpl' if chat else 'cmpl'}-{uuid.uuid4().hex}",
@@ -288,10 +318,10 @@ def answer(
     }
 
 
-def chunks(asked: Asked, whole: Mapping[str, Any]) -> list[dict[str, Any]]:
+def chunks(kind: Kind, body: Mapping[str, Any], whole: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the parts of a streamed answer: each choice in one part, then its end, then usage."""
-    chat = asked.kind == "chat"
-    head = {key: whole[key] for key in ("id", "created", "model", "system_fingerprint")}
+    chat = kind == "chat"
+    head = {key: value for key, value in whole.items() if key not in ("choices", "usage")}
     head["object"] = "chat.completion.chunk" if chat else "text_completion"
     parts: list[dict[str, Any]] = []
     for choice in whole["choices"]:
@@ -299,7 +329,7 @@ def chunks(asked: Asked, whole: Mapping[str, Any]) -> list[dict[str, Any]]:
         first["finish_reason"] = None
         last: dict[str, Any] = {"index": choice["index"], "finish_reason": choice["finish_reason"]}
         if chat:
-            first["delta"] = {"role": "assistant", "content": choice["message"]["content"]}
+            first["delta"] = dict(choice["message"])
             if calls := choice["message"].get("tool_calls"):
                 first["delta"]["tool_calls"] = [
                     {"index": index, **call} for index, call in enumerate(calls)
@@ -308,9 +338,9 @@ def chunks(asked: Asked, whole: Mapping[str, Any]) -> list[dict[str, Any]]:
         else:
             last["text"] = ""
         parts += [{**head, "choices": [first]}, {**head, "choices": [last]}]
-    options = asked.fields.stream_options
-    if options is not None and options.include_usage:
-        parts.append({**head, "choices": [], "usage": whole["usage"]})
+    options = body.get("stream_options")
+    if isinstance(options, Mapping) and options.get("include_usage"):
+        parts.append({**head, "choices": [], "usage": whole.get("usage")})
     return parts
 
 
@@ -369,7 +399,8 @@ def _messages(given: Any) -> tuple[Message, ...]:
             )
         calls = _tool_calls(message, index)
         called |= {call.id: call.name for call in calls}
-        content = "" if calls and message.get("content") is None else _content(message, index)
+        is_silent = role == "assistant" and message.get("content") is None
+        content = "" if is_silent else _content(message, index)
         read = {**ParsedReply(content, calls).to_message(), "role": _ROLES[role]}
         if role == "tool":
             call_id = message.get("tool_call_id")
@@ -389,7 +420,7 @@ def _content(message: Mapping[str, Any], index: int) -> str:
     if isinstance(content, list):
         if any(not isinstance(part, dict) or part.get("type") != "text" for part in content):
             raise ApiError(f"messages[{index}]: only text is understood", param="messages")
-        content = "".join(str(part.get("text", "")) for part in content)
+        content = "\n".join(str(part.get("text", "")) for part in content)
     if not isinstance(content, str):
         raise ApiError(f"messages[{index}] has no text in `content`", param="messages")
     return content
@@ -482,12 +513,16 @@ def _prompt(prompt: Any, model: LanguageModel) -> Ids:
     raise ApiError("`prompt` must be text, token ids, or a list of either", param="prompt")
 
 
-def _room(fields: ChatFields | TextFields, model: LanguageModel, prompt: int) -> int:
+def _room(
+    fields: ChatFields | TextFields, model: LanguageModel, prompt: int, fits_limit: bool
+) -> int:
     """Return how many tokens may follow a prompt of so many."""
     left = model.max_context - prompt
     name = "max_tokens" if fields.max_completion_tokens is None else "max_completion_tokens"
     standard = max(left, 1) if isinstance(fields, ChatFields) else _TEXT_TOKENS
     wanted = int(getattr(fields, name) or standard)
+    if fits_limit and left > 0:
+        return min(wanted, left)
     if wanted > left:
         raise ApiError(
             f"This model's context is {model.max_context} tokens; the prompt has {prompt} and "
@@ -514,7 +549,7 @@ def _read(kind: Kind, body: Mapping[str, Any]) -> ChatFields | TextFields:
             raise ApiError(f"`{name}` is no field of this request.{near} Leave it out", param=name)
         harmless = _REFUSED[name]
         if value not in harmless:
-            only = f" (only {harmless[0]!r} is, which means the same)" if harmless else ""
+            only = f", except with the value {json.dumps(harmless[0])}" if harmless else ""
             advice = _ADVICE.get(name, "leave it out")
             raise ApiError(f"`{name}` is not supported here{only}; {advice}", param=name)
     try:

@@ -14,6 +14,7 @@ import numpy as np
 
 from pz_agents.errors import ModelError
 from pz_agents.models.chat.message import Message, ParsedReply, Tools
+from pz_agents.models.openai.replies import add_vendor_fields, read_tool_calls
 from pz_agents.models.protocol import Completion, LanguageModel, past_reply, render_with_tools
 from pz_agents.types import Ids
 
@@ -41,6 +42,11 @@ class Call:
     def reply(self) -> ParsedReply:
         """The reply's text and its tool calls."""
         return self.parsed or ParsedReply(self.completion.text)
+
+    @property
+    def message(self) -> Message:
+        """The reply as the next message of its chat, with the fields that its server wants back."""
+        return add_vendor_fields(self.reply.to_message(), self.completion.message or {})
 
 
 class Memory:
@@ -79,6 +85,37 @@ class Memory:
         return render_with_tools(model, messages, tools)
 
 
+class VendorFields:
+    """Puts back what a server has attached to its tool calls, such as a thought signature.
+
+    Servers demand these fields in the next request. Many clients drop them, and so does a
+    translation to another API.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._replies: OrderedDict[tuple[object, ...], Message] = OrderedDict()
+
+    def add(self, reply: Message, position: int) -> None:
+        """Remember a server's ``reply`` that follows ``position`` messages."""
+        if key := _calls_key(reply):
+            with self._lock:
+                # Some servers give every call the same id, so the position is tried first.
+                self._replies[key] = self._replies[position, *key] = reply
+                while len(self._replies) > 2 * _MOST_CONVERSATIONS:
+                    self._replies.popitem(last=False)
+
+    def restore(self, messages: Sequence[Message]) -> list[Message]:
+        """Return ``messages``, each known reply with the fields that it has lost."""
+        restored = []
+        for position, message in enumerate(messages):
+            key = _calls_key(message)
+            with self._lock:
+                reply = self._replies.get((position, *key)) or self._replies.get(key)
+            restored.append(add_vendor_fields(message, reply) if reply else message)
+        return restored
+
+
 def _key(messages: Sequence[Message], tools: Tools) -> tuple[tuple[str, ...], ...]:
     """Return one entry for the tools, and one for each message."""
     return (json.dumps(tools, sort_keys=True),), *map(_message_key, messages)
@@ -86,13 +123,13 @@ def _key(messages: Sequence[Message], tools: Tools) -> tuple[tuple[str, ...], ..
 
 def _message_key(message: Message) -> tuple[str, ...]:
     """Return what identifies a message. Clients serialize tool calls anew and drop their text."""
-    calls = message.get("tool_calls")
-    if not calls:
-        return message["role"], message["content"]
-    return "tool_calls", *(
-        f"{call['id']} {call['function']['name']} {_normalize(call['function']['arguments'])}"
-        for call in calls
-    )
+    calls = _calls_key(message)
+    return ("tool_calls", *calls) if calls else (message["role"], message["content"])
+
+
+def _calls_key(message: Message) -> tuple[str, ...]:
+    calls = read_tool_calls(message)
+    return tuple(f"{call.id} {call.name} {_normalize(call.arguments)}" for call in calls)
 
 
 def _normalize(arguments: str) -> str:

@@ -1,12 +1,9 @@
-"""An OpenAI-compatible server over any ``LanguageModel``.
+"""A server with OpenAI's and Anthropic's APIs over any ``LanguageModel``.
 
-``/v1/chat/completions`` and ``/v1/completions``, streamed or whole, ``/v1/models`` and ``/health``.
-Requests that arrive together share a batch of the model; with vLLM, later ones join those that are
-being answered. Tokens go in and out unchanged (see ``api``). It listens on loopback unless another
-host is given. A stream is sent when the answer is complete, in one part for each choice. When a
-client disconnects, its requests are ended where the model can do that (``generate_async``: vLLM).
-With ``sessions``, the API key, or ``/s/KEY`` before the path, names the session that a request
-belongs to, and the session is given everything that was served to it.
+Requests of Responses and Messages are translated to Chat Completions, which a ``Backend`` answers.
+A stream is sent when the answer is complete. A request whose client disconnects is cancelled.
+The server listens on loopback unless another host is given. With ``sessions``, the API key, or
+``/s/KEY`` before the path, names the session that gets the record of a request.
 """
 
 from __future__ import annotations
@@ -15,12 +12,8 @@ import asyncio
 import contextlib
 import json
 import logging
-import queue
-import secrets
-import threading
+import time
 from collections.abc import Coroutine, Mapping, Sequence
-from concurrent.futures import Future
-from dataclasses import replace
 from functools import partial
 from typing import Any, Self, TypeVar
 
@@ -28,12 +21,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from pz_agents.errors import ModelError
-from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel
-from pz_agents.models.remote import Batcher
-from pz_agents.serving import api
-from pz_agents.serving.api import ApiError, Call, Kind, Memory
-from pz_agents.types import LogProbs
+from pz_agents.errors import ModelError, RefusedError
+from pz_agents.models.protocol import LanguageModel
+from pz_agents.serving import api, messages, responses
+from pz_agents.serving.api import ApiError, Kind, Memory
+from pz_agents.serving.backend import Backend
+from pz_agents.serving.sessions import Exchange
+from pz_agents.serving.sessions import Session as Session
 from pz_envs.errors import InfraError
 from pz_envs.web import (
     LOOPBACK,
@@ -49,44 +43,14 @@ from pz_envs.web import (
 MAX_BODY_BYTES = 16 << 20
 """Most bytes of a request: twice what a prompt of a million token ids takes."""
 _INLINE_BYTES = 32 << 10
-"""A longer request is tokenized in a thread, so that other clients do not wait for it."""
-_KINDS: Mapping[str, Kind] = {"/chat/completions": "chat", "/completions": "text"}
+"""A longer request is tokenized in a thread."""
+_DRAINED_BYTES, _DRAIN_SECONDS = 16 * MAX_BODY_BYTES, 1.0
+_COUNT_TOKENS = "/messages/count_tokens"
+_ROUTES = ("/chat/completions", "/completions", "/responses", "/messages", _COUNT_TOKENS)
 
 _logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
-
-
-class Session:
-    """A client whose requests are kept apart from those of others.
-
-    Attributes:
-        memory: of this session's conversations.
-        waiting: how many of its requests are being answered.
-    """
-
-    def __init__(self) -> None:
-        self.memory = Memory()
-        self.waiting = 0
-
-    def next_seed(self) -> int:
-        """Return the seed of a request that has none."""
-        return secrets.randbits(63)
-
-    def adjust_body(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the JSON that is read in place of a request's; here the same."""
-        return body
-
-    def adjust_request(self, request: GenerateRequest) -> GenerateRequest:
-        """Return what the model is asked in place of ``request``; here the same."""
-        return request
-
-    def hold(self, requests: Sequence[GenerateRequest]) -> Future[list[Completion]] | None:
-        """Return the future of requests that somebody else has sampled; None: the server does."""
-        return None
-
-    def record(self, calls: Sequence[Call]) -> None:
-        """Take the choices of a request that was served; here they are dropped."""
 
 
 class ModelServer:
@@ -116,16 +80,14 @@ class ModelServer:
         aliases: Sequence[str] = (),
     ) -> None:
         self._model = model
-        self._batcher = Batcher(model)
         self._key = key
         self._aliases = tuple(aliases)
         self._sessions = sessions
         self._everybody = Session()
-        self._submitted: queue.SimpleQueue[list[Future[Completion]] | None] = queue.SimpleQueue()
+        self._backend = Backend(model, lambda: self._web.connections == 1)
         self._is_open = key is None and sessions is None
         self._web = WebServer(self._serve, host=host, port=port)
         warn_if_open(host, has_token=not self._is_open, option="--token")
-        threading.Thread(target=self._finish_batches, daemon=True, name="model").start()
         self.root = self._web.root
 
     @property
@@ -141,114 +103,106 @@ class ModelServer:
 
     def close(self) -> None:
         """Stop listening; requests that are not answered within a second are refused."""
-        self._batcher.close()
-        self._submitted.put(None)
+        self._backend.close()
         self._web.close()
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request; an ASGI application without a framework's layers, which take time."""
         request = Request(scope, receive)
+        key, route = _read_address(request)
         try:
-            response = await self._respond(request)
+            response = await self._respond(request, key, route)
         except asyncio.CancelledError:  # the client left, or the server closes
-            response = _refuse(ApiError("the request was ended", status=503))
+            response = _refuse(ApiError("the request was ended", status=503), route)
         except Exception as error:  # the boundary of a request: the server lives on
-            response = _refuse(error)
+            response = _refuse(error, route)
         await response(scope, receive, send)
 
-    async def _respond(self, request: Request) -> Response:
-        key = request.headers.get("Authorization", "").removeprefix("Bearer ").strip()
-        path = request.scope["path"].rstrip("/")
-        if path.startswith("/s/"):
-            key, _, path = path.removeprefix("/s/").partition("/")
-            path = f"/{path}"
-        page = path.removeprefix("/v1")
-        kind = _KINDS.get(page)
-        if kind is None and path != "/health" and not f"{page}/".startswith("/models/"):
-            raise ApiError(
-                f"Nothing at {request.method} {path or '/'}. There are /v1/chat/completions, "
-                "/v1/completions, /v1/models and /health",
+    async def _respond(self, request: Request, key: str, route: str) -> Response:
+        if route not in (*_ROUTES, "/health") and not f"{route}/".startswith("/models/"):
+            error = ApiError(
+                f"Nothing at {request.method} {route[:200] or '/'}. There are "
+                "/v1/chat/completions, /v1/responses, /v1/messages, /v1/completions, /v1/models "
+                "and /health",
                 status=404,
             )
-        allowed = ("GET", "HEAD") if kind is None else ("POST",)
+            if request.method == "POST" and (session := (self._sessions or {}).get(key)):
+                session.receive(Exchange(route[:200], error=error))
+            raise error
+        allowed = ("POST",) if route in _ROUTES else ("GET", "HEAD")
         if request.method not in allowed:
-            error = ApiError(f"{path} does not take {request.method}", status=405)
+            error = ApiError(f"{route} does not take {request.method}", status=405)
             return _json(error.body, error.status, {"Allow": ", ".join(allowed)})
-        if path == "/health":
+        if route == "/health":
             return _json({"status": "ok", "version": self._model.version})
         if self._is_open:
             check_origin(request.headers)
         session = self._session(key)
-        if kind is not None:
-            return await self._complete(kind, session, request)
-        if page == "/models":
+        if route == _COUNT_TOKENS:
+            return _json(await run_in_thread(self._count_tokens, await _read_body(request)))
+        if route in _ROUTES:
+            return await self._complete(route, session, request)
+        if route == "/models":
             return _json({"object": "list", "data": [self._card()]})
-        self._check_name(page.removeprefix("/models/"))
+        self._check_name(route.removeprefix("/models/"))
         return _json(self._card())
 
-    async def _complete(self, kind: Kind, session: Session, request: Request) -> Response:
-        body = await read_json(request, MAX_BODY_BYTES)
-        if not isinstance(body, dict):
-            raise ApiError("the body must be a JSON object")
-        self._check_name(body.get("model"))
+    async def _complete(self, route: str, session: Session, request: Request) -> Response:
+        """Answer a request for a reply, and give the session its record whatever comes of it."""
+        session.receive(exchange := Exchange(route))
         session.waiting += 1
         try:
-            asked, whole = await self._answer(session, kind, body, request)
+            seed = session.next_seed()
+            body = await _read_body(request)
+            self._check_name(body.get("model"))
+            exchange.name = str(body.get("model") or "")[:200]
+            is_long = int(request.headers.get("Content-Length", MAX_BODY_BYTES)) > _INLINE_BYTES
+            answer = self._answer(session, exchange, body, seed, is_long)
+            whole = await _while_connected(request, answer)
+            return _stream(route, body, whole) if body.get("stream") else _json(whole)
+        except Exception as error:
+            exchange.calls, exchange.error = (), error
+            raise
         finally:
+            exchange.ended = time.monotonic()
+            session.record(exchange.calls)
             session.waiting -= 1
-        if not asked.fields.stream:
-            return _json(whole)
-        events = [*map(json.dumps, api.chunks(asked, whole)), "[DONE]"]
-        text = "".join(f"data: {event}\n\n" for event in events)
-        return Response(text, media_type="text/event-stream")
 
     async def _answer(
-        self, session: Session, kind: Kind, body: Mapping[str, Any], request: Request
-    ) -> tuple[api.Asked, dict[str, Any]]:
-        """Return what was asked for and the whole answer."""
-        model = self._model
-        body = session.adjust_body(body)
-        parse = partial(api.parse, kind, body, model, session.memory, session.next_seed())
-        is_short = int(request.headers.get("Content-Length", MAX_BODY_BYTES)) <= _INLINE_BYTES
-        asked = parse() if is_short else await run_in_thread(parse)
-        asked = replace(asked, requests=tuple(map(session.adjust_request, asked.requests)))
-        held = session.hold(asked.requests)
-        sampled = await (
-            asyncio.wrap_future(held) if held else self._generate(asked.requests, request)
-        )
-        completions = [api.cut(completion, asked.requests[0].stops) for completion in sampled]
-        scored = (
-            await run_in_thread(self._score_prompts, asked) if asked.fields.prompt_logprobs else []
-        )
-        calls = api.read_calls(asked, completions, model)
-        if kind == "chat":
-            for call in calls:
-                session.memory.add(model, call)
-        session.record(calls)
-        return asked, api.answer(asked, calls, model, scored)
+        self, session: Session, exchange: Exchange, body: dict[str, Any], seed: int, is_long: bool
+    ) -> dict[str, Any]:
+        """Return the whole answer, in the API of the request."""
+        backend, session = self._choose_backend(session, exchange)
+        route = exchange.route
+        answer = partial(backend.answer, _kind_of(route), session, exchange, seed, is_long=is_long)
+        if route == "/messages":
+            exchange.body = messages.to_chat(body)
+            return messages.from_chat(await answer(), body)
+        if route != "/responses":
+            exchange.body = body
+            return await answer()
+        if backend.speaks_responses:
+            with contextlib.suppress(ApiError):  # only the record needs the messages
+                said = {name: body.get(name) for name in ("instructions", "input")}
+                exchange.body = responses.to_chat(said)
+            return await backend.relay_response(session, exchange, body)
+        expanded = session.history.expand(body)
+        exchange.body = chat = responses.to_chat(expanded)
+        if "max_completion_tokens" in chat:  # some servers ignore this name; none ignores the other
+            chat["max_tokens"] = chat.pop("max_completion_tokens")
+        whole = responses.from_chat(await answer(), expanded)
+        session.history.add(expanded, whole)
+        return whole
 
-    async def _generate(
-        self, requests: Sequence[GenerateRequest], client: Request
-    ) -> Sequence[Completion]:
-        model: Any = self._model
-        if hasattr(model, "generate_async"):
-            return await _while_connected(client, model.generate_async(requests))
-        if getattr(model, "shares_batches", False):
-            return await run_in_thread(model.generate, requests)
-        futures = self._batcher.submit(requests)
-        self._submitted.put(futures)
-        return [await asyncio.wrap_future(future) for future in futures]
+    def _choose_backend(self, session: Session, exchange: Exchange) -> tuple[Backend, Session]:
+        """Return who answers a request, and the session that holds its conversation."""
+        return self._backend, session
 
-    def _finish_batches(self) -> None:
-        """Let the model sample what was submitted; one thread costs less than one a request."""
-        while (futures := self._submitted.get()) is not None:
-            with contextlib.suppress(InfraError):  # closed: the requests are refused
-                self._batcher.finish(futures, alone=self._web.connections == 1)
-
-    def _score_prompts(self, asked: api.Asked) -> list[LogProbs]:
-        prompts = [request.prompt_ids for request in asked.requests]
-        scored = self._batcher.score_batch([(ids[:1], [ids[1:]]) for ids in prompts])
-        return [log_probs for (log_probs,) in scored]
+    def _count_tokens(self, body: Mapping[str, Any]) -> dict[str, int]:
+        chat = messages.to_chat({**body, "max_tokens": 1})
+        prompt = {name: chat.get(name) for name in ("messages", "tools")}
+        (request,) = api.parse("chat", prompt, self._model, Memory(), 0).requests
+        return {"input_tokens": len(request.prompt_ids)}
 
     def _session(self, key: str) -> Session:
         """Return the session that has ``key``.
@@ -285,6 +239,53 @@ class ModelServer:
             )
 
 
+def _read_address(request: Request) -> tuple[str, str]:
+    """Return a request's API key, and its path without the key and the version."""
+    bearer = request.headers.get("Authorization", "").removeprefix("Bearer ")
+    key, path = request.headers.get("x-api-key") or bearer, request.scope["path"].rstrip("/")
+    if path.startswith("/s/"):
+        key, _, path = path.removeprefix("/s/").partition("/")
+        path = f"/{path}"
+    # Anthropic's client adds the version to an address that may have it already.
+    return key.strip(), path.removeprefix("/v1").removeprefix("/v1")
+
+
+async def _read_body(request: Request) -> dict[str, Any]:
+    try:
+        body = await read_json(request, MAX_BODY_BYTES)
+    except RequestError as error:
+        if error.status == 413:
+            await _drain(request)
+        raise
+    if not isinstance(body, dict):
+        raise ApiError("the body must be a JSON object")
+    return body
+
+
+async def _drain(request: Request) -> None:
+    """Discard the rest of a body. A client that cannot finish sending never reads the refusal."""
+    drained, has_more = 0, True
+    with contextlib.suppress(TimeoutError):
+        while has_more and drained < _DRAINED_BYTES:
+            part = await asyncio.wait_for(request.receive(), _DRAIN_SECONDS)
+            drained, has_more = drained + len(part.get("body", b"")), part.get("more_body", False)
+
+
+def _kind_of(route: str) -> Kind:
+    return "text" if route == "/completions" else "chat"
+
+
+def _stream(route: str, body: Mapping[str, Any], whole: dict[str, Any]) -> Response:
+    """Return a whole answer as the server-sent events of its API."""
+    if route in ("/responses", "/messages"):
+        events = responses.events(whole) if route == "/responses" else messages.events(whole)
+        lines = [f"event: {event['type']}\ndata: {json.dumps(event)}" for event in events]
+    else:
+        chunks = map(json.dumps, api.chunks(_kind_of(route), body, whole))
+        lines = [f"data: {chunk}" for chunk in (*chunks, "[DONE]")]
+    return Response("".join(f"{line}\n\n" for line in lines), media_type="text/event-stream")
+
+
 async def _while_connected(client: Request, work: Coroutine[Any, Any, T]) -> T:
     """Return what ``work`` returns; cancel it when the client disconnects."""
     task = asyncio.create_task(work)
@@ -305,9 +306,14 @@ def _json(content: Any, status: int = 200, headers: Mapping[str, str] | None = N
     return Response(json.dumps(content), status, headers, media_type="application/json")
 
 
-def _refuse(error: Exception) -> Response:
-    """Return an error in OpenAI's shape; what is unexpected is logged."""
-    if isinstance(error, RequestError):
+def _refuse(error: Exception, route: str) -> Response:
+    """Return an error in the shape of the route's API; what is unexpected is logged."""
+    is_anthropic = route.startswith("/messages")
+    # What could pass has been repeated already. Both vendors' clients obey this header.
+    headers = {"x-should-retry": "false"} if isinstance(error, ModelError) else None
+    if isinstance(error, RefusedError) and error.body and not is_anthropic:
+        return _json(error.body, error.status, headers)
+    if isinstance(error, RequestError | RefusedError):
         error = ApiError(str(error), status=error.status)
     if not isinstance(error, ApiError):
         status = 503 if isinstance(error, InfraError) else 500
@@ -316,4 +322,4 @@ def _refuse(error: Exception) -> Response:
             _logger.error("a request failed", exc_info=error)
             message = "the server failed; see its log"
         error = ApiError(message, status=status)
-    return _json(error.body, error.status)
+    return _json(messages.error_body(error) if is_anthropic else error.body, error.status, headers)

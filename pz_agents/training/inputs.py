@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from pz_agents._user_code import is_library_file, is_pz_module
 from pz_agents.models import NAMED, model_identity
 from pz_agents.sdk._external import command_prefix, command_words
+from pz_agents.sdk.command_files import reached_paths
 from pz_agents.sdk.sources import named_paths, source_hash
 from pz_agents.training._run_files import read_json, write_json
 from pz_envs.datasets import hash_content
@@ -135,10 +136,15 @@ def _hash_setting(setting: str, text: str) -> Iterator[tuple[str, _Input]]:
     if setting == "start_from":
         policy = Path(text).expanduser() / "policy"
         yield setting, _Input(text, hash_content(policy if policy.is_dir() else policy.parent))
-    elif files := _agent_files(setting, text):
+    elif (files := _agent_files(setting, text)) or (setting == "agent" and command_prefix(text)):
         for word in files:
             digest = source_hash(word) if word.endswith(".py") else hash_content(Path(word))
             yield f"{setting} {Path(word).name}", _Input(word, digest or "")
+        prefix = command_prefix(text)
+        words = command_words(text.removeprefix(prefix)) if prefix else files
+        for path in filter(os.path.isfile, reached_paths(words)):
+            name = os.path.relpath(path)
+            yield f"{setting} {name}", _Input(name, _hash_path(path), path)
     elif _names_model(setting):
         yield setting, _Input(text, model_identity(text))
     elif (code := _CODE.fullmatch(text)) and (file := _find_code(code[1])):

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from pz_agents.rollout.request_log import policy_requests
 from pz_agents.training.metrics import read_metrics
 from pz_agents.types import Ids, Trajectory
 from pz_envs.files import write_atomic
@@ -145,7 +146,7 @@ class RolloutSample:
             "turns": [
                 {
                     "observation": _shorten(turn.observation),
-                    "reply": _shorten(turn.action),
+                    "reply": _shorten(turn.action or _last_reply(turn.notes)),
                     **(
                         {"tool_calls": _shorten(" ".join(calls))}
                         if (calls := turn.notes.get("tool_calls"))
@@ -159,6 +160,12 @@ class RolloutSample:
             "turns_left_out": len(steps) - len(shown),
             "final_observation": _shorten(episode.final_observation),
         }
+
+
+def _last_reply(notes: Mapping[str, Any]) -> str:
+    """Return the model's last text in a turn of a program, which may return only a reward."""
+    requests = policy_requests([notes])
+    return str(requests[-1]["replies"][0]["content"]) if requests else ""
 
 
 def _choose_episodes(episodes: Sequence[Trajectory]) -> list[Trajectory]:

@@ -109,3 +109,17 @@ def test_a_game_takes_no_reward_from_its_player():
 def test_a_program_that_is_not_there_is_named(command, cause):
     with pytest.raises(AgentError, match=cause):
         load_agent(f"program:{command}", model=ScriptedModel(["7"]))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux forks")
+def test_modules_are_preloaded_and_each_episode_has_its_own_address_and_cache(tmp_path):
+    script = tmp_path / "solve.py"
+    script.write_text(
+        "import os, sys\nassert 'wave' in sys.modules\n"
+        "print(os.environ['ANTHROPIC_BASE_URL'], os.environ['DSPY_CACHEDIR'])"
+    )
+    path = write_rows(tmp_path / "rows.jsonl", [{"question": q, "answer": "7"} for q in "ab"])
+    make = partial(ProgramAgent, f"{sys.executable} {script}", ScriptedModel(["7"]))
+    played = ask(make(preload="wave"), path, count=2)
+    assert len({word for episode in played for word in episode.steps[0].action.split()}) == 4
+    assert "`absent` cannot be imported" in ask(make(preload="absent"), path)[0].error

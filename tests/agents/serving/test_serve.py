@@ -272,7 +272,7 @@ def test_a_models_name_may_have_slashes() -> None:
         ({"max_completion_tokens": 0}, 400, "max_completion_tokens"),
         ({"stop": 3}, 400, "stop"),
         ({"tools": [{"type": "function"}]}, 400, "tools"),
-        ({"response_format": {"type": "json_object"}}, 400, "response_format"),
+        ({"response_format": {"type": "xml"}}, 400, "response_format"),
         ({"logit_bias": {"3": 5}}, 400, "logit_bias"),
         ({"tool_choice": "required"}, 400, "tool_choice"),
         ({"tool_choice": {"type": "function"}}, 400, "tool_choice"),
@@ -492,7 +492,7 @@ def test_requests_that_arrive_together_share_a_batch() -> None:
         for thread in threads:
             thread.start()
         end = time.monotonic() + 60
-        while server._batcher._waiting.qsize() + sum(model.batches) < 12:
+        while server._backend.batcher._waiting.qsize() + sum(model.batches) < 12:
             assert time.monotonic() < end
             time.sleep(0.01)
         model.go.set()

@@ -1,0 +1,202 @@
+"""Reads the record of a turn's requests: for rewards, warnings, tables and the viewer.
+
+Programs and the agent ``tools`` keep it in a step's notes under ``REQUEST_LOG``, as JSON:
+
+- ``requests``, in the order of arrival. Each has its ``route``, the ``model`` that was asked for,
+  its other ``fields``, and the ``messages`` after the first ``kept`` ones of the chat before it.
+  It has ``replies``, or an ``error``, or neither if its client left. ``other_model`` is who
+  answered in place of the policy.
+- ``stopped``: ``calls`` or ``context``, if pz ended the turn at that limit.
+- ``own_reward``: the agent graded the turn itself.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, NamedTuple
+
+from pz_agents.errors import RequestFailedError
+from pz_agents.types import Trajectory, Truncation
+
+REQUEST_LOG = "request_log"
+POLICY = "policy"
+"""In the option ``models``, the model that is measured or trained."""
+
+NO_CALL_CAUSES = (
+    "Likely causes: the program has its own `base_url` or a .env file, it caches replies, or its "
+    "episodes share one client"
+)
+UNREAD = "the client left before the reply came. Its timeout may be too short"
+
+_FAILED = f"{RequestFailedError.__name__}: "
+_MOST_REFUSALS = 5
+_FEWEST_ALIKE = 3
+_STOPS = {
+    "calls": "were stopped at `max_calls`, with an empty answer",
+    "context": "were stopped, because the model's context was full",
+}
+
+_logger = logging.getLogger(__name__)
+
+
+class EpisodeLog(NamedTuple):
+    """What warnings need of an episode: each turn's notes, its last action and how it ended."""
+
+    notes: Sequence[Mapping[str, Any]]
+    answer: str
+    success: bool
+    error: str | None
+
+    @classmethod
+    def of(cls, episode: Trajectory) -> EpisodeLog:
+        """Return that of a trajectory."""
+        answer = episode.steps[-1].action if episode.steps else ""
+        return cls([step.notes for step in episode.steps], answer, episode.success, episode.error)
+
+
+def log_of(notes: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the record in a step's notes; empty if its agent keeps none."""
+    log = notes.get(REQUEST_LOG)
+    return log if isinstance(log, Mapping) else {}
+
+
+def stop_of(notes: Mapping[str, Any]) -> Truncation:
+    """Return the limit at which pz stopped a turn; empty if the agent finished it."""
+    stopped: Truncation = log_of(notes).get("stopped", "")
+    return stopped
+
+
+def requests_in(notes: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Return all requests in the notes of some steps."""
+    return [request for note in notes for request in log_of(note).get("requests", ())]
+
+
+def policy_requests(notes: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Return the requests that the policy answered, in the notes of some steps."""
+    return [r for r in requests_in(notes) if "replies" in r and "other_model" not in r]
+
+
+def count_without_call(episodes: Sequence[Trajectory]) -> dict[str, float]:
+    """Return the figure ``no_call``: finished episodes that never asked the policy. Empty: none."""
+    count = sum(_made_no_call(EpisodeLog.of(episode)) for episode in episodes)
+    return {"no_call": count} if count else {}
+
+
+def _made_no_call(episode: EpisodeLog) -> bool:
+    notes = episode.notes
+    return not episode.error and any(map(log_of, notes)) and not policy_requests(notes)
+
+
+def floor_stopped(episodes: Sequence[Trajectory]) -> list[Trajectory]:
+    """Return the episodes, with no stopped answer paid more than the worst finished one.
+
+    pz grades the empty answer of a stopped agent, whose own rewards may all be negative. The floor
+    is that of the episode's group, or of all groups if none of its own finished.
+    """
+    lowest: dict[str, float] = {}
+    for item in episodes:
+        if item.status != "failed" and item.truncated not in _STOPS:
+            lowest[item.group_id] = min(item.reward, lowest.get(item.group_id, item.reward))
+
+    def floor(item: Trajectory) -> Trajectory:
+        if not (lowest and item.truncated in _STOPS and len(item.steps) == 1):
+            return item
+        reward = min(item.reward, lowest.get(item.group_id, min(lowest.values())))
+        return replace(item, reward=reward, steps=(replace(item.steps[0], reward=reward),))
+
+    return list(map(floor, episodes))
+
+
+def list_findings(episodes: Sequence[EpisodeLog]) -> dict[str, str]:
+    """Return what makes the scores of these episodes doubtful: a sentence for each cause."""
+    counts = Counter(cause for episode in episodes for cause in dict.fromkeys(_causes(episode)))
+    refusals = [cause for cause, _ in counts.most_common() if cause.startswith(("failed", "had"))]
+    findings = {
+        cause: f"{count} of {len(episodes)} episodes {cause}"
+        for cause, count in sorted(counts.items())
+        if cause not in refusals[_MOST_REFUSALS:]
+    }
+    finished = [
+        episode
+        for episode in episodes
+        if episode.notes
+        and log_of(episode.notes[-1])
+        and not (episode.error or stop_of(episode.notes[-1]))
+    ]
+    others = {
+        "names": _describe_names(episodes),
+        "rewards": _describe_mixed_rewards(finished),
+        "last line": _describe_closing_line(finished),
+    }
+    return findings | {cause: text for cause, text in others.items() if text}
+
+
+def _causes(episode: EpisodeLog) -> Iterator[str]:
+    if episode.error and episode.error.startswith(_FAILED):
+        yield f"failed, because {episode.error.removeprefix(_FAILED)}"
+    if _made_no_call(episode):
+        yield f"made no call to the model, so their score is not the model's. {NO_CALL_CAUSES}"
+    yield from (_STOPS[stop] for stop in map(stop_of, episode.notes) if stop in _STOPS)
+    for request in requests_in(episode.notes):
+        if "error" in request:
+            yield f"had a request refused, and went on: {request['error']}"
+        elif "replies" not in request:
+            yield f"had a reply that was never read, and is not trained on: {UNREAD}"
+
+
+def _describe_names(episodes: Sequence[EpisodeLog]) -> str:
+    requests = [request for episode in episodes for request in policy_requests(episode.notes)]
+    names = list(dict.fromkeys(request["model"] for request in requests if request.get("model")))
+    unnamed = [r["model"] for r in requests if r.get("model") and not r.get("is_named")]
+    if len(names) < 2 or not unnamed:
+        return ""
+    return (
+        f"the program asks for several models ({', '.join(names[:5])}). The policy answers for all "
+        "of them, and a run trains on all its replies. Give a judge or a simulated user its own "
+        f'model with the agent\'s option models={{"{unnamed[-1]}": "MODEL"}}. If one model is '
+        f'meant, set models={{"*": "{POLICY}"}}'
+    )
+
+
+def _describe_mixed_rewards(finished: Sequence[EpisodeLog]) -> str:
+    own = sum("own_reward" in log_of(episode.notes[-1]) for episode in finished)
+    if own in (0, len(finished)):
+        return ""
+    return (
+        f"the program returned a reward in only {own} of {len(finished)} episodes. pz graded the "
+        "others from 0 to 1, which may be another scale. Return a reward on every path"
+    )
+
+
+def _describe_closing_line(finished: Sequence[EpisodeLog]) -> str:
+    outputs = [
+        episode.answer.strip().rpartition("\n")
+        for episode in finished
+        if len(episode.notes) == 1 and "own_reward" not in log_of(episode.notes[0])
+    ]
+    last_lines = {last if before else "" for before, _, last in outputs}
+    if len(outputs) < _FEWEST_ALIKE or len(last_lines) > 1 or any(e.success for e in finished):
+        return ""
+    line = last_lines.pop()
+    return line and (
+        f"every output ends with the line {line!r:.80}, which is graded as the answer. Print the "
+        "answer last, or inside <answer></answer>"
+    )
+
+
+class RequestWarnings:
+    """Logs each finding of a run once."""
+
+    def __init__(self) -> None:
+        self._said: set[str] = set()
+
+    def observe(self, episodes: Sequence[Trajectory]) -> None:
+        """Warn of what is new in these episodes."""
+        for cause, text in list_findings(list(map(EpisodeLog.of, episodes))).items():
+            kind = "".join(letter for letter in cause if not letter.isdigit())
+            if kind not in self._said:
+                self._said.add(kind)
+                _logger.warning("%s", text)

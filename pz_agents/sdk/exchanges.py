@@ -1,0 +1,139 @@
+"""From the requests of a turn to its action: what is trained, what is logged, and what failed."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any
+
+from pz_agents.errors import RequestFailedError
+from pz_agents.models.chat.message import Message
+from pz_agents.models.openai.connection import OutOfTokensError, TooLongError
+from pz_agents.models.openai.replies import objects_in, read_tool_calls
+from pz_agents.rollout.request_log import REQUEST_LOG, UNREAD
+from pz_agents.sdk.recording import recorded_action
+from pz_agents.serving.conversations import Call
+from pz_agents.serving.sessions import Exchange
+from pz_agents.types import Action, Truncation
+
+_LONGEST_TEXT = 20_000
+"""Characters of one text in the log. The middle of a longer one, such as an image, is left out."""
+_REPEATED = ("tools", "response_format", "text")
+"""Long fields, which are logged only when they change."""
+
+
+def policy_calls(exchanges: Sequence[Exchange]) -> list[Call]:
+    """Return the policy's replies that the client got, in the order in which they were given."""
+    answered = sorted(exchanges, key=lambda exchange: exchange.ended)
+    return [call for exchange in answered if not exchange.other_model for call in exchange.calls]
+
+
+def find_failure(exchanges: Sequence[Exchange], *, was_stopped: bool) -> RequestFailedError | None:
+    """Return the error of the first request that the program had to do without, if there is one.
+
+    A refusal is harmless if the same question was answered later: clients retry, and fall back to
+    simpler fields. After a full context or a disconnect, any later reply will do.
+    """
+    for exchange in exchanges:
+        error = exchange.error
+        if exchange.calls or isinstance(error, OutOfTokensError) or (was_stopped and not error):
+            continue
+        later = [other for other in exchanges if other.calls and other.ended > exchange.began]
+        is_full = (
+            isinstance(error, TooLongError)
+            or getattr(error, "code", "") == "context_length_exceeded"
+        )
+        if error and not is_full:
+            later = [other for other in later if _asks_again(exchange, other)]
+        if not later:
+            return RequestFailedError(
+                f"a request to {exchange.route} got no reply: {error or UNREAD}"
+            )
+    return None
+
+
+def _asks_again(first: Exchange, second: Exchange) -> bool:
+    question = [message.get("content") for message in _messages_of(first)[-1:]]
+    has_question = any(message.get("content") in question for message in _messages_of(second))
+    return has_question and first.other_model == second.other_model
+
+
+def _messages_of(exchange: Exchange) -> list[Message]:
+    if exchange.route == "/completions":
+        return [{"role": "prompt", "content": exchange.body.get("prompt")}]
+    return objects_in(exchange.body.get("messages"))
+
+
+class RequestLog:
+    """Writes the requests of one client into its actions; see ``rollout/request_log.py``.
+
+    Args:
+        is_named: tells whether the user has said who answers for a model's name.
+    """
+
+    def __init__(self, is_named: Callable[[str], object] = lambda name: False) -> None:
+        self._is_named = is_named
+        self._chat: list[object] = []
+        self._repeated: dict[str, Any] = {}
+
+    def make_action(
+        self,
+        text: str,
+        exchanges: Sequence[Exchange],
+        reward: float | None = None,
+        stopped: Truncation = "",
+    ) -> Action:
+        """Return the action ``text`` with the samples and the record of a turn's requests."""
+        log: dict[str, Any] = {"requests": list(map(self._describe, exchanges))}
+        log |= {"stopped": stopped} if stopped else {}
+        log |= {} if reward is None else {"own_reward": True}
+        action = recorded_action(text, policy_calls(exchanges), reward)
+        return replace(action, notes={**action.notes, REQUEST_LOG: log})
+
+    def _describe(self, exchange: Exchange) -> Any:
+        messages, replies = _messages_of(exchange), [call.message for call in exchange.calls]
+        before, self._chat = self._chat, list(map(_essence, [*messages, *replies[:1]]))
+        most = min(len(before), len(messages))
+        kept = next((n for n in range(most) if before[n] != self._chat[n]), most)
+        fields = {
+            name: "as before" if self._repeated.get(name) == value else value
+            for name, value in exchange.body.items()
+            if name not in ("model", "messages", "prompt") and value is not None
+        }
+        self._repeated = {name: exchange.body.get(name) for name in _REPEATED}
+        optional = {
+            "model": exchange.name,
+            "is_named": bool(self._is_named(exchange.name)),
+            "other_model": exchange.other_model,
+            "replies": replies,
+            "error": exchange.error and str(exchange.error),
+        }
+        entry = {
+            "route": exchange.route,
+            "fields": fields,
+            "kept": kept,
+            "messages": messages[kept:],
+        }
+        return _storable(entry | {name: value for name, value in optional.items() if value})
+
+
+def _essence(message: Message) -> object:
+    """Return what stays the same when a client sends a message again."""
+    calls = [(call.id, call.name) for call in read_tool_calls(message)]
+    return message.get("role"), message.get("content") or "", calls
+
+
+def _storable(value: Any) -> Any:
+    """Return a client's JSON without very long texts, lone surrogates and infinite numbers."""
+    if isinstance(value, dict):
+        return {_storable(key): _storable(part) for key, part in value.items()}
+    if isinstance(value, list | tuple):
+        return list(map(_storable, value))
+    if isinstance(value, float):
+        return json.loads(json.dumps(value), parse_constant=str)
+    if not isinstance(value, str):
+        return value
+    half = _LONGEST_TEXT // 2
+    text = value if len(value) <= _LONGEST_TEXT else f"{value[:half]} [...] {value[-half:]}"
+    return text.encode("utf-8", "replace").decode()
