@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-import fnmatch
 import math
-from collections.abc import Mapping
+import re
+from collections.abc import Iterable, Mapping
 
 import pydantic
 
 from pz_agents.config import Settings
+from pz_agents.models.globs import best_glob
 from pz_agents.models.metering import Spending
 from pz_envs.errors import ConfigError
+
+_CACHE_WRITE_FACTOR = 1.25
+"""OpenAI and Anthropic bill a token that they write to their cache at this times its price."""
 
 
 class Price(Settings):
@@ -25,31 +29,64 @@ class Price(Settings):
     cached: float | None = pydantic.Field(default=None, ge=0)
     """Dollars for a million prompt tokens that the server has cached; None: as `read`."""
 
+    cache_write: float | None = pydantic.Field(default=None, ge=0)
+    """Dollars for a million prompt tokens that the server writes to its cache; None: 1.25 times
+    `read`."""
+
     def usd(self, spending: Spending) -> float:
         """Return what ``spending`` costs, in dollars."""
+        hits, writes = spending.cached_tokens, spending.cache_write_tokens
         cached = self.read if self.cached is None else self.cached
-        prompts = (spending.prompt_tokens - spending.cached_tokens) * self.read
-        replies = spending.sampled_tokens * self.write
-        return (prompts + spending.cached_tokens * cached + replies) / 1e6
+        written = self.read * _CACHE_WRITE_FACTOR if self.cache_write is None else self.cache_write
+        prompts = (spending.prompt_tokens - hits - writes) * self.read + hits * cached
+        return (prompts + writes * written + spending.sampled_tokens * self.write) / 1e6
 
 
 def price_of(model: str | None, prices: Mapping[str, Price]) -> Price | None:
-    """Return the price of the first glob of ``prices`` that names ``model``, None without one.
+    """Return the price of the most specific glob that names ``model``, None without one.
 
-    A model behind a server is matched as ``openai:NAME``, without its address, and as ``NAME``.
+    A model behind a server is matched as ``NAME`` and as ``openai:NAME``, without its address.
     """
-    if model is None:
-        return None
-    name = model.partition("@")[0]
-    names = (name, name.rpartition(":")[2])
-    for glob, price in prices.items():
-        if any(fnmatch.fnmatchcase(name, glob) for name in names):
-            return price
-    return None
+    glob = None if model is None else _glob_of(model, prices)
+    return None if glob is None else prices[glob]
+
+
+def without_address(model: str) -> str:
+    """Return a model's spec without its URL. The name may have ``@`` and ``:`` itself."""
+    return (
+        re.split(r"@https?://", model)[0]
+        if model.startswith("openai:")
+        else model.partition("@")[0]
+    )
+
+
+def _glob_of(model: str, globs: Iterable[str]) -> str | None:
+    whole = without_address(model)
+    kind, _, name = whole.partition(":")
+    bare: dict[str, str] = {}
+    for glob in globs:
+        bare.setdefault(glob.removeprefix(f"{kind}:"), glob)
+    return bare.get(best_glob(name or kind, bare) or best_glob(whole, bare) or "")
+
+
+def find_unused(prices: Mapping[str, Price], models: Iterable[str]) -> list[str]:
+    """Return the globs that give none of ``models`` its price."""
+    used = {_glob_of(model, prices) for model in models}
+    return [glob for glob in prices if glob not in used]
+
+
+def override_prices(prices: Mapping[str, Price], given: Mapping[str, Price]) -> dict[str, Price]:
+    """Return the ``given`` prices, and those of ``prices`` whose globs they do not cover."""
+    left = {
+        glob: price
+        for glob, price in prices.items()
+        if glob not in given and not _glob_of(f"openai:{glob.removeprefix('openai:')}", given)
+    }
+    return {**given, **left}
 
 
 def parse_price(text: str) -> tuple[str, Price]:
-    """Read ``MODEL=READ,WRITE`` or ``MODEL=READ,WRITE,CACHED``, dollars for a million tokens.
+    """Read ``MODEL=READ,WRITE[,CACHED[,CACHE_WRITE]]``, dollars for a million tokens.
 
     Raises:
         ConfigError: it is not written so.
@@ -57,11 +94,12 @@ def parse_price(text: str) -> tuple[str, Price]:
     model, _, written = text.rpartition("=")
     try:
         read, write, *cached = numbers = [float(number) for number in written.split(",")]
-        if not model or len(cached) > 1 or not all(0 <= number < math.inf for number in numbers):
+        if not model or len(cached) > 2 or not all(0 <= number < math.inf for number in numbers):
             raise ValueError
     except ValueError:
         raise ConfigError(
-            f"--price {text}: write it as MODEL=READ,WRITE or MODEL=READ,WRITE,CACHED in dollars "
+            f"--price {text}: write it as MODEL=READ,WRITE[,CACHED[,CACHE_WRITE]] in dollars "
             "for a million tokens, e.g. --price 'gpt-*=2.5,10'"
         ) from None
-    return model, Price(read=read, write=write, cached=cached[0] if cached else None)
+    of_cache = dict(zip(("cached", "cache_write"), cached, strict=False))
+    return model, Price(read=read, write=write, **of_cache)

@@ -32,27 +32,35 @@ from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import change_folder, model_identity
 from pz_agents.models.files.folders import folder_label
 from pz_agents.policy_records.play import EnvPlay, PlayRecord, read_play_record, record_of_settings
+from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.rollout.evaluate import MAX_EPISODES
 from pz_agents.sdk._external import command_prefix
-from pz_agents.sdk.loading import agent_names, installed_agent, is_run, needs_model
+from pz_agents.sdk.loading import agent_names, installed_agent, is_program, is_run, needs_model
 from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import build_settings
 from pz_bench._legacy.ids import ID_VERSION, drop_new_defaults
 from pz_bench.cell.contents import (
-    command_content,
+    PZ_CODE,
     content,
     data_contents,
     data_identity,
     full_path,
     hash_source,
+    is_pz_code,
     is_written,
     locate,
-    locate_command,
     locate_data,
     map_texts,
     texts_in,
 )
 from pz_bench.cell.corrections import find_corrections
+from pz_bench.cell.programs import (
+    PROGRAM_FILES,
+    command_content,
+    command_of,
+    hash_inputs,
+    locate_command,
+)
 from pz_envs._editions import edition_of
 from pz_envs._version import PACKAGES
 from pz_envs.catalog import engine_module, find, rows
@@ -379,16 +387,30 @@ def identity(spec: CellSpec) -> dict[str, Any]:
     if installed is not None and installed.dist is not None:
         versions[installed.dist.name] = installed.dist.version
     corrections = find_corrections(training_settings(spec)) if spec.trains else []
-    return ({"corrections": corrections} if corrections else {}) | {
+    corrections += ["program-plays-as-trained"] if plays_trained_in_program(spec) else []
+    command = "" if spec.trained_on else command_of(spec.algorithm, spec.train)
+    optional = {"corrections": corrections, PROGRAM_FILES: command and hash_inputs(command)}
+    return {name: part for name, part in optional.items() if part} | {
         "spec": settings,
         "first_env_seed": evaluation_seed(spec.env, 0),
         "model": None if spec.model is None else model_identity(spec.model),
         "data": _data(spec, envs),
         "agent": _policy_hash(spec.algorithm)
         if spec.run_method
+        else PZ_CODE
+        if is_pz_code(spec.algorithm) and not trained
         else _source_hash(spec.algorithm, spec.player, installed),
         "versions": versions,
     }
+
+
+def plays_trained_in_program(spec: CellSpec) -> bool:
+    """Return whether a program takes its sampling from the run that trained its model."""
+    if spec.is_trained or spec.model is None or ":" not in spec.algorithm:
+        return False
+    if {"temperature", "max_new_tokens"} <= spec.agent_kwargs.keys():
+        return False
+    return read_run_settings(spec.model) is not None and is_program(spec.algorithm)
 
 
 def _map_read(spec: CellSpec, value: Any, change: Callable[[str], str]) -> Any:

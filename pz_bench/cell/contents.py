@@ -21,18 +21,16 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-import shlex
-import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from pz_agents._user_code import is_pz_module
 from pz_agents.algorithms import ALGORITHMS, TRAINERS
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import NAMED, change_folder, is_hub_id, model_identity
-from pz_agents.sdk._external import command_prefix, command_words
 from pz_agents.sdk.loading import agent_names
 from pz_agents.sdk.sources import named_paths, source_hash
 from pz_envs._records.splits import SPLIT_RULE
@@ -40,6 +38,9 @@ from pz_envs.catalog import find, find_family
 from pz_envs.datasets import cache_dir, files_of, hash_content
 from pz_envs.errors import ConfigError
 from pz_envs.families import EnvRow, Kwargs
+
+PZ_CODE = "pz"
+"""Stands for the hash of an agent's code where that is pz's own, which is in no id."""
 
 _MODEL = re.compile(r"(vllm|supervised|openai|recipe):.+|tiny")
 _CODE = re.compile(r"(.+\.py|[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)*):([A-Za-z_][\w.]*)")
@@ -119,40 +120,10 @@ def named_in_code(text: str) -> list[str]:
     return named_paths(code[1]) if code else []
 
 
-def locate_command(agent: str) -> str:
-    """Return the name of an agent that is a program (``external:COMMAND``) with full paths.
-
-    Raises:
-        AgentError: it cannot be read.
-    """
-    prefix = command_prefix(agent)
-    return prefix + shlex.join(map(locate, command_words(agent.removeprefix(prefix), prefix)))
-
-
-def command_content(agent: str) -> str:
-    """Return the command line in ``external:COMMAND`` with hashes in place of the files it names.
-
-    An interpreter on ``PATH`` goes by its name, wherever it lies. Of folders only the one that is
-    run counts: others are mostly written to.
-
-    Raises:
-        AgentError: it cannot be read.
-    """
-    prefix = command_prefix(agent)
-    program, *words = command_words(agent.removeprefix(prefix), prefix)
-    name = os.path.basename(program)
-    hashed = [name if shutil.which(name) else content(program)]
-    for before, word in zip([program, *words], words, strict=False):
-        option, equals, value = word.rpartition("=")
-        path = Path(value).expanduser()
-        if before == "-m":
-            module = Path(*word.split("."))
-            path = module if module.is_dir() else module.with_suffix(".py")
-        if path.is_file() or (path.is_dir() and before in (program, "-m")):
-            digest = source_hash(str(path)) if path.suffix == ".py" else hash_content(path)
-            word = f"{option}{equals}{digest}"
-        hashed.append(word)
-    return shlex.join(hashed)
+def is_pz_code(name: str) -> bool:
+    """Return whether ``name`` is ``module:Name`` of one of pz's own modules."""
+    code = _CODE.fullmatch(name)
+    return code is not None and not code[1].endswith(".py") and is_pz_module(code[1])
 
 
 def full_path(text: str) -> str:
@@ -202,7 +173,7 @@ def note_writes(agent: str, texts: Iterable[str]) -> None:
             named.add(str(path))
         for written in named.intersection(map(str, (path, *path.parents))):
             named.discard(written)
-            note = _note(agent, written)
+            note = note_path(agent, written)
             note.parent.mkdir(parents=True, exist_ok=True)
             note.touch()
 
@@ -211,10 +182,11 @@ def note_writes(agent: str, texts: Iterable[str]) -> None:
 
 def is_written(agent: str, text: str) -> bool:
     """Return whether ``agent`` was ever seen writing what ``text`` names."""
-    return os.path.exists(text) and _note(agent, _real_path(text)).exists()
+    return os.path.exists(text) and note_path(agent, _real_path(text)).exists()
 
 
-def _note(agent: str, path: str) -> Path:
+def note_path(agent: str, path: str) -> Path:
+    """Return the file in pz's cache that says that ``agent`` writes ``path``."""
     return cache_dir() / "written" / hashlib.sha256(f"{agent}\n{path}".encode()).hexdigest()
 
 

@@ -16,6 +16,7 @@ CORRECTIONS = {
     "graphgpo-epsilon": "GraphGPO now adds its authors' epsilon to the deviation, 1e-6",
     "imitation-choices": "imitation now learns the softmax over the admissible commands",
     "distill-exact": "distill now minimises the exact KL, since the sampled one could collapse",
+    "program-plays-as-trained": "a program now samples a run's model as the run did",
     "prior-prompts": "PriorZero's prompts now ask for one format, and its replies are read better",
 }
 """What each correction changed, by its name in ids. Never rename one."""
@@ -38,7 +39,7 @@ def find_corrections(settings: Any) -> list[str]:
         "distill-exact": name == "distill" and settings.options.get("divergence") != "sampled",
         "prior-prompts": _has_corrected_prior(settings),
     }
-    return [correction for correction in CORRECTIONS if applies[correction]]
+    return [correction for correction in CORRECTIONS if applies.get(correction)]
 
 
 def _has_corrected_prior(settings: Any) -> bool:

@@ -8,42 +8,56 @@ from pathlib import Path
 
 from pz_agents.models.metering import sum_spending
 from pz_bench import store
+from pz_bench.cell import CellSpec
 from pz_bench.matrix import Matrix
-from pz_bench.prices import price_of
+from pz_bench.prices import find_unused, price_of, without_address
 from pz_bench.runner.job import Job
+from pz_bench.runner.metering import api_models, bill_others
 from pz_bench.store.spending import read_spending
 
 _STATED_LIMIT = re.compile(r"\b(\d{1,6}) (?:moves|turns|steps|guesses|attempts)\b")
 
 
 def uses_api(job: Job) -> bool:
-    """Return whether a cell's model is behind an OpenAI-compatible server."""
-    return (job.spec.model or "").startswith("openai:")
+    """Return whether one of a cell's models is behind an OpenAI-compatible server."""
+    return bool(api_models(job.spec))
+
+
+def list_unused_prices(matrix: Matrix, specs: Sequence[CellSpec]) -> Iterator[str]:
+    """Yield a line if a price of the matrix applies to none of its models."""
+    models = {model for spec in specs for model in (spec.model, *api_models(spec)) if model}
+    if unused := [glob for glob in find_unused(matrix.prices, models) if glob != "*"]:
+        names = ", ".join(sorted(set(map(without_address, models)))) or "none"
+        yield f"no model is billed at the price of {', '.join(unused)}. The models are: {names}"
 
 
 def describe_spending(runs: Path, jobs: Sequence[Job], matrix: Matrix) -> Iterator[str]:
     """Yield a line on what API models have billed for ``jobs``, in this and in earlier runs."""
-    billed = [
-        (spending, price_of(job.spec.model, matrix.prices))
-        for job in {job.id: job for job in jobs if uses_api(job)}.values()
-        if (spending := read_spending(store.cell_folder(runs, job.id)))
-    ]
+    billed = []
+    for job in {job.id: job for job in jobs if uses_api(job)}.values():
+        folder = store.cell_folder(runs, job.id)
+        billed += bill_others(folder, job.spec, matrix.prices)
+        if spending := read_spending(folder):
+            billed.append((spending, price_of(job.spec.model, matrix.prices)))
     if billed:
         total = sum_spending(spending for spending, _ in billed)
         dollars = [price.usd(spending) for spending, price in billed if price]
         cost = f"${sum(dollars):,.4f}" if len(dollars) == len(billed) else "(no --price)"
+        writes = f", {total.cache_write_tokens:,} cache writes" * bool(total.cache_write_tokens)
         yield (
             f"API total: {cost} for {total.requests:,} requests, {total.prompt_tokens:,} prompt "
-            f"tokens ({total.cached_tokens:,} cached), {total.sampled_tokens:,} sampled tokens "
-            f"({total.reasoning_tokens:,} reasoning)"
+            f"tokens ({total.cached_tokens:,} cached{writes}), {total.sampled_tokens:,} sampled "
+            f"tokens ({total.reasoning_tokens:,} reasoning)"
         )
 
 
 def list_warnings(runs: Path, jobs: Sequence[Job]) -> list[str]:
-    """Return the warnings of the finished cells of API models among ``jobs``, each once."""
+    """Return the warnings of the finished cells of API models and of users' agents, each once."""
     warnings: list[str] = []
     for job in jobs:
-        if job.state == "done" and uses_api(job):
+        if job.state == "done" and (
+            uses_api(job) or (job.spec.model and ":" in job.spec.algorithm)
+        ):
             cell = store.read_result(store.cell_folder(runs, job.id))
             warnings += [*cell.warnings, *_check_stated_limit(cell)]
     return list(dict.fromkeys(warnings))

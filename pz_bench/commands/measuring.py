@@ -50,6 +50,7 @@ def measure_selection(
     specs, others = selection.split_cells()
     warn(notes.list_added(selection.added, matrix))
     warn(selection.list_unused(specs))
+    warn(api_notes.list_unused_prices(matrix, [*specs, *others]))
     cells = selection.plan_jobs(runs, specs, retry_failed, fresh)
     # Limits are those of the whole matrix, whichever part of it runs.
     limited = matrix.limits.model_dump(exclude_none=True)
@@ -60,6 +61,7 @@ def measure_selection(
         on_cpu = not node.devices and any(cell.need.gpus for cell in owed)
         may_not = gate(runs, counted, matrix.limits, matrix.prices, gpu_price, on_cpu=on_cpu)
         warn(notes.list_warnings(cells))
+        warn(notes.list_reused_programs(cells))
         update_suite(runs, matrix, cells, others, by_hand=selection.by_hand)
         if owed:
             with (

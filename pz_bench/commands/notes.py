@@ -13,6 +13,7 @@ from pathlib import Path
 from pz_agents.training.configure.loading import list_remarks
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
+from pz_bench.cell.programs import command_of
 from pz_bench.commands.options import RUNS
 from pz_bench.matrix import Matrix
 from pz_bench.matrix.expansion import _absent_environments
@@ -75,6 +76,17 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
     for cause, (first, *others) in titles.items():
         more = f" and {len(others)} more" if others else ""
         yield f"to be measured again: {first}{more}: {cause}"
+
+
+def list_reused_programs(jobs: Sequence[Job]) -> Iterator[str]:
+    """Yield a line if finished cells of a command are kept: pz cannot see all that one reads."""
+    done = (job.spec for job in jobs if job.state == "done")
+    if kept := [spec for spec in done if command_of(spec.algorithm, spec.train)]:
+        yield (
+            f"{len(kept)} finished cells of programs are kept. pz notices changes only in the "
+            "files that a command or its scripts name. After any other change, repeat the "
+            f"command with --fresh {shlex.quote(kept[0].player)}"
+        )
 
 
 def list_stale(jobs: Sequence[Job]) -> Iterator[str]:

@@ -12,7 +12,9 @@ from pz_bench import store
 from pz_bench._legacy.misplayed import explain_misplay
 from pz_bench.cell import CellSpec, short_model
 from pz_bench.cell import identity as identify
+from pz_bench.cell.contents import is_pz_code
 from pz_bench.cell.corrections import CORRECTIONS
+from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner import Job, unavailable
 from pz_bench.store.task_sets import describe_task_set, task_set
 from pz_envs._formats import NewerFormatError
@@ -24,6 +26,7 @@ _SHOWN_CHANGES = 4
 _PARENTS = {"spec.sft", "spec.trained_on"}
 _HASHES = {
     "agent": "the agent's code, or a file that it reads, changed",
+    PROGRAM_FILES: "a file that the program reads or starts changed, or was not yet tracked",
     "model": "the model's files changed",
     "first_env_seed": "the evaluation tasks changed",
     "spec.sft": "the cell of `sft` that it starts from changed",
@@ -90,6 +93,7 @@ def find_superseded(
             old, new = dict(_flatten(cell.identity)), dict(_flatten(identify(listed.spec)))
             counted = ("spec.", "corrections", *(("agent", "model") if in_matrix else ()))
             keys = {key for key in (*old, *new) if key.startswith(counted)} - _PARENTS
+            keys -= {"agent"} if is_pz_code(listed.spec.algorithm) else set()
             if any(old.get(key) != new.get(key) for key in keys) and not unavailable(listed.spec):
                 superseded.add(cell.id)
     while later := {key for key, ids in parents.items() if ids & superseded} - superseded:

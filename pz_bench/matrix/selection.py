@@ -31,7 +31,7 @@ from pz_bench.matrix.loading import Overrides, spell_overrides
 from pz_bench.matrix.names import match_environments
 from pz_bench.matrix.suites import find_suite
 from pz_bench.matrix.trained_runs import move_runs, tasks_of_runs
-from pz_bench.prices import parse_price
+from pz_bench.prices import override_prices, parse_price
 from pz_bench.store.own_files import describe_splits
 from pz_envs import catalog
 from pz_envs._fetching import fetch_if_free
@@ -175,8 +175,7 @@ def _with_costs(matrix: Matrix, prices: Sequence[str] | None, max_usd: float | N
     if max_usd is not None:
         limits = limits.model_copy(update={"usd": max_usd})
     given = dict(map(parse_price, prices or ()))
-    # The first glob that matches decides, so those of the command line come first.
-    merged = {**given, **matrix.prices, **given}
+    merged = override_prices(matrix.prices, given)
     return matrix.model_copy(update={"limits": limits, "prices": merged})
 
 

@@ -43,9 +43,10 @@ from pz_bench.runner.job import Job as Job
 from pz_bench.runner.job import State as State
 from pz_bench.runner.launcher import Launcher, visible_gpus
 from pz_bench.runner.launcher import start_cell as start_cell
-from pz_bench.runner.metering import Allowance, revoke_allowance
+from pz_bench.runner.metering import Allowance, api_models, revoke_allowance
 from pz_bench.runner.node import Node, Schedule, need_of
 from pz_bench.runner.play_settings import find_outdated
+from pz_bench.runner.stored_ids import find_stored_identity
 from pz_envs._version import VERSION
 from pz_envs.catalog import find, missing
 from pz_envs.errors import ConfigError, did_you_mean
@@ -110,7 +111,7 @@ def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -
 
 def _job(runs: Path, spec: CellSpec, retry_failed: bool) -> Job:
     spec = mark_own_algorithm(spec)
-    parts = identity(spec)
+    parts = find_stored_identity(runs, identity(spec))
     job = Job(spec, cell_id(parts), parts, "owed", need=need_of(spec))
     folder = store.cell_folder(runs, job.id)
     job.trains = spec.trains and not store.has_trained(folder)
@@ -515,8 +516,8 @@ class _Pool:
         if store.read_cell(folder).status != "partial":
             store.reopen_cell(folder)
         revoke_allowance(folder)
-        if self.allowance is not None and (job.spec.model or "").startswith("openai:"):
-            self.allowance.grant(folder, job.spec.model)
+        if self.allowance is not None and api_models(job.spec):
+            self.allowance.grant(folder, job.spec)
         job.state, job.began, job.attempts = "running", time.monotonic(), job.attempts + 1
         self.children.append(_Child(self.launch(folder, job), folder, job))
 

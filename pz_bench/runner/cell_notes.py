@@ -16,6 +16,7 @@ from pz_agents.policy_records.trained_tasks import count_trained, read_trained, 
 from pz_agents.training.run_notes import read_warnings
 from pz_bench import store
 from pz_bench.cell import CellSpec
+from pz_bench.runner.observed_play import Samplings, read_observed
 from pz_bench.store.own_files import is_scored_on_training_data
 from pz_envs.datasets import files_below, hash_file
 
@@ -47,8 +48,8 @@ def collect_warnings() -> Iterator[list[str]]:
             logger.removeHandler(handler)
 
 
-def store_findings(folder: Path, warnings: Sequence[str]) -> None:
-    """Add to an evaluated cell what is known of its weights, and the evaluation's ``warnings``."""
+def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | None = None) -> None:
+    """Add to an evaluated cell what is known of its weights and requests, and ``warnings``."""
     cell = store.read_result(folder)
     spec = cell.spec
     model, start = spec.model or "", ""
@@ -61,6 +62,7 @@ def store_findings(folder: Path, warnings: Sequence[str]) -> None:
         trained = read_trained(Path(model)) or read_trained(source / store.TRAIN)
     elif model or spec.run_method:
         trained = read_trained(model or Path(spec.algorithm))
+    play, of_requests = read_observed(cell, watched or set())
     overlap = count_trained(trained, (_task_key(spec, episode) for episode in cell.episodes))
     is_seen = is_scored_on_training_data(spec) if trained is None else overlap.trained > 0
     store.write_cell(
@@ -70,7 +72,8 @@ def store_findings(folder: Path, warnings: Sequence[str]) -> None:
             trained_tasks=None if trained is None else overlap.trained,
             evaluated_tasks=overlap.total,
             on_training_data=is_seen,
-            warnings=tuple(dict.fromkeys(warnings)),
+            warnings=tuple(dict.fromkeys([*warnings, *of_requests])),
+            play=play,
             weights=hash_weights(model),
             start_weights=hash_weights(start),
         ),

@@ -31,10 +31,12 @@ from pz_agents.training._run_files import read_json
 from pz_agents.training.metrics import read_metrics
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical, identity, training_settings
-from pz_bench.cell.contents import named_in_code, note_writes, texts_in
+from pz_bench.cell.contents import is_pz_code, named_in_code, note_writes, texts_in
+from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
 from pz_bench.runner.cell_notes import collect_warnings, store_findings
 from pz_bench.runner.metering import meter_cell
 from pz_bench.runner.node import CUDA, is_spread, model_of
+from pz_bench.runner.observed_play import watch_sampling
 from pz_bench.runner.play_settings import (
     agent_kwargs_of,
     describe_play,
@@ -98,7 +100,10 @@ def measure(folder: Path) -> int:
     spec = cell.spec
     progress = Progress(folder)
     try:
-        with store.hold_cell(folder, wait_seconds=_LOCK_SECONDS):
+        with (
+            store.hold_cell(folder, wait_seconds=_LOCK_SECONDS),
+            note_outputs(command_of(spec.algorithm, spec.train)),
+        ):
             try:
                 _check_unchanged(cell)
                 began += _build_model(spec, progress)
@@ -117,9 +122,14 @@ def measure(folder: Path) -> int:
                 with collect_warnings() as warnings:
                     agent, model = _player(spec, folder)
                     _begin_evaluation(spec, agent, folder)
-                    with meter_cell(folder, model):
+                    others = getattr(getattr(agent, "proxy", None), "other_models", {})
+                    is_users = ":" in spec.algorithm and not spec.is_trained
+                    with (
+                        meter_cell(folder, model, others),
+                        watch_sampling(agent, model, is_users=is_users) as watched,
+                    ):
                         _evaluate(spec, agent, model, folder, progress)
-                store_findings(folder, warnings)
+                store_findings(folder, warnings, watched)
             except (ConfigError, DataError, AgentError, ModelError) as error:
                 _seal(folder, "failed", str(error), began)
                 raise
@@ -135,6 +145,9 @@ def measure(folder: Path) -> int:
 def _check_unchanged(cell: store.CellResult) -> None:
     """Raise ConfigError when the number would no longer be the one that the cell's id names."""
     now = identity(cell.spec)
+    now.pop(PROGRAM_FILES, None)  # a cell beside this one may be writing the program's log
+    if is_pz_code(cell.spec.algorithm):
+        del now["agent"]  # earlier releases hashed it
     changed = [name for name in now if canonical(now[name]) != canonical(cell.identity.get(name))]
     if changed:
         raise ConfigError(

@@ -34,10 +34,10 @@ from pz_agents.training.settings import TrainSettings
 from pz_bench import store
 from pz_bench.cell import CellSpec, short_model, training_settings
 from pz_bench.cell.contents import texts_in
-from pz_bench.prices import Price, price_of
+from pz_bench.prices import Price, price_of, without_address
 from pz_bench.runner.cell_process import keeps_checkpoints
 from pz_bench.runner.job import Job, Need
-from pz_bench.runner.metering import UNITS, describe_stop
+from pz_bench.runner.metering import UNITS, api_models, bill_others, describe_stop
 from pz_bench.runner.node import Node, Schedule, model_of, need_of, parameters
 from pz_bench.runner.training_time import (
     DECODE_FLOPS,
@@ -319,10 +319,18 @@ def expected(spec: CellSpec, guess: Estimate, price: Price | None, gpu_price: fl
     return Cost(usd, reads + writes, spec.episodes * turns, guess.hours or 0.0)
 
 
-def spent(runs: Path, job: Job, guess: Estimate, price: Price | None, gpu_price: float) -> Cost:
+def spent(
+    runs: Path,
+    job: Job,
+    guess: Estimate,
+    price: Price | None,
+    gpu_price: float,
+    prices: Mapping[str, Price] = {},
+) -> Cost:
     """Return what a cell has spent by its files; nothing where there are none.
 
     Of a model behind a server that is what was asked of it, for unfinished episodes too.
+    A program's other models count with their ``prices``.
     """
     folder = store.cell_folder(runs, job.id)
     if not (folder / store.CELL).exists():
@@ -336,6 +344,9 @@ def spent(runs: Path, job: Job, guess: Estimate, price: Price | None, gpu_price:
     gpu_hours = (gpu_seconds + guess.gpus * running) / 3600
     usd = gpu_hours * gpu_price if price is None else price.usd(billed)
     tokens = float(billed.prompt_tokens + billed.sampled_tokens)
+    for other, other_price in bill_others(folder, job.spec, prices):
+        usd += other_price.usd(other) if other_price else 0.0
+        tokens += other.prompt_tokens + other.sampled_tokens
     return Cost(usd, tokens, float(finished.turns), (cell.seconds + running) / 3600)
 
 
@@ -345,7 +356,7 @@ def find_left(
     """Return the dollars and the tokens that ``jobs`` may still spend, where they are limited."""
     kept = {job.id: job for job in jobs if not job.fresh}.values()
     costs = [
-        spent(runs, job, estimate(job.spec), price_of(job.spec.model, prices), gpu_price)
+        spent(runs, job, estimate(job.spec), price_of(job.spec.model, prices), gpu_price, prices)
         for job in kept
     ]
     return {
@@ -380,9 +391,11 @@ def gate(
         ConfigError: dollars are limited, and a model behind a server has no price.
     """
     wanted = {name: most for name, most in limits.model_dump().items() if most is not None}
-    for model in {job.spec.model or "" for job in jobs} if "usd" in wanted else ():
-        if model.startswith("openai:") and price_of(model, prices) is None:
-            name = model.partition("@")[0].removeprefix("openai:")
+    for model in (
+        {model for job in jobs for model in api_models(job.spec)} if "usd" in wanted else ()
+    ):
+        if price_of(model, prices) is None:
+            name = without_address(model).removeprefix("openai:")
             raise ConfigError(
                 f"dollars are limited, and `{name}` has no price: say what a million tokens cost, "
                 f"--price '{name}=READ,WRITE' (0,0 where they are free)"
@@ -394,7 +407,7 @@ def gate(
         """Return what a job has taken; if ``estimated``, its estimate where that is more."""
         guess = estimate(job.spec, need=Need() if on_cpu else job.need)
         price = price_of(job.spec.model, prices)
-        so_far = spent(runs, job, guess, price, gpu_price)
+        so_far = spent(runs, job, guess, price, gpu_price, prices)
         if not estimated or (job.spec.trains and not job.trains):  # the costly part is over
             return so_far
         return Cost(*map(max, so_far, expected(job.spec, guess, price, gpu_price)))

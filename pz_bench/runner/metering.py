@@ -23,14 +23,15 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 
 from pz_agents.errors import ModelError
 from pz_agents.models.chat.message import ToolCall
-from pz_agents.models.metering import Meter, Spending
+from pz_agents.models.metering import Answered, Meter, Spending
 from pz_agents.models.protocol import Completion, GenerateRequest, Usage
+from pz_bench.cell import CellSpec
 from pz_bench.prices import Price, price_of
 from pz_bench.store.spending import read_spending, write_spending
 from pz_envs.files import write_atomic
@@ -40,11 +41,35 @@ UNITS = ("usd", "tokens")
 REPLIES = "replies.jsonl"
 
 _ALLOWANCE = "allowance.json"
+_FREE = Price(read=0, write=0)
 _POLL_SECONDS = 0.05
 _LAST_ANSWERS_SECONDS = 25.0
 """How long a stopped cell waits for open requests. The runner kills it after 30 s."""
 
 _logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+
+def other_api_models(spec: CellSpec) -> list[str]:
+    """Return the API models that a cell's program asks beside the policy, such as a judge."""
+    models = {**spec.agent_kwargs, **spec.train.get("agent_kwargs", {})}.get("models")
+    specs = map(str, models.values()) if isinstance(models, Mapping) else ()
+    return [model for model in dict.fromkeys(specs) if model.startswith("openai:")]
+
+
+def api_models(spec: CellSpec) -> list[str]:
+    """Return all API models of a cell."""
+    own = [spec.model] if spec.model and spec.model.startswith("openai:") else []
+    return [*own, *other_api_models(spec)]
+
+
+def bill_others(
+    folder: Path, spec: CellSpec, prices: Mapping[str, Price]
+) -> list[tuple[Spending, Price | None]]:
+    """Return what each of ``other_api_models`` has billed for a cell, with its price."""
+    billed = {model: read_spending(folder, model) for model in other_api_models(spec)}
+    return [(spending, price_of(model, prices)) for model, spending in billed.items() if spending]
 
 
 def describe_stop(unit: str, limit: float) -> str:
@@ -86,11 +111,15 @@ class Allowance:
     limits: Mapping[str, float]
     prices: Mapping[str, Price]
 
-    def grant(self, folder: Path, model: str | None) -> None:
-        """Tell the process of the cell in ``folder`` the ledger, and its model's price."""
-        price = price_of(model, self.prices) or Price(read=0, write=0)
-        values = {"ledger": self.ledger.path.name, "left": self.ledger.left}
-        write_atomic(folder / _ALLOWANCE, json.dumps(values | {"price": price.model_dump()}))
+    def grant(self, folder: Path, spec: CellSpec) -> None:
+        """Tell the process of the cell in ``folder`` the ledger, and its models' prices."""
+        models = {"": spec.model} | {model: model for model in other_api_models(spec)}
+        prices = {
+            key: (price_of(model, self.prices) or _FREE).model_dump()
+            for key, model in models.items()
+        }
+        values = {"ledger": self.ledger.path.name, "left": self.ledger.left, "prices": prices}
+        write_atomic(folder / _ALLOWANCE, json.dumps(values))
 
     def find_stop(self) -> str | None:
         """Return why no more requests are sent; None while they are."""
@@ -118,34 +147,45 @@ def revoke_allowance(folder: Path) -> None:
 
 
 class CellMeter(Meter):
-    """Stores the spending and the replies of the cell in ``folder``, and keeps its allowance."""
+    """Stores the spending and the replies of the cell in ``folder``, and keeps its allowance.
 
-    def __init__(self, folder: Path) -> None:
-        super().__init__(read_spending(folder))
+    ``other_model`` is the spec of the metered model, unless that is the cell's own.
+    """
+
+    def __init__(self, folder: Path, other_model: str = "") -> None:
+        super().__init__(read_spending(folder, other_model))
         self.is_stopped = False
-        self._folder = folder
+        self._folder, self._other_model = folder, other_model
         self._open = 0
         self._logged = _read_replies(folder / REPLIES)
         self._ledger: Ledger | None = None
-        self._price = Price(read=0, write=0)
+        self._price = _FREE
         if (path := folder / _ALLOWANCE).is_file():
             granted = json.loads(path.read_bytes())
             self._ledger = Ledger(folder.parent / granted["ledger"], granted["left"])
-            self._price = Price(**granted["price"])
+            self._price = Price(**granted["prices"][other_model])
 
     def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
         """Return the reply that an earlier process got for this request, else a new one."""
-        key = _key_of(request)
+        return self._replay(_key_of(request), ask, asdict)
+
+    def relay(self, key: object, ask: Callable[[], Answered]) -> Answered:
+        """Return the answer that an earlier process got for a program's request, else a new one."""
+        text = json.dumps([self._other_model, key], sort_keys=True)
+        return self._replay(hashlib.sha256(text.encode()).hexdigest(), ask, Answered._asdict)
+
+    def _replay(self, key: str, ask: Callable[[], T], as_json: Callable[[T], object]) -> T:
         with self._lock:
             if self._logged.get(key):
-                return self._logged[key].pop(0)
+                logged: T = self._logged[key].pop(0)
+                return logged
             self._open += 1
         try:
-            completion = ask()
-            line = json.dumps([key, asdict(completion)], default=np.ndarray.tolist)
+            reply = ask()
+            line = json.dumps([key, as_json(reply)], default=np.ndarray.tolist)
             with self._lock, open(self._folder / REPLIES, "a", encoding="ascii") as file:
                 file.write(f"\n{line}")  # so it does not join a line that a crash has torn
-            return completion
+            return reply
         finally:
             with self._lock:
                 self._open -= 1
@@ -167,7 +207,7 @@ class CellMeter(Meter):
         """Count what a try has taken, in the cell's file and in the ledger."""
         with self._lock:
             super().add(spending)
-            write_spending(self._folder, self.total)
+            write_spending(self._folder, self.total, self._other_model)
             if self._ledger is not None:
                 tokens = spending.prompt_tokens + spending.sampled_tokens
                 self._ledger.add(self._price.usd(spending), tokens)
@@ -183,25 +223,31 @@ class CellMeter(Meter):
 
 
 @contextlib.contextmanager
-def meter_cell(folder: Path, model: Any) -> Iterator[None]:
-    """Give an API model the cell's meter while the cell is evaluated."""
-    if not hasattr(model, "meter"):
+def meter_cell(folder: Path, model: Any, others: Mapping[str, Any]) -> Iterator[None]:
+    """Meter the cell's model and its program's ``others``, by their specs, if they are APIs."""
+    meters = []
+    for spec, metered in {"": model, **others}.items():
+        if hasattr(metered, "meter"):
+            metered.meter = CellMeter(folder, spec)
+            meters.append(metered.meter)
+    if not meters:
         yield
         return
-    meter = model.meter = CellMeter(folder)
 
     def stop(*_: object) -> None:
         # Held requests must end before the main thread unwinds, because it may wait for them.
         # A second signal must not cut short the wait for open ones.
-        if not meter.is_stopped:
-            meter.is_stopped = True
+        if not any(meter.is_stopped for meter in meters):
+            for meter in meters:
+                meter.is_stopped = True
             raise KeyboardInterrupt
 
     with contextlib.ExitStack() as stack:
         if threading.current_thread() is threading.main_thread():
             for number in (signal.SIGINT, signal.SIGTERM):
                 stack.callback(signal.signal, number, signal.signal(number, stop))
-        stack.callback(meter.close)
+        for meter in meters:
+            stack.callback(meter.close)
         stack.callback(revoke_allowance, folder)
         yield
     (folder / REPLIES).unlink(missing_ok=True)
@@ -212,12 +258,15 @@ def _key_of(request: GenerateRequest) -> str:
     return hashlib.sha256(json.dumps(values, default=lambda v: v.tolist()).encode()).hexdigest()
 
 
-def _read_replies(path: Path) -> dict[str, list[Completion]]:
+def _read_replies(path: Path) -> dict[str, list[Any]]:
     """Return the logged replies by the key of their request. A broken line is asked for again."""
-    replies: dict[str, list[Completion]] = defaultdict(list)
+    replies: dict[str, list[Any]] = defaultdict(list)
     for line in path.read_bytes().splitlines() if path.is_file() else ():
         with contextlib.suppress(ValueError, TypeError, KeyError, RecursionError):
             key, values = json.loads(line)
+            if "answer" in values:
+                replies[key].append(Answered(**values))
+                continue
             values["token_ids"] = np.asarray(values["token_ids"], np.int32)
             values["log_probs"] = np.asarray(values["log_probs"], np.float32)
             values["usage"] = Usage(*values["usage"])

@@ -1,6 +1,6 @@
 """How a cell's language model plays its episodes: as it was trained, unless the matrix says else.
 
-That holds for what the cell trains, and for a trained policy as a prompted agent's model.
+That holds for what the cell trains, and for a trained policy in a prompted agent or a program.
 The tasks and the turn limit are the matrix's, because all rows of a column share them.
 """
 
@@ -22,7 +22,7 @@ from pz_agents.policy_records.play import (
 )
 from pz_agents.sdk.loading import load_object
 from pz_bench import store
-from pz_bench.cell import CellSpec, training_settings
+from pz_bench.cell import CellSpec, plays_trained_in_program, training_settings
 from pz_envs import catalog
 
 _PROMPTED = ("zeroshot", "best-of-n", "self-consistency", "few-shot", "reflexion")
@@ -38,7 +38,8 @@ def record_of(spec: CellSpec) -> PlayRecord:
         return record_of_settings(training_settings(spec).resolved())
     if spec.run_method and spec.model is None:
         return PlayRecord(environments=read_run_record(spec.algorithm).environments)
-    return read_play_record(spec.model if spec.algorithm in _PROMPTED or spec.run_method else None)
+    follows = spec.algorithm in _PROMPTED or spec.run_method or plays_trained_in_program(spec)
+    return read_play_record(spec.model if follows else None)
 
 
 def agent_kwargs_of(spec: CellSpec) -> dict[str, Any]:

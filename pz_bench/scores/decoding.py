@@ -29,11 +29,11 @@ def how_played(cell: CellResult) -> Playing:
         return Playing()
     trained = {**spec.train, **cell.identity.get("spec", {}).get("train", {})}  # with presets
     values = {"choose": trained.get("choose"), **spec.agent_kwargs, **cell.play}
-    # A user's own agent samples as it likes.
-    is_known = bool(cell.play) or ":" not in spec.algorithm or spec.is_trained
+    # A user's own agent samples as it likes, so only what was recorded of it is known.
+    is_known = ":" not in spec.algorithm or spec.is_trained
     temperature = values.get("temperature", _DEFAULT_TEMPERATURE if is_known else None)
     tokens = values.get("max_new_tokens")
-    choose: Choice | None = "no" if is_known else None
+    choose: Choice | None = "no" if is_known or cell.play else None
     if values["choose"]:
         choose = "whole" if values["choose"] == "whole" else "tokens"
     return Playing(

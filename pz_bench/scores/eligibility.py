@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
+from pz_agents.sdk._external import PROGRAM
 from pz_bench.cell import canonical
 from pz_bench.scores.instances import (
     FILE_KEY,
@@ -55,8 +56,18 @@ def list_reasons(
         reasons.append("the seeds were run with different settings")
     if any(cell.superseded for cell in cells):
         reasons.append("measured with other defaults or files than the row has today; run it again")
+    if any(map(_hides_refusals, cells)):
+        reasons.append(
+            "0.5.0 scored a program that got no reply from its model; run it with --fresh"
+        )
     other_data = _other_data(cells, played)
     return [*reasons, other_data] if other_data else reasons
+
+
+def _hides_refusals(cell: CellResult) -> bool:
+    """Return whether a cell's score may be that of refused requests, which 0.5.0 did not notice."""
+    is_old = cell.release == "0.5.0" and cell.spec.algorithm.startswith(PROGRAM)
+    return is_old and bool(cell.episodes) and not any(e.replies or e.score for e in cell.episodes)
 
 
 def is_open(cell: CellResult) -> bool:

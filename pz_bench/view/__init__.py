@@ -297,6 +297,7 @@ def _step(
         kept = words if full else words[:_FOLDED_WORDS]
         more = f" … ({len(words)} words)" if len(kept) < len(words) else ""
         parts.append(_text(f"  thinks: {' '.join(kept)}{more}", style="dim italic"))
+    parts += [Panel(_text(text), title=_text(title)) for title, text in thinking.requests if full]
     parts += [_text(f"  calls {call}", style="dim") for call in thinking.tool_calls]
     if step.get("pieces"):
         parts.append(_heat(step["pieces"], step["log_probs"]))

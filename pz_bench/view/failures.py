@@ -14,6 +14,8 @@ _LIMITS = {
     "time": "time limit",
     "invalid": "too many invalid actions",
     "repeats": "too many repeated actions",
+    "calls": "limit of model calls",
+    "context": "full context",
 }
 
 

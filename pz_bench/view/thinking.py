@@ -9,7 +9,10 @@ import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-NOTES = ("visits", "values", "prior", "plan", "imagined", "no_search", "tool_calls")
+from pz_agents.rollout.request_log import REQUEST_LOG
+from pz_bench.view.requests import describe_requests
+
+NOTES = ("visits", "values", "prior", "plan", "imagined", "no_search", "tool_calls", REQUEST_LOG)
 """The keys of the notes that are read."""
 
 _MOST_OPTIONS = 8
@@ -35,6 +38,7 @@ class Thinking(NamedTuple):
     imagined: the next observation as the world model predicted it.
     is_foreseen: whether that is the real one, but for case and spacing.
     no_search: why no search ran.
+    requests: the title and the text of each request of a program.
     """
 
     title: str
@@ -45,6 +49,7 @@ class Thinking(NamedTuple):
     is_foreseen: bool
     no_search: str
     tool_calls: list[str]
+    requests: list[tuple[str, str]]
 
 
 def read_thinking(notes: Mapping[str, Any], command: str, next_observation: str) -> Thinking:
@@ -79,6 +84,7 @@ def read_thinking(notes: Mapping[str, Any], command: str, next_observation: str)
         bool(imagined) and _letters(imagined) == _letters(next_observation),
         _text(notes.get("no_search")),
         _texts(notes.get("tool_calls")),
+        describe_requests(notes),
     )
 
 

@@ -22,7 +22,7 @@ def how_played(board: Leaderboard) -> str:
     """Return the turn limit, and the temperature, reply limit and replies of language models."""
     aspects: dict[str, Callable[[Score], str | None]] = {
         "Turn limit": lambda score: str(score.max_turns),
-        "Temperature": lambda s: None if s.temperature is None else f"{s.temperature:g}",
+        "Temperature": _temperature,
         "Reply limit": _reply_limit,
         "Replies": lambda score: None if score.choose is None else _CHOICES[score.choose],
     }
@@ -38,6 +38,12 @@ def how_played(board: Leaderboard) -> str:
     if any("[choose" in row.name for row in board.rows):
         sentences.append("[choose]: the model could only reply with an admissible command.")
     return " ".join(sentences)
+
+
+def _temperature(score: Score) -> str | None:
+    if score.temperature is None:
+        return "left to the agent or its server" if score.choose else None
+    return f"{score.temperature:g}"
 
 
 def _reply_limit(score: Score) -> str | None:

@@ -1,0 +1,156 @@
+"""Cells of users' programs: the files in their ids, their sampling, and what their models cost."""
+
+import csv
+import json
+from pathlib import Path
+
+import pytest
+
+from pz_agents.models.metering import Answered, Spending
+from pz_bench import runner, store
+from pz_bench.cell import CellSpec, cell_id, identity, located
+from pz_bench.cell.programs import note_outputs
+from pz_bench.cli import main
+from pz_bench.prices import Price, find_unused, override_prices, parse_price, price_of
+from pz_bench.runner.metering import CellMeter
+from tests.support.strict_server import StrictServer
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("pz_bench.cell.contents.cache_dir", lambda: tmp_path / "cache")
+
+
+def write(files):
+    for name, text in files.items():
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(text)
+
+
+def id_of(agent):
+    return located(CellSpec(algorithm=agent, env="pz/NumberLine-v0", model="scripted:+")).id
+
+
+@pytest.mark.parametrize(
+    ("agent", "files"),
+    [
+        ("program:python a.py", {"a.py": "open('p.txt')"}),
+        ("external:python -m a", {"a.py": "import b", "b.py": "open('p.txt')"}),
+        ("program:python a.py", {"a.py": "os.system('sh b.sh')", "b.sh": "cat p.txt"}),
+        ("program:python a.py --config=c.yaml", {"a.py": "", "c.yaml": "prompt: p.txt"}),
+        ("program:sh x/a.sh", {"x/a.sh": 'python "$HERE/b.py"', "x/b.py": "open('p.txt')"}),
+        ("program:sh -c 'python -m a | cat'", {"a.py": "open('p.txt')"}),
+        ("program:node a.js", {"a.js": "require('./b')", "b.js": "readFileSync('p.txt')"}),
+    ],
+)
+def test_each_file_that_a_command_reads_or_starts_is_in_its_id(agent, files):
+    write(files := {**files, "p.txt": "Guess."})
+    ids = {id_of(agent)}
+    for name, text in files.items():
+        write({name: f"{text}\n"})
+        ids.add(id_of(agent))
+    assert len(ids) == len(files) + 1
+
+
+@pytest.mark.parametrize(
+    ("command", "files"),
+    [
+        ("python a.py", {"a.py": "open('out.txt', 'a')", "out.txt": "old"}),
+        ("sh a.sh", {"a.sh": "date >> out.txt", "out.txt": "old"}),
+        ("python a.py", {"a.py": "log_to('out.txt')"}),
+        ("python a.py --log out.txt", {"a.py": ""}),
+    ],
+)
+def test_what_a_command_writes_is_not_in_its_id(command, files):
+    write(files)
+    before = id_of(f"program:{command}")
+    with note_outputs(f"program:{command}"):
+        write({"out.txt": "a line"})
+    write({"out.txt": "a line from a run by hand"})
+    assert id_of(f"program:{command}") == before
+
+
+def test_a_prompt_that_was_edited_during_a_cell_still_counts():
+    write({"a.py": "open('p.txt')", "p.txt": "1"})
+    ids = [id_of(agent := "program:python a.py")]
+    with note_outputs(agent):
+        write({"p.txt": "22"})
+    ids.append(id_of(agent))
+    write({"p.txt": "333"})
+    assert len({*ids, id_of(agent)}) == 3
+
+
+def test_a_class_of_pz_finds_the_cell_that_had_its_source_in_the_id(tmp_path):
+    name = "pz_agents.prompting.agents:ZeroShot"
+    spec = CellSpec(algorithm=name, env="pz/NumberLine-v0", model="scripted:+")
+    old = {**identity(spec), "agent": "0" * 64}
+    (folder := store.cell_folder(tmp_path, cell_id(old))).mkdir()
+    store.write_cell(folder, store.CellResult(spec, cell_id(old), old))
+    same, other = runner.plan(tmp_path, [spec, spec.model_copy(update={"seed": 1})])
+    assert same.id == cell_id(old) != other.id
+
+
+AGENTS = """
+import json, urllib.request
+from pz_agents.models import GenerateRequest
+
+def solve(task, base_url):
+    for model, temperature in (("gpt", 0), ("judge", 0.9)):
+        body = {"model": model, "temperature": temperature, "max_tokens": 20}
+        body["messages"] = [{"role": "user", "content": task}]
+        urllib.request.urlopen(base_url + "/chat/completions", json.dumps(body).encode())
+    return "+"
+
+class Own:
+    def __init__(self, model, models):
+        self.model = model
+
+    def act(self, turns):
+        prompt = self.model.render([{"role": "user", "content": "?"}])
+        return [self.model.generate([GenerateRequest(prompt, 30, 0, 0.3)])[0].text for _ in turns]
+"""
+
+
+def test_a_table_states_the_sampling_that_was_sent_and_bills_the_judge(capsys):
+    write({"mine.py": AGENTS})
+    with StrictServer(usage={"prompt_tokens": 1, "completion_tokens": 1000}) as api:
+        models = json.dumps({"judge": api.spec.replace(":m@", ":big@")})
+        words = "run -a ./mine.py:solve -a ./mine.py:Own -e pz/NumberLine-v0 -n 1 --seeds 0 -j 1"
+        words += f" --set max_turns=1 --model {api.spec} --suite t --max-usd 9 --price m=0,1"
+        command = [*words.split(), "--set", f"agent_kwargs.models={models}"]
+        assert main(command) != 0
+        assert "`big` has no price" in capsys.readouterr().err
+        assert main([*command, "--price", "big=0,100"]) == 0
+    assert "API total: $0.1020 for 3 requests" in "".join(capsys.readouterr())
+    rows = csv.DictReader(Path("leaderboards/t.csv").read_text().splitlines())
+    stated = {(float(r["temperature"]), r["max_new_tokens"]) for r in rows if r["temperature"]}
+    assert stated == {(0, "20"), (0.3, "30")}
+
+
+def test_a_resumed_cell_replays_the_whole_answers_of_a_program(tmp_path):
+    answered = Answered({"choices": [{"message": {"reasoning_content": "Hm."}}]}, {"seed": 1})
+    CellMeter(tmp_path).relay([0, {"a": 1}], lambda: answered)
+    assert CellMeter(tmp_path).relay([0, {"a": 1}], pytest.fail) == answered
+
+
+@pytest.mark.parametrize(
+    "name", ["gpt-5-pro", "ft:gpt-5:org::a1", "@cf/llama", "gpt-5[1m]", "c@2026"]
+)
+def test_the_most_specific_price_holds(name):
+    texts = ("*=1,1", "openai:*=2,2", f"{name[:3]}*=3,3", f"{name}*=4,4", f"{name}=5,5")
+    prices, model = dict(map(parse_price, texts)), f"openai:{name}@http://127.0.0.1:1/v1"
+    assert price_of(model, prices).read == 5
+    assert price_of(model, dict(map(parse_price, texts[:3]))).read == 3
+    assert name not in find_unused(prices, [model])
+
+
+def test_a_price_of_the_command_line_replaces_those_that_it_covers():
+    old, new = Price(read=1, write=1), Price(read=2, write=2)
+    assert override_prices({"gpt-5": old, "*": old}, {"gpt*": new}) == {"gpt*": new, "*": old}
+
+
+@pytest.mark.parametrize(("text", "usd"), [("m=4,0,1", 4 + 2 + 15), ("m=4,0,1,8", 4 + 2 + 24)])
+def test_cache_writes_have_their_price(text, usd):
+    spending = Spending(6_000_000, cached_tokens=2_000_000, cache_write_tokens=3_000_000)
+    assert parse_price(text)[1].usd(spending) == usd
