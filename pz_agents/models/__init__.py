@@ -17,6 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import quote, unquote_plus
 
+from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.models._recipes import PREFIX as _RECIPE
 from pz_agents.models._recipes import find_recipe_model as find_recipe_model
 from pz_agents.models._specs import KINDS as KINDS
@@ -73,6 +74,7 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
     Raises:
         ModelError: there is no such model, or it cannot be loaded.
     """
+    spec = follow_run_name(spec)
     kind = KINDS.get(spec.partition(":")[0])
     if kind is not None:
         model: LanguageModel = load_object(kind.load)(spec, device=device)

@@ -19,6 +19,12 @@ from pz_agents.models.chat.message import Tools
 MAX_SCHEMA_CHARS = 200_000
 """Most characters of all JSON schemas of one grammar."""
 
+MAX_PROPERTIES = 400
+"""Most properties of one object; llguidance's parser has room for 500 optional ones."""
+
+MAX_DEPTH = 2000
+"""Most levels of a schema with its references unfolded; llguidance recurses without a limit."""
+
 Schema = Mapping[str, Any]
 
 
@@ -178,13 +184,24 @@ def chat_grammar(
             grammar = Grammar.tool_calls(tools, parallel=parallel)
         case {"type": "function", "function": {"name": str(name)}}:
             grammar = Grammar.tool_calls(tools, name)
+        case {"allowed_tools": {"mode": "required", "tools": list(listed)}}:
+            names = [_read_tool_name(entry) for entry in listed]
+            allowed = [tool for tool in tools or () if _read_tool_name(tool) in names]
+            grammar = Grammar.tool_calls(allowed, parallel=parallel)
         case _:
             raise GrammarError(
-                f"`tool_choice` is {tool_choice!r:.80}. Allowed: auto, none, required, or "
-                '{"type": "function", "function": {"name": NAME}}'
+                f"`tool_choice` is {tool_choice!r:.80}. Allowed: auto, none, required, "
+                '{"type": "function", "function": {"name": NAME}}, allowed_tools with mode required'
             )
     check_grammar(model, grammar)
     return grammar
+
+
+def _read_tool_name(tool: Any) -> str | None:
+    match tool:
+        case {"function": {"name": str(name)}}:
+            return name
+    return None
 
 
 def _read_response_format(response_format: Any) -> Schema | None:
@@ -202,8 +219,28 @@ def _read_response_format(response_format: Any) -> Schema | None:
 
 
 def _check_schema(schema: object) -> Schema:
+    """Return ``schema``, unless llguidance would take long for it or overflow its stack."""
     if not isinstance(schema, Mapping):
         raise GrammarError(f"A JSON schema must be an object; got {schema!r:.80}")
+    level: list[Any] = [dict(schema)]
+    depth, references = 0, set()
+    while level:
+        for node in (node for node in level if isinstance(node, dict)):
+            references.add(node["$ref"] if isinstance(node.get("$ref"), str) else "#")
+            for names in (node.get("properties"), node.get("required")):
+                if isinstance(names, dict | list) and len(names) > MAX_PROPERTIES:
+                    raise GrammarError(
+                        f"The JSON schema is too large: an object has {len(names):,} properties. "
+                        f"Allowed: {MAX_PROPERTIES}"
+                    )
+        depth += 1
+        if depth * len(references) > MAX_DEPTH:
+            raise GrammarError(
+                f"The JSON schema is too large: {len(references):,} targets of `$ref` times "
+                f"{depth} levels. Allowed: {MAX_DEPTH:,}"
+            )
+        inner = (node.values() if isinstance(node, dict) else node for node in level)
+        level = [child for nodes in inner for child in nodes if isinstance(child, dict | list)]
     return dict(schema)
 
 

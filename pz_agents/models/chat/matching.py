@@ -176,4 +176,5 @@ def _check(matcher: LLMatcher, problem: str) -> None:
     if matcher.is_error():
         reason = re.split(r"\n\s*\d+ \||\n<", matcher.get_error())[0]
         reason = re.sub(r"^at \d+\(\d+\): ", "", " ".join(reason.split()))
+        reason = reason.replace("NoExtensionBias", "no token can continue a valid reply")
         raise GrammarError(f"{problem}: {reason:.400}")

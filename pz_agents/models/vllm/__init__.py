@@ -373,13 +373,11 @@ class VllmModel(ConstrainingModel):
         return {"structured_outputs": StructuredOutputsParams(grammar=lark)}
 
     async def _score_reply(self, request: GenerateRequest, ids: Ids) -> LogProbs:
-        """Return the log-probs of a reply without top-p and top-k."""
-        scorer = Scorer(self._answer, partial(self._params, **self._grammar_params(request)))
-        if request.grammar is None:
-            return (await scorer.score(request.prompt_ids, [ids], request.temperature))[0]
-        path = tuple(ids.tolist())
-        scores = await scorer.decode(request.prompt_ids, [path], request.temperature)
-        return np.array(scores[path], np.float32)
+        """Return the log-probs of a reply without top-p and top-k; none if they are unknown."""
+        if request.grammar is not None:  # vLLM scores no given tokens under a grammar
+            return np.empty(0, np.float32)
+        scorer = Scorer(self._answer, self._params)
+        return (await scorer.score(request.prompt_ids, [ids], request.temperature))[0]
 
     async def _completion(self, request: GenerateRequest, output: Any) -> Completion:
         [answer] = output.outputs

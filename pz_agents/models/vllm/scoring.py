@@ -47,7 +47,7 @@ class Scorer:
         long = {path for path in distinct if temperature == 1 and len(path) > MAX_DECODED}
         whole, decoded = await gather_or_cancel(
             self._score_whole(prefix, sorted(long)),
-            self.decode(prefix, sorted(distinct - long), temperature),
+            self._decode(prefix, sorted(distinct - long), temperature),
         )
         scores = {(): [], **whole, **decoded}
         return [np.array(scores[path], np.float32) for path in paths]
@@ -69,11 +69,9 @@ class Scorer:
             for path, output in zip(paths, outputs, strict=True)
         }
 
-    async def decode(
+    async def _decode(
         self, prefix: Ids, paths: Sequence[_Path], temperature: float
     ) -> dict[_Path, list[float]]:
-        """Return the log-probs of each path's tokens as the sampler sees them, masks included."""
-
         def params(path: _Path) -> Any:
             trace = {"trace_decode_token_ids": list(path), "max_tokens": len(path)}
             return self.params(**trace, temperature=temperature, logprobs=0)

@@ -222,6 +222,9 @@ def nested(depth):
         ({"type": "string", "pattern": "(?=a)b"}, "look-around"),
         ({"$ref": "#/$defs/Missing"}, "Missing"),
         ({"type": "text"}, "text"),
+        ({"properties": {f"p{number}": {} for number in range(5000)}}, "5,000 properties"),
+        ({"$defs": {f"{n}": {"$ref": f"#/$defs/{n + 1}"} for n in range(5000)}}, "too large"),
+        ({"$ref": "#"}, "no token can continue"),
         (nested(200), "recursion"),
         ({"const": float("nan")}, "not valid JSON"),
         ([], "must be an object"),
@@ -239,6 +242,8 @@ def test_the_fields_of_a_chat_request_choose_the_grammar():
     assert chat_grammar(model, {"type": "text"}, TOOLS, "auto") is None
     assert chat_grammar(model, as_json, TOOLS, "none") == Grammar.json({"type": "object"})
     assert chat_grammar(model, as_json, TOOLS, named) == Grammar.tool_calls(TOOLS, "order")
+    subset = {"type": "allowed_tools", "allowed_tools": {"mode": "required", "tools": [named]}}
+    assert chat_grammar(model, None, TOOLS, subset) == Grammar.tool_calls(TOOLS[:1])
     with pytest.raises(GrammarError, match="not among the `tools`: note"):
         chat_grammar(model, None, [NOTE], named)
     with pytest.raises(GrammarError, match="of the tool `bad`"):

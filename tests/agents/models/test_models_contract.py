@@ -262,6 +262,9 @@ def test_log_probs_under_a_grammar_are_over_its_masks(models, name, options) -> 
     assert 10 <= int(completions[1].text) <= 99
     assert completions[0].finish == completions[1].finish == "stop"
     for request, done in zip(requests, completions, strict=True):
+        if name == "vllm" and request.top_k and request.grammar:
+            assert not is_trainable(done)
+            continue
         ids = torch.tensor([[*request.prompt_ids, *done.token_ids[:-1]]])
         logits = network(ids).logits[0, -len(done.token_ids) :].detach()
         log_probs = (apply_masks(logits, done.masks) / (request.temperature or 1)).log_softmax(-1)
