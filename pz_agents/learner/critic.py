@@ -28,10 +28,13 @@ from pz_agents.learner.policy import (
     RowUpdater,
     StepRows,
     at_mask,
+    group_numbers,
     micro_batch,
 )
+from pz_agents.learner.shared_prefixes import trie_pays
 from pz_agents.models import find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._specs import PRETRAINED
+from pz_agents.models._trie_scores import body_states
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.network.architecture import states_at
 from pz_agents.models.protocol import Message, past_reply
@@ -107,6 +110,7 @@ class Critic(RowUpdater):
         self.origin = policy.origin
         if options.critic_model:
             self.origin = Origin(classifier_folder(options.critic_model, "critic_model"))
+        self._networks = [module.base_model]
         super().__init__(module, settings.model_copy(update=changes), shards)
 
     def judge(
@@ -136,10 +140,11 @@ class Critic(RowUpdater):
 
         The head ``score`` is read at the positions that predict sampled tokens.
         """
+        read = body_states if self._is_trie(batch.rows) and batch.mask.any() else states_at
 
         def compute() -> Tensor:
             with torch.autocast(self.device.type, self.autocast, enabled=self.autocast is not None):
-                states = states_at(self.module, batch.predicting, input_ids=batch.ids)
+                states = read(self.module, batch.predicting, input_ids=batch.ids)
                 values = self.module.score(states)
             return at_mask(values.float().squeeze(-1), batch.mask)
 
@@ -187,6 +192,14 @@ class Critic(RowUpdater):
         """Go on from what ``save`` wrote into ``folder`` and from ``state()``."""
         saved = {**read_tensors(folder / "optimizer" / "critic.pt"), "state": state}
         self.resume(upgrade_updater_state(saved, self.module, folder / "critic"), folder)
+
+    def _shuffle(self, rows: Sequence[TrainRow]) -> NDArray[np.intp]:
+        """Shuffle whole groups where tries pay, so that only one mini-batch reads a prompt."""
+        groups = np.array(group_numbers(rows))
+        count = int(groups.max(initial=-1)) + 1
+        if count < self.settings.policy_update_steps or not trie_pays(rows):
+            return super()._shuffle(rows)
+        return np.argsort(torch.randperm(count).numpy()[groups], kind="stable")
 
     def _add_adapter(self, rank: int | Mapping[str, Any], seed: int) -> None:
         add_adapter(self.module.base_model, rank, seed)

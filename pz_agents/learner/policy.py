@@ -4,7 +4,8 @@ The algorithm's loss is a pure function of each token's log-probs (``algorithms/
 is done around it is here: log-probs of the network and of its reference, corrections where another
 engine or older weights sampled, and the KL that comes off the rewards. Rows are padded on the
 right, so that a causal network needs no attention mask: nothing that is trained comes after it.
-On a CPU, and with ``choose=whole``, they form a trie instead, and what they share is computed once.
+On a CPU, with ``choose=whole``, and where long prompts are shared, they form a trie instead, and
+what they share is computed once.
 """
 
 from __future__ import annotations
@@ -40,13 +41,13 @@ from pz_agents.algorithms.losses import (
 )
 from pz_agents.algorithms.rows import TrainRow, _allowed_table, episode_shares, rows_of
 from pz_agents.algorithms.targets import TaughtRow
-from pz_agents.learner.batching import Step
+from pz_agents.learner.batching import Indices, Step
 from pz_agents.learner.devices import autocast_type, learning_device
 from pz_agents.learner.divergence import Divergences, pack_targets, unpack_targets
 from pz_agents.learner.engine_gap import ENGINE_GAP, check_engines, warn_of_gap
 from pz_agents.learner.logits import pick_in_chunks
 from pz_agents.learner.memory import advice, longest_row
-from pz_agents.learner.shared_prefixes import trie_batches, trie_size
+from pz_agents.learner.shared_prefixes import trie_batches, trie_pays, trie_shares, trie_size
 from pz_agents.learner.updater import Updater, freeze_below
 from pz_agents.learner.whole_choice import count_nodes, whole_log_probs
 from pz_agents.models._cpu import rounding_gap
@@ -301,11 +302,17 @@ class RowUpdater(Updater):
         cut_rows: the indices of the last step's rows that did not fit into memory whole.
     """
 
+    _networks: Sequence[Any] = ()
+    """All networks that read the rows, set before ``__init__``; empty: rows are always padded."""
+
     def __init__(
         self, module: Any, settings: TrainSettings, shards: Shards | None = None, **adamw: Any
     ) -> None:
         self.cut_rows: set[int] = set()
         self.settings = settings
+        if shards is not None:
+            for network in self._networks:
+                reads_tries(network)  # remembered: it cannot be tried on shards
         super().__init__(
             module,
             learning_rate=settings.learning_rate,
@@ -343,8 +350,7 @@ class RowUpdater(Updater):
         settings = self.settings
         minibatches = minibatches or [np.arange(len(rows))]
         if settings.policy_update_steps > 1:
-            order = torch.randperm(len(rows)).numpy()
-            minibatches = np.array_split(order, settings.policy_update_steps)
+            minibatches = np.array_split(self._shuffle(rows), settings.policy_update_steps)
         shares = None if settings.agent == "zeroshot" else episode_shares(rows)
         step = StepRows(
             rows=rows,
@@ -359,6 +365,9 @@ class RowUpdater(Updater):
             self.budget = min(self.budget, self.longest)
             self.cut(step, self.longest)
         return step if self.team else self.prepare(step)
+
+    def _shuffle(self, rows: Sequence[TrainRow]) -> NDArray[np.intp]:
+        return torch.randperm(len(rows)).numpy()
 
     def _totals(
         self,
@@ -378,6 +387,33 @@ class RowUpdater(Updater):
     def length(self, row: TrainRow) -> int:
         """Return the row's tokens."""
         return len(row.ids)
+
+    def size(self, rows: Sequence[TrainRow]) -> int:
+        """Return the tokens that a micro-batch of ``rows`` takes."""
+        return trie_size(rows) if self._is_trie(rows) else super().size(rows)
+
+    def _reads_tries(self) -> bool:
+        return bool(self._networks) and all(map(reads_tries, self._networks))
+
+    def _is_trie(self, rows: Sequence[TrainRow]) -> bool:
+        """Return whether a micro-batch is read as a trie: that pays, or only so does it fit."""
+        is_over_budget = len(rows) > 1 and super().size(rows) > self.budget > 0
+        return (is_over_budget or trie_pays(rows)) and self._reads_tries()
+
+    def _deal(self, rows: Sequence[TrainRow], indices: Indices) -> list[list[Indices]]:
+        """Return every rank's micro-batches; where tries pay, a prompt's rows stay together."""
+        chosen = [rows[number] for number in indices]
+        if not (trie_pays(chosen) and self._reads_tries()):
+            return super()._deal(rows, indices)
+        ranks, dealt = self.shards or self.team, []
+        for share in trie_shares(chosen, ranks.size if ranks else 1):
+            batches = self._trie_batches([chosen[number] for number in share])
+            dealt.append([indices[share[batch]] for batch in batches])
+        return dealt
+
+    def _trie_batches(self, rows: Sequence[TrainRow]) -> list[Indices]:
+        lengths = [len(row.ids) for row in rows]
+        return split_at_switch(self.module, lengths, trie_batches(rows, self.budget))
 
     def cut(self, step: StepRows, tokens: int) -> None:
         """Keep the first ``tokens`` of every row; one without a sampled token there is left out.
@@ -510,14 +546,12 @@ class PolicyUpdater(RowUpdater):
         self._packs = plain and packs(module) and (reference is None or packs(reference))
         chooses_whole = settings.choose == "whole"
         self._shares_prefixes = self._packs or (chooses_whole and reads_tries(module))
-        if chooses_whole and shards is not None and reference is not None:
-            reads_tries(reference)  # remembered: it cannot be tried on shards
+        self._networks = [module] if reference is None else [module, reference]
         # Beside so few tokens, AdamW tensor by tensor would be a good part of the update.
         super().__init__(module, settings, shards, fused=self._packs or None)
         self.place_reference(reference)
-        self._arithmetic = Arithmetic(
-            self.autocast, settings.precision != "float32", shards is not None
-        )
+        integers = settings.precision != "float32" and (self._packs or chooses_whole)
+        self._arithmetic = Arithmetic(self.autocast, integers, shards is not None)
         is_exact = self.device.type == "cpu" and not (
             self.autocast or settings.engines or rounds_to_integers
         )
@@ -537,8 +571,7 @@ class PolicyUpdater(RowUpdater):
     def make_microbatches(self, rows: Sequence[TrainRow]) -> list[NDArray[np.intp]]:
         """Return which rows make a micro-batch: where they are packed, those that begin alike."""
         if self._shares_prefixes:
-            lengths = [len(row.ids) for row in rows]
-            return split_at_switch(self.module, lengths, trie_batches(rows, self.budget))
+            return self._trie_batches(rows)
         return super().make_microbatches(rows)
 
     def size(self, rows: Sequence[TrainRow]) -> int:
@@ -726,7 +759,7 @@ class PolicyUpdater(RowUpdater):
                 temperature,
                 self._arithmetic,
                 entropy_gradient=is_trained and self._entropy_gradient,
-                packed=self._packs,
+                packed=self._packs or self._is_trie(batch.rows),
                 divergences=divergences,
             )
             return log_probs, entropies, None if divergences is None else divergences.values

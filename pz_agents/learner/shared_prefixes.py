@@ -11,10 +11,36 @@ from pz_agents.algorithms.rows import TrainRow
 from pz_agents.learner.whole_choice import count_nodes
 from pz_agents.types import shared_length
 
+LEAST_SAVED_SHARE = 0.4
+"""Share of the tokens that a trie must save where padded rows are the usual way. Its attention
+needs a mask, which rules out flash attention."""
+
+LEAST_SAVED_TOKENS = 256
+"""Tokens that it must save for each row, on average."""
+
+
+def trie_pays(rows: Sequence[TrainRow]) -> bool:
+    """Return whether ``rows`` share so much that a trie is cheaper than padded rows."""
+    apart = sum(_added_tokens(None, row) for row in rows)
+    saved = apart - trie_size(rows)
+    return saved > 0 and saved >= max(LEAST_SAVED_SHARE * apart, LEAST_SAVED_TOKENS * len(rows))
+
+
+def trie_shares(rows: Sequence[TrainRow], ranks: int) -> list[NDArray[np.intp]]:
+    """Return each rank's rows: those that begin alike, in tries of about equal size."""
+    order = _trie_order(rows)
+    ordered = [rows[number] for number in order]
+    added = np.array([*map(_added_tokens, [None, *ordered], ordered)])
+    added[0] = added.min()  # every rank reads a first row whole
+    ends = np.cumsum(added + 1)
+    owners = (ends - 1) * ranks // ends[-1]
+    return [np.array(order, np.intp)[owners == rank] for rank in range(ranks)]
+
 
 def trie_size(rows: Sequence[TrainRow]) -> int:
     """Return an upper bound of the tokens in the trie of ``rows``, their commands included."""
-    return sum(map(_added_tokens, [None, *rows], rows))
+    ordered = [rows[number] for number in _trie_order(rows)]
+    return sum(map(_added_tokens, [None, *ordered], ordered))
 
 
 def trie_batches(rows: Sequence[TrainRow], budget: int) -> list[NDArray[np.intp]]:
@@ -24,7 +50,7 @@ def trie_batches(rows: Sequence[TrainRow], budget: int) -> list[NDArray[np.intp]
     """
     batches: list[list[int]] = []
     size = 0
-    for number in sorted(range(len(rows)), key=lambda number: rows[number].ids.tobytes()):
+    for number in _trie_order(rows):
         if batches:
             size += _added_tokens(rows[batches[-1][-1]], rows[number])
         if not batches or size > budget > 0:
@@ -32,6 +58,10 @@ def trie_batches(rows: Sequence[TrainRow], budget: int) -> list[NDArray[np.intp]
             size = _added_tokens(None, rows[number])
         batches[-1].append(number)
     return [np.array(batch, np.intp) for batch in batches]
+
+
+def _trie_order(rows: Sequence[TrainRow]) -> list[int]:
+    return sorted(range(len(rows)), key=lambda number: rows[number].ids.tobytes())
 
 
 def _added_tokens(before: TrainRow | None, row: TrainRow) -> int:

@@ -120,16 +120,30 @@ def text_states(
     What texts begin with alike is read once, and nothing behind a text's last wanted position.
 
     Args:
-        network: a causal language model on the CPU.
+        network: a causal language model.
         where: [B, L] with N > 0 True entries.
         input_ids: [B, L], padded on the right.
         arithmetic: of the pass.
     """
-    columns = [np.flatnonzero(row) for row in where.numpy()]
-    texts = zip(input_ids.numpy(), columns, strict=True)
+    return read_trie(network, *_merge_texts(where, input_ids), arithmetic)
+
+
+def body_states(network: Any, where: Tensor, input_ids: Tensor) -> Tensor:
+    """Return ``text_states`` [N, H] of a network with any head, whose body ``reads_tries``."""
+    trie, wanted = _merge_texts(where, input_ids)
+    layers = TrieLayers(network, trie, input_ids.device)
+    with layers.replace():
+        nodes = torch.from_numpy(wanted).to(input_ids.device)
+        return states_at(network, (0, nodes), **layers.inputs)
+
+
+def _merge_texts(where: Tensor, input_ids: Tensor) -> tuple[Trie, Integers]:
+    """Return the trie of the texts, and its nodes [N] at ``where``."""
+    columns = [np.flatnonzero(row) for row in where.cpu().numpy()]
+    texts = zip(input_ids.cpu().numpy(), columns, strict=True)
     trie, nodes = merge_rows([TreeRow(ids[: own.max(initial=-1) + 1], ()) for ids, own in texts])
     wanted = np.concatenate([row[own] for row, own in zip(nodes, columns, strict=True)])
-    return read_trie(network, trie, wanted, arithmetic)
+    return trie, wanted
 
 
 def read_trie(

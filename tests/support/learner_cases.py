@@ -41,6 +41,18 @@ def wide_network(architecture="llama", vocabulary=32):
     return AutoModelForCausalLM.from_config(config).eval()
 
 
+def prompted_rows(groups=2, replies=6, prompt=330) -> list[TrainRow]:
+    """Groups of short replies to a long prompt each, in mixed order."""
+    prompts = np.random.default_rng(0).integers(5, 30, (groups, prompt), np.int32)
+    rows = []
+    for number, row in enumerate(random_rows([3 + n % 4 for n in range(groups * replies)])):
+        names = ("mask", "log_probs", "versions", "turns", "advantages")
+        padded = {name: np.pad(getattr(row, name), (prompt, 0)) for name in names}
+        ids = np.concatenate([prompts[number % groups], row.ids])
+        rows.append(replace(row, ids=ids, group_id=str(number % groups), **padded))
+    return rows
+
+
 def random_rows(lengths=(9, 5, 12, 7, 6, 12), seed=0) -> list[TrainRow]:
     """Rows of the given lengths whose log-probs nobody sampled."""
     rng = np.random.default_rng(seed)

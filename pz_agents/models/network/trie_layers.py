@@ -188,6 +188,7 @@ def reads_tries(network: Any) -> bool:
     """Return whether ``TrieLayers`` give a network's own results.
 
     A short trial cannot show a long sliding window, so the layers must name the cache's windows.
+    ``network`` is a causal language model, or a body without a head.
     """
     ids = some_ids(network, 2)
     layers = TrieLayers(network, merge_rows([TreeRow(ids.cpu().numpy(), ())])[0], ids.device)
@@ -208,9 +209,9 @@ def _trie_agrees(network: Any, dtype: torch.dtype) -> bool:
     trie, _ = merge_rows([TreeRow(prefix, [(len(prefix), tree)])])
     layers = TrieLayers(network, trie, network.device)
     with layers.replace():
-        logits = network(**layers.inputs, use_cache=False).logits[0]
+        logits = network(**layers.inputs, use_cache=False)[0][0]
     paths = torch.tensor([[*trie.ancestors(leaf), leaf] for leaf in trie.leaves])
-    expected = network(layers.inputs["input_ids"][0, paths], use_cache=False).logits
+    expected = network(layers.inputs["input_ids"][0, paths], use_cache=False)[0]
     return agree(logits[paths], expected, dtype)
 
 

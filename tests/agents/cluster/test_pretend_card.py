@@ -127,6 +127,10 @@ def test_a_card_without_bfloat16_trains_in_float32(train):
     assert_trained(train(language(), [2], major=7))
 
 
+def test_policy_and_critic_read_a_shared_prompt_once_on_the_card(card):
+    assert card.call("share_prompts") == [[1, 1], []]
+
+
 def test_offloaded_state_is_on_the_card_from_a_steps_first_update_to_its_last(card):
     assert card.call("park", 7) == [[["card"], ["host"]] * 2, []]
 

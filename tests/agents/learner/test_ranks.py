@@ -51,7 +51,7 @@ from pz_agents.training.run import MOST_RESTARTS, train
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.files import sha256_file
-from tests.support.learner_cases import random_rows
+from tests.support.learner_cases import prompted_rows, random_rows
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -266,6 +266,17 @@ def test_ranks_learn_what_one_process_learns(team, model, toy, algorithm, lora_r
             assert_same_step(joined, alone, rows, targets)
     for pair in both:
         assert_same_state(*pair)
+
+
+def test_ranks_that_read_shared_prompts_once_learn_what_padded_rows_teach(team, model, toy):
+    changes = {"gradient_checkpointing": True, "max_tokens_per_microbatch": 700}
+    policy, critic = pairs(team, model, settings_of(model, toy, **changes))
+    rows = prompted_rows(groups=3, replies=10, prompt=400)
+    assert sum(map(len, policy[0]._deal(rows, np.arange(30)))) <= 4
+    policy[1]._networks = critic[1]._networks = ()
+    assert_same_step(*policy, rows)
+    targets = {"values": critic[0].values(rows), "returns": [row.advantages for row in rows]}
+    assert_same_step(*critic, rows, targets)
 
 
 def test_ranks_train_the_top_layer_on_whole_commands_as_one_process_does(team, model, toy):

@@ -63,6 +63,30 @@ class Runs:
         with _recording(), ignore if stale else contextlib.nullcontext():
             return [rehearse(Path(folder)), device.record.faults]
 
+    def share_prompts(self):
+        """Update policy and critic on long shared prompts; return micro-batches and faults."""
+        from learner_cases import prompted_rows
+
+        from pz_agents.learner.critic import policy_and_critic
+        from pz_agents.models import load_model
+        from pz_agents.models._token_masks import compress_mask
+        from pz_agents.training.settings import TrainSettings
+
+        settings = TrainSettings(
+            env="pz/NumberLine-v0",
+            steps=1,
+            algorithm="ppo",
+            options={"critic_update_steps": 1},
+            max_tokens_per_microbatch=400,
+        )
+        rows = prompted_rows(groups=1)
+        rows[0].token_masks[len(rows[0].ids) - 1] = compress_mask(b"\xff" * 30)
+        targets = dict.fromkeys(("values", "returns"), tuple(row.advantages for row in rows))
+        with _recording():
+            updaters = policy_and_critic(settings, load_model("tiny"))
+            updates = [updater.take_one(updater.step_rows(rows, targets)) for updater in updaters]
+        return [[update["micro_batches"] for update in updates], device.record.faults]
+
     def park(self, rank):
         """Update on one rank of eight, parked on the host in between; return where tensors were."""
         import torch.distributed
