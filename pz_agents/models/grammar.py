@@ -22,7 +22,7 @@ MAX_SCHEMA_CHARS = 200_000
 MAX_PROPERTIES = 400
 """Most properties of one object; llguidance's parser has room for 500 optional ones."""
 
-MAX_DEPTH = 2000
+MAX_DEPTH = 800
 """Most levels of a schema with its references unfolded; llguidance recurses without a limit."""
 
 Schema = Mapping[str, Any]
