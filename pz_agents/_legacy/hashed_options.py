@@ -22,7 +22,7 @@ _NEW_IN_0_5 = ("divergence", "scored")
 
 def find_substitutes(value: Any, *, as_of_0_4: bool) -> Iterator[tuple[Any, Any]]:
     """Yield the parts of options, or of their class, each with what is hashed in its place."""
-    kind = value if isinstance(value, type) else type(value)
+    kind: Any = value if isinstance(value, type) else type(value)
     if pydantic.BaseModel not in kind.__mro__ or not (inherited := _list_inherited(kind)):
         return
     fields, known = kind.model_fields, _read_known()

@@ -42,7 +42,7 @@ def import_local_ray() -> Any:
 def keep_ray_private() -> Iterator[list[Any]]:
     """Let heads that start in this block do without the API server; yield the list of them."""
     import_local_ray()
-    constants = require("ray._private.ray_constants", INSTALL)
+    constants: Any = require("ray._private.ray_constants", INSTALL)
     node = require("ray._private.node", INSTALL).Node
     heads: list[Any] = []
     before = node.start_api_server, constants.ENABLE_RAY_CLUSTER
