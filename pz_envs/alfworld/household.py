@@ -2,9 +2,7 @@
 
 A household has two or three rooms with their furniture and things; a game places the things that
 its task needs where the task is not yet done, and everything else at random where it belongs. A
-record holds the problem, pz's own wording and the planner's walkthrough. ``write_game`` writes a
-``game.tw-pddl`` that TextWorld's engine and alfworld load; it takes the domain and the grammar from
-the installed alfworld package, since pz ships neither.
+record holds the problem, pz's own wording and the planner's walkthrough.
 """
 
 from __future__ import annotations
@@ -22,7 +20,6 @@ import numpy as np
 
 from pz_envs.alfworld.native import Household, Record, World
 from pz_envs.errors import ConfigError, DataError
-from pz_envs.files import write_atomic
 from pz_envs.seeding import generator
 
 TASK_TYPES: tuple[str, ...] = (
@@ -170,25 +167,6 @@ def with_original_texts(record: Record) -> Record:
     grammar = grammar.replace("Your task is to: UNKNOWN GOAL.", record.task)
     domain = (folder / "alfred.pddl").read_text(encoding="utf-8")
     return Record(domain, record.problem, grammar, record.walkthrough)
-
-
-def write_game(path: Path | str, record: Record) -> None:
-    """Write a game as a ``game.tw-pddl`` file that TextWorld's engine and alfworld can load.
-
-    A generated game gets the domain and the grammar of the installed alfworld package.
-
-    Raises:
-        ConfigError: alfworld is not installed.
-    """
-    record = with_original_texts(record)
-    content = {
-        "pddl_domain": record.domain,
-        "grammar": record.grammar,
-        "pddl_problem": record.problem,
-        "solvable": True,
-        "walkthrough": list(record.walkthrough),
-    }
-    write_atomic(path, json.dumps(content))
 
 
 def _task(rng: np.random.Generator, task_type: str) -> tuple[str, str, dict[str, int]]:

@@ -132,16 +132,6 @@ def load_set(name: str, split: str | None) -> tuple[Problem, ...]:
     return _side_of(problems, split) if chosen.split_here else problems
 
 
-def load_path(path: str) -> tuple[Problem, ...]:
-    """Return all problems of a user's file, each once, in the file's order.
-
-    Raises:
-        ConfigError: the file's format needs a package that is not installed.
-        DataError: there is no such file, it cannot be read, or a row of it is no problem.
-    """
-    return select_problems(path, "all").items
-
-
 def file_split(dataset: str, split: str | None) -> Split:
     """Return which part of a file to play. A file that stands in for a test set is taken whole."""
     is_test_set = dataset in SETS and "train" not in SETS[dataset].files
@@ -149,7 +139,12 @@ def file_split(dataset: str, split: str | None) -> Split:
 
 
 def select_problems(path: str, split: Split) -> Selection[Problem]:
-    """Return the problems of one split of a user's file; raises as ``load_path`` does."""
+    """Return the problems of one split of a user's file.
+
+    Raises:
+        ConfigError: the file's format needs a package that is not installed.
+        DataError: there is no such file, it cannot be read, or a row of it is no problem.
+    """
     source = find_source(path, split)
     if source is None:
         raise DataError(

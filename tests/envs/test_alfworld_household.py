@@ -8,6 +8,7 @@ import random
 from pathlib import Path
 
 import pytest
+from household_files import write_game
 
 from pz_envs.alfworld.env import ALFWorldEnv
 from pz_envs.alfworld.games import load_games
@@ -16,7 +17,6 @@ from pz_envs.alfworld.household import (
     TASK_TYPES,
     generate,
     with_original_texts,
-    write_game,
 )
 from pz_envs.alfworld.native import Household, Record, World
 from pz_envs.checks import check_env

@@ -15,10 +15,11 @@ from typing import Any
 
 import pytest
 from alfworld_engines import compare, reference_engine
+from household_files import write_game
 
 from pz_envs.alfworld.env import ALFWorldEnv
 from pz_envs.alfworld.games import load_games
-from pz_envs.alfworld.household import TASK_TYPES, generate, with_original_texts, write_game
+from pz_envs.alfworld.household import TASK_TYPES, generate, with_original_texts
 from pz_envs.alfworld.native import NOTHING, Record
 from pz_envs.alfworld.reference import ReferenceHousehold, evaluate
 from pz_envs.datasets import find_file

@@ -23,7 +23,7 @@ from pz_envs.mathqa._judge import SharedJudge
 from pz_envs.mathqa.env import MathEnv
 from pz_envs.mathqa.generator import LEVELS, TEMPLATES, generate
 from pz_envs.mathqa.grading import MAX_ANSWER, Grader, Verdict
-from pz_envs.mathqa.sets import SETS, Problem, load_path, load_set
+from pz_envs.mathqa.sets import SETS, Problem, load_set, select_problems
 from pz_envs.seeding import generator
 
 _HERE = [
@@ -36,6 +36,10 @@ _HERE = [
     pytest.param("dapo_math_17k", "train", 16_955, marks=pytest.mark.slow),
     ("dapo_math_17k", "test", 300),
 ]
+
+
+def load_path(path):
+    return select_problems(path, "all").items
 
 
 def _need_math_verify() -> None:

@@ -16,7 +16,7 @@ from pz_envs._records.splits import question_key, select_split
 from pz_envs.catalog import make_env
 from pz_envs.countdown.puzzles import Puzzle, load_tasks, split_of
 from pz_envs.errors import ConfigError, DataError
-from pz_envs.mathqa.sets import load_path, select_problems
+from pz_envs.mathqa.sets import select_problems
 
 pyarrow = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
@@ -24,6 +24,10 @@ openpyxl = pytest.importorskip("openpyxl")
 
 PAIRS = [('Say "café", twice;\nplease', "007"), ("1,5 or 2?", "1,234"), ("Half?", "0.5")]
 ROWS = [{"question": question, "answer": answer} for question, answer in PAIRS]
+
+
+def load_path(path):
+    return select_problems(path, "all").items
 
 
 def lines(rows):
