@@ -73,27 +73,23 @@ typedef struct {
 #define BYTE(a) (NOTE(a, 1, 0), m[(word)(a)])
 #define WORD(a) (NOTE(a, 2, 0), (word)(m[(word)(a)] << 8 | m[(word)((a) + 1)]))
 #define SET(a, v) (NOTE(a, 2, WRITTEN), m[(word)(a)] = (byte)((v) >> 8), m[(word)((a) + 1)] = (byte)(v))
-#define SWAP(w) ((word)((w) >> 8 | (w) << 8))
+#define LOCAL_AT(offset) (*(word *)((char *)fp + (offset)))
 /* Operand k of the instruction; reading the stack takes from it. */
 #define FETCH(x, k)                                              \
     do {                                                         \
         const unsigned kind_ = ip->kind[k];                      \
-        const char *base_ = kind_ == STACK ? (char *)sp : base[kind_]; \
-        word w_;                                                 \
-        memcpy(&w_, base_ + ip->offset[k], 2);                   \
-        if (watch && kind_ == GLOBAL) NOTE(globals + ip->offset[k], 2, 0); \
-        w_ = kind_ == GLOBAL ? SWAP(w_) : w_;                    \
-        x = kind_ == CONSTANT ? ip->value[k] : w_;               \
-        sp += kind_ == STACK;                                    \
+        if (kind_ == LOCAL) x = LOCAL_AT(ip->offset[k]);         \
+        else if (kind_ == CONSTANT) x = ip->value[k];            \
+        else if (kind_ == STACK) x = *sp++;                      \
+        else x = WORD(globals + ip->offset[k]);                  \
     } while (0)
 #define STORE(v)                                                 \
     do {                                                         \
         const unsigned kind_ = ip->store_kind;                   \
-        word w_ = (word)(v);                                     \
-        if (watch && kind_ == GLOBAL) NOTE(globals + ip->store_offset, 2, WRITTEN); \
-        w_ = kind_ == GLOBAL ? SWAP(w_) : w_;                    \
-        sp -= kind_ == STACK;                                    \
-        memcpy((kind_ == STACK ? (char *)sp : base[kind_]) + ip->store_offset, &w_, 2); \
+        const word w_ = (word)(v);                               \
+        if (kind_ == STACK) *--sp = w_;                          \
+        else if (kind_ == LOCAL) LOCAL_AT(ip->store_offset) = w_; \
+        else SET(globals + ip->store_offset, w_);                \
     } while (0)
 /* A variable named by an operand: the top of the stack is read and written in place. */
 #define GLOBAL_AT(n) ((word)(globals + 2 * ((n) - 16)))
@@ -166,7 +162,6 @@ static void run(engine *e, memo *calls) {
     const word link = old ? 4 : 6; /* parent, then sibling, then child */
     const word mask = old ? 0x1f : 0x3f;
     word *sp = *e->sp, *fp = *e->fp, *top = sp;
-    char *base[3] = {(char *)stack, (char *)fp, (char *)m + globals};
     insn *ip = FIND((uint32_t)(*e->pc - m) - 1);
     word frames = *e->frame_count, a, b, c, result = 0, at;
     int taken, thrown, left = ENDLESS;
@@ -429,7 +424,6 @@ enter: {
     *--sp = (word)(fp - stack - 1);
     *--sp = (word)((n - 1) | thrown << 12 | locals << 8);
     fp = sp;
-    base[LOCAL] = (char *)fp;
     frames++;
     for (int k = 1; k <= locals; k++) {
         word initial = 0;
@@ -458,7 +452,6 @@ leave: {
     sp = fp + 1;
     frames--;
     fp = stack + 1 + *sp++;
-    base[LOCAL] = (char *)fp;
     to = *sp++;
     to |= (uint32_t)*sp++ << 9;
     if (kind == 0) {
@@ -505,7 +498,6 @@ other:
     }
     sp = *e->sp;
     fp = *e->fp;
-    base[LOCAL] = (char *)fp;
     frames = *e->frame_count;
     GO(FIND((uint32_t)(*e->pc - m)));
 
@@ -598,8 +590,11 @@ void zloop_world(engine *e) {
 void zloop_identity(engine *e, uint64_t identity[2]) {
     uint64_t one = 0x9e3779b97f4a7c15u, two = 0xc2b2ae3d27d4eb4fu, piece;
     zloop_world(e);
-    for (size_t i = 0; i < e->world_size; i += 8) {
-        memcpy(&piece, e->tree + i, 8);
+    const size_t objects = e->raw_size ? 0 : e->object_count, rest = objects * sizeof(object) / 8;
+    /* Two words of each object hold its links and attributes; its other fields never change. */
+    for (size_t i = 0; i < 2 * objects + e->world_size / 8 - rest; i++) {
+        const size_t in_object = i / 2 * sizeof(object) + offsetof(object, parent) + i % 2 * 8;
+        memcpy(&piece, e->tree + (i < 2 * objects ? in_object : (i - 2 * objects + rest) * 8), 8);
         one = (one ^ piece) * 0xff51afd7ed558ccdu;
         one ^= one >> 32;
         two = (two + piece) * 0xc4ceb9fe1a85ec53u;
