@@ -17,6 +17,7 @@ from pz_agents.go_explore.backups import Backups
 from pz_agents.go_explore.exploring_actors import ExploringActor, LoopAvoidingActor
 from pz_agents.go_explore.imitation import best_commands, best_segments
 from pz_agents.go_explore.method import GraphMethod
+from pz_agents.go_explore.states import State
 from pz_agents.latent.method import LatentMethod, SearchActor
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.network import WorldModel
@@ -34,8 +35,10 @@ class Exploring(GraphMethod):
     def __init__(self, search: LatentMethod) -> None:
         assert search.settings.exploring is not None
         self._exploring = search.settings.exploring
-        super().__init__(search, self._exploring.advice_power)
+        super().__init__(search)
         self._backups: dict[str, Backups] = {}
+        self._best: dict[str, dict[State, str]] = {}
+        self._has_new_best = False
         self._warned: set[str] = set()
 
     def actor(self, model: WorldModel, texts: Texts, **kwargs: Any) -> BaseActor:
@@ -54,12 +57,15 @@ class Exploring(GraphMethod):
         search = self._search.collecting_actor(model, texts, env, **kwargs)
         assert isinstance(search, SearchActor)
         self._backups[env] = Backups(graph, settings.learner.discount, settings.max_turns)
+        self._best[env] = best_commands(graph)
         return ExploringActor(search, settings, env, graph, kwargs.get("prior"))
 
     def after_collection(
         self, episodes: Sequence[Played], learner: WorldModelLearner
     ) -> dict[str, float]:
-        """Also warn of a game whose first state seldom repeats."""
+        """Also note the best episodes, and warn of a game whose first state seldom repeats."""
+        best = {env: best_commands(graph) for env, graph in self.graphs.items()}
+        self._has_new_best, self._best = best != self._best, best
         for env, graph in self.graphs.items():
             starts, played = len(graph.goals), graph.edits.total()
             if starts >= max(_MANY_STARTS, played / 2) and env not in self._warned:
@@ -72,13 +78,18 @@ class Exploring(GraphMethod):
                 )
         return super().after_collection(episodes, learner)
 
+    def count_updates(self, due: int) -> int:
+        """Return more updates than are due where a best episode has changed."""
+        wanted = due + self._has_new_best * self._exploring.new_best_updates
+        return min(wanted, self.settings.max_updates * self.settings.wm_every or wanted)
+
     def before_updates(self, replay: Replay, texts: Texts) -> None:
         """Renew the targets of all stored turns, and favour the best episodes."""
         share, favoured = self._exploring.best_share, []
         for env, graph in self.graphs.items():
             best = best_segments(graph, texts) if share else []
             if self._exploring.backups:
-                self._backups[env].update(best_commands(graph) if share else {})
+                self._backups[env].update(self._best[env] if share else {})
                 best = list(map(self._backups[env].with_values, best))
             favoured += best
         replay.favour(favoured, share)

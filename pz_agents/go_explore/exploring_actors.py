@@ -76,8 +76,6 @@ class ExploringActor(GraphActor, PriorActor):
         if root.scores is not None:
             liking = softmax(root.scores, settings.root.temperature) * len(advice)
             advice = _DOUBT + (1 - _DOUBT) * liking
-            if self._section.advice_power and explorer.wants_advice():
-                explorer.advise(advice.tolist())
         novelty = explorer.chances(advice**self._section.prior_power)
         noise = stream.dirichlet(_CONCENTRATION * novelty + 1e-6)
         return root._replace(

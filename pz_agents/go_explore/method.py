@@ -18,7 +18,7 @@ from pz_envs.catalog import find
 class GraphMethod(LatentMethod):
     """Adds a graph of each game to the method ``search``; ``prior_power`` is that of the graphs."""
 
-    def __init__(self, search: LatentMethod, prior_power: float) -> None:
+    def __init__(self, search: LatentMethod, prior_power: float = 0.0) -> None:
         super().__init__(search.settings)
         self._search, self._prior_power = search, prior_power
 

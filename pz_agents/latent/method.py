@@ -79,6 +79,10 @@ class LatentMethod:
         """Take note of a step's episodes, and return the method's own metrics."""
         return {}
 
+    def count_updates(self, due: int) -> int:
+        """Return how many updates the world model takes, where the schedule has ``due``."""
+        return due
+
     def before_updates(self, replay: Replay, texts: Texts) -> None:
         """Prepare the replay for a step's updates."""
 

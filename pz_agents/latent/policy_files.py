@@ -42,7 +42,9 @@ def make_world_model(settings: LatentSettings) -> tuple[WorldModel, Texts]:
     width = encoder.width if encoder else 0
     # The first weights are drawn on the CPU, so that they are the same on every device.
     model = make_method(settings).network(settings.network, width).to(device)
-    return model, Texts(settings.network.buckets, encoder)
+    return model, Texts(
+        settings.network.buckets, encoder, distinct=settings.network.distinct_ngrams
+    )
 
 
 def read_policy(folder: Path) -> tuple[LatentSettings, Mapping[str, Sequence[str]]]:

@@ -52,7 +52,8 @@ class ExploringSettings(ExploreSettings):
     bonus: float = Field(default=0.5, ge=0, allow_inf_nan=False)
     """The most novel command's bonus, in units of `search.value_floor` + 0.2 |root value|."""
 
-    advice_power: float = 0.0
+    new_best_updates: int = Field(default=45, ge=0)
+    """Further updates in a step that has changed a best episode, so that the policy learns it."""
 
     prior_power: float = Field(default=1.0, ge=0, le=8)
     """A command's novelty is multiplied by its probability under the language model to this

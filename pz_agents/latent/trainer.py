@@ -189,7 +189,7 @@ class LatentTrainer(CollectingTrainer):
     def _learn_world(self, step: int, count: int) -> dict[str, float]:
         if not count:
             return {}
-        seed = self.settings.seed
+        seed, count = self.settings.seed, self.method.count_updates(count)
         random = generator(seed, "learn", step)
         self.method.before_updates(self.replay, self.texts)
         with torch.random.fork_rng(devices=[]):

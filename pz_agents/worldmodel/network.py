@@ -67,6 +67,10 @@ class NetworkSettings(Settings):
     """Normalise each text's mean of n-grams, and start the encoders and heads with weights that
     keep its scale. The model then tells similar states apart after far fewer updates."""
 
+    distinct_ngrams: bool = False
+    """Count each n-gram of a text once. Otherwise the words that a long list of commands repeats
+    outweigh the room and the score."""
+
     @property
     def window(self) -> int:
         """Tokens that a token attends to, itself included."""

@@ -87,15 +87,20 @@ class Texts:
     Args:
         encode: a frozen encoder, from a text to its vector [W]; states are then read by it, each
             distinct one once. Commands stay n-grams.
+        distinct: each n-gram of a text counts once.
 
     Attributes:
         vectors: of states that were read by the frozen encoder, by number.
     """
 
     def __init__(
-        self, buckets: int = BUCKETS, encode: Callable[[str], torch.Tensor] | None = None
+        self,
+        buckets: int = BUCKETS,
+        encode: Callable[[str], torch.Tensor] | None = None,
+        *,
+        distinct: bool = False,
     ) -> None:
-        self._buckets, self._encode = buckets, encode
+        self._buckets, self._encode, self._distinct = buckets, encode, distinct
         self.vectors: dict[int, torch.Tensor] = {}
         self._ids: dict[tuple[str, tuple[int, ...]], int] = {}
         self._strings: list[str] = []
@@ -110,7 +115,7 @@ class Texts:
 
     def blank(self) -> Texts:
         """Return texts that are read in the same way, with none numbered yet."""
-        return type(self)(self._buckets, self._encode)
+        return type(self)(self._buckets, self._encode, distinct=self._distinct)
 
     def intern(self, text: str, buckets: tuple[int, ...] = ()) -> int:
         """Return the string's number, a new one if it was never seen.
@@ -126,9 +131,11 @@ class Texts:
             self._alike.append(first)
             if first != known:
                 self._features.append(self._features[first])
+            elif buckets:
+                self._features.append(np.array(buckets, np.int64))
             else:
-                given = np.array(buckets, np.int64)
-                self._features.append(given if buckets else features(text, self._buckets))
+                grams = features(text, self._buckets)
+                self._features.append(np.unique(grams) if self._distinct else grams)
         return known
 
     def hash(self, names: tuple[str, ...]) -> tuple[int, ...]:
