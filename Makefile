@@ -3,6 +3,7 @@
 # make test-all   the same with the sweeps, which repeat a test with more seeds and inputs
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
 # make test-vllm   the vLLM backend for real, on a CPU, in an environment of its own
+# make test-frameworks   agents of LangChain, DSPy and others, in an environment of their own
 # make figures the speeds on docs/speeds.md, measured anew
 # make lint    ruff's checks and format on all code, mypy on the source
 
@@ -18,7 +19,7 @@ export TOKENIZERS_PARALLELISM ?= false
 # Else every cell's process would compile again what the install left as source.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: bench test test-all test-fast test-vllm test-docs docs figures lint ruff format clean install
+.PHONY: bench test test-all test-fast test-vllm test-frameworks test-docs docs figures lint ruff format clean install
 
 install: $(INSTALLED)
 
@@ -46,6 +47,9 @@ test-fast: $(INSTALLED)
 
 test-vllm:
 	@bash tools/test-vllm.sh
+
+test-frameworks: $(INSTALLED)
+	@bash tools/test-frameworks.sh
 
 docs: $(INSTALLED)
 	@$(BIN)/pip install -q -c constraints.txt mkdocs-material 'mkdocstrings[python]'
