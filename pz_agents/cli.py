@@ -337,16 +337,16 @@ def plan(
     """
     from pz_agents.commands.train_options import choose_settings
     from pz_agents.learner import memory
+    from pz_agents.learner.workload import find_workload
     from pz_agents.llm_rl.default_engine import add_default_engine
-    from pz_agents.training.settings import TrainSettings
     from pz_envs.errors import ConfigError
 
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
     chosen, _ = choose_settings(context.params)
-    if not isinstance(chosen, TrainSettings):
+    if find_workload(chosen) is None:
         raise ConfigError(
             f"{chosen.algorithm} has no memory plan; plans are for algorithms that train a "
-            "language model alone, e.g. --algorithm ppo"
+            "local language model, e.g. --algorithm ppo or priorzero"
         )
     planned = memory.plan_memory(add_default_engine(chosen, machine), machine)
     print(memory.plan_text(planned))

@@ -56,15 +56,8 @@ def upgrade_updater_state(
 def upgrade_priorzero_state(
     saved: Mapping[str, Any], module: Any, folder: Path
 ) -> Mapping[str, Any]:
-    """Return the state of PriorZero's language learner.
-
-    Format 0 had the counters at the top. Before format 6 there was no `kl_weight`, and `budget`
-    counted decisions and not tokens, so it is dropped.
-    """
-    counters = dict(saved.get("state", saved))
-    if "kl_weight" not in counters:
-        counters.pop("budget", None)
-    saved = {**saved, "state": counters}
+    """Return the state of PriorZero's language learner; format 0 had the counters at the top."""
+    saved = {"state": dict(saved), **saved}
     return upgrade_updater_state(saved, module, folder / "model")
 
 

@@ -70,10 +70,14 @@ class Engines:
     """The engines of a fleet, as many as the settings ask for; there may be none.
 
     ``replaced`` counts those that were replaced. ``take_turns`` says that they share GPUs with the
-    learner and never work while it does. ``context`` is as for ``engine_model``.
+    learner and never work while it does. ``context`` is as for ``engine_model``. An engine
+    counts as hung when a request takes longer than ``seconds``.
     """
 
-    def __init__(self, settings: TrainSettings, runtime: Runtime, context: int = 0) -> None:
+    def __init__(
+        self, settings: TrainSettings, runtime: Runtime, context: int = 0, seconds: float = 0.0
+    ) -> None:
+        self._seconds = seconds
         self._runtime = runtime
         self.take_broadcasts = settings.weights == "group" and settings.engines > 0
         self._sender: Sender | None = None  # the one whose groups or memory the engines are in
@@ -178,10 +182,9 @@ class Engines:
                         f"{answer}"
                     )
                 raise LostError(f"{member.handle.name} broke down: {answer}")
-            if isinstance(answer, float) and answer > _CALL_SECONDS:
-                raise LostError(
-                    f"{member.handle.name} did not answer a request within {_CALL_SECONDS:g} s"
-                )
+            limit = self._seconds or _CALL_SECONDS
+            if isinstance(answer, float) and answer > limit:
+                raise LostError(f"{member.handle.name} did not answer a request within {limit:g} s")
             member.failures = 0
         except LostError as error:
             member.failures += 1

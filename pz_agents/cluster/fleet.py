@@ -8,7 +8,6 @@ matrix products. The fleet has no thread of its own: it is polled while the call
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import logging
 import time
@@ -21,7 +20,6 @@ from typing import Any
 from pz_agents.cluster.engine_pool import CHECK_SECONDS, POLL_SECONDS, Engines
 from pz_agents.cluster.placement import reserve_resources, resources_of, worker_count
 from pz_agents.cluster.weights import Sender, Weights
-from pz_agents.cluster.worker import WorkerKind
 from pz_agents.rollout.store import decode
 from pz_agents.runtime import Call, Handle, LostError, Runtime
 from pz_agents.training.settings import TrainSettings
@@ -79,22 +77,20 @@ class _Worker:
 class Fleet:
     """Workers and engines of one run, on a runtime; ``close`` ends them, not the runtime.
 
-    ``kind`` is of the workers; None: they play the run's tasks. ``requested`` is the number of the
-    last batch that was asked for. ``context`` is the engines', as for ``engine_model``.
+    ``requested`` is the number of the last batch that was asked for. ``context`` is the engines',
+    as for ``engine_model``.
     """
 
     def __init__(
         self,
         settings: TrainSettings,
         runtime: Runtime,
-        kind: WorkerKind | None = None,
         *,
         context: int = 0,
     ) -> None:
         self._settings = settings
         self.runtime = runtime
-        if kind is None:
-            reserve_resources(settings, runtime)
+        reserve_resources(settings, runtime)
         self.requested = 0
         self._queue: deque[Share] = deque()
         self._played: list[Share] = []
@@ -102,13 +98,12 @@ class Fleet:
         self._failure: InfraError | None = None
         self._engines = Engines(settings, runtime, context)
         self._restarts = 0
-        if kind is None:
-            given = {
-                "settings": settings.model_dump(mode="json") | {"preset": ""},
-                "engines": [handle.address for handle in self._engines.handles],
-            }
-            kind = WorkerKind(WORKER, given, resources_of(settings, "worker", runtime))
-        spawned = runtime.spawn(kind.factory, worker_count(settings), kind.resources, kind.kwargs)
+        given = {
+            "settings": settings.model_dump(mode="json") | {"preset": ""},
+            "engines": [handle.address for handle in self._engines.handles],
+        }
+        resources = resources_of(settings, "worker", runtime)
+        spawned = runtime.spawn(WORKER, worker_count(settings), resources, given)
         self._workers = [_Worker(handle) for handle in spawned]
 
     @property
@@ -202,13 +197,6 @@ class Fleet:
         """
         done, self._played = self._played, []
         return done or self._wait(seconds)
-
-    def wait_for_workers(self) -> None:
-        """Wait until every worker has started, or has died; ``finished`` replaces the dead."""
-        seconds = self._settings.worker_seconds
-        for call in [self.runtime.busy(worker.handle, seconds) for worker in self._workers]:
-            with contextlib.suppress(LostError):
-                call.result()
 
     def make_room(self) -> None:
         """Let engines that take turns with the learner sleep until the next ``publish``."""

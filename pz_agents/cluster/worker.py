@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from typing import Any
 
 from pz_agents.models.remote import ModelHost, SharedModel, limit_threads
 from pz_agents.models.weights.loading import load_tokenizer
 from pz_agents.rollout.store import encode
-from pz_agents.runtime import Resources, connect
+from pz_agents.runtime import connect
 from pz_agents.types import Trajectory
 
 
@@ -21,7 +20,6 @@ class Worker:
         threads: torch's, on a CPU.
         engines: addresses of engines that serve the model; none: it is loaded here.
         number: of the worker; decides which engine it asks.
-        sleeps: see ``ModelHost``.
         workers: how many workers share the engines.
 
     Attributes:
@@ -34,7 +32,6 @@ class Worker:
         threads: int,
         engines: Sequence[str] = (),
         number: int = 0,
-        sleeps: bool = False,
         workers: int = 1,
     ) -> None:
         self._host: ModelHost | None = None
@@ -45,7 +42,7 @@ class Worker:
             callers = max(len(range(engine, workers, len(engines))), 1)
             self.model: Any = SharedModel(connect(engines[engine]), chat, callers)
         else:
-            self._host = ModelHost(model, number, threads, sleeps=sleeps)
+            self._host = ModelHost(model, number, threads)
             self.model = self._host.model
 
     def play(
@@ -74,17 +71,3 @@ class Worker:
     def play_tasks(self, batch: int, tasks: list[Any]) -> Sequence[Trajectory]:
         """Return the episodes of ``tasks``, in order."""
         raise NotImplementedError
-
-
-@dataclass(frozen=True, slots=True)
-class WorkerKind:
-    """Workers that do not play a run's own tasks.
-
-    factory: import path of a subclass of ``Worker``.
-    kwargs: plain data for it.
-    resources: of each; their places on a cluster are taken.
-    """
-
-    factory: str
-    kwargs: Mapping[str, Any]
-    resources: Resources

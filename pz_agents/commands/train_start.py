@@ -8,12 +8,13 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pz_agents.algorithms import load_trainer
 from pz_agents.commands.train_options import choose_settings, names_no_tasks
 from pz_agents.errors import WrongModelError
 from pz_agents.learner import memory
+from pz_agents.learner.workload import find_workload
 from pz_agents.training.configure.loading import list_remarks
 from pz_agents.training.inputs import find_working_folder
-from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError
 
 
@@ -42,6 +43,8 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
         settings, folder = choose_settings(options, out, from_run)
         for remark in list_remarks(settings):
             report(remark)
+        if schedule := load_trainer(settings.algorithm).describe_schedule(settings):
+            report(schedule)
         yield Run(settings, folder, resume)
 
 
@@ -53,7 +56,7 @@ def check_memory(
     The error names ``override`` as the way to start anyway. Unless the run ``plays``, its workers
     and engines are started by another command.
     """
-    if not isinstance(settings, TrainSettings):
+    if find_workload(settings) is None:
         return
     if not plays and not settings.colocate_all:
         settings = settings.model_copy(update={"workers": 0, "engines": 0})

@@ -25,6 +25,10 @@ class DelayedBatches:
         self._batches.append(batch)
         return self._batches.popleft() if len(self._batches) > self._delay else ()
 
+    def pop_due(self) -> Sequence[Segment]:
+        """Take out the batch that the next ``push`` would return; the delay must be 1 or more."""
+        return self._batches.popleft() if len(self._batches) >= self._delay else ()
+
     def state(self) -> dict[str, Any]:
         """Return the waiting batches as tensors and plain values."""
         replay = self._empty_replay()

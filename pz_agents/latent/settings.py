@@ -37,6 +37,9 @@ class LatentSettings(PlaySettings):
     start_from: str = ""
     """The folder of another run, whose weights this one begins with; its game may be another."""
 
+    max_env_steps: int = pydantic.Field(default=0, ge=0)
+    """End the run after the step in which `env_steps` reaches this; 0: only `steps` ends it."""
+
     replay_ratio: float = pydantic.Field(default=0.25, gt=0)
     """World-model updates per collected turn."""
 

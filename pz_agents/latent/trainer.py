@@ -61,6 +61,8 @@ class LatentTrainer(CollectingTrainer):
 
     Settings: ClassVar[Any] = LatentSettings
 
+    STOP_REASON = "it has played `max_env_steps`"
+
     def __init__(
         self,
         settings: LatentSettings,
@@ -122,6 +124,10 @@ class LatentTrainer(CollectingTrainer):
         metrics |= self._update(step)
         self._remember_order()
         return {**self.counters, **metrics}
+
+    def has_converged(self) -> bool:
+        """Return whether the run has played its `max_env_steps`."""
+        return self.counters["env_steps"] >= self.settings.max_env_steps > 0
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Play held-out episodes; with a prior, also with each model alone."""

@@ -249,6 +249,7 @@ def policy_and_critic(
     policy: TransformersModel,
     shown: Callable[[str], str] = str,
     shards: Shards | None = None,
+    make_policy: Callable[..., PolicyUpdater] = PolicyUpdater,
 ) -> tuple[PolicyUpdater, Critic | None]:
     """Return what trains ``policy``, in place, and the critic where the algorithm has one."""
     rule = load_algorithm(settings.algorithm).critic
@@ -256,7 +257,7 @@ def policy_and_critic(
     critic = (
         Critic(policy, settings, algorithm_options(settings), rule, shown, shards) if rule else None
     )
-    return PolicyUpdater(policy.network, settings, shards=shards), critic
+    return make_policy(policy.network, settings, shards=shards), critic
 
 
 def value_network(policy: Any, folder: str) -> Any:

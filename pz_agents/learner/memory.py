@@ -24,12 +24,19 @@ from typing import Any
 
 from pz_agents.algorithms import load_algorithm
 from pz_agents.errors import WrongModelError
+from pz_agents.learner.workload import Workload, find_workload
 from pz_agents.models import find_recipe_model, model_folder
 from pz_agents.models._choices import CANNOT_CHOOSE
 from pz_agents.models._scoring import LOGITS
 from pz_agents.runtime._gpus import find_cards
 from pz_agents.training.configure.presets import layers, merge_presets
-from pz_agents.training.settings import TrainSettings, adapter_rank, algorithm_options, count_ranks
+from pz_agents.training.settings import (
+    RunSettings,
+    TrainSettings,
+    adapter_rank,
+    algorithm_options,
+    count_ranks,
+)
 from pz_envs.errors import ConfigError
 from pz_envs.platforms import free_shared_memory, host_memory
 
@@ -247,16 +254,25 @@ class Machine:
         )
 
 
+def _workload(settings: RunSettings) -> Workload:
+    if (workload := find_workload(settings)) is None:
+        raise WrongModelError(f"{settings.algorithm} loads no language model that a plan covers")
+    return workload
+
+
 class _Run:
     """The bytes of each part of a run."""
 
-    def __init__(self, settings: TrainSettings, machine: Machine) -> None:
+    def __init__(self, given: RunSettings, machine: Machine) -> None:
+        self.load = _workload(given)
+        settings = self.load.training
         self.settings, self.machine = settings, machine
         self.shape = shape = shape_of(settings.model)
         options = algorithm_options(settings)
         gpu = machine.gpus > 0
         self.ranks = count_ranks(settings, machine.gpus - settings.engines)
-        self.gpus = (self.ranks + settings.engines * (not settings.colocate_all)) * gpu
+        counts = (self.ranks, settings.engines)
+        self.gpus = (max(counts) if settings.colocate_all else sum(counts)) * gpu
         self.offload = settings.offload and gpu
         self.sleeps = settings.colocate_all and not settings.batches_ahead and gpu
         recomputes = settings.gradient_checkpointing
@@ -267,7 +283,7 @@ class _Run:
         self.product = {"auto": usual, "bfloat16": 2, "float32": 4}[settings.precision]
         self.lora = adapter_rank(settings.lora_rank)
         self.networks = [shape]
-        if load_algorithm(settings.algorithm).critic:
+        if load_algorithm(settings.algorithm).critic and not self.load.is_frozen:
             body = shape_of(getattr(options, "critic_model", "") or settings.model)
             without_head = body.embedding + body.width + body.layers * body.layer
             self.networks.append(replace(body, tied=True, counted=without_head))
@@ -277,6 +293,8 @@ class _Run:
         ]
         if settings.trained_layers:
             self.trained[0] = min(settings.trained_layers, shape.layers) * shape.layer
+        if self.load.is_frozen:
+            self.trained = [0]
         self.reference = bool(getattr(options, "beta", 0.0) or settings.kl_reward) and not self.lora
         self.engine_bytes = int(settings.engine_share * machine.gpu_bytes)
         self.judge = shape_of(settings.reward_model).parameters if settings.reward_model else 0
@@ -291,7 +309,8 @@ class _Run:
 
     def episode(self, turns: int) -> int:
         """Return the tokens of an episode of ``turns`` whose replies are as long as they may be."""
-        tokens = PROMPT_TOKENS + turns * (OBSERVATION_TOKENS + self.settings.max_new_tokens)
+        tokens = self.load.prompt_tokens or PROMPT_TOKENS
+        tokens += turns * (OBSERVATION_TOKENS + self.settings.max_new_tokens)
         return min(tokens, self.shape.context)
 
     def row(self, turns: int) -> int:
@@ -320,6 +339,8 @@ class _Run:
 
     def rank(self, tokens: int) -> dict[str, int]:
         """Return what a rank's device holds at the peak of an update in micro-batches so long."""
+        if self.load.is_frozen:
+            return {}
         state = {name: size // self.ranks for name, size in self.state().items()}
         buffers, activations = max(self._moments(tokens), key=sum)
         streams = self.offload and not self.parks
@@ -394,13 +415,15 @@ class _Run:
         """Return what the first rank's device holds: the rank, and models that play or judge."""
         settings = self.settings
         players = settings.workers or int(settings.has_fleet or settings.batches_ahead > 0)
-        copies = 0 if settings.engines else players + settings.sharded
+        copies = 0 if settings.engines else players + (settings.sharded or self.load.is_frozen)
+        copies += self.load.copies
         awake = settings.colocate_all and settings.batches_ahead > 0
         logits = 14 * min(tokens * self.shape.vocabulary, LOGITS)
         return {
             **self.rank(tokens),
             "engine": self.engine_bytes * awake,
             "sampling": copies * sum(self.sampler(_SAMPLED_TOKENS, 0).values()),
+            "world model": self.load.world_model_bytes,
             "reward model": self.loaded * self.judge,
             "teacher": self.loaded * self.teacher + logits * bool(self.teacher),
         }
@@ -437,7 +460,7 @@ class _Run:
         settings, model = self.settings, self.loaded * self.shape.parameters
         critic = self.loaded * self.parameters - model
         copies = (model + critic) * settings.sharded  # the run's own
-        if not self.lora:
+        if not (self.lora or self.load.is_frozen):
             # New weights: one copy in shared memory, if that is known to have room.
             shares = settings.weights == "group" and model <= self.machine.shared_bytes
             copies += model * (min(settings.engines, 1) if shares else settings.engines)
@@ -474,7 +497,7 @@ class _Run:
         ]
         if settings.colocate_all:
             kept = () if self.offload else ("weights", "optimizer", "reference")
-            held = sum(learner.get(name, 0) for name in kept)
+            held = sum(learner.get(name, 0) for name in (*kept, "world model"))
             limits.append(("an engine with its learner", self.engine_bytes + held, machine.usable))
         for who, needed, limit in limits:
             if 0 < limit < needed:
@@ -494,7 +517,7 @@ class Plan:
     """What a run takes of a machine.
 
     Attributes:
-        settings: of the run.
+        settings: of the language model's learner and engines.
         machine: what it was planned for.
         shape: of the model.
         ranks: processes that learn.
@@ -510,6 +533,7 @@ class Plan:
         checkpoint_bytes: one checkpoint on disk.
         policy_bytes: the trained model alone on disk.
         problems: why the run cannot start; empty if it can.
+        run_settings: of the whole run, where it has more than a language model.
     """
 
     settings: TrainSettings
@@ -527,6 +551,7 @@ class Plan:
     checkpoint_bytes: int
     policy_bytes: int
     problems: tuple[str, ...]
+    run_settings: RunSettings | None = None
 
     @property
     def fits(self) -> bool:
@@ -550,14 +575,14 @@ class Plan:
         return self.checkpoint_bytes * min(self.settings.keep_checkpoints + 2, written)
 
 
-def plan_memory(settings: TrainSettings, machine: Machine) -> Plan:
+def plan_memory(settings: RunSettings, machine: Machine) -> Plan:
     """Return what a run with ``settings`` takes of ``machine``.
 
     Raises:
         WrongModelError: the model's shape is not known; see ``shape_of``.
     """
     run = _Run(settings, machine)
-    row, longest = run.row(settings.max_turns), run.longest_row()
+    row, longest = run.row(run.settings.max_turns), run.longest_row()
     tokens = max(row, run.micro_batch())
     if machine.gpus:
         tokens = max(min(tokens, longest), run.row(1))
@@ -567,7 +592,7 @@ def plan_memory(settings: TrainSettings, machine: Machine) -> Plan:
     policy = 4 * run.trained[0] if run.lora else 2 * run.shape.parameters
     critic = 2 * (run.parameters - run.shape.parameters)
     return Plan(
-        settings=settings,
+        settings=run.settings,
         machine=machine,
         shape=run.shape,
         ranks=run.ranks,
@@ -582,6 +607,7 @@ def plan_memory(settings: TrainSettings, machine: Machine) -> Plan:
         checkpoint_bytes=policy + critic + 12 * sum(run.trained),
         policy_bytes=policy,
         problems=tuple(run.problems()),
+        run_settings=settings,
     )
 
 
@@ -599,7 +625,7 @@ def longest_row(settings: TrainSettings) -> int:
     return longest if longest >= run.row(1) else 0
 
 
-def parks_state(settings: TrainSettings) -> bool:
+def parks_state(settings: Any) -> bool:
     """Return whether offloaded ranks have weights and optimizer on their GPUs while they learn.
 
     They do where engines sleep meanwhile and all fits. It is parked on the host between steps.
@@ -613,7 +639,7 @@ def parks_state(settings: TrainSettings) -> bool:
         return False
 
 
-def shortened_context(settings: TrainSettings) -> int:
+def shortened_context(settings: Any) -> int:
     """Return the context that engines on this machine must keep to; 0: the model's own.
 
     It is never shorter than the longest episode that the plan expects.
@@ -625,10 +651,10 @@ def shortened_context(settings: TrainSettings) -> int:
     except WrongModelError:
         return 0
     context = run.engine_context()
-    return context if run.episode(settings.max_turns) <= context < run.shape.context else 0
+    return context if run.episode(run.settings.max_turns) <= context < run.shape.context else 0
 
 
-def advice(settings: TrainSettings, tokens: int) -> str:
+def advice(settings: RunSettings, tokens: int) -> str:
     """Return sentences for an error after memory ran out with ``tokens``: changes and their prices.
 
     Changes that the run can go on with come first. Without a plan for the model they have no price.
@@ -658,7 +684,7 @@ def advice(settings: TrainSettings, tokens: int) -> str:
     return " ".join([*sentences, f"{begin} one of these and train into another folder: {listed}."])
 
 
-def nearest_fit(settings: TrainSettings, machine: Machine) -> dict[str, Any] | None:
+def nearest_fit(settings: RunSettings, machine: Machine) -> dict[str, Any] | None:
     """Return the smallest change of settings with which the run fits; None if there is none.
 
     It is one with which every row fits, if there is one. Changes that leave the trained weights as
@@ -684,11 +710,12 @@ def nearest_fit(settings: TrainSettings, machine: Machine) -> dict[str, Any] | N
     return starts
 
 
-def _placements(settings: TrainSettings, machine: Machine) -> list[dict[str, Any]]:
+def _placements(settings: Any, machine: Machine) -> list[dict[str, Any]]:
     """Return other ways to deal the machine's GPUs to ranks and engines, the nearest first."""
     now = {"learner_ranks": settings.learner_ranks, "engines": settings.engines}
     changes = []
-    for ranks in sorted(range(1, machine.gpus + 1), key=lambda n: abs(n - settings.learner_ranks)):
+    nearest = settings.engines if settings.colocate_all else settings.learner_ranks
+    for ranks in sorted(range(1, machine.gpus + 1), key=lambda n: abs(n - nearest)):
         engines = ranks if settings.colocate_all else min(settings.engines, machine.gpus - ranks)
         wanted = {"learner_ranks": ranks, "engines": engines}
         changes.append({key: value for key, value in wanted.items() if value != now[key]})
@@ -697,8 +724,10 @@ def _placements(settings: TrainSettings, machine: Machine) -> list[dict[str, Any
     return [shared | change for change in changes if change]
 
 
-def _savings(settings: TrainSettings, machine: Machine) -> list[dict[str, Any]]:
+def _savings(given: RunSettings, machine: Machine) -> list[dict[str, Any]]:
     """Return changes that may help, those that change the run least first."""
+    load = _workload(given)
+    settings = load.training
     recomputes = settings.gradient_checkpointing
     changes: list[dict[str, Any]] = []
     if not (machine.gpus if recomputes is None else recomputes):
@@ -721,35 +750,49 @@ def _savings(settings: TrainSettings, machine: Machine) -> list[dict[str, Any]]:
         changes.append(
             {"algorithm": "grpo", **({"group_size": 8} if settings.group_size < 2 else {})}
         )
-    return changes
+    return [{load.names.get(key, key): change[key] for key in change} for change in changes]
 
 
-def _change(settings: TrainSettings, change: Mapping[str, Any]) -> TrainSettings:
+def _change(settings: RunSettings, change: Mapping[str, Any]) -> RunSettings:
     """Return the changed settings; another algorithm begins with its own options."""
-    options = {} if "algorithm" in change else settings.options
-    values = {**settings.model_dump(), "preset": "", "options": options, **change}
-    return TrainSettings.model_validate(values)
+    values = {**settings.model_dump(), "preset": ""}
+    if change.keys() & {"algorithm", "rl_algorithm"}:
+        values["options"] = {}
+    for key, value in change.items():
+        section, _, name = key.rpartition(".")
+        ((values[section] or {}) if section else values)[name] = value
+    return type(settings).model_validate(values)
 
 
-def _is_allowed(settings: TrainSettings, change: Mapping[str, Any]) -> bool:
+def _is_allowed(settings: RunSettings, change: Mapping[str, Any]) -> bool:
     try:
-        algorithm_options(_change(settings, change))
+        algorithm_options(_workload(_change(settings, change)).training)
     except ConfigError:
         return False
     return True
 
 
-def fitting_presets(settings: TrainSettings, machine: Machine) -> list[str]:
+def fitting_presets(settings: RunSettings, machine: Machine) -> list[str]:
     """Return the presets for GPUs with which every row fits, in place of the run's own."""
-    presets = {name: merge_presets([name]) for name in layers()["hardware"] if name != "cpu"}
+    given = {"algorithm": _workload(settings).training.algorithm}
+    presets = {
+        name: merge_presets([name], given=given) for name in layers()["hardware"] if name != "cpu"
+    }
     keys = {"colocate_all"}.union(*presets.values())
     usual = {key: TrainSettings.model_fields[key].default for key in keys}
-    return [
-        name
-        for name, preset in presets.items()
-        if _is_allowed(settings, usual | preset)
-        and plan_memory(_change(settings, usual | preset), machine).fits_every_row
-    ]
+    names, fitting = _workload(settings).names, []
+    for name, preset in presets.items():
+        change = {
+            names.get(key, key): value
+            for key, value in (usual | preset).items()
+            if key in names or key in type(settings).model_fields
+        }
+        if (
+            _is_allowed(settings, change)
+            and plan_memory(_change(settings, change), machine).fits_every_row
+        ):
+            fitting.append(name)
+    return fitting
 
 
 def check_plan(plan: Plan) -> None:
@@ -766,7 +809,7 @@ def check_plan(plan: Plan) -> None:
 
 
 def _remedy(plan: Plan) -> str:
-    change = nearest_fit(plan.settings, plan.machine)
+    change = nearest_fit(plan.run_settings or plan.settings, plan.machine)
     if not change:
         return "No setting near these helps: take a smaller model, or more or larger GPUs"
     return f"The nearest settings that fit: {change_text(change, '--set ')}"

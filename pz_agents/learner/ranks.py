@@ -338,7 +338,7 @@ class Team:
             self._store = open_store(host, socket.create_server((host, 0)))
             self.ask("join", self.size, host, self._store.port, backend, self._seconds)
         values = settings.model_dump(mode="json") | {"preset": ""}
-        parks = isinstance(settings, TrainSettings) and parks_state(settings)
+        parks = parks_state(settings)
         self.ask("build", f"{factory.__module__}:{factory.__name__}", values, model, parks)
         for updater in filter(None, updaters):
             updater.team = self

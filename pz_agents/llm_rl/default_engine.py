@@ -18,8 +18,9 @@ from typing import Any, TypeVar, cast
 from pz_agents.algorithms import imitates
 from pz_agents.errors import EngineFailureError, EngineStartError, WrongModelError
 from pz_agents.learner.memory import Machine, plan_memory
+from pz_agents.learner.workload import find_workload
 from pz_agents.models import model_folder
-from pz_agents.training.settings import FleetSettings, TrainSettings
+from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import PzError
 
 LEAST_PARAMETERS = 5e7
@@ -44,10 +45,12 @@ def add_default_engine(settings: Any, machine: Machine | None = None) -> Any:
     vLLM's build for GPUs must be installed, and engine and learner must fit the memory plan of
     ``machine`` (None: this one). Otherwise, and with ``engines=0`` given, nothing changes.
     """
-    if not isinstance(settings, FleetSettings) or settings.model_fields_set & _PLACEMENT:
+    if settings.model_fields_set & _PLACEMENT:
         return settings
-    training = _language_training(settings)
-    if training is None or not _suits_vllm(training):
+    workload = find_workload(settings)
+    # A prior of the user's may need the network in its own process.
+    has_own_prior = ":" in getattr(getattr(settings, "language", None), "kind", "")
+    if workload is None or has_own_prior or not _suits_vllm(workload.training):
         return settings
     machine = machine or Machine.here()
     if not machine.gpus:
@@ -56,14 +59,12 @@ def add_default_engine(settings: Any, machine: Machine | None = None) -> Any:
     for share in (settings.engine_memory,) if settings.engine_memory else _SHARES:
         change = {"engines": 1, "colocate_all": True, "engine_memory": share}
         try:
-            plan = plan_memory(training.model_copy(update=change), machine)
+            plan = plan_memory(settings.model_copy(update=change), machine)
         except WrongModelError:
             break
         if not plan.fits or plan.shape.parameters < LEAST_PARAMETERS:
             continue
-        # The engines of priorzero-ppo are always given the model's whole context.
-        has_room = training is settings or plan.engine_context == plan.shape.context
-        if has_room and plan.engine_context > longest:
+        if plan.engine_context > longest:
             placed, longest = settings.model_copy(update=change), plan.engine_context
             placed.model_fields_set.discard("engines")  # so `_is_default` knows who set it
     return placed
@@ -102,14 +103,6 @@ def _engine_failure(error: BaseException | None) -> str:
 
 def _is_default(settings: Any) -> bool:
     return bool(getattr(settings, "engines", 0)) and "engines" not in settings.model_fields_set
-
-
-def _language_training(settings: Any) -> TrainSettings | None:
-    """Return the settings by which the run trains a language model; None if it trains none."""
-    if isinstance(settings, TrainSettings):
-        return settings
-    training: TrainSettings = settings.training()  # priorzero-ppo
-    return training if settings.trains_language else None
 
 
 def _suits_vllm(settings: TrainSettings) -> bool:

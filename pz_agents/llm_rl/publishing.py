@@ -15,6 +15,7 @@ from pz_agents.models.files.folders import ADAPTER_CONFIG
 from pz_agents.training import checkpoint
 
 if TYPE_CHECKING:
+    from pz_agents.cluster.pooled_model import PooledModel
     from pz_agents.cluster.weights import Sender
     from pz_agents.learner.policy import PolicyUpdater
     from pz_agents.learner.ranks import Team
@@ -39,7 +40,7 @@ class Publisher:
         self,
         learner: PolicyUpdater,
         team: Team | None,
-        fleet: Fleet | None,
+        fleet: Fleet | PooledModel | None,
         explorer_folder: Path | None,
     ) -> None:
         from pz_agents.cluster.state_sender import StateSender

@@ -166,11 +166,14 @@ class LanguageLearner(ImitatingUpdater):
         self.save_model(Path(folder) / "model", self.model.save)
         saved = self.checkpoint(Path(folder))
         saved["trained"] = omit_saved(saved["trained"], Path(folder) / "model")
+        saved["token_limit"] = self.options.max_tokens_per_microbatch
         write_tensors(Path(folder) / _STATE, saved)
 
     def load(self, folder: Path) -> None:
         """Go on from ``save``, bit for bit; what the KL is to stays as it was."""
         folder = Path(folder)
         saved = upgrade_priorzero_state(read_tensors(folder / _STATE), self.module, folder)
+        if saved.get("token_limit") != self.options.max_tokens_per_microbatch:
+            saved["state"]["budget"] = self.budget  # before format 6 it counted decisions
         self.resume(restore_saved(saved, folder / "model"), folder)
         self.model.version += 1

@@ -10,6 +10,8 @@ from pz_agents.priorzero.settings import GuidedSettings
 _ROUNDING = 1e-6
 """Tolerance for rounding errors, in rollouts."""
 
+_FORECAST_STEPS = 20_000
+
 
 class Phases(Schedule):
     """The schedule of a world model and a language model, in the order that `phase` names.
@@ -18,18 +20,21 @@ class Phases(Schedule):
         llm_owed: updates by which the language model is behind its share. Counted only where it
             takes several at once (the rollouts of ``priorzero-ppo``), so that over many steps the
             share is what was asked for.
+        llm_stretch: the language model's updates in this phase of ``alternating_online``.
     """
 
-    _STORED = (*Schedule._STORED, "llm_owed")
+    _STORED = (*Schedule._STORED, "llm_owed", "llm_stretch")
 
     _settings: GuidedSettings
 
     def __init__(self, settings: GuidedSettings) -> None:
         super().__init__(settings)
-        self.llm_owed = 0.0
+        self.llm_owed, self.llm_stretch = 0.0, 0
         # The language model's updates for each of the world model's.
         self._odds = (1 - settings.wm_llm_ratio) / settings.wm_llm_ratio
         self._at_once = settings.updates_per_rollout
+        self._per_phase = round_updates(settings.phase_updates * self._odds)
+        self._is_online = settings.trains_language and settings.phase == "alternating_online"
 
     @property
     def collects(self) -> bool:
@@ -51,10 +56,16 @@ class Phases(Schedule):
         settings, world = self._settings, super().due(step).world
         if not settings.trains_language:
             return Updates(world, 0)
+        if self._is_online:
+            if self.stretch < settings.phase_updates:
+                return Updates(world, 0)
+            size = self._at_once or 1
+            left = math.ceil((self._per_phase - self.llm_stretch) / size)
+            return Updates(0, size * min(self.llm_turns // settings.turns_per_update, left))
         if not self.collects:
             if self._at_once:
                 return Updates(0, self._whole_rollouts(self.llm_owed))
-            return Updates(0, round_updates(settings.phase_updates * self._odds))
+            return Updates(0, self._per_phase)
         if settings.phase == "alternating" or step % settings.llm_every:
             return Updates(world, 0)
         if self._at_once:
@@ -64,13 +75,57 @@ class Phases(Schedule):
 
     def record(self, done: Updates) -> None:
         """Count updates that were taken."""
-        if self.collects:
+        if self._is_online:
+            self._record_online(done)
+        elif self.collects:
             super().record(done)
         else:
             self.stretch = self.llm_turns = 0
         if self._at_once:
             self.llm_owed = self.llm_owed + self._odds * done.world - done.language
 
+    def _record_online(self, done: Updates) -> None:
+        """Count updates; a turn is owed only to the model in whose phase it was played."""
+        if self.stretch < self._settings.phase_updates:
+            self.llm_turns = 0
+        else:
+            self.wm_turns = 0
+        super().record(done)
+        self.llm_stretch += done.language
+        if self.llm_stretch >= self._per_phase:
+            self.stretch = self.llm_stretch = 0
+
     def _whole_rollouts(self, updates: float) -> int:
         """Return as many of ``updates`` as make up whole rollouts."""
         return self._at_once * max(math.floor(updates / self._at_once + _ROUNDING), 0)
+
+
+def forecast_updates(settings: GuidedSettings) -> str:
+    """Return how often each model will be trained, if every episode reaches its turn limit."""
+    turns = settings.turns_per_step or settings.episodes_per_step * settings.max_turns
+    turns *= len(settings.games)
+    phases, collections, updates = Phases(settings), 0, []
+    for step in range(1, min(settings.steps, _FORECAST_STEPS) + 1):
+        if phases.collects:
+            collections += 1
+            phases.add_turns(turns * (collections > settings.off_policy))
+        updates.append(phases.due(step))
+        phases.record(updates[-1])
+        if collections * turns >= settings.max_env_steps > 0:
+            break
+    world, language = map(sum, zip(*updates, strict=True))
+    text = f"in {len(updates):,} steps the world model takes up to {world:,} updates, and the "
+    if not settings.trains_language:
+        return f"{text}language model is frozen"
+    if not language:
+        return f"{text}language model is never trained. {advise_more_updates(settings)}"
+    first = next(step for step, due in enumerate(updates, 1) if due.language)
+    text += f"language model up to {language:,}, from step {first} on"
+    return text if settings.turns_per_step else f"{text}. Episodes that end early mean fewer"
+
+
+def advise_more_updates(settings: GuidedSettings) -> str:
+    """Return what to change where the language model's turn never comes."""
+    alternates = settings.phase.startswith("alternating")
+    names = "`phase_updates`" if alternates else "`llm_every` or `wm_llm_ratio`"
+    return f"Train for more steps, or lower {names}"

@@ -10,26 +10,28 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 import torch
 
 from pz_agents._legacy.checkpoints import upgrade_priorzero_ppo_state
 from pz_agents.algorithms import load_algorithm
-from pz_agents.cluster.fleet import Fleet
+from pz_agents.algorithms.rows import TrainRow
+from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.errors import ModelError
+from pz_agents.learner.command_imitation import ImitatingUpdater, Imitation
 from pz_agents.learner.critic import Critic, policy_and_critic
 from pz_agents.learner.policy import PolicyUpdater
-from pz_agents.learner.ranks import Team
 from pz_agents.llm_rl.rewards import Rewards
-from pz_agents.models import untrainable
-from pz_agents.models.chat.tokenizer import without_progress_bars
+from pz_agents.priorzero.language import BETAS
 from pz_agents.priorzero.model_files import FOLDER
 from pz_agents.priorzero.ppo_settings import PpoSettings
-from pz_agents.priorzero.prior_trainer import PriorTrainer
+from pz_agents.priorzero.prior_trainer import UpdatedPriorTrainer
 from pz_agents.priorzero.replay_view import ReplayView
+from pz_agents.priorzero.rows import make_visits_row
 from pz_agents.priorzero.trials import State, Trials
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.training._run_files import read_tensors, write_tensors
@@ -47,64 +49,55 @@ if TYPE_CHECKING:
 
 _STATE = "state.pt"
 
-_BETAS = (0.9, 0.95)
-
 _LOGGED = (
     *("policy_loss", "value_loss", "entropy", "ratio", "approx_kl", "kl", "clip_low", "clip_high"),
     *("value_clip", "advantage", "advantage_std", "value", "return", "explained_variance"),
     *("grad_norm", "critic_grad_norm", "learning_rate", "critic_learning_rate", "engine_gap"),
     *("skipped_updates", "critic_skipped_updates", "out_of_memory", "usable_groups", "groups"),
-    "cut_rows",
+    *("cut_rows", "sft_loss", "sft_kl", "agreement"),
 )
 """What is logged of the updates, as far as the algorithm has it."""
 
 
-Rollout = Sequence[State]
+class Rollout(NamedTuple):
+    """The states to sample replies to, and the rows that imitate their visits."""
+
+    states: list[State]
+    visits: list[TrainRow]
 
 
 def make_learners(
     settings: PpoSettings, model: Any, shards: Shards | None = None
 ) -> tuple[PolicyUpdater, Critic | None]:
     """Return policy and critic, in the process of the run or, with ``shards``, in a rank."""
-    updaters = policy_and_critic(settings.training(), model, shards=shards)
+    imitation = Imitation(settings.sft_weight, settings.guide.reduction, settings.root.temperature)
+    kind = partial(ImitatingUpdater, imitation=imitation)
+    updaters = policy_and_critic(settings.training(), model, shards=shards, make_policy=kind)
     for updater in filter(None, updaters):
         for group in updater.optimizer.param_groups:
-            group["betas"] = _BETAS
+            group["betas"] = BETAS
     return updaters
 
 
-class PpoPriorTrainer(PriorTrainer):
-    """Trains the language model on rollouts: replies to states, each tried in its game.
-
-    ``engines`` sample and try the replies; without them this process does.
-    """
+class PpoPriorTrainer(UpdatedPriorTrainer):
+    """Trains the language model on rollouts: replies to states, each tried in its game."""
 
     rate_setting = "learning_rate"
 
-    engines: Fleet | None = None
+    settings: PpoSettings
 
-    def __init__(self, settings: PpoSettings, source: str) -> None:
-        from pz_agents.models.transformers import TransformersModel
-
-        super().__init__(settings, source)
-        model = self.model
-        if not isinstance(model, TransformersModel):
-            raise ModelError(untrainable(model.name))
-        self.settings, self._trained = settings, model
-        self._trials = Trials(settings, model)
+    def __init__(self, settings: PpoSettings, source: str, engines: PooledModel | None) -> None:
+        super().__init__(settings, source, engines, make_learners)
+        self._trials = Trials(settings, self.model)
         training = settings.training()
         self._algorithm = load_algorithm(training.algorithm)
         self._options = algorithm_options(training)
-        self._learner, self._critic = make_learners(settings, model)
-        model.autocast = self._learner.autocast
-        self._rewards = Rewards(training, model) if settings.reward_function else None
+        self._critic: Critic | None = self._updaters[1]
+        has_rewards = settings.reward_function or settings.reward_model
+        self._rewards = Rewards(training, self._trained) if has_rewards else None
         self._budget = FailureBudget()
         self.rollouts = 0
         self._unfit = 0
-
-    def hand_to(self, team: Team) -> None:
-        """Let learner ranks do the learning."""
-        team.build(make_learners, self.settings, self.source, [self._learner, self._critic])
 
     def draw_examples(
         self,
@@ -113,15 +106,10 @@ class PpoPriorTrainer(PriorTrainer):
         world: WorldModelLearner,
         random: np.random.Generator,
     ) -> list[Rollout]:
-        """Draw the states of the rollouts that ``updates`` updates make up.
-
-        Engines begin with the first at once.
-        """
+        """Draw the states of the rollouts that ``updates`` updates make up."""
         count = updates // self.settings.updates_per_rollout
         numbers = range(self.rollouts + 1, self.rollouts + 1 + count)
-        rollouts = [self._states(memory, random, number) for number in numbers]
-        self._begin(rollouts[0])
-        return rollouts
+        return [self._draw_rollout(memory, random, number) for number in numbers]
 
     def learn(self, examples: list[Rollout]) -> dict[str, float]:
         """Play the rollouts of ``examples``, each with the weights that the last one left.
@@ -130,14 +118,15 @@ class PpoPriorTrainer(PriorTrainer):
             Means over the rollouts, to be logged, and what was done so far.
         """
         rows = []
-        for number, states in enumerate(examples):
+        for number, (states, visits) in enumerate(examples):
             if number:
-                self._begin(states)
-            played = self.engines.collect() if self.engines else self._trials.play(states)
+                self.publish()
+            played = self._trials.play(states)
             self.rollouts += 1
             if played:
-                rows.append(self._update(played))
-            self.model.version = self._learner.updates
+                with self._updating():
+                    rows.append(self._update(played, visits))
+            self._trained.version = self._learner.updates
         names = dict.fromkeys(name for row in rows for name in row)
         metrics = {
             name: float(np.mean([row[name] for row in rows if name in row])) for name in names
@@ -155,7 +144,7 @@ class PpoPriorTrainer(PriorTrainer):
         """Write what is trained into a checkpoint's folder."""
         into = folder / FOLDER
         (into / "optimizer").mkdir(parents=True)
-        self._trained.save(into / "model")
+        self._learner.save_model(into / "model", self._trained.save)
         state: dict[str, Any] = {
             "rollouts": self.rollouts,
             "unfit": self._unfit,
@@ -177,22 +166,25 @@ class PpoPriorTrainer(PriorTrainer):
         if self._critic:
             self._critic.load(source, state["critic"])
         self.rollouts, self._unfit = state["rollouts"], state["unfit"]
-        self.model.version = self._learner.updates
+        self._trained.version = self._learner.updates
 
     def close(self) -> None:
-        """End the engines, or close the games."""
-        if self.engines is not None:
-            self.engines.close()
+        """Close the games."""
         self._trials.close()
 
-    def _states(self, memory: ReplayView, random: np.random.Generator, number: int) -> Rollout:
+    def _draw_rollout(
+        self, memory: ReplayView, random: np.random.Generator, number: int
+    ) -> Rollout:
         """Draw the states of a rollout; one that fits no prompt is left out and counted."""
         settings = self.settings
-        states = []
+        prior, states, visits = self._trials.prior, [], []
         for place, (segment, turn) in enumerate(memory.draw(settings.groups_per_step, random)):
             moment = memory.moment(segment, turn, settings.guide.history)
             try:
-                text, ids = self._trials.prior.prompt(moment)
+                text, ids = prior.prompt(moment)
+                if settings.sft_weight and segment.visits[turn].any():
+                    shown = prior.prefix(moment), prior.replies(moment), segment.visits[turn]
+                    visits.append(make_visits_row(prior.decision(*shown, 0, 0.0)))
             except ModelError:
                 self._unfit += 1
                 continue
@@ -211,23 +203,13 @@ class PpoPriorTrainer(PriorTrainer):
                     prompt=text,
                     prompt_ids=ids,
                     seeds=tuple(seeds),
-                    replies=self._trials.prior.replies(moment),
+                    replies=prior.replies(moment),
                     shares=tuple(segment.visits[turn].tolist()),
                 )
             )
-        return states
+        return Rollout(states, visits)
 
-    def _begin(self, states: Rollout) -> None:
-        """Let engines begin to play a rollout, with the weights as they are now."""
-        if self.engines is not None:
-            if self.settings.colocate_all:
-                torch.cuda.empty_cache()  # an engine wakes into what the learner no longer uses
-            with without_progress_bars():
-                save = self._trained.network.save_pretrained
-                self.engines.publish(save, self._learner.updates, self.rollouts)
-            self.engines.request(self.rollouts + 1, [state.plain() for state in states])
-
-    def _update(self, played: Sequence[Trajectory]) -> dict[str, float]:
+    def _update(self, played: Sequence[Trajectory], visits: list[TrainRow]) -> dict[str, float]:
         """Learn from a rollout: the critic's updates, then the policy's."""
         self._budget.add(played)
         custom: dict[str, float] = {}
@@ -249,7 +231,7 @@ class PpoPriorTrainer(PriorTrainer):
                 rows, judged = self._critic.judge(self.rollouts, played, rows)
                 metrics |= judged
             torch.manual_seed(derive_seed(self.settings.seed, "learner", self.rollouts))
-            if rows:
+            if rows := [*rows, *visits]:
                 step = self._learner.step_rows(rows)
                 metrics |= self._learner.step_metrics(self._learner.take(step))
                 metrics["policy_loss"] = metrics["loss"]

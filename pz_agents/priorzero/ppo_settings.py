@@ -11,8 +11,7 @@ from pz_agents._legacy.run_settings import spell_ppo_as_stored
 from pz_agents.algorithms import load_algorithm
 from pz_agents.algorithms.ppo import CriticSettings
 from pz_agents.config import Settings, accept_names, accepted_names
-from pz_agents.errors import EngineMissing
-from pz_agents.models import vllm
+from pz_agents.learner.workload import Workload
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.priorzero.settings import GuidedSettings
@@ -20,19 +19,18 @@ from pz_agents.priorzero.trials import RewardSettings, make_answer_prior
 from pz_agents.rollout.programs import single
 from pz_agents.training.configure.presets import preset_names
 from pz_agents.training.settings import (
-    FleetSettings,
     PolicySettings,
-    RankSettings,
-    TrainSettings,
     algorithm_options,
 )
 from pz_envs.errors import ConfigError
 
 
-class PpoSettings(FleetSettings, CriticSettings, PolicySettings, GuidedSettings):
+class PpoSettings(CriticSettings, PolicySettings, GuidedSettings):
     """A world model's settings, and those of the language model beside it."""
 
     own_algorithm: ClassVar[str] = "priorzero-ppo"
+
+    learner_names: ClassVar[dict[str, str]] = {"algorithm": "rl_algorithm"}
 
     rl_algorithm: str = "ppo"
     """The language model's algorithm: `ppo`, `grpo`, or any other that plays no attempts of its
@@ -50,6 +48,17 @@ class PpoSettings(FleetSettings, CriticSettings, PolicySettings, GuidedSettings)
     rewards: RewardSettings = RewardSettings()
     """The terms of a reply's reward."""
 
+    reward_model: str = ""
+    """A sequence classifier with one label, whose score is added to a reply's reward."""
+
+    sft_weight: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
+    """Weight of the cross-entropy between the search's visits and the prior, in the same update."""
+
+    @property
+    def turns_per_update(self) -> int:
+        """The states of a rollout."""
+        return self.groups_per_step
+
     @property
     def updates_per_rollout(self) -> int:
         """Optimizer steps of a rollout: the policy's, and with PPO the critic's."""
@@ -65,8 +74,12 @@ class PpoSettings(FleetSettings, CriticSettings, PolicySettings, GuidedSettings)
         """Return what asks ``model`` for its opinion: in the prompts that it is trained on."""
         return make_answer_prior(model, self)
 
-    def training(self) -> TrainSettings:
-        """Return the settings of the language model's learner and critic."""
+    def workload(self) -> Workload | None:
+        """Return what the memory plan counts."""
+        load = super().workload()
+        return load and load._replace(prompt_tokens=min(load.prompt_tokens, self.prompt_max_len))
+
+    def _learner_values(self) -> dict[str, Any]:
         usual = {
             "aggregation": "seq_mean_token_mean",
             "lam": 1.0,
@@ -76,20 +89,12 @@ class PpoSettings(FleetSettings, CriticSettings, PolicySettings, GuidedSettings)
         }
         known = type(load_algorithm(self.rl_algorithm).defaults).model_fields
         options = {**{name: usual[name] for name in usual if name in known}, **self.options}
-        names = (*PolicySettings.model_fields, *RankSettings.model_fields, "engines")
-        learning = {name: getattr(self, name) for name in names}
-        return TrainSettings(
-            algorithm=self.rl_algorithm,
-            env=self.env,
-            model=self.guide.model,
-            seed=self.seed,
-            steps=self.steps,
-            temperature=self.llm_temperature,
-            max_turns=1,
-            threads=self.threads,
-            env_reward=1.0,
-            **learning | {"options": options},
-        )
+        return self.model_dump(include={*PolicySettings.model_fields, "reward_model"}) | {
+            "algorithm": self.rl_algorithm,
+            "temperature": self.llm_temperature,
+            "env_reward": 1.0,
+            "options": options,
+        }
 
     def identity(self) -> dict[str, Any]:
         """Return what weights depend on; ids are older than some names, and keep the first ones."""
@@ -145,38 +150,6 @@ class PpoSettings(FleetSettings, CriticSettings, PolicySettings, GuidedSettings)
         algorithm_options(self.training())
         return self
 
-    @pydantic.model_validator(mode="after")
-    def _check_engines(self) -> Self:
-        if not self.engines:
-            if self.vllm_required:
-                _check_vllm()
-            for name in ("colocate_all", "vllm_required"):
-                if getattr(self, name):
-                    raise ConfigError(f"{name} is about engines, and engines is 0; set 1 or more")
-            if self.runtime != "local":
-                raise ConfigError(
-                    f"runtime {self.runtime} is where engines live, and engines is 0; "
-                    "set 1 or more, or leave runtime out"
-                )
-        elif self.colocate_all and self.learner_ranks > self.engines:
-            raise ConfigError(
-                f"colocate_all puts each of {self.learner_ranks} learner_ranks beside an engine, "
-                f"and engines is {self.engines}; set as many engines"
-            )
-        elif not self.trains_language:
-            raise ConfigError(
-                f"engines is {self.engines}, and engines sample what the "
-                f"language model learns from; with wm_llm_ratio {self.wm_llm_ratio:g} it learns "
-                "nothing. Leave the engines out, or lower wm_llm_ratio"
-            )
-        return self
-
-
-def _check_vllm() -> None:
-    """Raise EngineMissing, with the command that installs it, where vLLM is not here."""
-    if not vllm.available():
-        raise EngineMissing(f"vllm_required, and vLLM is not installed. Install it: {vllm.INSTALL}")
-
 
 def _nodes(engines: int, ranks: int, shared: bool) -> int:
     """Return the devices that engines and learner ranks take, at the least."""
@@ -185,7 +158,7 @@ def _nodes(engines: int, ranks: int, shared: bool) -> int:
 
 def _refuse_idle(values: Mapping[str, Any]) -> None:
     """Raise ConfigError where something is given that would do nothing."""
-    if GuidedSettings.model_fields.keys() <= values.keys():
+    if {"rewards", "prompt_template", "llm_temperature", "network", "replay"} <= values.keys():
         return  # what a run has written names every setting
     presets = preset_names(str(values.get("preset", "") or ""), "priorzero-ppo")
     algorithm = str(values.get("rl_algorithm", "grpo" if "grpo" in presets else "ppo"))

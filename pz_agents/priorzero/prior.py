@@ -2,7 +2,7 @@
 
 How it is asked: before each search, ``Actor`` gives ``score_actions`` the inputs of all live
 episodes and mixes the scores that come back into the roots' policies. What fails has no scores and
-is counted, never raised: the search then goes by the world model alone. Where the model is
+is counted (``failures.py``): the search then goes by the world model alone. Where the model is
 trained, ``decision`` turns a stored turn into what it learns from.
 
 To add another prior, write a subclass of ``LanguagePrior``, with its own ``score_actions``, and
@@ -31,7 +31,7 @@ from pz_agents._legacy.priorzero import use_old_judge
 from pz_agents._legacy.run_settings import merge_reasoning_into_kind
 from pz_agents.acting.root_prior import ActionScores, PriorInput
 from pz_agents.config import Settings
-from pz_agents.errors import ModelError
+from pz_agents.errors import EngineStartError, ModelError
 from pz_agents.models._scoring import score_batch
 from pz_agents.models.protocol import (
     Completion,
@@ -319,6 +319,8 @@ class LanguagePrior:
         """Return what ``call`` returns, None where the model fails; the first failure is logged."""
         try:
             return call(*arguments)
+        except EngineStartError:
+            raise
         except ModelError as error:
             if not self._has_warned:
                 _logger.warning(

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from pz_agents.models import load_model
+from pz_agents.cluster.pooled_model import PooledModel
+from pz_agents.errors import ModelError
+from pz_agents.learner.devices import autocast_type
+from pz_agents.llm_rl.publishing import Publisher
+from pz_agents.models import load_model, untrainable
 from pz_agents.models.protocol import LanguageModel
+from pz_agents.models.transformers import HOST, TransformersModel
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.model_files import FOLDER
 from pz_agents.priorzero.prior import Decision
@@ -17,6 +24,7 @@ from pz_agents.priorzero.settings import (
     GuidedSettings,
     PriorZeroSettings,
 )
+from pz_agents.training.weights_once import clone_tree
 from pz_agents.worldmodel.learner import WorldModelLearner
 
 if TYPE_CHECKING:
@@ -28,6 +36,7 @@ class PriorTrainer:
     """Holds a run's language model and its prior. Subclasses train it; this class keeps it frozen.
 
     Attributes:
+        model: what scores and samples: the ``engines``, or else ``source`` in this process.
         prior: scores commands with the current weights.
         asked: whether the search uses the prior (mode ``off`` does not).
     """
@@ -35,9 +44,15 @@ class PriorTrainer:
     rate_setting = LanguageLearner.rate_setting
     """The setting that is the language model's learning rate."""
 
-    def __init__(self, settings: GuidedSettings, source: str) -> None:
-        self.source = source
-        self.model = load_model(source)
+    learns_beside_search = False
+    """Whether ``learn`` may run while another thread asks ``prior``."""
+
+    def __init__(self, settings: GuidedSettings, source: str, engines: PooledModel | None) -> None:
+        self.settings, self.source, self.engines = settings, source, engines
+        self.model: LanguageModel = engines or load_model(source)
+        if isinstance(self.model, TransformersModel):
+            network, precision = self.model.network, settings.training().precision
+            self.model.autocast = autocast_type(precision, network.device, network)
         self.prior = settings.prior(self.model)
         self.asked = settings.root.mode != "off"
 
@@ -55,11 +70,21 @@ class PriorTrainer:
         """Learn from what ``draw_examples`` returned; returns what to log."""
         return {}
 
-    def hand_to(self, team: Team) -> None:
-        """Let learner ranks do the learning."""
+    def connect(self, team: Team | None) -> None:
+        """Let learner ranks, if there are any, do the learning; prepare ``publish``."""
+
+    def publish(self) -> None:
+        """Give the engines the learner's weights."""
 
     def save(self, folder: Path) -> None:
-        """Write what is trained into a checkpoint's folder."""
+        """Write the model into a checkpoint's folder, where an agent may look for it."""
+        target, settings = folder / FOLDER / "model", self.settings
+        if isinstance(self.model, TransformersModel) and getattr(
+            settings, "language_learner", True
+        ):
+            self.model.save(target)
+        elif self.source != settings.guide.model:  # the one of `start_from`
+            clone_tree(Path(self.source), target)
 
     def load(self, folder: Path) -> None:
         """Go on from ``save``."""
@@ -68,17 +93,50 @@ class PriorTrainer:
         """End what was started."""
 
 
-class SearchPriorTrainer(PriorTrainer):
+class UpdatedPriorTrainer(PriorTrainer):
+    """The base of those that train the model; ``factory`` makes its updater, and any critic."""
+
+    def __init__(
+        self,
+        settings: GuidedSettings,
+        source: str,
+        engines: PooledModel | None,
+        factory: Callable[..., Sequence[Any]],
+    ) -> None:
+        super().__init__(settings, source, engines)
+        model = (
+            load_model(source, device=HOST if settings.sharded else None) if engines else self.model
+        )
+        if not isinstance(model, TransformersModel):
+            raise ModelError(f"{untrainable(model.name)}, or freeze it with wm_llm_ratio=1")
+        self._trained, self._factory = model, factory
+        self._updaters = factory(settings, model)
+        self._learner = self._updaters[0]
+        model.autocast = self._learner.autocast
+
+    def connect(self, team: Team | None) -> None:
+        """Let learner ranks, if there are any, do the learning; prepare ``publish``."""
+        if team is not None:
+            team.build(self._factory, self.settings, self.source, self._updaters)
+        self._publisher = Publisher(self._learner, team, self.engines, None)
+        self._learner.plays = self._publisher.needs_copy
+
+    def publish(self) -> None:
+        """Give the engines the learner's weights."""
+        self._publisher.publish(0)
+
+    def _updating(self) -> contextlib.AbstractContextManager[None]:
+        return self.engines.updating() if self.engines else contextlib.nullcontext()
+
+
+class SearchPriorTrainer(UpdatedPriorTrainer):
     """Trains the language model on what the searches find."""
 
-    def __init__(self, settings: PriorZeroSettings, source: str) -> None:
-        super().__init__(settings, source)
-        self._settings = settings
-        (self._learner,) = make_learners(settings, self.model)
-
-    def hand_to(self, team: Team) -> None:
-        """Let learner ranks do the learning."""
-        team.build(make_learners, self._settings, self.source, [self._learner])
+    def __init__(self, settings: GuidedSettings, source: str, engines: PooledModel | None) -> None:
+        super().__init__(settings, source, engines, make_learners)
+        self.learns_beside_search = engines is not None and not settings.colocate_all
+        # With `overlap` another thread uses the caches of `prior`.
+        self._writer = settings.prior(self.model) if settings.overlap else self.prior
 
     def draw_examples(
         self,
@@ -89,14 +147,16 @@ class SearchPriorTrainer(PriorTrainer):
     ) -> list[Decision]:
         """Draw the decisions of ``updates`` optimizer steps; for new tasks, by episodes."""
         settings = self._learner.options
-        draw = memory.draw_episodes if self._settings.tasks else memory.draw
+        draw = memory.draw_episodes if self.settings.tasks else memory.draw
         drawn = draw(updates * settings.batch, random)
         estimates = world if settings.critic == "world_model" else None
-        return memory.decisions(drawn, self.prior, estimates)
+        return memory.decisions(drawn, self._writer, estimates)
 
     def learn(self, examples: list[Decision]) -> dict[str, float]:
         """Learn from the decisions; returns what to log."""
-        return {f"train/{name}": value for name, value in self._learner.learn(examples).items()}
+        with self._updating():
+            metrics = self._learner.learn(examples)
+        return {f"train/{name}": value for name, value in metrics.items()}
 
     def save(self, folder: Path) -> None:
         """Write what is trained into a checkpoint's folder."""

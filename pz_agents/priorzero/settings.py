@@ -9,15 +9,27 @@ import pydantic
 from pz_agents._legacy.run_settings import (
     split_reasoning_from_kind,
 )
+from pz_agents.errors import EngineMissing
+from pz_agents.latent.memory import estimate_world_model_bytes
 from pz_agents.latent.settings import LatentSettings
+from pz_agents.learner.memory import OBSERVATION_TOKENS, PROMPT_TOKENS
+from pz_agents.learner.workload import Workload
+from pz_agents.models import KINDS
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.prior import AUTO, LanguagePrior, LanguageSettings, make_prior
-from pz_agents.training.settings import RankSettings, TrainSettings, WeightSettings
+from pz_agents.training.settings import FleetSettings, RankSettings, TrainSettings, WeightSettings
 from pz_envs.errors import ConfigError
 
+_UPDATER_SETTINGS = {*WeightSettings.model_fields, "max_tokens_per_microbatch", "warmup_updates"}
 
-class GuidedSettings(RankSettings, LatentSettings):
+
+class GuidedSettings(FleetSettings, RankSettings, LatentSettings):
     """UniZero's settings, a language model that guides the search, and when which half learns."""
+
+    free: ClassVar[frozenset[str]] = LatentSettings.free | {"overlap"}
+
+    learner_names: ClassVar[dict[str, str]]
+    """The names here of those settings of ``training()`` that have other ones."""
 
     language: Annotated[
         LanguageSettings | None,
@@ -25,11 +37,12 @@ class GuidedSettings(RankSettings, LatentSettings):
     ] = LanguageSettings()
     """The language model, and how it is asked; `none`: pure UniZero."""
 
-    phase: Literal["parallel", "sequential", "alternating"] = "alternating"
+    phase: Literal["parallel", "sequential", "alternating", "alternating_online"] = "alternating"
     """The order in which the two models learn. ``parallel``: both learn in a step, from what they
     were at its beginning; ``sequential``: the world model first, and the language model by what
     that has become; ``alternating``: the language model stays frozen for ``phase_updates`` updates
-    of the world model, and then has a step to itself, in which nothing is collected."""
+    of the world model, and then has a step to itself, in which nothing is collected;
+    ``alternating_online``: likewise, but its phase collects, and it learns from the new turns."""
 
     phase_updates: int = pydantic.Field(default=2000, ge=1)
     """World-model updates per phase of `alternating`, in whole steps."""
@@ -45,11 +58,31 @@ class GuidedSettings(RankSettings, LatentSettings):
     """Which weights of the language model guide the search. ``trained``: the newest, as in the
     paper. ``frozen``: those of `language.model`; a second copy is trained, and only plays alone."""
 
+    overlap: bool = False
+    """Collect a step's episodes while the models learn from earlier ones. It raises `off_policy` to
+    at least 1, and changes no result beyond that."""
+
+    @classmethod
+    def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:
+        values = super()._complete(values)
+        needs_lag = values.get("overlap") and not values.get("off_policy")
+        return values | {"off_policy": 1} if needs_lag else values
+
+    @pydantic.model_validator(mode="after")
+    def _check_overlap(self) -> Self:
+        shared = [name for name in ("frontier", "exploring", "tasks") if getattr(self, name, None)]
+        shared += ["reader=tokens"] * (self.reader == "tokens")
+        if self.overlap and shared:
+            raise ConfigError(
+                f"with `{shared[0]}`, playing changes what the learner reads. Set overlap=false"
+            )
+        return self
+
     @pydantic.model_validator(mode="after")
     def _check_llm_every(self) -> Self:
-        if self.phase == "alternating" and self.llm_every != 1:
+        if self.phase.startswith("alternating") and self.llm_every != 1:
             raise ConfigError(
-                f"`llm_every` is {self.llm_every}, but in phase `alternating` the language model "
+                f"`llm_every` is {self.llm_every}, but in phase `{self.phase}` the language model "
                 "learns after `phase_updates`. Set it to 1, or `phase` to parallel or "
                 "sequential"
             )
@@ -59,6 +92,36 @@ class GuidedSettings(RankSettings, LatentSettings):
     def _check_kind(self) -> Self:
         if self.language and self.language.kind == AUTO:
             raise ConfigError("language.kind=auto is the planner's. Take `own` or `learned`")
+        if self.language and not self.language.model:
+            raise ConfigError(
+                "this run needs a language model that follows instructions. The paper's is "
+                "--model Qwen/Qwen2.5-3B-Instruct"
+            )
+        return self
+
+    @pydantic.model_validator(mode="after")
+    def _check_engines(self) -> Self:
+        if not self.engines:
+            if self.vllm_required:
+                _check_vllm()
+            for name in ("colocate_all", "vllm_required"):
+                if getattr(self, name):
+                    raise ConfigError(f"{name} is about engines, and engines is 0; set 1 or more")
+            if self.runtime != "local" and not self.sharded:
+                raise ConfigError(
+                    f"runtime {self.runtime} is where engines and learner ranks live, and engines "
+                    "is 0; set 1 or more, or leave runtime out"
+                )
+        elif not self._has_local_model:
+            raise ConfigError(
+                "engines serve a prior that scores with a folder's or the hub's model. Name one "
+                "without a prefix such as `vllm:`, or leave `engines` out"
+            )
+        elif self.colocate_all and self.learner_ranks > self.engines:
+            raise ConfigError(
+                f"colocate_all puts each of {self.learner_ranks} learner_ranks beside an engine, "
+                f"and engines is {self.engines}; set as many engines"
+            )
         return self
 
     def identity(self) -> dict[str, Any]:
@@ -94,6 +157,62 @@ class GuidedSettings(RankSettings, LatentSettings):
     def prior(self, model: LanguageModel) -> LanguagePrior:
         """Return what asks ``model`` for its opinion."""
         return make_prior(model, self.guide)
+
+    @property
+    def turns_per_update(self) -> int:
+        """The stored turns that the language model learns from at once."""
+        raise NotImplementedError
+
+    @property
+    def has_frozen_engines(self) -> bool:
+        """Whether engines keep their first weights: they only serve a frozen prior."""
+        return not self.trains_language or (self.has_frozen_copy and not self.updates_per_rollout)
+
+    def training(self) -> TrainSettings:
+        """Return the settings of the language model's learner and engines."""
+        run = {"env", "seed", "steps", "threads", "save_every", "keep_checkpoints"}
+        values = self.model_dump(include=run) | self._learner_values()
+        placed = self.model_dump(include={*FleetSettings.model_fields, *RankSettings.model_fields})
+        cpus = {"worker": 0.0, "rank": 0.0, "engine": 0.5 if self.colocate_all else 1.0}
+        given = placed["resources"]
+        placed["resources"] = {kind: {"cpus": cpus[kind], **given.get(kind, {})} for kind in cpus}
+        if not self.trains_language:
+            placed |= {"learner_ranks": 1, "offload": False, "lora_rank": 0}
+        if self.engines and self.has_frozen_engines:
+            placed["max_staleness"] = 1  # they never sleep, since no weights would wake them
+        # Not validated: here there may be fewer ranks than colocated engines.
+        return TrainSettings(model=self.guide.model, max_turns=1, **values).model_copy(
+            update=placed
+        )
+
+    def workload(self) -> Workload | None:
+        """Return what the memory plan counts; None if pz loads no language model that scores."""
+        if not self._has_local_model:
+            return None
+        return Workload(
+            self.training(),
+            PROMPT_TOKENS + min(self.guide.history, self.max_turns) * OBSERVATION_TOKENS,
+            is_frozen=not self.trains_language,
+            copies=int(self.has_frozen_copy),
+            world_model_bytes=estimate_world_model_bytes(self),
+            names=self.learner_names,
+        )
+
+    def _learner_values(self) -> dict[str, Any]:
+        raise NotImplementedError
+
+    @property
+    def _has_local_model(self) -> bool:
+        if self.language is None or self.language.is_learned:
+            return False
+        return self.language.model.partition(":")[0] not in KINDS
+
+
+def _check_vllm() -> None:
+    from pz_agents.models import vllm
+
+    if not vllm.available():
+        raise EngineMissing(f"vllm_required, and vLLM is not installed. Install it: {vllm.INSTALL}")
 
 
 class LanguageLearnerSettings(WeightSettings):
@@ -140,14 +259,18 @@ class LanguageLearnerSettings(WeightSettings):
 
     def for_updater(self) -> dict[str, Any]:
         """Return the ``TrainSettings`` that follow from these."""
-        names = {*WeightSettings.model_fields, "max_tokens_per_microbatch", "warmup_updates"}
-        return self.model_dump(include=names) | {"options": {"beta": self.kl}}
+        return self.model_dump(include=_UPDATER_SETTINGS) | {"options": {"beta": self.kl}}
 
 
 class PriorZeroSettings(GuidedSettings):
     """A world model guided by a language model, which is trained on what the searches find."""
 
     own_algorithm: ClassVar[str] = "priorzero"
+
+    learner_names: ClassVar[dict[str, str]] = {
+        "max_new_tokens": "language.max_new_tokens",
+        **{name: f"language_learner.{name}" for name in _UPDATER_SETTINGS},
+    }
 
     language_learner: LanguageLearnerSettings | None = LanguageLearnerSettings()
     """How the language model is trained; None: it stays as it is."""
@@ -157,10 +280,11 @@ class PriorZeroSettings(GuidedSettings):
         """Whether the language model learns at all."""
         return super().trains_language and self.language_learner is not None
 
-    def training(self) -> TrainSettings:
-        """Return the settings of the language model's learner."""
-        assert self.language_learner is not None
-        values = self.model_dump(include={"env", "steps", "seed", *RankSettings.model_fields})
-        return TrainSettings(
-            model=self.guide.model, **values, **self.language_learner.for_updater()
-        )
+    @property
+    def turns_per_update(self) -> int:
+        """The stored turns that the language model learns from at once."""
+        return self.language_learner.batch if self.language_learner else 1
+
+    def _learner_values(self) -> dict[str, Any]:
+        values = self.language_learner.for_updater() if self.language_learner else {}
+        return values | {"max_new_tokens": self.guide.max_new_tokens}

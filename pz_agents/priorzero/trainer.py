@@ -9,23 +9,27 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
-from pz_agents.acting.actor import PriorActor
+from pz_agents.acting.actor import BaseActor, PriorActor
+from pz_agents.cluster.placement import reserve_resources
+from pz_agents.cluster.pooled_model import PooledModel
+from pz_agents.latent.overlap import BackgroundCollection
 from pz_agents.latent.trainer import LatentTrainer
+from pz_agents.learner.memory import advice, shortened_context
 from pz_agents.learner.ranks import Team
 from pz_agents.models import load_model, starting_model
 from pz_agents.policy_records.play import write_play_record
 from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.failures import PriorFailures
 from pz_agents.priorzero.learned_prior import LearnedPrior, episode_of
 from pz_agents.priorzero.model_files import FOLDER, copy_policy, first_model
-from pz_agents.priorzero.phases import Phases
+from pz_agents.priorzero.phases import Phases, advise_more_updates, forecast_updates
 from pz_agents.priorzero.prior import LanguagePrior, OwnPromptPrior
 from pz_agents.priorzero.prior_trainer import PriorTrainer, SearchPriorTrainer
 from pz_agents.priorzero.replay_view import ReplayView
 from pz_agents.priorzero.ruin_check import RuinCheck
 from pz_agents.priorzero.settings import GuidedSettings, PriorZeroSettings
-from pz_agents.runtime import open_runtime
+from pz_agents.runtime import Runtime, open_runtime
 from pz_agents.training._run_files import read_json, write_json
-from pz_agents.training.settings import RankSettings, TrainSettings
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.seeding import generator
@@ -36,12 +40,54 @@ _logger = logging.getLogger(__name__)
 
 
 class PriorZeroTrainer(LatentTrainer):
-    """Trains PriorZero: UniZero with a language model at the root of every search."""
+    """Trains PriorZero: UniZero with a language model at the root of every search.
+
+    Engines and learner ranks live on ``runtime``, which is left open; None: that of the settings.
+    """
 
     Settings: ClassVar[Any] = PriorZeroSettings
+    language_trainer: ClassVar[type[PriorTrainer]] = SearchPriorTrainer
 
     settings: GuidedSettings
     prior_trainer: PriorTrainer | None = None
+
+    def __init__(
+        self,
+        settings: GuidedSettings,
+        folder: Path,
+        resumed: Path | None,
+        *,
+        runtime: Runtime | None = None,
+        **parts: Any,
+    ) -> None:
+        with contextlib.ExitStack() as stack:
+            if settings.engines or (settings.sharded and settings.trains_language):
+                if runtime is None:
+                    runtime = open_runtime(settings.runtime, logs=folder / "logs")
+                    stack.callback(runtime.close)
+                reserve_resources(settings.training(), runtime)  # before CUDA starts here
+            self._runtime, self._failures = runtime, PriorFailures(settings)
+            self._background: BackgroundCollection | None = None
+            super().__init__(settings, folder, resumed, **parts)
+            stack.enter_context(self._opened)
+            if self._background is not None:
+                stack.callback(self._background.close)
+            if self.prior_trainer is not None:
+                self.prior_trainer.publish()
+                _logger.info("%s", forecast_updates(settings))
+            self._opened = stack.pop_all()
+
+    @staticmethod
+    def describe_schedule(settings: Any) -> str:
+        """Return how often each of the two models will be trained."""
+        return forecast_updates(settings) if settings.language else ""
+
+    @staticmethod
+    def memory_advice(settings: Any) -> str:
+        """Return changes of the settings, each with the memory that the run would then take."""
+        if (workload := settings.workload()) is None:
+            return LatentTrainer.memory_advice(settings)
+        return advice(settings, workload.prompt_tokens + workload.training.max_new_tokens)
 
     @staticmethod
     def may_restart(settings: Any, **parts: Any) -> bool:
@@ -56,12 +102,44 @@ class PriorZeroTrainer(LatentTrainer):
     copy_policy = staticmethod(copy_policy)
 
     def collect(self, step: int) -> None:
-        """Play the step's episodes, unless only the language model learns in this step."""
+        """Play the step's episodes, unless it has none or ``learn`` plays them (`overlap`)."""
         self.played = []
         if isinstance(self.prior, LearnedPrior):
             self.prior.clear_caches()  # as after a resume
-        if self.schedule.collects:
-            super().collect(step)
+        if self.schedule.collects and self._background is None:
+            self._play(step)
+
+    def learn(self, step: int) -> dict[str, float]:
+        """Take the updates that are due; with `overlap`, while the step's episodes are played."""
+        if self._background is None or not self.schedule.collects:
+            metrics = super().learn(step)
+        else:
+            for segment in self.delayed.pop_due():
+                self.replay.add(segment)
+                self.schedule.add_turns(len(segment.actions))
+            self._background.start(partial(self._play, step))
+            metrics = self._update(step) | self._store(step) | self.counters
+            self._remember_order()
+        if self.prior_trainer is not None:
+            self._check_language(step)
+        return metrics
+
+    def undo_step(self) -> bool:
+        """Return whether the step failed before it changed anything."""
+        return self._background is None and super().undo_step()
+
+    def _play(self, step: int) -> None:
+        super().collect(step)
+        self._failures.observe([episode for _, played in self.played for episode in played])
+
+    def _wait_for_episodes(self) -> None:
+        if self._background is not None:
+            self._background.wait()
+
+    def _collecting_actor(self, env: str, **kwargs: Any) -> BaseActor:
+        return (self._background.actor if self._background else super()._collecting_actor)(
+            env, **kwargs
+        )
 
     def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play as UniZero does. Scores of other batches are rounded otherwise, so none is kept."""
@@ -78,41 +156,46 @@ class PriorZeroTrainer(LatentTrainer):
         learns = due.language > 0 and self.method.can_teach(has_begun=self._ruin_check.has_begun)
         if trainer is None or not learns:
             metrics = self._learn_world(step, due.world)
+            self._wait_for_episodes()
         else:
             if not self._ruin_check.has_begun:
+                self._wait_for_episodes()
                 starts = {segment.observations[0] for segment in self.replay.segments}
                 self._ruin_check.begin(len(starts))
             random = generator(settings.seed, "language", step)
+            is_online = settings.tasks or settings.phase == "alternating_online"
             view = ReplayView(
                 self.replay,
                 self.texts,
                 read_instruction=settings.read_instruction,
-                newest=self.schedule.llm_turns if settings.tasks else 0,
+                newest=self.schedule.llm_turns if is_online else 0,
             )
             draw = partial(trainer.draw_examples, view, due.language, self.learner, random)
             # In `parallel` the examples are drawn before the world model changes.
             examples = draw() if settings.phase == "parallel" else None
             metrics = self._learn_world(step, due.world)
+            if not trainer.learns_beside_search:
+                self._wait_for_episodes()
             metrics |= trainer.learn(draw() if examples is None else examples)
+            self._wait_for_episodes()
+            trainer.publish()
         self.schedule.record(due)
         if isinstance(self.prior, LearnedPrior):
             new = [episode_of(one) for _, played in self.played for one in played if one.choices]
             contexts = [episode.instruction for episode in new]
             metrics |= self.prior.learn(new, contexts, generator(settings.seed, "prior", step))
-        if trainer is not None:
-            self._ruin_check.after_step(learned=learns, is_last=step == settings.steps)
-            self._warn_if_never_taught(step)
+        self._has_taught = learns
         return metrics
 
-    def _warn_if_never_taught(self, step: int) -> None:
+    def _check_language(self, step: int) -> None:
+        """Warn where training has harmed the language model, or has never reached it."""
         settings = self.settings
-        waited = settings.tasks and settings.trains_language and not self._ruin_check.has_begun
-        if waited and step == settings.steps:
-            _logger.warning(
-                "the language model was not trained: it learns every %d steps (`llm_every`), once "
-                "the search plays clearly better than in its first episodes. Train for more steps",
-                settings.llm_every,
-            )
+        is_last = step == settings.steps or self.has_converged()
+        self._ruin_check.after_step(learned=self._has_taught, is_last=is_last)
+        if is_last and settings.trains_language and not self._ruin_check.has_begun:
+            waits = " It waits until the search plays clearly better." if settings.tasks else ""
+            more = advise_more_updates(settings)
+            _logger.warning("the language model was not trained.%s %s", waits, more)
 
     def _play_language_alone(self, episodes: int) -> list[float]:
         """Return the scores of held-out episodes of each game; the run's texts stay as they are."""
@@ -148,6 +231,8 @@ class PriorZeroTrainer(LatentTrainer):
         self, stack: contextlib.ExitStack, start: Path | None, *, resumed: bool
     ) -> None:
         settings = self.settings
+        if settings.overlap:
+            self._background = BackgroundCollection(settings, self.learner.player, self.texts)
         if settings.language is None:
             return
         self.counters["failed_priors"] = 0
@@ -160,27 +245,30 @@ class PriorZeroTrainer(LatentTrainer):
         spec = settings.language.model
         spec = starting_model(spec) if settings.trains_language else spec
         source = first_model(spec, start, self.folder, resumed=resumed)
-        trainer = self.prior_trainer = self._make_prior_trainer(source)
+        # Engines start first: vLLM measures the free memory.
+        serves_copy = settings.has_frozen_copy and settings.has_frozen_engines
+        engines = self._start_engines(spec if serves_copy else source, stack)
+        kind = self.language_trainer if settings.trains_language else PriorTrainer
+        trainer = self.prior_trainer = kind(settings, source, None if serves_copy else engines)
         stack.callback(trainer.close)
-        if settings.sharded and settings.trains_language:
-            trainer.hand_to(self._start_ranks(settings, stack))
+        trainer.connect(self._start_ranks(stack))
         self.prior, self.searches_with_prior = trainer.prior, trainer.asked
         if settings.has_frozen_copy and trainer.asked:
             self.lone_prior = trainer.prior
-            self.prior = settings.prior(load_model(settings.language.model))
+            copy = engines if engines and serves_copy else load_model(settings.language.model)
+            self.prior = settings.prior(copy)
         self.schedule = Phases(settings)
         self._ruin_check = RuinCheck(self._play_language_alone, trainer.rate_setting)
 
-    def _make_prior_trainer(self, source: str) -> PriorTrainer:
-        """Return what holds and trains the language model ``source``."""
-        assert isinstance(self.settings, PriorZeroSettings)
-        kind = SearchPriorTrainer if self.settings.language_learner else PriorTrainer
-        return kind(self.settings, source)
+    def _start_engines(self, model: str, stack: contextlib.ExitStack) -> PooledModel | None:
+        if self._runtime is None or not self.settings.engines:
+            return None
+        placed = self.settings.training().model_copy(update={"model": model})
+        engines = PooledModel(placed, self._runtime, shortened_context(self.settings))
+        return stack.enter_context(contextlib.closing(engines))
 
-    def _start_ranks(self, settings: GuidedSettings, stack: contextlib.ExitStack) -> Team:
-        """Return the language model's learner ranks, which end with ``stack``."""
-        ranks = settings.model_dump(include=set(RankSettings.model_fields))
-        placed = TrainSettings(env=settings.env, steps=settings.steps, **ranks)
-        runtime = open_runtime("local", logs=self.folder / "logs")
-        stack.callback(runtime.close)
-        return Team(placed, runtime, self.folder)
+    def _start_ranks(self, stack: contextlib.ExitStack) -> Team | None:
+        placed = self.settings.training()
+        if self._runtime is None or not placed.sharded:
+            return None
+        return stack.enter_context(contextlib.closing(Team(placed, self._runtime, self.folder)))

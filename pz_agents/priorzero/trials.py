@@ -18,7 +18,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
@@ -66,8 +66,6 @@ _NUMBER = re.compile(r"[1-9][0-9]{0,3}")
 _FORM = re.compile(r"(?s).*</think>\s*<answer>[^<>]*\S[^<>]*</answer>\s*")
 _TAG = re.compile(r"</?(?:think|answer)>")
 _CLOSING_TAG = re.compile(r"</(?!think>)(\w+)>")
-
-_STATE_LISTS = ("before", "commands", "seeds", "replies", "shares")
 
 _logger = logging.getLogger(__name__)
 
@@ -338,7 +336,7 @@ def reward_terms(
 
 @dataclass(frozen=True, slots=True, eq=False)
 class State:
-    """A state to sample replies to; plain data but for its ids.
+    """A state to sample replies to.
 
     key: of its group. before: the commands that lead there from the seed's start. seen: what the
     game then says. commands: its admissible ones. seeds: one a reply. replies: each command as the
@@ -356,18 +354,6 @@ class State:
     seeds: tuple[int, ...]
     replies: tuple[str, ...] = ()
     shares: tuple[float, ...] = ()
-
-    def plain(self) -> dict[str, Any]:
-        """Return plain data, for a runtime."""
-        values = asdict(self) | {"prompt_ids": np.asarray(self.prompt_ids, np.int32).tobytes()}
-        return values | {name: list(values[name]) for name in _STATE_LISTS}
-
-    @staticmethod
-    def of(values: Mapping[str, Any]) -> State:
-        """Return what ``plain`` was called on."""
-        lists = {name: tuple(values[name]) for name in _STATE_LISTS}
-        ids = np.frombuffer(values["prompt_ids"], np.int32)
-        return State(**{**values, **lists, "prompt_ids": ids})
 
 
 class Outcome(NamedTuple):

@@ -53,6 +53,9 @@ from pz_envs.errors import ConfigError
 TRUNCATED_SAMPLING = ("top_p", "top_k", "min_p")
 """Settings of sampling that exist elsewhere and bias training."""
 
+_WHOLE_VOCABULARY = {"top_p": (1,), "top_k": (0, -1), "min_p": (0,)}
+"""Their values that truncate nothing, and are accepted."""
+
 
 class RunSettings(Settings):
     """What every run has, whatever it trains: tasks, length, checkpoints and evaluation."""
@@ -134,6 +137,9 @@ class RunSettings(Settings):
             return values
         given = accept_names(cls.own_algorithm, values)
         check_format(given.pop(FORMAT_KEY, None), "the configuration")  # a run's config.json has it
+        for name, neutral in _WHOLE_VOCABULARY.items():
+            if given.get(name) in neutral:
+                del given[name]
         sections = {name for name in cls.model_fields if has_section(cls, name)}
         return cls._complete(fill_from_presets(given, cls.own_algorithm, sections))
 
@@ -268,6 +274,16 @@ class FleetSettings(Settings):
     worker_seconds: float = pydantic.Field(default=3600.0, gt=0)
     """Time limit of a worker or engine for a batch, and of a learner rank for a step."""
 
+    weights: Literal["files", "group"] = "group"
+    """How engines get new weights: from the learner or its ranks (through shared memory on one
+    machine, else by broadcast), or as files. Workers without engines always get files, and an
+    adapter always goes as files."""
+
+    resources: Mapping[Literal["worker", "engine", "rank"], Mapping[str, float]] = {}
+    """What each worker, engine and learner rank is given on a cluster: `cpus` (1), `gpus` (0; a
+    rank or an engine 1 where there are any), or a resource of its nodes by name, e.g.
+    `{"engine": {"gpus": 0.5}}`."""
+
     @property
     def engine_share(self) -> float:
         """The share of its GPU's memory that a vLLM engine takes."""
@@ -392,16 +408,6 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     workers: int = pydantic.Field(default=0, ge=0)
     """Processes that play episodes, at least one per engine; 0: the main process plays (on Ray, one
     actor)."""
-
-    weights: Literal["files", "group"] = "group"
-    """How engines get new weights: from the learner or its ranks (through shared memory on one
-    machine, else by broadcast), or as files. Workers without engines always get files, and an
-    adapter always goes as files."""
-
-    resources: Mapping[Literal["worker", "engine", "rank"], Mapping[str, float]] = {}
-    """What each worker, engine and learner rank is given on a cluster: `cpus` (1), `gpus` (0; a
-    rank or an engine 1 where there are any), or a resource of its nodes by name, e.g.
-    `{"engine": {"gpus": 0.5}}`."""
 
     @classmethod
     def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:
@@ -637,7 +643,8 @@ def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str
             values["options"] = keep_stored_defaults(saved, values["options"])
         same = {"preset": "", "algorithm": settings.algorithm}
         then = parse_settings(kind, values | same, folder).resolved()
-    free = {*settings.free, "max_tokens_per_microbatch"}  # not in `free`: cell ids have it
+    free = {*settings.free, "max_tokens_per_microbatch", "max_env_steps"}  # cell ids have these
+    free.add("language_learner.max_tokens_per_microbatch")
     if now.get("schedule") not in ("linear", "cosine") and settings.steps >= then.get("steps", 0):
         free.add("steps")
     for path, old, new in _changes(then, now):
@@ -647,7 +654,7 @@ def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str
                 f"{now['schedule']} `schedule` depends on it; set it back, or train on in another "
                 f"folder with --from {folder}."
             )
-        if path.partition(".")[0] not in free:
+        if free.isdisjoint({path, path.partition(".")[0]}):
             raise ConfigError(
                 f"`{path}` was {old!r} when the run in {folder} began and is "
                 f"{new!r} now; set it back, or train into another folder."

@@ -111,10 +111,7 @@ class Steps:
                 "stopped early after step %d: %s", self.done, self.settings.early_stopping
             )
         elif self.done < last and self.trainer.has_converged():
-            _logger.warning(
-                "stopped after step %d: the run has converged (`stop_early=false` goes on)",
-                self.done,
-            )
+            _logger.warning("stopped after step %d: %s", self.done, self.trainer.STOP_REASON)
         elif self.interrupt.requested and self.done < last:
             raise self.interrupt.requested
         if reason := self.trainer.explain_no_update():

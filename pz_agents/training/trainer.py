@@ -47,6 +47,9 @@ class Trainer:
     EVALUATION_CHANGES_STATE: ClassVar[bool] = True
     """Whether ``save`` writes something else after ``evaluate``. If not, a run saves first."""
 
+    STOP_REASON: ClassVar[str] = "the run has converged (`stop_early=false` goes on)"
+    """What the user is told when ``has_converged`` ends a run."""
+
     def __init__(self, settings: Any, folder: Path, resumed: Path | None, **parts: Any) -> None:
         raise NotImplementedError
 
@@ -78,6 +81,11 @@ class Trainer:
     def may_restart(settings: Any, **parts: Any) -> bool:
         """Return whether the run may go on by itself after a process that it needs was lost."""
         return False
+
+    @staticmethod
+    def describe_schedule(settings: Any) -> str:
+        """Return how often each model will be trained; empty where ``steps`` says it all."""
+        return ""
 
     @staticmethod
     def memory_advice(settings: Any) -> str:

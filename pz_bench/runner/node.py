@@ -154,11 +154,13 @@ def fit_jobs(jobs: Sequence[Job], machine: Machine) -> None:
 def _check_memory(job: Job, machine: Machine) -> str | None:
     """Give a job its memory plan, where one can be made, and return why it does not fit."""
     settings = training_settings(job.spec)
-    if not machine.gpu_bytes or not isinstance(settings, TrainSettings):
+    if not machine.gpu_bytes:
         return None
     try:
-        job.memory = plan_memory(settings, machine)
-        check_plan(job.memory)
+        plan = plan_memory(settings, machine)
+        if isinstance(settings, TrainSettings):  # the estimates of time know no other
+            job.memory = plan
+        check_plan(plan)
     except WrongModelError:
         return None
     except ConfigError as error:

@@ -8,21 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-import pytest
 from engine_toy import Here
 from tiny_training import WarmupRecipe, build_tiny
 
 from pz_agents.cluster.engine import Engine
 from pz_agents.cluster.process_group import Group
-from pz_agents.errors import ModelError
 from pz_agents.models import Completion, GenerateRequest, load_model
 from pz_agents.models.remote import SharedModel, pack_files
 from pz_agents.models.weights.adapters import merged_state
-from pz_agents.priorzero.ppo_engines import Engine as TrialEngine
-from pz_agents.priorzero.ppo_settings import PpoSettings
-from pz_agents.priorzero.trials import State
-from pz_agents.rollout.store import decode
-from tests.support.house import HOUSE
 
 
 def tokens(answers: list[Completion]) -> list[list[int]]:
@@ -81,27 +74,3 @@ def test_callers_share_a_vllm_engine_whose_weights_come_as_files_and_through_a_g
         seen = [each.result() for each in asking]
         assert all(each == sorted(each) and each[-1] == 5 for each in seen)
         group.close()
-
-
-def test_a_vllm_engine_that_shares_a_gpu_sleeps_while_nothing_is_sampled(tmp_path: Path) -> None:
-    build_tiny(tmp_path / "tiny", recipe=WarmupRecipe(steps=1, puzzles_a_step=4, games_a_step=1))
-    source: Any = load_model(str(tmp_path / "tiny"))
-    given = {"env": "pz/Detective-v0", "preset": "debug", "steps": 1}
-    settings = PpoSettings.model_validate(
-        {**given, "vllm_num_engines": 1, "colocate_all": True}
-    ).model_dump(mode="json")
-    spec = f"vllm:{tmp_path / 'tiny'}?required=true&memory=0.4"
-    engine: Any = TrialEngine(settings, spec, 0)
-    ids = source.encode("Assistant: <think>")
-    seen = "You are in the cellar."
-    state = State("s/0", HOUSE, 7, (), seen, ("wait",), "", ids, (1, 2, 3)).plain()
-    weights = pack_files(source.save)
-
-    def told(weights: bytes | None) -> list[list[int]]:
-        played = [decode(blob) for blob in engine.play(1, [state], 0, weights)]
-        return [list(each.steps[0].sample.token_ids) for each in played]
-
-    first = told(weights)
-    with pytest.raises(ModelError, match="asleep"):
-        engine.model.score(ids, [ids])
-    assert told(None) == first

@@ -112,7 +112,8 @@ def merge_presets(
             values = merge_settings(values, _adapt_preset(presets[name], given))
     known = {**values, **given}
     with_critic = values.pop("with_critic", {})
-    if with_critic and base_name(name_algorithm(known.get("algorithm", "grpo"))) == "ppo":
+    trained_by = known.get("rl_algorithm", "ppo") if algorithm else known.get("algorithm", "grpo")
+    if with_critic and base_name(name_algorithm(trained_by)) == "ppo":
         values |= with_critic
     has_adapter_rate = values.get("lora_rank") and known.get("lora_rank")
     if given and "sft" in names and not has_adapter_rate:
@@ -125,15 +126,19 @@ def merge_presets(
 def _adapt_preset(preset: Mapping[str, Any], given: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the settings of a preset that suit the ``given`` ones."""
     places_gpus = "learner_ranks" in given or "engines" in given
-    wants_split = places_gpus or given.get("max_staleness") or not given.get("colocate_all", True)
+    overlaps = given.get("max_staleness") or given.get("overlap")
+    wants_split = places_gpus or overlaps or not given.get("colocate_all", True)
     if "split" in preset and wants_split:
         return dict(preset["split"])
-    left_out = {"match", "split"}
+    left_out = {"match", "split", "turns_by_env"}
     if preset.get("lora_rank") and given.get("lora_rank") == 0:
         left_out.add("learning_rate")  # an adapter's rate is too high for all weights
     env = given.get("env")
     if "env_kwargs" in preset and env and _family(str(env)) != _family(preset["env"]):
         left_out.add("env_kwargs")  # another game does not take them
+    for name, turns in preset.get("turns_by_env", {}).items():
+        if name in str(env).lower():
+            preset = {**preset, "max_turns": turns}
     return {key: value for key, value in preset.items() if key not in left_out}
 
 
@@ -216,6 +221,12 @@ def _table() -> Mapping[str, Any]:
     text = (Path(__file__).parents[1] / "presets.toml").read_text("utf-8")
     table = tomllib.loads(text)
     lengths = table.pop("methods")
+    for algorithm in ("priorzero", "priorzero-ppo"):
+        table[algorithm]["hardware"] = {
+            name: _translate_hardware(preset, algorithm)
+            for name, preset in table["common"]["hardware"].items()
+            if name != CPU
+        }
     for algorithm, group in table.items():
         if algorithm != "common":
             group |= lengths
@@ -223,6 +234,23 @@ def _table() -> Mapping[str, Any]:
             if base := preset.pop("extends", None):
                 group["size"][name] = merge_settings(table[base]["size"][name], preset)
     return table
+
+
+def _translate_hardware(preset: Mapping[str, Any], algorithm: str) -> dict[str, Any]:
+    """Return a preset for GPUs in the settings of PriorZero, whose search has no workers."""
+    values = {
+        key: preset[key] for key in preset if key not in ("concurrency", "workers", "correction")
+    }
+    if values.pop("max_staleness", 0):
+        values["overlap"] = True
+    if "split" in values:
+        values["split"] = _translate_hardware(values["split"], algorithm)
+    if algorithm == "priorzero":
+        values.pop("with_critic", None)
+        for key in ("max_tokens_per_microbatch", "lora_rank", "learning_rate", "precision"):
+            if key in values:
+                values.setdefault("language_learner", {})[key] = values.pop(key)
+    return values
 
 
 def _group(algorithm: str) -> Mapping[str, Any]:

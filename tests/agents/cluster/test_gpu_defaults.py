@@ -28,7 +28,6 @@ from pz_agents.models.remote import pack_files
 from pz_agents.models.transformers import HOST
 from pz_agents.models.vllm import EngineSettings
 from pz_agents.models.weights.adapters import add_adapter, has_adapter, merged_state
-from pz_agents.priorzero.ppo_engines import start_engines
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.runtime import Resources
 from pz_agents.training import checkpoint
@@ -268,8 +267,9 @@ def test_one_card_gets_a_vllm_engine_beside_its_learner(with_vllm, half_a_billio
     placed = add_default_engine(chosen, ONE_CARD)
     assert (placed.engines, placed.colocate_all) == (1, True)
     assert placed.identity() == chosen.identity()
-    guided = settings(algorithm="priorzero-ppo", steps=1, language={"model": half_a_billion})
-    assert add_default_engine(guided, Machine.parse("1x80")).engines == 1
+    for algorithm in ("priorzero", "priorzero-ppo"):
+        guided = settings(algorithm=algorithm, steps=1, language={"model": half_a_billion})
+        assert add_default_engine(guided, Machine.parse("1x80")).engines == 1
 
 
 @pytest.mark.parametrize(
@@ -298,18 +298,6 @@ def test_the_world_model_takes_a_gpu_where_there_is_one(monkeypatch):
     for has_gpu, expected in ((False, "cpu"), (True, "cuda")):
         monkeypatch.setattr("torch.cuda.is_available", lambda has_gpu=has_gpu: has_gpu)
         assert (choose_device(device), choose_device("cpu")) == (expected, "cpu")
-
-
-@pytest.mark.parametrize("shares", [False, True])
-def test_priorzero_ppo_waits_for_an_engine_that_shares_its_gpu(shares):
-    awaited = []
-    runtime = SimpleNamespace(
-        spawn=lambda factory, count, *_, **__: ["engine"] * count,
-        busy=lambda handle, seconds: SimpleNamespace(result=lambda: awaited.append(handle)),
-    )
-    chosen = settings(algorithm="priorzero-ppo", preset="debug", engines=1, colocate_all=shares)
-    start_engines(chosen, "tiny", runtime, Resources())
-    assert awaited == ["engine"] * shares
 
 
 @pytest.mark.parametrize("kind", ["score", "reason"])

@@ -40,6 +40,8 @@ SMALL = (
     "learner.batch_windows=4 search.simulations=2 save_every=1 eval_episodes=1 eval_every=1"
 )
 AUTO = "learner.precision=auto language_learner.precision=auto"
+PAPER = f"{AUTO} {ENGINE} text_encoder='' phase=sequential language.max_new_tokens=3"
+ORZ = f"precision=auto {ENGINE} groups_per_step=2 max_new_tokens=3 sft_weight=0.5"
 
 LAYOUTS = {
     "grpo": language(KL),
@@ -49,9 +51,12 @@ LAYOUTS = {
     "ranks parked": language(f"{ENGINE} {KL} offload=true"),
     "ranks offloaded": language("offload=true"),
     "unizero": world_model("unizero", "", f"{SMALL} episodes_per_step=2"),
-    "priorzero": world_model("priorzero", "debug", AUTO),
+    "priorzero paper": world_model("priorzero", "paper,debug", PAPER),
+    "priorzero-ppo ranks": world_model("priorzero-ppo", "debug", f"{ORZ} learner_ranks=0"),
 }
 MORE_LAYOUTS = {
+    "priorzero": world_model("priorzero", "debug", AUTO),
+    "priorzero parked": world_model("priorzero", "paper,debug", f"{PAPER} offload=true"),
     **{name: language(algorithm=name) for name in ("opmd", "gigpo")},
     "r3l": language("model=tiny group_size=4", "r3l"),  # its prompts are too long for `micro`
     "gspo": language("iterations=2", "gspo"),
@@ -143,6 +148,12 @@ def test_an_engine_forgets_its_weights_in_its_sleep_if_whole_ones_follow(train, 
     run = train(language(f"{ENGINE} {values}"), [2], vllm={})
     assert_trained(run)
     assert run["engines"][0]["calls"] == calls * 3
+
+
+def test_priorzeros_engine_sleeps_while_the_language_model_learns(train):
+    run = train(LAYOUTS["priorzero paper"], [2], vllm={})
+    assert_trained(run)
+    assert run["engines"][0]["calls"] == ["sleep 2", "reload_weights"] * 3
 
 
 def test_an_engine_whose_step_fails_is_replaced_and_no_episode_is_lost(train):

@@ -13,7 +13,6 @@ import fleet_toy
 import pytest
 
 from pz_agents.cluster.placement import rank_count, reserve_resources, resources_of
-from pz_agents.priorzero import ppo_engines
 from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.runtime import Resources, open_runtime
 from pz_agents.training.settings import TrainSettings
@@ -41,7 +40,6 @@ def probe(tmp_path_factory):
     (folder / "pz_places_probe.py").write_text(PROBE)
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(str(folder))
-        patch.setattr("pz_agents.priorzero.ppo_engines.ENGINE", FACTORY)
         yield
 
 
@@ -61,21 +59,20 @@ def cluster(probe):
 
 def of_hybrid(**changes):
     given = {"env": "pz/Detective-v0", "preset": "debug"}
-    return PpoSettings.model_validate(given | changes)
+    return PpoSettings.model_validate(given | changes).training()
 
 
 def of_fleet(**changes):
     return TrainSettings(env="pz/Countdown-v0", algorithm="ppo", steps=1, **changes)
 
 
-def seen_by_engines(settings, runtime, resources):
+def seen_by_engines(settings, runtime):
     """Return what engines of priorzero-ppo see, and which processes they are after a restart."""
-    engines = ppo_engines.start_engines(settings, "tiny", runtime, resources)
-    handles = engines.handles
+    reserve_resources(settings, runtime)
+    handles = runtime.spawn(FACTORY, settings.engines, resources_of(settings, "engine", runtime))
     before = [runtime.call(handle, "gpus").result() for handle in handles]
     runtime.restart(handles[-1])
     assert runtime.call(handles[-1], "gpus").result() == before[-1]
-    engines.close()
     return before
 
 
@@ -84,20 +81,19 @@ def seen(settings, kind, count, runtime):
     return [runtime.call(handle, "gpus").result() for handle in handles]
 
 
-def test_on_a_cluster_the_hybrids_engine_is_on_another_gpu_than_the_learner(cluster):
+def test_on_a_cluster_the_hybrids_engine_is_on_another_gpu_than_the_learner(cluster, monkeypatch):
+    monkeypatch.setattr("torch.cuda.device_count", lambda: 2)
     chosen = of_hybrid(runtime="ray", vllm_num_engines=1)
     with contextlib.closing(open_runtime("ray")) as runtime:
-        resources = ppo_engines.reserve_devices(chosen, runtime)
-        mine = os.environ["CUDA_VISIBLE_DEVICES"]
-        assert sorted([mine, *seen_by_engines(chosen, runtime, resources)]) == ["0", "1"]
-        assert os.environ["CUDA_VISIBLE_DEVICES"] == mine
+        found = seen_by_engines(chosen, runtime)
+        assert sorted([os.environ["CUDA_VISIBLE_DEVICES"], *found]) == ["0", "1"]
     assert os.environ["CUDA_VISIBLE_DEVICES"] == "0,1"
 
 
 def test_on_a_cluster_the_hybrids_engines_share_each_its_own_gpu(cluster):
     chosen = of_hybrid(runtime="ray", vllm_num_engines=2, colocate_all=True)
     with contextlib.closing(open_runtime("ray")) as runtime:
-        found = seen_by_engines(chosen, runtime, ppo_engines.reserve_devices(chosen, runtime))
+        found = seen_by_engines(chosen, runtime)
         assert sorted(found) == ["0", "1"]
         assert found[0] == os.environ["CUDA_VISIBLE_DEVICES"]
 
@@ -132,15 +128,11 @@ def test_more_gpus_than_a_cluster_has_free_are_refused_before_anything_waits(clu
 def test_on_one_machine_the_hybrids_engines_have_the_gpus_behind_the_learners(three):
     with contextlib.closing(open_runtime("local", cpus=2)) as runtime:
         apart = of_hybrid(vllm_num_engines=2)
-        assert seen_by_engines(apart, runtime, ppo_engines.reserve_devices(apart, runtime)) == [
-            "5",
-            "6",
-        ]
+        assert seen_by_engines(apart, runtime) == ["5", "6"]
         together = of_hybrid(vllm_num_engines=3, colocate_all=True)
-        resources = ppo_engines.reserve_devices(together, runtime)
-        assert seen_by_engines(together, runtime, resources) == ["4", "5", "6"]
-        with pytest.raises(ConfigError, match="4 GPUs, and runtime local has 3; set engines"):
-            ppo_engines.reserve_devices(of_hybrid(vllm_num_engines=3), runtime)
+        assert seen_by_engines(together, runtime) == ["4", "5", "6"]
+        with pytest.raises(ConfigError, match="4 GPUs, and this machine has 3"):
+            seen_by_engines(of_hybrid(vllm_num_engines=3), runtime)
 
 
 def test_on_one_machine_ranks_come_first_and_then_engines(three):

@@ -384,7 +384,7 @@ def test_a_stored_budget_of_decisions_is_not_read_as_tokens(folder, tmp_path):
     one = learner(fresh(folder))
     one.save(tmp_path)
     saved = torch.load(tmp_path / "language.pt")
-    del saved["state"]["kl_weight"]
+    del saved["token_limit"]
     saved["state"]["budget"] = 4
     torch.save(saved, tmp_path / "language.pt")
     one.load(tmp_path)

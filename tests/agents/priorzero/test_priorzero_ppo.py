@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 
 import numpy as np
@@ -10,12 +9,10 @@ import pytest
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.config import parse_settings
-from pz_agents.errors import EngineMissing, ModelError
+from pz_agents.errors import EngineMissing
 from pz_agents.models import load_model
-from pz_agents.models.remote import pack_files
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.priorzero.phases import Phases
-from pz_agents.priorzero.ppo_engines import Engine, reserve_devices
 from pz_agents.priorzero.ppo_learner import reply_metrics
 from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.priorzero.trials import (
@@ -26,7 +23,6 @@ from pz_agents.priorzero.trials import (
     Trials,
     reward_terms,
 )
-from pz_agents.runtime import open_runtime
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError, DataError
 from tests.support.house import DOORS, HOUSE
@@ -105,7 +101,6 @@ def test_what_a_run_has_written_is_read_again(changes):
         ({"preset": "grpo", "critic_learning_rate": 0.1}, "critic_learning_rate is about"),
         ({"use_llm_prior_in_mcts": False, "llm_prior_weight": 0.3}, "set that true"),
         ({"root": {"mode": "off", "llm_prior_weight": 0.3}}, "set that true"),
-        ({"wm_llm_ratio": 1, "vllm_num_engines": 1}, "it learns nothing. Leave the engines out"),
         ({"top_p": 0.9}, "unknown key `top_p` of ORZ's: replies are sampled from all tokens"),
         ({"zero_stage": 3}, "unknown key `zero_stage`"),
         ({"actor_num_nodes": 2}, "`learner_ranks`"),
@@ -131,15 +126,6 @@ def test_debug_mode_is_the_preset_where_none_is_named(monkeypatch):
     assert (given.critic_update_steps, given.nodes) == (1, 1)
 
 
-def test_more_engines_than_there_are_cores_are_refused(monkeypatch):
-    monkeypatch.setattr("pz_agents.priorzero.ppo_engines.local_devices", list)
-    engines = {"vllm_num_engines": 2}
-    with contextlib.closing(open_runtime("local", cpus=2)) as runtime:
-        with pytest.raises(ConfigError, match="3 cores, and runtime local has 2; set engines"):
-            reserve_devices(settings(**engines), runtime)
-        assert reserve_devices(settings(**engines, colocate_all=True), runtime).cpus == 0.5
-
-
 def test_vllm_is_demanded_of_engines_alone(monkeypatch):
     monkeypatch.setattr("pz_agents.models.vllm.available", lambda: False)
     with pytest.raises(EngineMissing, match="pip install"):
@@ -147,56 +133,6 @@ def test_vllm_is_demanded_of_engines_alone(monkeypatch):
     monkeypatch.setattr("pz_agents.models.vllm.available", lambda: True)
     with pytest.raises(ConfigError, match="engines is 0"):
         settings(vllm_required=True)
-
-
-class Sleepy(ScriptedModel):
-    """Notes what is asked of it, and refuses to work in its sleep."""
-
-    def __init__(self):
-        super().__init__(("</think> <answer>wait</answer>",), name="sleepy")
-        self.told, self.awake, self.fails = [], True, False
-
-    def sleep(self):
-        self.told.append("sleep")
-        self.awake = False
-
-    def wake(self):
-        self.told.append("wake")
-        self.awake = True
-
-    def load_weights(self, source):
-        assert self.awake
-        self.told.append("load")
-
-    def generate(self, requests):
-        assert self.awake
-        self.told.append("generate")
-        if self.fails:
-            raise ModelError("out of memory")
-        return super().generate(requests)
-
-
-def test_an_engine_that_shares_a_gpu_is_awake_while_it_samples_alone(monkeypatch, tmp_path):
-    model = Sleepy()
-    monkeypatch.setattr("pz_agents.models.load_model", lambda spec, device: model)
-    state = state_of(HOUSE, (), "You are in the cellar.", ("wait",)).plain()
-    weights = pack_files(lambda folder: (folder / "config.json").write_text("{}"))
-
-    def plain(**changes):
-        return settings(vllm_num_engines=1, generate_max_len=64, **changes).model_dump(mode="json")
-
-    engine = Engine(plain(colocate_all=True), "sleepy", 0)
-    assert model.told == ["sleep"]
-    assert len(engine.play(1, [state], 1, weights)) == 4
-    engine.play(1, [state], 1, None)
-    assert model.told[1:] == ["wake", "load", "generate", "sleep", "wake", "generate", "sleep"]
-    model.fails = True
-    with pytest.raises(ModelError, match="out of memory"):
-        engine.play(1, [state], 1, None)
-    assert model.told[-1] == "sleep"
-    model.told, model.fails, model.awake = [], False, True
-    Engine(plain(), "sleepy", 0).play(1, [state], 1, weights)
-    assert model.told == ["load", "generate"]
 
 
 # When which half learns.

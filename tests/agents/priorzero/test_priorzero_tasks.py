@@ -196,7 +196,7 @@ def test_ppo_pays_a_reply_by_the_search_and_reads_it_in_the_models_template(tmp_
     trainer.learn(1)
     view = ReplayView(trainer.replay, trainer.texts, read_instruction=False)
     learner = trainer.prior_trainer
-    state = learner._states(view, np.random.default_rng(0), 1)[0]
+    state = learner._draw_rollout(view, np.random.default_rng(0), 1).states[0]
     steps = [episode.steps[0] for episode in learner._trials.play([state])]
     trainer.close()
     assert len(steps) == given.group_size

@@ -1,0 +1,47 @@
+"""Ends a run whose prior keeps failing, which would otherwise be UniZero under another name."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from pz_agents.acting.collector import Played
+from pz_agents.errors import ModelError
+from pz_agents.priorzero.settings import GuidedSettings
+
+MAX_FAILED_COLLECTIONS = 3
+
+_WARNING_SHARE, _FAILED_SHARE = 0.5, 0.9
+
+_logger = logging.getLogger(__name__)
+
+
+class PriorFailures:
+    """Counts the collections in a row in which the prior failed in nearly all turns."""
+
+    def __init__(self, settings: GuidedSettings) -> None:
+        self._settings, self._streak, self._has_warned = settings, 0, False
+
+    def observe(self, episodes: Sequence[Played]) -> None:
+        """Warn once where half of a collection's priors failed.
+
+        Raises:
+            ModelError: too many collections in a row failed, and no SFT teaches the format.
+        """
+        asked = sum("llm_success" in turn.statistics for one in episodes for turn in one.choices)
+        failed = sum(episode.failed_priors for episode in episodes)
+        self._streak = self._streak + 1 if failed >= _FAILED_SHARE * asked > 0 else 0
+        if failed <= _WARNING_SHARE * asked:
+            return
+        settings, ranks = self._settings, self._settings.guide.kind == "generate"
+        text = f"the prior of {settings.guide.model} failed in {failed} of {asked} turns"
+        advice = "The first warning about the prior names the cause"
+        if ranks:
+            advice = "If it writes no ranked list, take a larger model or language.kind=score"
+        has_sft = getattr(getattr(settings, "language_learner", None), "sft_weight", 0)
+        learns_format = ranks and has_sft and not settings.has_frozen_engines
+        if self._streak >= MAX_FAILED_COLLECTIONS and not learns_format:
+            raise ModelError(f"{text}, in {self._streak} collections in a row. {advice}")
+        if not self._has_warned:
+            self._has_warned = True
+            _logger.warning("%s, where the world model searched alone. %s", text, advice)
