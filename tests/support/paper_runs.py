@@ -43,7 +43,7 @@ def train_on_two_nodes(model, out, changes):
     """Train with two ranks; each takes the only `seat` of a node."""
     from ray.cluster_utils import Cluster
 
-    node = {"num_cpus": 1, "resources": {"seat": 1}, "object_store_memory": 100 << 20}
+    node = {"num_cpus": 1, "resources": {"seat": 1, "TPU": 0}, "object_store_memory": 100 << 20}
     cluster = Cluster(initialize_head=True, head_node_args=node)
     try:
         cluster.add_node(**node)

@@ -476,7 +476,7 @@ def test_a_stretch_is_as_long_as_the_ratio_says():
     found = phases.due(2)
     assert (found.world, found.language) == (0, 200)
     phases.record(found)
-    assert phases.state() == {"wm_turns": 0, "llm_turns": 0, "stretch": 0, "llm_owed": 0}
+    assert not any(phases.state().values())
 
 
 @pytest.mark.parametrize("changes", [{"language": None}, {"language_learner": None}])

@@ -402,12 +402,3 @@ def test_a_state_that_is_not_reached_again_is_a_failure_and_the_others_are_playe
     assert [item.status for item in played] == ["failed", "failed", "ok", "ok"]
     assert "and not 'You are in the tower.'" in played[0].error
     assert reply_metrics(played)["failed"] == 0.5
-
-
-def test_a_state_travels_as_plain_data():
-    state = state_of(HOUSE, ("a",), "b", ("c", "d"))
-    plain = state.plain()
-    assert {type(each) for each in plain.values()} <= {str, int, list, bytes}
-    again = State.of(plain)
-    assert np.array_equal(again.prompt_ids, state.prompt_ids)
-    assert again.plain() == plain

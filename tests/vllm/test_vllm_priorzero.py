@@ -1,0 +1,28 @@
+"""PriorZero's preset `paper`, scaled down, with vLLM on Ray."""
+
+import contextlib
+
+import numpy as np
+from paper_runs import paper
+
+from pz_agents.acting.root_prior import PriorInput
+from pz_agents.priorzero.trainer import PriorZeroTrainer
+
+
+def test_after_an_update_the_engine_scores_as_the_learner_does(tmp_path):
+    placed = {"runtime": "ray", "engines": 1, "colocate_all": True, "vllm_required": True}
+    sizes = {"phase_updates": 2, "episodes_per_step": 4, "slots": 4}
+    settings = paper("mini", language={"max_new_tokens": 32}, **placed, **sizes)
+    moment = PriorInput("You are in the cellar.", "", ("open red door", "open blue door"))
+    with contextlib.closing(PriorZeroTrainer(settings, tmp_path, None)) as trainer:
+        prior = trainer.prior
+        request = prior.prefix(moment), prior.candidates(moment.commands)
+        before = np.concatenate(prior.model.score(*request))
+        for step in (1, 2):
+            trainer.collect(step)
+            metrics = trainer.learn(step)
+        after = np.concatenate(prior.model.score(*request))
+        learned = np.concatenate(trainer.prior_trainer._trained.score(*request))
+    assert metrics["train/llm_updates"] > 0 == metrics["failed_priors"]
+    assert np.abs(after - before).max() > 0.1
+    np.testing.assert_allclose(after, learned, atol=1e-3)
