@@ -205,7 +205,7 @@ class SharedProcess(Generic[_Process]):
         """Return the process, started when there is none; give it back with ``release``.
 
         Raises:
-            ConfigError: something is not installed, or the process runs with another heap size.
+            ConfigError: something is not installed, or the process runs with a smaller heap.
             InfraError: Java did not start.
         """
         with self._guard:
@@ -215,7 +215,7 @@ class SharedProcess(Generic[_Process]):
                 jvm = None
             if jvm is None:
                 jvm = self._jvm = self._start(heap_mb)
-            elif jvm.heap_mb != heap_mb:
+            elif jvm.heap_mb < heap_mb:
                 raise ConfigError(
                     f"heap_mb={heap_mb}: this process's Java runs with heap_mb={jvm.heap_mb}, and "
                     f"all {jvm.engine.title} environments share it; use one size, or close the "

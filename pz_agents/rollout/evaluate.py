@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Literal
 
 from pz_agents.protocols import Agent
+from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.loop import run_episodes
 from pz_agents.rollout.request_log import count_without_call
@@ -59,7 +60,8 @@ def play_held_out(
     kwargs = env_kwargs or {}
     if make is None:
         commands = True if getattr(agent, "needs_admissible_commands", False) else None
-        settings = {"admissible_commands": commands, **kwargs}
+        sized = capacity_kwargs(catalog.find(env_id), options.get("concurrency", 1))
+        settings = {"admissible_commands": commands, **sized, **kwargs}
         make = partial(catalog.make_env, purpose="eval", **settings)
     if episodes == "all":
         episodes = catalog.count_tasks(env_id, **kwargs)

@@ -18,6 +18,7 @@ from pz_envs._caching import locked_cache
 from pz_envs._gateway import Connection, Long, Ref
 from pz_envs._jvm import JavaEngine, JavaProcess, SharedProcess
 from pz_envs.errors import EnvError
+from pz_envs.scienceworld.heap import HOUSE_MB
 
 EXTRA = "pz-envs[scienceworld]"
 
@@ -89,7 +90,7 @@ class Simulator:
         timeout_s: seconds that a call may take; then the Java process is killed.
 
     Raises:
-        ConfigError: Java or a package is missing, or Java already runs with another heap.
+        ConfigError: Java or a package is missing, or Java already runs with a smaller heap.
         InfraError: Java did not start.
     """
 
@@ -195,8 +196,8 @@ class Simulator:
     def _guarded(self, what: str) -> contextlib.AbstractContextManager[None]:
         heap_mb = self.jvm.heap_mb
         hint = (
-            f" (a full heap looks like that too: heap_mb={heap_mb} holds about {heap_mb // 13} "
-            "environments)"
+            f" (a full heap looks like that too: heap_mb={heap_mb} holds about "
+            f"{heap_mb // HOUSE_MB} environments)"
         )
         return self.jvm.guarded(what, hint)
 

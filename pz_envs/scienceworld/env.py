@@ -14,8 +14,9 @@ import numpy as np
 
 from pz_envs.errors import ConfigError
 from pz_envs.scienceworld.engine import Answer, Simulator, gold_actions
+from pz_envs.scienceworld.heap import DEFAULT_HEAP_MB
 from pz_envs.scienceworld.short_list import list_commands, read_focus, read_options
-from pz_envs.scienceworld.tasks import Split, Task, episodes, simplification_text
+from pz_envs.scienceworld.tasks import Split, Task, episodes, simplification_text, split_in
 from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, task_index
 
 MAX_LENGTH = 200
@@ -48,6 +49,9 @@ class ScienceWorldEnv(TextEnv):
         split: ``"train"``, ``"dev"``, ``"test"``, ``"all"``, ``"fork_train"`` or ``"fork_test"``.
             The first three are official; the fork splits are R3L's. ``reset(options={"index": i})``
             picks an episode by its place in the split, else the seed does.
+        partition: ``"official"``, or ``"fork"``, with which ``train`` and ``test`` are R3L's.
+        scoring: ``"final"``, or ``"best"`` for the highest points so far, also after a fatal
+            mistake. With ``"best"`` no reward is negative, and those of a win add up to 1.
         simplifications: ``"easy"``, or some of ``teleportAction``, ``openDoors``,
             ``openContainers``, ``selfWateringFlowerPots``, ``noElectricalAction``.
         admissible_commands: list all valid commands in ``info``: thousands, at tens of
@@ -55,7 +59,7 @@ class ScienceWorldEnv(TextEnv):
         admissible_mode: ``"all"``, or ``"short"`` for about 25 commands that walk and carry. They
             are read from the room's description, and depend on neither the task nor its solution.
         heap_mb: Java's heap limit in MiB; an environment takes about 13. All environments of a
-            process share it.
+            process share it. Training and evaluation raise it where they open more.
         timeout_s: seconds allowed for one engine call. Then the engine's process is killed.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
@@ -72,10 +76,12 @@ class ScienceWorldEnv(TextEnv):
         task: str | None = None,
         *,
         split: Split = "train",
+        partition: Literal["official", "fork"] = "official",
+        scoring: Literal["final", "best"] = "final",
         simplifications: str | Sequence[str] = (),
         admissible_commands: bool = False,
         admissible_mode: Literal["all", "short"] = "all",
-        heap_mb: int = 1024,
+        heap_mb: int = DEFAULT_HEAP_MB,
         timeout_s: float = 60.0,
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
@@ -88,7 +94,10 @@ class ScienceWorldEnv(TextEnv):
             )
         if admissible_mode not in ("all", "short"):
             raise ConfigError(f"admissible_mode={admissible_mode!r}: allowed are all, short")
-        self._episodes = episodes(task, split)
+        if scoring not in ("final", "best"):
+            raise ConfigError(f"scoring={scoring!r}: allowed are final, best")
+        self._keeps_best = scoring == "best"
+        self._episodes = episodes(task, split_in(partition, split))
         self.task_range = range(len(self._episodes))
         self._simplifications = {
             entry.name: simplification_text(simplifications, entry)
@@ -102,7 +111,7 @@ class ScienceWorldEnv(TextEnv):
         self._simulator: Simulator | None = None
         self._playing: tuple[Task, int] = self._episodes[0]
         self._history: list[str] = []
-        self._points = 0
+        self._points = self._paid = 0
         self._restarts = 0
 
     def __len__(self) -> int:
@@ -124,12 +133,16 @@ class ScienceWorldEnv(TextEnv):
 
     def random_action(self, rng: np.random.Generator) -> str | None:
         """Return a random valid command."""
+        commands = self.list_commands()
+        return commands[int(rng.integers(len(commands)))] if commands else None
+
+    def list_commands(self) -> tuple[str, ...] | None:
+        """Return the valid commands, also where ``info`` leaves them out."""
         if self._simulator is None or self._outcome is None or self._outcome.terminated:
             return None
-        commands = self._outcome.admissible_commands or self._list_commands(
+        return self._outcome.admissible_commands or self._list_commands(
             self._simulator, self._outcome.observation
         )
-        return commands[int(rng.integers(len(commands)))]
 
     def close(self) -> None:
         """Free the house; Java ends soon after its last environment."""
@@ -151,7 +164,7 @@ class ScienceWorldEnv(TextEnv):
         description, actions, answer = self._simulator.begin()
         self._history = []
         self._focus = None
-        self._points = 0
+        self._points, self._paid = answer.points, 0
         self._task_id = f"scienceworld/{task.name}/{variation}"
         self._max_score = 1.0
         self._instruction = _INSTRUCTION.format(description=description, actions="\n".join(actions))
@@ -177,16 +190,26 @@ class ScienceWorldEnv(TextEnv):
             return simulator.commands()
         return read_options(answer) or list_commands(simulator.look(), self._focus)
 
+    def _count_points(self, points: int) -> int:
+        """Take the engine's points, and return how many of them this step is paid."""
+        if not self._keeps_best:
+            gain, self._points = points - self._points, points
+            return gain
+        if points <= self._points:
+            return 0
+        # The first gain includes the points of the first look, which reset cannot pay.
+        gain, self._points, self._paid = points - self._paid, points, points
+        return gain
+
     def _outcome_of(self, simulator: Simulator, answer: Answer) -> Outcome:
         task, variation = self._playing
-        gain = answer.points - self._points
-        self._points = answer.points
+        gain = self._count_points(answer.points)
         over = answer.completed or answer.points < 0
         self._focus = read_focus(answer.text) or self._focus
         listed = self._lists and not over
         return Outcome(
             answer.text,
-            score=max(answer.points, 0) / 100,
+            score=max(self._points, 0) / 100,
             reward=gain / 100,
             terminated=over,
             success=answer.points >= 100,

@@ -112,6 +112,22 @@ _FORK_TRAIN = frozenset(
 )
 
 
+def split_in(partition: str, split: Split) -> Split:
+    """Return the split that ``split`` stands for in the official partition, or in the fork's.
+
+    Raises:
+        ConfigError: there is no such partition, or it has no such split.
+    """
+    if partition not in ("official", "fork"):
+        raise ConfigError(f"partition={partition!r}: allowed are official, fork")
+    if partition == "official":
+        return split
+    if split == "dev":
+        raise ConfigError("The partition `fork` has no split `dev`; take train or test")
+    forked: dict[Split, Split] = {"train": "fork_train", "test": "fork_test"}
+    return forked.get(split, split)
+
+
 def episodes(task: str | None, split: Split) -> list[tuple[Task, int]]:
     """Return the (task, variation) pairs of a split, of one task or of all, in the table's order.
 

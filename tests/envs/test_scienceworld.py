@@ -136,6 +136,9 @@ def test_task_names_make_distinct_ids() -> None:
         ({"task": "freeze", "split": "fork_train"}, "does not play `freeze`"),
         ({"simplifications": "esay"}, "Did you mean `easy`"),
         ({"task": "power-component", "simplifications": ["noElectricalAction"]}, "electrical"),
+        ({"scoring": "max"}, "final, best"),
+        ({"partition": "r3l"}, "official, fork"),
+        ({"partition": "fork", "split": "dev"}, "no split `dev`"),
         ({"heap_mb": 1}, "64 MiB"),
     ],
 )
@@ -369,7 +372,7 @@ def test_one_process_serves_all_and_another_heap_is_refused(house: ScienceWorldE
     for env in others:
         env.reset(seed=1)
     assert _engines() == running
-    wide = ScienceWorldEnv("boil", heap_mb=700)
+    wide = ScienceWorldEnv("boil", heap_mb=1700)
     with pytest.raises(ConfigError, match="heap_mb=1024"):
         wide.reset(seed=0)
     for env in (*others, wide):
@@ -550,3 +553,19 @@ def test_the_short_list_ignores_the_task_changes_nothing_and_can_win():
             assert observation == plain.step(command)[0]
     assert info["success"]
     assert {"move soap to sink", "go to hallway", "open door to outside"} <= set(listed)
+
+
+@java
+def test_best_scoring_pays_a_win_whole_and_keeps_progress(house: ScienceWorldEnv) -> None:
+    env = ScienceWorldEnv("find-plant", scoring="best")
+    for index in (94, 130):  # in one of them the first look earns points
+        env.reset(options={"index": index})
+        rewards = [env.step(command)[1] for command in iter(env.expert_action, None)]
+        assert sum(rewards) == pytest.approx(1)
+    env.reset(options={"index": 94})
+    while not (gain := env.step(env.expert_action())[1]):
+        pass
+    assert "focus on air" in env.list_commands()
+    _, reward, terminated, _, info = env.step("focus on air")
+    assert (reward, terminated, info["score"], info["success"]) == (0, True, gain, False)
+    env.close()

@@ -1,0 +1,21 @@
+"""Sizes an engine that all environments of a process share by how many of them are open."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from pz_envs.families import EnvRow
+from pz_envs.scienceworld.heap import DEFAULT_HEAP_MB, HOUSE_MB, heap_for
+
+
+def capacity_kwargs(row: EnvRow, count: int) -> dict[str, Any]:
+    """Return the arguments with which ``count`` environments can be open in one process."""
+    needs_more = row.family == "scienceworld" and heap_for(count) > DEFAULT_HEAP_MB
+    return {"heap_mb": heap_for(count)} if needs_more else {}
+
+
+def find_capacity(row: EnvRow, env_kwargs: Mapping[str, Any]) -> int | None:
+    """Return how many environments the user's own arguments leave room for; None: any number."""
+    is_limited = row.family == "scienceworld" and "heap_mb" in env_kwargs
+    return int(env_kwargs["heap_mb"]) // HOUSE_MB if is_limited else None
