@@ -4,6 +4,9 @@ Those releases put guidance into the first system message. `r3l` also took the w
 and the temperature of reflections from a draft of the paper. Their runs resume with these values,
 and their benchmark cells keep their ids under them.
 
+Up to release 0.5.0 `r3l` believed a report's outcome. Its runs resume with `outcome=report`, and
+its cells keep their ids under it.
+
 `distill` had only the loss `divergence=sampled` up to release 0.4.0. Its runs resume with that
 loss, and its cells keep their ids under it.
 """
@@ -18,6 +21,7 @@ from typing import Any
 from pz_envs.errors import PzError
 
 _GUIDANCE = {"guidance": "system"}
+_OUTCOME = {"outcome": "report"}
 
 _LEGACY: Mapping[str, Mapping[str, Any]] = {
     "r3l": {**_GUIDANCE, "meta_weight": 0.1, "reflection_temperature": 0.7},
@@ -30,16 +34,24 @@ _LEGACY: Mapping[str, Mapping[str, Any]] = {
 def fill_legacy_defaults(algorithm: str, options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options that a user gave, over the earlier defaults if they name those."""
     is_named = options.get("defaults") == "legacy"
-    return {**(_LEGACY.get(algorithm, {}) if is_named else {}), **options}
+    is_known = algorithm in _LEGACY
+    return {**_LEGACY[algorithm], **_OUTCOME, **options} if is_named and is_known else dict(options)
 
 
 def keep_stored_defaults(saved: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
     """Return ``options`` with the defaults that a run began with; ``saved`` is its config.json."""
     stored = saved.get("options") or {}
-    if "teacher_model" in stored and "divergence" not in stored and _distils(saved):
+    if (
+        "teacher_model" in stored
+        and "divergence" not in stored
+        and _has_option(saved, "divergence")
+    ):
         return {"divergence": "sampled", **options}
     is_legacy = saved.get("algorithm") in _LEGACY and stored.get("defaults", "legacy") == "legacy"
-    return {"defaults": "legacy", **options} if is_legacy else dict(options)
+    if is_legacy:
+        return {"defaults": "legacy", **options}
+    believed = "reflection_tokens" in stored and stored.get("outcome", "report") == "report"
+    return {**_OUTCOME, **options} if believed and _has_option(saved, "outcome") else dict(options)
 
 
 def keep_sampled_divergence(defaults: Any) -> Any:
@@ -56,12 +68,12 @@ def keep_sampled_divergence(defaults: Any) -> Any:
     return defaults.model_copy(update={"divergence": "sampled"})
 
 
-def _distils(saved: Mapping[str, Any]) -> bool:
-    """Return whether a stored run's algorithm is `distill`, or one that a user built on it."""
+def _has_option(saved: Mapping[str, Any], name: str) -> bool:
+    """Return whether a stored run's algorithm, which may be a user's, has this option today."""
     from pz_agents.algorithms import load_algorithm
 
     with suppress(PzError):
-        return hasattr(load_algorithm(str(saved.get("algorithm"))).defaults, "divergence")
+        return hasattr(load_algorithm(str(saved.get("algorithm"))).defaults, name)
     return False
 
 
@@ -87,4 +99,6 @@ def options_for_id(algorithm: str, options: Mapping[str, Any], max_turns: int) -
         values.pop("guidance", None)
     if values.get("report") == "auto":
         del values["report"]
+    if values.get("outcome") == "report":  # `game` as a default is marked as a correction
+        del values["outcome"]
     return values

@@ -89,6 +89,11 @@ def group_advantages(
     return Advantages(values, used, count, usable)
 
 
+def reaches(rewards: NDArray[np.float64], threshold: float) -> NDArray[np.bool_]:
+    """Return where R >= threshold, up to rounding: ten rewards of 0.1 add up to less than 1."""
+    return rewards >= threshold * (1 - np.sign(threshold) * 1e-12)
+
+
 def reweight(
     advantages: Advantages,
     rewards: ArrayLike,
@@ -113,7 +118,7 @@ def reweight(
     """
     rewards = np.asarray(rewards, dtype=np.float64)
     values = np.where(advantages.values > 0, alpha * advantages.values, advantages.values)
-    values[rewards >= success_reward] = success_advantage
+    values[reaches(rewards, success_reward)] = success_advantage
     used = advantages.used | (values != 0)
     usable = sum(bool(used[members].any()) for members in members_of(rewards, groups))
     return Advantages(values, used, advantages.groups, usable)

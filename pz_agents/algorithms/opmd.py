@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
+import numpy as np
 import pydantic
 import torch
 from torch import Tensor
@@ -76,6 +77,9 @@ class Options(MirrorOptions):
     singletons: bool = False
     """Train on a group of one rollout too, with its reward as the advantage."""
 
+    success_by: Literal["reward", "game"] = "reward"
+    """What makes a success: a reward of `success_reward`, or the game's own word, as in R3L."""
+
     @pydantic.model_validator(mode="after")
     def _check(self) -> Options:
         if self.tau == 0 and (self.baseline == "log_mean_exp" or self.form != "simple"):
@@ -99,13 +103,17 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
         singletons=options.singletons,
     )
     if options.success_advantage is not None:
+        threshold = options.success_reward
+        if options.success_by == "game":
+            successes = [float(item.success) for item in trajectories]
+            rewards, threshold = np.where(np.isnan(rewards), np.nan, successes), 1.0
         advantages = reweight(
             advantages,
             rewards,
             groups,
             success_advantage=options.success_advantage,
             alpha=options.alpha,
-            success_reward=options.success_reward,
+            success_reward=threshold,
         )
     return Credit(
         rows_with(trajectories, advantages),

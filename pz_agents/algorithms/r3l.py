@@ -62,7 +62,8 @@ class Options(RetryOptions, opmd.MirrorOptions):
 
     defaults: Literal["released", "legacy"] = "released"
     """Whose defaults a run takes: those of R3L's released code, or those of earlier pz releases
-    (`guidance` system; for `r3l` also `meta_weight` 0.1 and `reflection_temperature` 0.7)."""
+    (`guidance` system; for `r3l` also `meta_weight` 0.1, `reflection_temperature` 0.7 and
+    `outcome` report)."""
 
     @property
     def selects_by_reward(self) -> bool:
@@ -93,6 +94,7 @@ PRESETS: Mapping[str, Mapping[str, Any]] = {
         "success_advantage": 3.0,
         "tau": 0.0,
         "aggregation": "seq_mean_token_mean",
+        "outcome": "game",
     },
     "trinity_fork": {**_TRINITY, "success_advantage": 3.0, "fill_groups": True},
     "trinity_release": {**_TRINITY, "success_advantage": 1.0, "fill_groups": False},

@@ -5,9 +5,9 @@ RAFT (Dong et al., 2023) accepts some rollouts and imitates them; the rest teach
     L = 1/N_D sum_{t in D} -log pi_t
 
 over the N_D sampled tokens of the accepted rollouts D alone, so that how many were rejected does
-not scale the step. Accepted is a reward of at least ``accept``, the best of each group, or the best
-fraction of the whole step. RAFT++ (``raft-pp``; Xiong et al., "A minimalist approach to LLM
-reasoning", 2025) puts the clipped ratio in place of the log-prob, with A = 1:
+not scale the step. Accepted is a reward of at least ``accept``, a success, the best of each group,
+or the best fraction of the whole step. RAFT++ (``raft-pp``; Xiong et al., "A minimalist approach to
+LLM reasoning", 2025) puts the clipped ratio in place of the log-prob, with A = 1:
 
     L = 1/N_D sum_{t in D} -min(r_t, clip(r_t, 1 - clip_low, 1 + clip_high))
 
@@ -20,6 +20,7 @@ import math
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import compress
 from typing import Any, ClassVar
 
 import numpy as np
@@ -27,27 +28,30 @@ import pydantic
 from numpy.typing import ArrayLike, NDArray
 
 from pz_agents.algorithms import Algorithm, Credit
-from pz_agents.algorithms.credit import members_of
+from pz_agents.algorithms.credit import members_of, reaches
 from pz_agents.algorithms.grpo import ClipOptions, loss
 from pz_agents.algorithms.rows import rows_of
 from pz_agents.rollout.programs import RolloutContext, Task, single
 from pz_agents.types import Trajectory
+from pz_envs._records.splits import warn_once
 
 
 class Options(ClipOptions):
     """What can be changed about RAFT."""
 
     accept: float | str = 1.0
-    """Which rollouts to train on: a minimum reward, `best` of each group, or a step's top share
-    such as `25%` (at least one)."""
+    """Which rollouts to train on: a minimum reward, each `success`, the `best` of each group, or a
+    step's top share such as `25%` (at least one)."""
 
     @pydantic.field_validator("accept")
     @classmethod
     def _check_rule(cls, value: float | str) -> float | str:
         share = re.fullmatch(r"(\d+(?:\.\d+)?)%", value) if isinstance(value, str) else None
         is_share = share is not None and 0 < float(share[1]) <= 100
-        if isinstance(value, str) and value != "best" and not is_share:
-            raise ValueError("needed is the least reward, `best`, or a share such as 25%")
+        if isinstance(value, str) and value not in ("best", "success") and not is_share:
+            raise ValueError(
+                "needed is the least reward, `success`, `best`, or a share such as 25%"
+            )
         return value
 
     @pydantic.model_validator(mode="before")
@@ -72,13 +76,16 @@ def accept(rewards: ArrayLike, groups: Sequence[str], options: Options) -> NDArr
     """Return [N] bool, True for the rollouts to imitate; of equals the first is taken.
 
     Args:
-        rewards: [N] floats; NaN where a reward is missing, which is never accepted.
+        rewards: [N] floats; NaN where a reward is missing, which is never accepted. For the rule
+            `success`, 1 for a success and else 0.
         groups: [N] the group each rollout belongs to.
         options: the rule.
     """
     rewards = np.asarray(rewards, dtype=np.float64)
     if isinstance(options.accept, float):
-        return rewards >= options.accept
+        return reaches(rewards, options.accept)
+    if options.accept == "success":
+        return rewards > 0
     chosen = np.zeros(rewards.shape, np.bool_)
     if options.accept == "best":
         for members in members_of(rewards, groups):
@@ -106,6 +113,11 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
     """Give the sampled tokens of accepted rollouts an advantage of 1 and leave out the rest."""
     chosen = _accept_rollouts(trajectories, options)
     kept = [item for item, good in zip(trajectories, chosen, strict=True) if good]
+    if options.accept == 1.0 and any(item.success for item in compress(trajectories, ~chosen)):
+        warn_once(
+            "raft rejects won episodes whose reward is below 1. To learn from every win, set "
+            "`options.accept=success`"
+        )
     stats = {
         "groups": len({item.group_id for item in trajectories if item.status != "failed"}),
         "usable_groups": len({item.group_id for item in kept}),
@@ -116,7 +128,11 @@ def credit(trajectories: Sequence[Trajectory], options: Options) -> Credit:
 
 def _accept_rollouts(trajectories: Sequence[Trajectory], options: Options) -> NDArray[np.bool_]:
     """Return the rule's verdict on trajectories; a mark from an earlier verdict changes nothing."""
-    rewards = [item.reward if item.status != "failed" else np.nan for item in trajectories]
+    by_success = options.accept == "success"
+    rewards = [
+        np.nan if item.status == "failed" else float(item.success) if by_success else item.reward
+        for item in trajectories
+    ]
     return accept(rewards, [item.group_id for item in trajectories], options)
 
 

@@ -24,6 +24,7 @@ from pz_agents.errors import WrongModelError
 from pz_agents.llm_rl.environments import RunEnv, deal_task, list_environments
 from pz_agents.policy_records.play import PlayRecord, record_of_settings
 from pz_agents.rollout import Limits, RolloutContext, Task
+from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluate import MAX_EPISODES, check_episodes, play_held_out, summarize
 from pz_agents.rollout.request_log import count_without_call, floor_stopped
@@ -188,12 +189,15 @@ class Player:
     def apply_reward_functions(
         self, played: Sequence[Trajectory], split: Literal["train", "eval"] = "train"
     ) -> list[Trajectory]:
-        """Return the episodes with what the settings' function and reward model pay for them."""
-        return floor_stopped(self._pay(played, split))
+        """Return the episodes with what the settings' function and reward model pay for them.
 
-    def _pay(
-        self, played: Sequence[Trajectory], split: Literal["train", "eval"]
-    ) -> list[Trajectory]:
+        Training episodes also pay ``format_penalty``.
+        """
+        paid = self._pay(played, split)
+        penalty = self.settings.format_penalty if split == "train" else 0.0
+        return floor_stopped([penalize_format(item, penalty) for item in paid] if penalty else paid)
+
+    def _pay(self, played: Sequence[Trajectory], split: Split) -> list[Trajectory]:
         if self._rewards is None:
             return list(played)
         files = {
@@ -221,7 +225,7 @@ class Player:
         return {"epoch": batch * self.settings.groups_per_step / rows}
 
     def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
-        """Play the held-out episodes with these numbers greedily, in any order.
+        """Play the held-out episodes with these numbers at ``eval_temperature``, in any order.
 
         The numbers of the run's i-th environment begin at i x ``MAX_EPISODES``.
         """
@@ -244,7 +248,7 @@ class Player:
                 env_kwargs=environment.env_kwargs,
                 limits=Limits(turns=environment.max_turns),
                 seed=settings.seed,
-                concurrency=settings.concurrency,
+                concurrency=min(settings.concurrency, max(len(numbers), 1)),
                 together=self._together,
                 make=self._make_env("eval", environment) if own_data else None,
                 first_seed=ORDERED if own_data else None,
@@ -312,6 +316,19 @@ class Player:
         return statistics.fmean(scores, [environment.weight for environment in self.environments])
 
 
+def penalize_format(episode: Trajectory, penalty: float) -> Trajectory:
+    """Return an attempt with ``penalty`` taken from the reward of its first malformed reply.
+
+    A cost for each such reply would add up to more than a win, and reward ending the game early.
+    """
+    steps = list(episode.steps)
+    first = next((number for number, step in enumerate(steps) if step.format_error), None)
+    if first is None or episode.kind.endswith("reflection"):
+        return episode
+    steps[first] = replace(steps[first], reward=steps[first].reward - penalty)
+    return replace(episode, steps=tuple(steps), reward=episode.reward - penalty)
+
+
 def load_run_agent(settings: TrainSettings, model: Any, play: Mapping[str, Any]) -> Any:
     """Return the run's agent with ``model``; ``play`` is how its record says that it plays."""
     from pz_agents.sdk.trainee import load_trainee
@@ -376,7 +393,9 @@ def env_factory(
     if environment.env == QUESTIONS_ENV:
         return partial(make_env, **_questions_arguments(environment.env_kwargs, split))
     commands = True if getattr(agent, "needs_admissible_commands", False) else None
-    kwargs = {"admissible_commands": commands, **environment.env_kwargs}
+    count = min(settings.concurrency, settings.groups_per_step * settings.group_size)
+    sized = capacity_kwargs(environment.row, count)
+    kwargs = {"admissible_commands": commands, **sized, **environment.env_kwargs}
     return partial(make_env, purpose=split, **kwargs)
 
 

@@ -106,7 +106,8 @@ def _is_default(settings: Any) -> bool:
 
 
 def _suits_vllm(settings: TrainSettings) -> bool:
-    if settings.learner_ranks != 1 or settings.choose or settings.precision == "float32":
+    scores_commands = settings.choose in (True, "whole")
+    if settings.learner_ranks != 1 or scores_commands or settings.precision == "float32":
         return False
     if imitates(settings.algorithm):
         return False

@@ -24,20 +24,22 @@ Constraint = Callable[[Sequence[int]], Ids]
 
 CANNOT_CHOOSE = (
     "`choose=true` restricts a reply token by token, which vLLM engines cannot do. Set "
-    "`choose=whole`, or `engines=0`"
+    "`choose=whole` or `choose=think`, or `engines=0`"
 )
 
 
-def read_choose(value: object) -> bool | Literal["whole"]:
+def read_choose(value: object) -> bool | Literal["whole", "think"]:
     """Return the value of the setting ``choose``; raises ValueError for an unknown one."""
     if value == "whole":
         return "whole"
+    if value == "think":
+        return "think"
     try:
         return pydantic.TypeAdapter(bool).validate_python(value)
     except pydantic.ValidationError:
         raise ValueError(
-            "allowed are false (a free reply), true (an admissible command, token by token) and "
-            "whole (by the commands' summed log-probs)"
+            "allowed are false (a free reply), true (an admissible command, token by token), "
+            "whole (by the commands' summed log-probs) and think (a free thought, then a command)"
         ) from None
 
 

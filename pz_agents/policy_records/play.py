@@ -36,8 +36,8 @@ BARE_TEMPLATE = "brief"
 """The prompt template that adds nothing to a row of a file. Imitation teaches rows in this form."""
 
 
-Choose = Annotated[bool | Literal["whole"], pydantic.BeforeValidator(read_choose)]
-"""How a command is chosen: a free reply, an admissible one token by token, or a whole one."""
+Choose = Annotated[bool | Literal["whole", "think"], pydantic.BeforeValidator(read_choose)]
+"""How a command is chosen: freely, or an admissible one: by token, whole, or after a thought."""
 
 _COLUMNS = ("input", "output", "skip")
 
@@ -190,7 +190,7 @@ def record_of_settings(settings: Mapping[str, Any]) -> PlayRecord:
         **{name: settings.get(name) for name in ("template", "max_new_tokens", "temperature")},
         "instruction": "" if datasets and is_imitation else env_kwargs.get("instruction"),
         "choose": settings.get("choose", False),
-        "eval_temperature": 0.0,
+        "eval_temperature": settings.get("eval_temperature", 0.0),
         "precision": settings.get("precision"),
         "environments": environments,
         "files": {

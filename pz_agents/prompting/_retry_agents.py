@@ -106,7 +106,7 @@ class GuidedAgent(ZeroShot):
         reset_options: Mapping[str, Any] | None = None,
     ) -> None:
         super().__init__(agent.model, agent._temperature, agent._max_new_tokens, agent.template)
-        self._commands = agent._commands
+        self._commands, self._thinks = agent._commands, agent._thinks
         self.needs_admissible_commands = agent.needs_admissible_commands
         self.reset_options = reset_options
         self.guided: dict[str, list[Sample]] = {}

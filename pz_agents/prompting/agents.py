@@ -24,6 +24,7 @@ import numpy as np
 
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.models._choices import Choices, read_choose
+from pz_agents.models.grammar import can_constrain
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
@@ -34,6 +35,7 @@ from pz_agents.models.protocol import (
     training_sample,
 )
 from pz_agents.prompting._command_choices import CommandChoices
+from pz_agents.prompting._reply_grammar import MIN_REPLY_TOKENS, reply_grammar
 from pz_agents.prompting.conversation import (
     Conversation,
     Template,
@@ -94,6 +96,7 @@ class ZeroShot:
             tokens it takes. True chooses token by token; ``"whole"`` takes the softmax over the
             commands' summed log-probs, with any backend that can ``score``. Log-probs are those of
             this restricted policy. Where the environment lists no commands the reply is free.
+            ``"think"`` has a free thought before the command, within ``max_new_tokens``.
 
     Raises:
         ConfigError: an argument is out of range, or there is no such template.
@@ -102,6 +105,7 @@ class ZeroShot:
 
     needs_admissible_commands = True
     _on_action: Callable[[Action], None] | None = None
+    _thinks = False
 
     def __init__(
         self,
@@ -112,7 +116,7 @@ class ZeroShot:
         history: int | None = None,
         top_p: float = 1.0,
         top_k: int = 0,
-        choose: bool | Literal["whole"] = False,
+        choose: bool | Literal["whole", "think"] = False,
     ) -> None:
         try:
             choose = read_choose(choose or False)
@@ -143,7 +147,12 @@ class ZeroShot:
         self._max_new_tokens = max_new_tokens
         self._top_p = top_p
         self._top_k = top_k
-        self._commands = CommandChoices(model, template, choose == "whole") if choose else None
+        self._commands: CommandChoices | None = None
+        if choose == "think":
+            _check_can_think(model, max_new_tokens)
+            self._thinks = True
+        elif choose:
+            self._commands = CommandChoices(model, template, choose == "whole")
         # Listing commands can cost more than the step itself. A subclass may read them on its own.
         if type(self) is ZeroShot and not (choose or template.lists_commands):
             self.needs_admissible_commands = False
@@ -157,6 +166,11 @@ class ZeroShot:
             self._request(self._read_prompt(turn, prompt), turn.seed, self._choices(turn))
             for prompt, turn in zip(prompts, turns, strict=True)
         ]
+        if self._thinks:
+            requests = [
+                replace(request, grammar=reply_grammar(turn, self._max_new_tokens))
+                for request, turn in zip(requests, turns, strict=True)
+            ]
         completions = (self._commands or self.model).generate(requests)
         return [
             self._take(turn, prompt, completion)
@@ -257,7 +271,9 @@ class ZeroShot:
         conversation = self._conversations[turn.episode.key]
         conversation.add_reply(completion)
         commands = turn.info.get("admissible_commands")
-        text = spell_command(self.template, completion.text, reply_tag(turn), commands)
+        text = completion.text
+        if not self._thinks:  # its grammar has the commands themselves, not their numbers
+            text = spell_command(self.template, text, reply_tag(turn), commands)
         choices = self._choices(turn)
         if choices and self.template.bare and "\n" in text:  # else only its last line is read
             text = "<{0}>{1}</{0}>".format(reply_tag(turn), text)
@@ -286,6 +302,19 @@ class ZeroShot:
         if self._on_action is not None:
             self._on_action(action)
         return action
+
+
+def _check_can_think(model: LanguageModel, max_new_tokens: int) -> None:
+    if not can_constrain(model):
+        raise ModelError(
+            f"`choose=think` needs constrained decoding, which {model.name} does not have. Set "
+            "choose=false, or use a model that transformers or vLLM loads"
+        )
+    if max_new_tokens < MIN_REPLY_TOKENS:
+        raise ConfigError(
+            f"max_new_tokens={max_new_tokens} is too short for the thought and the command of "
+            f"`choose=think`. Set {MIN_REPLY_TOKENS} or more, or choose=whole"
+        )
 
 
 class BestOfN(ZeroShot):
@@ -427,7 +456,7 @@ class ReAct(ZeroShot):
         if template.system:
             rules = "{rules}" if template.by_family else template.system
             system = _REACT_SYSTEM.replace("{rules}", rules)
-            template = replace(template, system=system, reminder=_REACT_REMINDER)
+            template = replace(template, system=system, reminder=_REACT_REMINDER, correction="")
         super().__init__(model, temperature, max_new_tokens, template, history, top_p, top_k)
 
     def _take(self, turn: Turn, prompt: Ids, completion: Completion) -> Action:

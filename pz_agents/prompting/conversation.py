@@ -1,8 +1,9 @@
 """Prompt templates, and one episode's conversation as token ids that only grow at their end.
 
 The template ``chat`` is for instruction-tuned models: rules and reply format in a system message,
-then one user message a turn, in the words of the family's ``Prompt``. ``brief`` is for models that
-learn a game by examples: the instruction once, then observations, with bare commands as replies.
+then one user message a turn, in the words of the family's ``Prompt``. ``coached`` adds an example
+reply, and names the format after an invalid action. ``brief`` is for models that learn a game by
+examples: the instruction once, then observations, with bare commands as replies.
 ``compact`` is for ``tiny``: the observation, the commands by number, nothing else, and each turn on
 its own; a model that small cannot copy a command, but it can choose one. A template never sees a
 score, a walkthrough or anything else the player may not.
@@ -20,7 +21,9 @@ import numpy as np
 
 from pz_agents.errors import ModelError
 from pz_agents.models.protocol import Completion, LanguageModel, Message, past_reply
+from pz_agents.prompting._example_replies import write_example
 from pz_agents.types import Ids, Turn
+from pz_envs._legacy.added_fields import added_from
 from pz_envs.catalog import families
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import Prompt
@@ -30,7 +33,15 @@ _THINK_THEN_ACT = """\
 Think first, briefly, between <think> and </think>. Then give exactly one {tag} and nothing after \
 it: <{tag}>...</{tag}>"""
 
+_CORRECTION = """
 
+Your last reply was not a valid {tag}. Write exactly one {tag} that the rules allow here, between \
+<{tag}> and </{tag}>."""
+
+_WITH_EXAMPLE = "{system_with_example}"
+
+
+@added_from("correction")
 @dataclass(frozen=True, slots=True)
 class Template:
     """How a turn becomes a message.
@@ -42,11 +53,12 @@ class Template:
     reminder: ends every turn.
     by_family: the family's ``Prompt`` says all of the above, ``{system}`` being its system message
         and ``{rules}`` that without the reply's format; the reminder where the template has none,
-        and ``history`` where that is -1.
+        and ``history`` where that is -1. ``{system_with_example}`` ends with an example reply.
     bare: replies are commands alone, without a tag.
     numbered: list commands as ``1 north``; a reply that is a number then means that command.
     history: most past turns that a prompt shows; None is the whole conversation.
     observation_chars, commands_chars: most characters of each; None is no limit.
+    correction: put behind the observation that follows an invalid action, with ``{tag}``.
     """
 
     name: str
@@ -61,6 +73,7 @@ class Template:
     history: int | None = None
     observation_chars: int | None = None
     commands_chars: int | None = None
+    correction: str = ""
 
     @property
     def lists_commands(self) -> bool:
@@ -74,6 +87,7 @@ TEMPLATES: Mapping[str, Template] = {
         Template("chat", system="{system}", by_family=True, history=-1),
         Template("brief", system="{instruction}", commands="", bare=True),
         Template("compact", numbered=True, history=0, observation_chars=120, commands_chars=120),
+        Template("coached", _WITH_EXAMPLE, by_family=True, history=-1, correction=_CORRECTION),
     )
 }
 """Every built-in template, by name."""
@@ -104,7 +118,8 @@ def for_family(template: Template, family: str | None) -> Template:
     prompt = Prompt(reminder="") if known is None else known.prompt
     rules = "\n\n".join(filter(None, ("{instruction}", prompt.advice)))
     texts = {"{rules}": rules, "{system}": f"{rules}\n\n{_THINK_THEN_ACT}"}
-    name = "{rules}" if template.system.startswith("{rules}") else "{system}"
+    texts[_WITH_EXAMPLE] = f"{texts['{system}']}\n\n{write_example(family)}"
+    name = next(filter(template.system.startswith, texts), "{system}")
     return replace(
         template,
         system=template.system.replace(name, texts[name], 1),
@@ -253,7 +268,10 @@ class Conversation:
         """
         self.left_out, self._reply_tokens = 0, reply_tokens
         template = for_family(self._template, _family(turn))
-        self._user = user_text(template, turn.observation, turn.info.get("admissible_commands"))
+        observation = turn.observation
+        if template.correction and not turn.info.get("valid", True):
+            observation = observation.rstrip() + template.correction.format(tag=reply_tag(turn))
+        self._user = user_text(template, observation, turn.info.get("admissible_commands"))
         history = template.history
         if self._past and (history is None or len(self._past) <= history):
             grown = np.concatenate([self._ids, self._after(self._user, len(self._past))])

@@ -24,13 +24,21 @@ from weakref import WeakSet
 import pydantic
 
 from pz_agents.config import Settings
+from pz_agents.models.grammar import can_constrain
 from pz_agents.models.protocol import GenerateRequest, training_sample
 from pz_agents.prompting._rescoring import mark_unscored, rescore
 from pz_agents.prompting._retry_agents import GuidedAgent, Moment, Place, Plan, Recorder, replay
 from pz_agents.prompting._short_reflection import REPORT_TOKENS, parse_short_report, report_prompt
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Conversation, reply_tag, write_reply
-from pz_agents.prompting.reflection import Report, guidance_text, parse_report, sample_reflections
+from pz_agents.prompting.reflection import (
+    MIN_GRAMMAR_TOKENS,
+    Report,
+    guidance_text,
+    parse_report,
+    parse_report_on,
+    sample_reflections,
+)
 from pz_agents.rollout.episode import EpisodeSpec, Resume
 from pz_agents.rollout.programs import RolloutContext, Task
 from pz_agents.types import Ids, Sample, Step, Trajectory
@@ -74,6 +82,11 @@ class RetryOptions(Settings):
     better one, which the retry reads after the pivot's observation. `scored` is `short`, and its
     request states the reward, as that of `json` does. `auto` takes the form that `pz_report` names
     in the model's config.json (`short` for `mini`), else `json`."""
+
+    outcome: Literal["game", "report"] = "report"
+    """Who says whether an attempt succeeded. With `game`, a lost attempt never counts as perfect,
+    and a `json` report is sampled under a grammar of its five fields. `report` believes a freely
+    written report, as R3L's own code does."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -218,15 +231,20 @@ def _reflect(
     """Return the model's own reflections, all sampled in one call."""
     model = agent.model
     temperature = options.reflection_temperature
+    tokens = min(options.reflection_tokens, model.max_context // 2)
+    from_game = options.outcome == "game"
+    # A model that gets no system message cannot follow the request for a report either.
+    can_report = bool(agent.template.system) and tokens >= MIN_GRAMMAR_TOKENS
     reflections = sample_reflections(
         model,
         [(base, str(moments[base.key][0].turn.info.get("instruction", ""))) for base in bases],
         [derive_seed(seed, "reflection", base.key) for base in bases],
-        max_new_tokens=min(options.reflection_tokens, model.max_context // 2),
+        max_new_tokens=tokens,
         temperature=temperature,
+        constrained=from_game and can_report and can_constrain(model),
     )
     return [
-        _read(base, said.text, training_sample(prompt, said, temperature))
+        _read(base, said.text, training_sample(prompt, said, temperature), from_game)
         for base, (prompt, said) in zip(bases, reflections, strict=True)
     ]
 
@@ -269,6 +287,9 @@ def _reflect_briefly(
                 report, problem = parse_short_report(said.text, base), ""
             except ValueError as error:
                 problem = str(error)
+        is_perfect = report is not None and report.trajectory_outcome == "success"
+        if is_perfect and options.outcome == "game" and not base.success:
+            report, problem = None, "the report finds nothing wrong with a lost episode"
         reflections.append(_Reflection(base, said.text, report, problem, sample))
     return reflections
 
@@ -307,9 +328,12 @@ def _ask(reflector: Reflector, base: Trajectory, moments: Sequence[Moment]) -> _
     return _Reflection(base, "", answer, "" if answer is not None else "no report")
 
 
-def _read(base: Trajectory, text: str, sample: Sample | None) -> _Reflection:
+def _read(
+    base: Trajectory, text: str, sample: Sample | None, from_game: bool = False
+) -> _Reflection:
     try:
-        return _Reflection(base, text, parse_report(text, len(base.steps)), sample=sample)
+        report = parse_report_on(text, base) if from_game else parse_report(text, len(base.steps))
+        return _Reflection(base, text, report, sample=sample)
     except ValueError as problem:
         return _Reflection(base, text, None, str(problem), sample)
 

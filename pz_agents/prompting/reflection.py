@@ -3,8 +3,10 @@
 A report has five fields: what happened, why, whether it was good enough, what to do otherwise and
 from which step (after R3L's reflector). Small models write bad JSON, so ``parse_report`` reads what
 is meant: fences, missing or typographic quotes, full-width punctuation, arrays for texts. What it
-cannot read, or what contradicts itself, is a ``ValueError`` for the caller to count; nothing is
-guessed.
+cannot read, or what contradicts itself, is a ``ValueError`` for the caller to count.
+
+Small models also call a lost episode a success, and stop before the last field. ``report_grammar``
+keeps them to all five fields, and ``parse_report_on`` takes the outcome from the game.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Literal, get_args
 
 from pz_agents.errors import ModelError
+from pz_agents.models.grammar import Grammar, Regex
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
@@ -91,6 +94,29 @@ Apply its lesson. Do not mention this analysis in your replies."""
 
 _OBSERVATION_CHARS: tuple[int | None, ...] = (None, 600, 200, 80)
 
+MIN_GRAMMAR_TOKENS = 128
+"""The shortest limit of a report that holds the keys and a short sentence in each field."""
+
+_KEY_TOKENS = 64
+_MIN_FIELD_CHARS = 12  # longer than "null" and "N/A"
+_CHARS_PER_TOKEN = 2  # half of what English has, so that formulas fit too
+
+
+def report_grammar(episode: Trajectory, max_new_tokens: int) -> Grammar:
+    """Return the grammar of a whole report on ``episode``, with an outcome that is true."""
+    chars = (max_new_tokens - _KEY_TOKENS) // 3 * _CHARS_PER_TOKEN
+    text = rf'"([^"\\\x00-\x1f]|\\[^\x00-\x1f]){{{_MIN_FIELD_CHARS},{chars}}}"'
+    steps = "|".join(map(str, range(max(len(episode.steps), 1))))
+    forms = [(text, text, f'"{_imperfect_outcome(episode)}"', text, f"({steps})")]
+    if episode.success:
+        forms.append((text, f"(null|{text})", '"success"', "null", "null"))
+    objects = (", ".join(map('"{}": {}'.format, FIELDS, values)) for values in forms)
+    return Grammar.sequence(Regex(rf"\{{({'|'.join(objects)})\}}"))
+
+
+def _imperfect_outcome(episode: Trajectory) -> Verdict:
+    return "success_but_inefficient" if episode.success else "failure"
+
 
 def guidance_text(report: Report) -> str:
     """Return what a retry is told: the whole report, and to use it without speaking of it."""
@@ -133,18 +159,22 @@ def sample_reflections(
     temperature: float,
     requests: Sequence[str] = _REQUESTS,
     ask: str = _ASK,
+    constrained: bool = False,
 ) -> list[tuple[Ids, Completion]]:
     """Return the prompt and the model's reflection on each episode, all sampled in one call.
 
     ``seeds`` are one an episode; for ``episodes``, ``requests`` and ``ask`` see
-    ``reflection_prompts``.
+    ``reflection_prompts``. ``constrained`` samples under ``report_grammar``.
     """
     room = model.max_context - max_new_tokens
     prompts = reflection_prompts(model, episodes, room, requests, ask)
+    grammars = [
+        report_grammar(episode, max_new_tokens) if constrained else None for episode, _ in episodes
+    ]
     completions = model.generate(
         [
-            GenerateRequest(prompt, max_new_tokens, seed, temperature)
-            for prompt, seed in zip(prompts, seeds, strict=True)
+            GenerateRequest(prompt, max_new_tokens, seed, temperature, grammar=grammar)
+            for prompt, seed, grammar in zip(prompts, seeds, grammars, strict=True)
         ]
     )
     return list(zip(prompts, completions, strict=True))
@@ -253,6 +283,26 @@ def parse_report(text: str, steps: int) -> Report:
             f"retry_from_step is {fields.get('retry_from_step')!r}; allowed: 0 to {steps - 1}"
         )
     return Report(summary, cause, verdict, suggestion, step)
+
+
+def parse_report_on(text: str, episode: Trajectory) -> Report:
+    """Return the report that a reply holds, with the outcome that the game gave ``episode``.
+
+    The reply only decides whether a win could have been quicker. Its analysis stands in for missing
+    advice, and step 0 for a step that is missing or was not played.
+
+    Raises:
+        ValueError: the reply has neither advice nor an analysis.
+    """
+    fields = read_fields(drop_thoughts(text).text, FIELDS, FIELDS[:3])
+    summary, cause, outcome, advice = (_text(fields.get(name)) for name in FIELDS[:4])
+    if episode.success and (outcome or "").lower() == "success":
+        return Report(summary or "", cause, "success")
+    if not (advice or cause):
+        raise ValueError("the report has no improvement_suggestion and no root_cause_analysis")
+    step = _number(fields.get("retry_from_step")) or 0
+    step = step if 0 <= step < len(episode.steps) else 0
+    return Report(summary or "", cause, _imperfect_outcome(episode), advice or cause, step)
 
 
 def _text(value: Any) -> str | None:

@@ -374,6 +374,13 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     """Weight of the environment's own reward beside `reward_function` and `reward_model`; None:
     they replace it."""
 
+    format_penalty: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
+    """Subtracted once from the return of a training episode that has a malformed reply. With
+    `env_kwargs.reply_format=tags`, a reply without its tag is malformed too."""
+
+    eval_temperature: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
+    """Temperature of held-out episodes, which pick the best checkpoint; 0 is greedy."""
+
     temperature: float = pydantic.Field(default=1.0, gt=0)
     """Temperature at which replies are sampled; the loss uses the same. There is no top-p or top-k:
     both bias the ratio."""
@@ -381,11 +388,12 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     choose: Choose = False
     """Every reply is an admissible command, and the loss is that of this restricted policy. `true`
     chooses token by token, which vLLM engines cannot do; `whole` takes the softmax over the
-    commands' summed log-probs. Where none are listed the reply is free. Imitation still learns
-    over the whole vocabulary."""
+    commands' summed log-probs; `think` has a free thought before the command. Where none are listed
+    the command is free."""
 
     template: str | None = None
-    """The prompt template: `chat`, `brief` or `compact`; None: the one that fits the model."""
+    """The prompt template: `chat`, `coached` (with an example reply), `brief` or `compact`; None:
+    the one that fits the model."""
 
     concurrency: int = pydantic.Field(default=256, ge=1)
     """Episodes alive at once."""

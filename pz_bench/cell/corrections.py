@@ -7,9 +7,14 @@ and of no others. So a score of the earlier code is never shown as one of the co
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from pz_agents.algorithms import base_name, imitates
+from pz_agents.errors import ModelError
+from pz_agents.models import find_recipe_model, model_folder
+from pz_agents.models.files.folders import read_config
+from pz_agents.training.settings import algorithm_options
 from pz_envs.catalog import find
 
 CORRECTIONS = {
@@ -18,6 +23,8 @@ CORRECTIONS = {
     "distill-exact": "distill now minimises the exact KL, since the sampled one could collapse",
     "program-plays-as-trained": "a program now samples a run's model as the run did",
     "prior-prompts": "PriorZero's prompts now ask for one format, and its replies are read better",
+    "rounded-wins": "a win whose rewards add up to 0.9999999999999999 now counts as a success",
+    "r3l-outcome": "R3L now takes an attempt's outcome from the game, and constrains its reports",
 }
 """What each correction changed, by its name in ids. Never rename one."""
 
@@ -38,6 +45,9 @@ def find_corrections(settings: Any) -> list[str]:
         "imitation-choices": imitates(name) and settings.choose and not settings.datasets,
         "distill-exact": name == "distill" and settings.options.get("divergence") != "sampled",
         "prior-prompts": _has_corrected_prior(settings),
+        "rounded-wins": name in ("raft", "raft-pp", "opmd-reweight")
+        and "ScienceWorld" in settings.env,
+        "r3l-outcome": base_name(name) == "r3l" and _corrects_reports(settings),
     }
     return [correction for correction in CORRECTIONS if applies.get(correction)]
 
@@ -50,3 +60,18 @@ def _has_corrected_prior(settings: Any) -> bool:
     tagged = ("jericho", "textworld", "scienceworld")
     rows = map(find, settings.games)
     return any(row.family in tagged or not row.id.startswith("pz/") for row in rows)
+
+
+def _corrects_reports(settings: Any) -> bool:
+    """Return whether the model writes JSON reports, whose outcome is then taken from the game."""
+    options = dict(algorithm_options(settings))
+    if (options.get("outcome"), options.get("reflector")) != ("game", "model"):
+        return False
+    config: Mapping[str, Any] = {}
+    if find_recipe_model(settings.model):
+        config = {"pz_report": "short"}
+    else:
+        with suppress(ModelError, OSError):  # it may not be downloaded yet
+            config = read_config(model_folder(settings.model, weights=False) / "config.json")
+    form = config.get("pz_report", "json") if options["report"] == "auto" else options["report"]
+    return bool(form == "json" and (settings.template or config.get("pz_template")) != "compact")

@@ -74,6 +74,8 @@ def describe_play(spec: CellSpec, agent: object) -> dict[str, Any]:
         play["template"] = agent.template.name
         if agent._commands is not None:
             play["choose"] = "whole" if agent._commands.whole else True
+        elif agent._thinks:
+            play["choose"] = "think"
     return play
 
 
@@ -97,7 +99,7 @@ def _differences(spec: CellSpec) -> Iterator[str]:
     if spec.is_trained and "temperature" not in spec.train:  # a run evaluates greedily too
         is_greedy = played["temperature"] == record.eval_temperature
         recorded["temperature"] = None if is_greedy else record.temperature
-    if played["choose"] and record.choose:  # a choice among commands has no reply limit
+    if {played["choose"], record.choose} <= {True, "whole"}:  # these have no reply limit
         recorded["max_new_tokens"] = None
     in_env = record.in_env(spec.env)
     # A longer training is no difference where the table has the environment's usual limit.

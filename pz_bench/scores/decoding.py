@@ -9,7 +9,7 @@ from typing import Any, Literal, NamedTuple
 
 from pz_bench.store import CellResult
 
-Choice = Literal["no", "tokens", "whole"]
+Choice = Literal["no", "tokens", "whole", "think"]
 
 _DEFAULT_TEMPERATURE = 1.0
 
@@ -35,7 +35,7 @@ def how_played(cell: CellResult) -> Playing:
     tokens = values.get("max_new_tokens")
     choose: Choice | None = "no" if is_known or cell.play else None
     if values["choose"]:
-        choose = "whole" if values["choose"] == "whole" else "tokens"
+        choose = values["choose"] if values["choose"] in ("whole", "think") else "tokens"
     return Playing(
         float(temperature) if isinstance(temperature, int | float) else None,
         tokens if isinstance(tokens, int) else None,
@@ -64,7 +64,7 @@ def _settings(cell: CellResult) -> dict[str, Any]:
     """Return how a cell was played, with the values that a matrix would give."""
     play = how_played(cell)
     return {
-        "choose": {"no": "false", "tokens": "true", "whole": "whole"}.get(play.choose or ""),
+        "choose": {"no": "false", "tokens": "true"}.get(play.choose or "", play.choose),
         "temperature": play.temperature,
         "max_new_tokens": play.max_new_tokens,
         "template": cell.play.get("template") or cell.spec.agent_kwargs.get("template"),

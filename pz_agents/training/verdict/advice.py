@@ -30,12 +30,22 @@ class Advice:
         presets = getattr(settings, "preset", "").split(",")
         self._is_auto = "auto" in map(str.strip, presets)
 
+    @property
+    def restriction(self) -> str:
+        """The setting that keeps replies to the listed commands; vLLM refuses `choose=true`."""
+        from pz_agents.prompting._reply_grammar import MIN_REPLY_TOKENS
+
+        if not getattr(self._settings, "engines", 0):
+            return "choose=true"
+        has_room = getattr(self._settings, "max_new_tokens", 0) >= MIN_REPLY_TOKENS
+        return "choose=think" if has_room else "choose=whole"
+
     def for_invalid_actions(self) -> str:
         """Return how a model gets to write valid actions."""
         if self.lists_commands is not False and not getattr(self._settings, "choose", False):
             where = "" if self.lists_commands else " where commands are listed"
             auto = "" if self._is_auto else ", or take `--preset auto`"
-            return f"Set `choose=true`{where}{auto}"
+            return f"Set `{self.restriction}`{where}{auto}"
         if self._has_imitated():
             return "Compare the replies in rollouts.jsonl with what the environment expects"
         return "Teach the replies' format with `--algorithm sft`, then train `--from` that run"

@@ -107,7 +107,7 @@ def _find_invalid_actions(
         return None
     text = f"{invalid:.0%} of the trained player's actions were invalid."
     if advice.lists_commands:
-        return Cause(text, _train_again("choose=true"))
+        return Cause(text, _train_again(advice.restriction))
     return Cause(f"{text} {advice.for_invalid_actions()}.", ("pz-agents", "episodes", RUN))
 
 

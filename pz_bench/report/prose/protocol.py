@@ -13,6 +13,7 @@ _CHOICES = {
     "no": "written freely",
     "tokens": "chosen token by token among the admissible commands",
     "whole": "chosen whole among the admissible commands",
+    "think": "a free thought, then one of the admissible commands",
 }
 _MOST_COLUMNS = 12
 _MOST_ROWS = 16
