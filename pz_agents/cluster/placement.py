@@ -8,6 +8,7 @@ cluster, the GPUs go in order to the ranks and then to the engines.
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Mapping
 from dataclasses import replace
@@ -18,6 +19,13 @@ from pz_agents.training.settings import TrainSettings, count_ranks
 from pz_envs.errors import ConfigError
 
 Kind = Literal["worker", "engine", "rank"]
+
+FEWER_CPUS = (
+    "Let them share CPUs with --set resources.worker.cpus=0 (likewise engine and rank), or set "
+    "fewer `workers` and `engines`"
+)
+
+_logger = logging.getLogger(__name__)
 
 
 def rank_count(settings: TrainSettings, runtime: Runtime) -> int:
@@ -38,6 +46,7 @@ def reserve_resources(settings: TrainSettings, runtime: Runtime) -> None:
         ConfigError: the cluster has no room for them.
     """
     check_gpus(settings, runtime)
+    check_cpus(settings, runtime)
     gpus = _gpus(runtime)
     if settings.colocate_all:
         engine, rank = _requested(settings, "engine"), _requested(settings, "rank")
@@ -71,6 +80,38 @@ def check_gpus(settings: TrainSettings, runtime: Runtime) -> None:
             f"{workers:g}), and {free:g} of the cluster's {runtime.total().gpus:g} are free. Set "
             "fewer `engines` or `learner_ranks`, or see what holds the others: ray status"
         )
+
+
+def check_cpus(settings: TrainSettings, runtime: Runtime) -> None:
+    """Raise ConfigError where pz's own Ray has too few CPUs; it would wait in silence.
+
+    A cluster that is joined may still grow, so there it is a warning.
+    """
+    if settings.runtime == "local":
+        return
+    shortage = describe_cpu_shortage(settings, rank_count(settings, runtime), runtime.total().cpus)
+    if shortage and settings.runtime == "ray":
+        raise ConfigError(f"{shortage}. {FEWER_CPUS}")
+    if shortage:
+        _logger.warning("%s, so it waits for more nodes. %s", shortage, FEWER_CPUS)
+
+
+def count_cpus(settings: TrainSettings, ranks: int) -> dict[Kind, float]:
+    """Return the CPUs that Ray holds for all workers, all engines and all learner ranks."""
+    counts: dict[Kind, int] = {
+        "worker": worker_count(settings),
+        "engine": settings.engines,
+        "rank": ranks if settings.sharded or settings.colocate_all else 0,
+    }
+    return {kind: count * _requested(settings, kind).cpus for kind, count in counts.items()}
+
+
+def describe_cpu_shortage(settings: TrainSettings, ranks: int, cpus: float) -> str:
+    """Return why a Ray with so many ``cpus`` cannot place the run; empty if it can."""
+    parts = count_cpus(settings, ranks)
+    needed = round(sum(parts.values()), 4)  # as exactly as Ray counts
+    named = ", ".join(f"{kind}s {count:g}" for kind, count in parts.items())
+    return f"the run takes {needed:g} CPUs ({named}), and Ray has {cpus:g}" if needed > cpus else ""
 
 
 def worker_count(settings: TrainSettings) -> int:

@@ -1,62 +1,54 @@
 # The R3L study: 5 environments x 5 algorithms x 2 models = 50 cells, with the settings of the
-# public runs. `pz-bench plan --matrix r3l` sizes it; `pz-bench run --matrix r3l --models tiny`
+# public runs. `pz-bench plan --matrix r3l --rehearse` checks and sizes it; `--models tiny`
 # runs the same grid, with three seeds and small budgets, on two CPU cores as a machinery check.
 name: r3l
 title: R3L and its baselines
 defaults:
-  train: {steps: 740, groups_per_step: 96, group_size: 8, learning_rate: 1.0e-6}
+  train: {learning_rate: 1.0e-6}
 rows:
   - environments: [pz/ALFWorld-v0]
+    presets: r3l-study,r3l-alfworld
     algorithms: &five [grpo, opmd, raft, opmd-reweight, r3l]
     models: &two [Qwen/Qwen2.5-1.5B-Instruct, Qwen/Qwen2.5-7B-Instruct]
     episodes: 140
-    max_turns: 25
-    train: {max_turns: 25, max_new_tokens: 512}
   - environments: [pz/WebShop-v0]
+    presets: r3l-study,r3l-webshop
     algorithms: *five
     models: *two
     episodes: 100
-    max_turns: 15
-    train: {max_turns: 15, max_new_tokens: 512, steps: 853}
   - environments: [pz/ScienceWorld-v0]
+    presets: r3l-study,r3l-scienceworld
     algorithms: *five
     models: *two
     episodes: 1308
-    max_turns: 30
-    train: {max_turns: 30, max_new_tokens: 512, steps: 478}
   - environments: [pz/DAPOMath-v0]
+    presets: r3l-study,r3l-math
     algorithms: *five
     models: *two
     episodes: 300
-    max_turns: 3
-    env_kwargs: {tries: 3}
     agent_kwargs: {max_new_tokens: 4096}
-    train: {max_turns: 3, max_new_tokens: 4096, steps: 180}
   - environments: [pz/Countdown-v0]
+    presets: r3l-study,r3l-countdown
     algorithms: *five
     models: *two
     episodes: 1024
-    max_turns: 3
-    env_kwargs: {tries: 3}
     agent_kwargs: {max_new_tokens: 4096}
-    train: {max_turns: 3, max_new_tokens: 4096}
 adjust:
-  - {model: "Qwen/*", agent_kwargs: {temperature: 0.4}, best: true, train: {eval_episodes: 100}}
+  - {model: "Qwen/*", agent_kwargs: {temperature: 0.4}, best: true}
   - {model: "Qwen/*-1.5B*", train: {preset: 8x80gb-1.5b}}
   - {model: "Qwen/*-7B*", train: {preset: 8x80gb-7b}}
   - model: "Qwen/*"
     env: pz/DAPOMath-v0
     tests:
       - environments: [pz/AIME24-v0, pz/AMC23-v0, pz/GSM8K-v0, pz/MATH500-v0, pz/Minerva-v0]
-        env_kwargs: {tries: 3}
-  - {algorithm: grpo, model: "Qwen/*", train: {options: {beta: 0.01}}}
+        env_kwargs: {tries: 3, reply_format: tags}
   - model: tiny
     seeds: [0, 1, 2]
     episodes: 8
     max_turns: 4
     agent_kwargs: {max_new_tokens: 24}
     train: {steps: 2, groups_per_step: 2, group_size: 4, learning_rate: 1.5e-4, max_turns: 4,
-            max_new_tokens: 24}
+            max_new_tokens: 24, template: compact, eval_episodes: 0}
   - model: tiny
     env: pz/Countdown-v0
     episodes: 64
@@ -72,7 +64,8 @@ adjust:
     agent_kwargs: {max_new_tokens: 16, temperature: 0.4}
     sft: {preset: sft, steps: 40, groups_per_step: 8, max_tokens_per_microbatch: 2048}
     train: {steps: 10, groups_per_step: 6, group_size: 6, learning_rate: 5.0e-5, schedule: linear,
-            warmup_updates: 2, max_new_tokens: 16, max_tokens_per_microbatch: 2048}
+            warmup_updates: 2, max_new_tokens: 16, max_tokens_per_microbatch: 2048,
+            template: chat, eval_episodes: 0}
   # These write no readable report: the expert says where to retry, which the metrics tell apart.
   # `defaults: legacy` are the values that the published table was measured with.
   - {model: tiny, algorithm: r3l, train: &advised {options: {reflector: expert, defaults: legacy}}}

@@ -22,8 +22,8 @@ from pz_bench.matrix.expansion import locate_agent, match_names, rows_on
 from pz_bench.matrix.names import is_glob, match_environments
 from pz_envs import catalog
 
-_TASK_KEYS = ("env_kwargs", "episodes", "max_turns", "tests", "seeds", "optional")
-_PLAYER_KEYS = ("models", "agent_kwargs", "train", "sft", "best")
+_TASK_KEYS = ("env_kwargs", "episodes", "max_turns", "tests", "seeds", "optional", "presets")
+_PLAYER_KEYS = ("models", "agent_kwargs", "train", "sft", "best", "presets")
 
 
 def add_cells(

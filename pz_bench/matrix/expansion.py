@@ -30,6 +30,7 @@ from pz_bench.cell import (
 from pz_bench.cell.contents import locate
 from pz_bench.matrix.labels import Labels, fill_label, settle_labels
 from pz_bench.matrix.names import covers, covers_env, match_environments
+from pz_bench.matrix.presets import write_out_presets
 from pz_bench.matrix.schema import (
     Adjust,
     FurtherPlayer,
@@ -240,7 +241,10 @@ def _expand_row(matrix: Matrix, row: Row, where: str) -> Iterator[tuple[CellSpec
         for env, model in itertools.product(environments, models):
             adjust = [part for part in matrix.adjust if covers(part, algorithm, env, model)]
             values: dict[str, Any] = {"seeds": matrix.seeds}
-            given = _merge_levels(algorithm, matrix.defaults, row, *map(_place_label, adjust))
+            presets = write_out_presets(row.presets, algorithm, env)
+            given = _merge_levels(
+                algorithm, presets, matrix.defaults, row, *map(_place_label, adjust)
+            )
             values |= given
             if "max_turns" not in given:
                 values["max_turns"] = find_turn_limit(env, given.get("env_kwargs"))

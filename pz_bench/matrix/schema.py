@@ -88,6 +88,10 @@ class Row(SeededSettings):
     models: tuple[str, ...] = ()
     """Language models, for the algorithms that need one."""
 
+    presets: str = ""
+    """Comma-separated presets of `pz-agents train` for language models, below all other settings.
+    Unlike those of `train.preset`, their `env_kwargs` and `max_turns` hold for evaluation too."""
+
     optional: bool = False
     """Leave out each environment of this row that lacks its data or its package. `pz-bench run`
     first fetches data that are freely licensed. Without it, such cells are listed as not run."""

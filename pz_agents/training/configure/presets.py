@@ -111,6 +111,10 @@ def merge_presets(
         for name in presets.keys() & set(names):
             values = merge_settings(values, _adapt_preset(presets[name], given))
     known = {**values, **given}
+    trained_by = name_algorithm(known.get("algorithm", "grpo")) if "with" in values else ""
+    for name, settings in values.pop("with", {}).items():
+        if name == trained_by or (name in names and name not in layers()["algorithm"]):
+            values = merge_settings(values, settings)
     with_critic = values.pop("with_critic", {})
     trained_by = known.get("rl_algorithm", "ppo") if algorithm else known.get("algorithm", "grpo")
     if with_critic and base_name(name_algorithm(trained_by)) == "ppo":

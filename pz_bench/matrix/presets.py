@@ -1,0 +1,28 @@
+"""A row's ``presets``: training presets, written out as the settings of its cells."""
+
+from __future__ import annotations
+
+from pz_agents.algorithms import is_algorithm
+from pz_agents.training.configure.presets import merge_presets, preset_names
+from pz_bench.cell import CellSettings
+
+
+def write_out_presets(text: str, algorithm: str, env: str) -> CellSettings:
+    """Return what the presets in ``text`` set for the cells of ``algorithm`` on ``env``.
+
+    Their environment's arguments and turn limit also hold for the evaluation, and for players that
+    train no language model. The row decides the algorithm, the environment and the model.
+
+    Raises:
+        ConfigError: a preset does not exist.
+    """
+    if not text:
+        return CellSettings()
+    values = merge_presets(preset_names(text), given={"env": env, "algorithm": algorithm})
+    cell = {"env_kwargs": values.pop("env_kwargs", None)}
+    if values.get("env", env) == env:
+        cell["max_turns"] = values.get("max_turns")
+    if is_algorithm(algorithm):
+        decided = ("algorithm", "env", "model")
+        cell["train"] = {name: value for name, value in values.items() if name not in decided}
+    return CellSettings.model_validate(cell)
