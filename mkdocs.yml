@@ -64,6 +64,7 @@ nav:
       - Using a trained model: guides/trained-model.md
       - A small model: guides/small-model.md
       - A node of GPUs: guides/gpu-node.md
+      - Rehearse a run: guides/rehearsal.md
       - Other trainers: guides/other-trainers.md
   - Environments:
       - Overview: environments.md

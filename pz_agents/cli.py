@@ -330,10 +330,22 @@ def plan(
     data: Annotated[list[str], typer.Option(metavar="FILE", help="A file to train on.")] = [],  # noqa: B006
     config: Annotated[Path | None, typer.Option(help="A file of settings.")] = None,
     settings: Assignments = [],  # noqa: B006
+    rehearse: Annotated[
+        bool,
+        typer.Option("--rehearse", help="Play on the CPU without weights, and report problems."),
+    ] = False,
+    tokenizer: Annotated[
+        str | None,
+        typer.Option(metavar="MODEL", help="Rehearse with its tokenizer where one is missing."),
+    ] = None,
+    cpus: Annotated[
+        int | None, typer.Option(min=1, help="Rehearse for a Ray with so many CPUs.")
+    ] = None,
 ) -> None:
     """Print the memory that a training run takes; nothing is loaded.
 
-    Settings are given as to `train`. Exit status 2: the run does not fit.
+    Settings are given as to `train`. Exit status 2: the run does not fit, or its rehearsal
+    found a problem.
     """
     from pz_agents.commands.train_options import choose_settings
     from pz_agents.learner import memory
@@ -343,15 +355,27 @@ def plan(
 
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
     chosen, _ = choose_settings(context.params)
+    prompts = None
+    if rehearse or tokenizer or cpus:
+        from pz_agents.llm_rl.rehearsal import Rehearser
+        from pz_agents.llm_rl.rehearsal_report import check_rehearsals, describe_rehearsals
+
+        rehearsal = Rehearser(tokenizer, cpus).run(add_default_engine(chosen, machine), machine)
+        print(describe_rehearsals([(f"{chosen.algorithm} on {chosen.env}", rehearsal)]))
+        check_rehearsals([rehearsal])
+        if not rehearsal.has_plan:
+            return
+        prompts = rehearsal.most_tokens
     if find_workload(chosen) is None:
         raise ConfigError(
             f"{chosen.algorithm} has no memory plan; plans are for algorithms that train a "
             "local language model, e.g. --algorithm ppo or priorzero"
         )
-    planned = memory.plan_memory(add_default_engine(chosen, machine), machine)
+    planned = memory.plan_memory(add_default_engine(chosen, machine), machine, prompts)
     print(memory.plan_text(planned))
     if machine.gpus:
-        print(f"Presets that fit: {', '.join(memory.fitting_presets(chosen, machine)) or 'none'}")
+        fitting = memory.fitting_presets(chosen, machine, prompts)
+        print(f"Presets that fit: {', '.join(fitting) or 'none'}")
     memory.check_plan(planned)
 
 

@@ -175,13 +175,23 @@ def plan(
     gpu_price: options.GpuPriceOption = options.GPU_PRICE,
     as_json: options.JsonOption = False,
     data: options.DataOption = None,
+    rehearse: Annotated[
+        bool,
+        typer.Option("--rehearse", help="Play on the CPU without weights, and report problems."),
+    ] = False,
+    tokenizer: Annotated[
+        str | None,
+        typer.Option(metavar="MODEL", help="Rehearse with its tokenizer where one is missing."),
+    ] = None,
 ) -> None:
     """Estimate what `run` would measure and what it would cost.
 
     It takes the options of `run` and lists cells, tokens, hours, dollars, GPUs, memory and disk.
-    Nothing is started. A machine without GPUs plans for 8x80.
+    Nothing is started. A machine without GPUs plans for 8x80. With --rehearse the prompts'
+    tokens are measured, and exit status 2 means that a problem was found.
     """
     from pz_agents.learner.memory import Machine
+    from pz_agents.llm_rl.rehearsal_report import check_rehearsals
     from pz_bench import store
     from pz_bench.commands import notes
     from pz_bench.matrix.selection import read_options
@@ -201,6 +211,10 @@ def plan(
     cells = selection.plan_jobs(runs, specs, retry_failed, fresh or ())
     found = Node.of(Machine.parse(gpus)) if gpus else find_node(cells)
     node = found if found.devices else Node.of(USUAL)
+    if rehearse := rehearse or tokenizer is not None:
+        from pz_bench.runner.rehearsal import describe_jobs, rehearse_jobs
+
+        rehearse_jobs(cells, node.machine, tokenizer, lambda env: _warn([f"rehearsing {env}"]))
     fit_jobs(cells, node.machine)
     lines = planning.lines(cells, node, chosen.prices)
     if as_json:
@@ -215,6 +229,9 @@ def plan(
         _warn(notes.list_warnings(cells))
         _warn(notes.list_stale(cells))
         _warn(notes.list_problems(runs, cells))
+        if rehearse:
+            _say(describe_jobs(cells))
+    check_rehearsals([cell.rehearsal for cell in cells if cell.rehearsal])
 
 
 @app.command(epilog=examples("finish 3f2a"))

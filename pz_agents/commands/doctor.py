@@ -101,7 +101,7 @@ class Trials:
 
     def ranks(self, logs: str) -> str:
         """Train two steps with learner ranks and engines, as the presets for GPUs do."""
-        from pz_agents.llm_rl.rehearsal import rehearse
+        from pz_agents.llm_rl.gpu_check import rehearse
 
         return rehearse(Path(logs))
 

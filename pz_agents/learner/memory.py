@@ -20,7 +20,7 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from pz_agents.algorithms import load_algorithm
 from pz_agents.errors import WrongModelError
@@ -52,6 +52,10 @@ OBSERVATION_TOKENS = 150
 """Tokens that an environment is assumed to add each turn."""
 
 
+USED_REPLY = 0.3
+"""Share of ``max_new_tokens`` that a reply is assumed to have on average."""
+
+
 COMMAND_TOKENS = 160
 """Tokens that a turn's commands are assumed to add with ``choose=whole``, as in ALFWorld."""
 
@@ -77,6 +81,17 @@ _MOST_TOKENS = 2**20
 
 Parts = Mapping[str, int]
 """Bytes by what they hold."""
+
+
+class PromptTokens(NamedTuple):
+    """The tokens of an episode's ``first`` prompt, and those that each ``later`` turn adds."""
+
+    first: int
+    later: int
+
+    def total(self, turns: float) -> int:
+        """Return the prompt tokens of an episode of so many turns, each counted once."""
+        return round(self.first + (turns - 1) * self.later)
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,10 +278,14 @@ def _workload(settings: RunSettings) -> Workload:
 class _Run:
     """The bytes of each part of a run."""
 
-    def __init__(self, given: RunSettings, machine: Machine) -> None:
+    def __init__(
+        self, given: RunSettings, machine: Machine, prompts: PromptTokens | None = None
+    ) -> None:
         self.load = _workload(given)
         settings = self.load.training
         self.settings, self.machine = settings, machine
+        first = (self.load.prompt_tokens or PROMPT_TOKENS) + OBSERVATION_TOKENS
+        self.prompts = prompts or PromptTokens(first, OBSERVATION_TOKENS)
         self.shape = shape = shape_of(settings.model)
         options = algorithm_options(settings)
         gpu = machine.gpus > 0
@@ -309,8 +328,7 @@ class _Run:
 
     def episode(self, turns: int) -> int:
         """Return the tokens of an episode of ``turns`` whose replies are as long as they may be."""
-        tokens = self.load.prompt_tokens or PROMPT_TOKENS
-        tokens += turns * (OBSERVATION_TOKENS + self.settings.max_new_tokens)
+        tokens = self.prompts.total(turns) + turns * self.settings.max_new_tokens
         return min(tokens, self.shape.context)
 
     def row(self, turns: int) -> int:
@@ -534,6 +552,7 @@ class Plan:
         policy_bytes: the trained model alone on disk.
         problems: why the run cannot start; empty if it can.
         run_settings: of the whole run, where it has more than a language model.
+        prompts: the prompt tokens that a rehearsal measured; None where they are assumed.
     """
 
     settings: TrainSettings
@@ -552,6 +571,7 @@ class Plan:
     policy_bytes: int
     problems: tuple[str, ...]
     run_settings: RunSettings | None = None
+    prompts: PromptTokens | None = None
 
     @property
     def fits(self) -> bool:
@@ -575,13 +595,15 @@ class Plan:
         return self.checkpoint_bytes * min(self.settings.keep_checkpoints + 2, written)
 
 
-def plan_memory(settings: RunSettings, machine: Machine) -> Plan:
-    """Return what a run with ``settings`` takes of ``machine``.
+def plan_memory(
+    settings: RunSettings, machine: Machine, prompts: PromptTokens | None = None
+) -> Plan:
+    """Return what a run with ``settings`` takes of ``machine``; ``prompts`` are measured.
 
     Raises:
         WrongModelError: the model's shape is not known; see ``shape_of``.
     """
-    run = _Run(settings, machine)
+    run = _Run(settings, machine, prompts)
     row, longest = run.row(run.settings.max_turns), run.longest_row()
     tokens = max(row, run.micro_batch())
     if machine.gpus:
@@ -608,6 +630,7 @@ def plan_memory(settings: RunSettings, machine: Machine) -> Plan:
         policy_bytes=policy,
         problems=tuple(run.problems()),
         run_settings=settings,
+        prompts=prompts,
     )
 
 
@@ -684,7 +707,9 @@ def advice(settings: RunSettings, tokens: int) -> str:
     return " ".join([*sentences, f"{begin} one of these and train into another folder: {listed}."])
 
 
-def nearest_fit(settings: RunSettings, machine: Machine) -> dict[str, Any] | None:
+def nearest_fit(
+    settings: RunSettings, machine: Machine, prompts: PromptTokens | None = None
+) -> dict[str, Any] | None:
     """Return the smallest change of settings with which the run fits; None if there is none.
 
     It is one with which every row fits, if there is one. Changes that leave the trained weights as
@@ -702,7 +727,7 @@ def nearest_fit(settings: RunSettings, machine: Machine) -> dict[str, Any] | Non
     starts = None
     for change in changes:
         if _is_allowed(settings, change):
-            plan = plan_memory(_change(settings, change), machine)
+            plan = plan_memory(_change(settings, change), machine, prompts)
             if plan.fits_every_row:
                 return change
             if plan.fits and starts is None:
@@ -772,7 +797,9 @@ def _is_allowed(settings: RunSettings, change: Mapping[str, Any]) -> bool:
     return True
 
 
-def fitting_presets(settings: RunSettings, machine: Machine) -> list[str]:
+def fitting_presets(
+    settings: RunSettings, machine: Machine, prompts: PromptTokens | None = None
+) -> list[str]:
     """Return the presets for GPUs with which every row fits, in place of the run's own."""
     given = {"algorithm": _workload(settings).training.algorithm}
     presets = {
@@ -789,7 +816,7 @@ def fitting_presets(settings: RunSettings, machine: Machine) -> list[str]:
         }
         if (
             _is_allowed(settings, change)
-            and plan_memory(_change(settings, change), machine).fits_every_row
+            and plan_memory(_change(settings, change), machine, prompts).fits_every_row
         ):
             fitting.append(name)
     return fitting
@@ -804,12 +831,13 @@ def check_plan(plan: Plan) -> None:
     if not plan.fits:
         raise ConfigError(
             f"{plan.settings.model} does not fit {plan.machine}: {'; '.join(plan.problems)}. "
-            f"{_remedy(plan)}"
+            f"{describe_remedy(plan)}"
         )
 
 
-def _remedy(plan: Plan) -> str:
-    change = nearest_fit(plan.run_settings or plan.settings, plan.machine)
+def describe_remedy(plan: Plan) -> str:
+    """Return the nearest settings with which a run fits, as a sentence."""
+    change = nearest_fit(plan.run_settings or plan.settings, plan.machine, plan.prompts)
     if not change:
         return "No setting near these helps: take a smaller model, or more or larger GPUs"
     return f"The nearest settings that fit: {change_text(change, '--set ')}"
@@ -848,5 +876,5 @@ def plan_text(plan: Plan) -> str:
             f"Rows of up to {most:,} tokens fit; the longest episode has about {plan.row:,}."
         )
         if not plan.fits_every_row:
-            lines.append(f"Longer rows are cut. {_remedy(plan)}")
+            lines.append(f"Longer rows are cut. {describe_remedy(plan)}")
     return "\n".join(lines)

@@ -1,75 +1,320 @@
-"""A small run in the layouts of the presets for GPUs, for ``pz-agents doctor gpu``.
+"""Rehearses a run on a CPU, without the model's weights: ``plan --rehearse``.
 
-It trains ``tiny`` for two steps with an engine and an FSDP2 rank on each of up to two GPUs, or on
-the CPU. With a GPU it then trains an adapter beside one engine. In the second step the engines must
-sample with the weights of the first.
+One worker's share of the first step is played with the run's own settings, prompts, tokenizer and
+rollout program, and taken as far as training rows and advantages. ``stand_in.py`` supplies the
+replies, and ``rehearsal_checks.py`` judges the episodes. Runs that play alike share their episodes.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Sequence
-from pathlib import Path
+import contextlib
+import functools
+import importlib.util
+import itertools
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
-from pz_agents.cluster.placement import local_devices
-from pz_agents.llm_rl.modes import train_both
-from pz_agents.training.metrics import read_metrics
-from pz_agents.training.settings import TrainSettings
-from pz_agents.training.verdict import warning_signs
-from pz_envs.errors import InfraError
+from pz_agents.algorithms import imitates
+from pz_agents.cluster.placement import FEWER_CPUS, count_cpus, describe_cpu_shortage, worker_count
+from pz_agents.errors import ModelError
+from pz_agents.learner.memory import Machine, Plan, describe_remedy, plan_memory, size_text
+from pz_agents.learner.workload import find_workload
+from pz_agents.llm_rl import rehearsal_checks as checks
+from pz_agents.llm_rl.collector import Player, env_factory
+from pz_agents.llm_rl.environments import list_environments
+from pz_agents.llm_rl.rehearsal_report import Problem, Rehearsal
+from pz_agents.llm_rl.stand_in import CuedAgent, StandIn, redirect_play, role_of
+from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder
+from pz_agents.prompting.agents import ZeroShot
+from pz_agents.prompting.conversation import Template, find_template
+from pz_agents.protocols import Agent
+from pz_agents.rollout import Limits, RolloutContext, Task
+from pz_agents.rollout.capacity import find_capacity
+from pz_agents.rollout.episode import EpisodeSpec
+from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.rollout.programs import single
+from pz_agents.sdk.loading import is_program, load_agent, load_object
+from pz_agents.training.settings import TrainSettings, algorithm_options, count_ranks
+from pz_agents.types import Trajectory
+from pz_envs.catalog import find, missing, split_kwargs
+from pz_envs.errors import PzError, install_command, require
+from pz_envs.platforms import count_cores
 
-_MOST_GAP = 1.0
-"""Nats between an engine's log-prob and the learner's. Rounding gives less, old weights more."""
-
-_RUN: dict[str, Any] = {
-    "env": "pz/NumberLine-v0",
-    "model": "tiny",
-    "steps": 2,
-    "groups_per_step": 2,
-    "group_size": 4,
-    "max_turns": 1,
-    "max_new_tokens": 8,
-    "learning_rate": 0.02,  # so that one update changes every answer
-    "warmup_updates": 0,
-    "reward_function": f"{__name__}:alternate",
-    "colocate_all": True,
-    "engine_memory": 0.3,
+_PLAY = {
+    *("env", "env_kwargs", "envs", "datasets", "max_turns", "max_new_tokens", "template", "choose"),
+    *("agent", "agent_kwargs", "seed", "groups_per_step", "group_size", "concurrency"),
 }
+"""The settings that decide a plain episode, beside the tokenizer and the context."""
+
+_CREDIT = {"algorithm", "options", "reward_function", "env_reward", "format_penalty", "correction"}
+
+_PROBED_EPISODES, _PROBED_TURNS = 2, 3
 
 
-def rehearse(folder: Path) -> str:
-    """Train in ``folder``, which keeps the logs, and return what was done.
+class Rehearser:
+    """Rehearses runs, and plays only once what several of them share.
+
+    Args:
+        tokenizer: a model whose tokenizer stands in for those that are not on this machine.
+        cpus: of the Ray that they will run on; None: this machine's, and a cluster's are unknown.
 
     Raises:
-        PzError: a process failed, nothing was learned, or an engine answers with old weights.
+        ModelError: there is no such tokenizer.
     """
-    # This run is not meant to learn, so advice on its settings would only confuse.
-    logging.getLogger(warning_signs.__name__).setLevel(logging.ERROR)
-    gpus = min(len(local_devices()), 2)
-    count = max(gpus, 1)
-    _train(folder / "ranks", engines=count, learner_ranks=0)
-    done = (
-        f"trained 2 steps with {count} x (FSDP2 rank + engine) on {'GPUs' if gpus else 'the CPU'}"
-    )
-    if not gpus:
-        return done
-    _train(folder / "adapter", engines=1, lora_rank=8)
-    return f"{done}, and 2 steps of an adapter"
+
+    def __init__(self, tokenizer: str | None = None, cpus: int | None = None) -> None:
+        if tokenizer:
+            model_folder(tokenizer, weights=False)
+        self._tokenizer, self._cpus = tokenizer, cpus
+        self._load = functools.cache(StandIn)
+        self._done: dict[str, Rehearsal] = {}
+        self._episodes: dict[tuple[EpisodeSpec, ...], list[Trajectory]] = {}
+        self._played_as = ""
+        self._idle_bytes = self._peak_bytes = 0
+
+    def run(self, settings: Any, machine: Machine) -> Rehearsal:
+        """Return what a rehearsal of any method's run on ``machine`` finds."""
+        if isinstance(settings, TrainSettings):
+            ranks = count_ranks(settings, machine.gpus - settings.engines)
+            cpus = sum(count_cpus(settings, ranks).values()) * (settings.runtime != "local")
+            rehearsal = replace(self.play(settings), ray_cpus=cpus)
+            rehearsal = rehearsal.add(*self._check_runtime(settings, machine, ranks))
+        else:
+            rehearsal = self._probe_method(settings)
+        workload = find_workload(settings)
+        if workload is None or _is_unbuilt(workload.training.model):
+            return rehearsal
+        try:
+            plan = plan_memory(settings, machine, rehearsal.most_tokens)
+        except ModelError:
+            return rehearsal.add("The model's sizes are not known, so its memory is not planned")
+        return replace(rehearsal, has_plan=True).add(*_check_memory(plan, rehearsal.worker_bytes))
+
+    def probe(self, env: str, env_kwargs: Mapping[str, Any], *, lists: bool = False) -> Rehearsal:
+        """Return what a few random turns in held-out games find; ``lists``: they must have any."""
+        key = repr((env, env_kwargs, lists))
+        if key not in self._done:
+            self._done[key] = _probe(env, env_kwargs, lists)
+        return self._done[key]
+
+    def _probe_method(self, settings: Any) -> Rehearsal:
+        """Probe the games of a method that chooses from lists of commands."""
+        games = (settings.env, *getattr(settings, "envs", ()))
+        first, *others = (self.probe(env, settings.env_kwargs, lists=True) for env in games)
+        first = first.add(*(problem for other in others for problem in other.problems))
+        has_prior = getattr(settings, "language", None) is not None
+        return first.add("A prior's prompts are not rehearsed") if has_prior else first
+
+    def play(self, settings: TrainSettings, *, learns: bool = True) -> Rehearsal:
+        """Return the findings that hold on any machine.
+
+        Without ``learns`` held-out tasks are played, and no advantages are computed.
+        """
+        lacks = (missing(environment.row) for environment in list_environments(settings))
+        problems = [Problem.of_error(lack) for lack in lacks if lack]
+        model, source, remarks = self._find_stand_in(settings.model)
+        if problems or model is None:
+            can_probe = not problems and not settings.datasets
+            probed = self.probe(settings.env, settings.env_kwargs) if can_probe else Rehearsal()
+            return probed.add(*problems, *remarks)
+        try:
+            settings = settings if learns else _as_evaluation(settings, model)
+            settings, changes = _fit_settings(settings, model)
+            tasks = _count_tasks(settings)
+            play = repr((source, model.max_context, tasks, settings.model_dump(include=_PLAY)))
+            key = repr((play, learns, settings.model_dump(include=_CREDIT)))
+            if key not in self._done:
+                if play != self._played_as:
+                    self._episodes, self._played_as = {}, play
+                    self._idle_bytes, self._peak_bytes = _resident_bytes(children=False), 0
+                self._done[key] = self._play(settings, model, tasks, learns)
+        except PzError as error:
+            return Rehearsal().add(Problem.of_error(str(error)), *remarks)
+        return self._done[key].add(*changes, *remarks)
+
+    def _find_stand_in(self, name: str) -> tuple[StandIn | None, str, list[Problem | str]]:
+        """Return the stand-in for a model if there is one, whose tokenizer it has, and remarks."""
+        if _is_unbuilt(name):
+            return None, "", [f"{name} is not built yet, so its prompts are not rehearsed"]
+        remark: Problem | str = f"{name} has no tokenizer here. To count tokens, add --tokenizer"
+        if name.removeprefix("vllm:").partition(":")[0] not in KINDS:
+            try:
+                return self._load(name), name, []
+            except ModelError as error:
+                if not is_hub_id(name):
+                    return None, "", [Problem.of_error(str(error))]
+                mend = f"hf download {name} --exclude '*.safetensors', or add --tokenizer MODEL"
+                remark = Problem(f"The tokenizer of {name} is not on this machine", mend)
+        if self._tokenizer is None:
+            return None, "", [remark]
+        remark = f"Tokens are counted with the tokenizer of {self._tokenizer}"
+        return self._load(name, self._tokenizer), self._tokenizer, [remark]
+
+    def _play(self, settings: TrainSettings, model: StandIn, tasks: int, learns: bool) -> Rehearsal:
+        with contextlib.closing(Player(settings, model)) as player:
+            algorithm = player.algorithm
+            has_teacher = hasattr(player.options, "teacher_model")
+            program = single if has_teacher else algorithm.program
+
+            def cued(context: RolloutContext, tasks: Sequence[Task]) -> Iterator[Trajectory]:
+                play = functools.partial(self._play_episodes, settings, model, context)
+                return program(redirect_play(context, play), tasks)
+
+            player.algorithm = algorithm._replace(program=cued)
+            # Spread over the batch, so that each of several environments has its share.
+            places = (place * settings.groups_per_step // tasks for place in range(tasks))
+            episodes = player.apply_reward_functions(player.play(1, places))
+            for environment in player.environments if settings.eval_episodes else ():
+                make = env_factory(settings, player.agent, "eval", player._mixture, environment)
+                with contextlib.closing(make(environment.env)) as held_out:
+                    held_out.reset(seed=0)
+        rehearsal = checks.judge_play(episodes, settings, model)
+        rehearsal = replace(rehearsal, worker_bytes=max(self._peak_bytes - self._idle_bytes, 0))
+        if has_teacher:
+            return rehearsal.add("Advantages are not rehearsed: they need the teacher's weights")
+        if not learns:
+            return rehearsal
+        rows = algorithm.credit(episodes, player.options).rows
+        longest = max((len(row.ids) for row in rows), default=0)
+        rehearsal = replace(rehearsal, rows=len(rows), longest_row=longest)
+        if imitates(settings.algorithm) or settings.algorithm.endswith("-shuffled"):
+            return rehearsal
+        return checks.judge_credit(rehearsal, episodes, rows, settings)
+
+    def _play_episodes(
+        self,
+        settings: TrainSettings,
+        model: StandIn,
+        context: RolloutContext,
+        specs: list[EpisodeSpec],
+        agent: Agent | None,
+    ) -> list[Trajectory]:
+        """Play as a program asks; ``agent`` is one of the program's own."""
+        if agent is None and tuple(specs) in self._episodes:
+            return self._episodes[tuple(specs)]
+        template = getattr(context.agent, "template", None)
+        if not isinstance(template, Template):
+            template = find_template(settings.template or model.template)
+        cued = CuedAgent(agent or context.agent, model, template, is_free=not settings.choose)
+        cued.roles = {spec.key: role_of(spec) for spec in specs}
+        episodes = []
+        # Together, so that all games are open at once, as they are under a slow model.
+        for number, episode in enumerate(replace(context, together=True).play(specs, cued), 1):
+            episodes.append(episode)
+            if number in (1, len(specs)):
+                self._peak_bytes = max(self._peak_bytes, _resident_bytes(children=True))
+        if agent is None:
+            self._episodes[tuple(specs)] = episodes
+        return episodes
+
+    def _check_runtime(
+        self, settings: TrainSettings, machine: Machine, ranks: int
+    ) -> Iterator[Problem | str]:
+        if settings.engines and importlib.util.find_spec("vllm") is None:
+            text, mend = "vLLM is not installed here", install_command("pz-agents[vllm]")
+            is_needed = settings.vllm_required or (machine.gpus and machine.host_bytes)
+            yield Problem(text, mend) if is_needed else f"{text}; the GPUs' machine needs it"
+        if settings.runtime == "local":
+            return
+        if importlib.util.find_spec("ray") is None:
+            yield Problem("Ray is not installed", install_command("pz-agents[ray]"))
+        if self._cpus is None and settings.runtime != "ray":
+            yield "The cluster's CPUs are not checked; name them with --cpus"
+        elif shortage := describe_cpu_shortage(settings, ranks, self._cpus or count_cores()):
+            other = "" if self._cpus else ". To plan for another machine, add --cpus"
+            yield Problem(f"Ray cannot place all processes: {shortage}", FEWER_CPUS + other)
 
 
-def alternate(completions: Sequence[Any], **_: Any) -> list[float]:
-    """Return rewards that differ within every group, so that no update is skipped."""
-    return [float(number % 2) for number in range(len(completions))]
+def _is_unbuilt(model: str) -> bool:
+    """Return whether reading the model's files would first train it from its recipe."""
+    recipe = find_recipe_model(model)
+    return recipe is not None and not recipe.folder.is_dir()
 
 
-def _train(folder: Path, **layout: Any) -> None:
-    train_both(TrainSettings(**_RUN, **layout), folder)
-    last = read_metrics(folder / "metrics.jsonl")[-1]
-    if last["skipped_updates"]:
-        raise InfraError(f"an update was skipped, with the loss {last['loss']}; see {folder}")
-    if not last["engine_gap"] < _MOST_GAP:
-        raise InfraError(
-            f"after new weights, a log-prob of an engine is {last['engine_gap']:.2f} nats from the "
-            f"learner's, so it does not sample with them; see {folder}"
+def _count_tasks(settings: TrainSettings) -> int:
+    """Return the tasks that a worker plays at once: its share, as far as `concurrency` allows."""
+    share = math.ceil(settings.groups_per_step / worker_count(settings))
+    return min(share, math.ceil(settings.concurrency / settings.group_size))
+
+
+def _as_evaluation(settings: TrainSettings, model: StandIn) -> TrainSettings:
+    """Return the settings with held-out tasks, and with a prompted agent's own reply limit."""
+    held_out = split_kwargs(find(settings.env), "eval")
+    changes: dict[str, Any] = {"env_kwargs": {**held_out, **settings.env_kwargs}}
+    if "max_new_tokens" not in settings.model_fields_set:
+        changes["max_new_tokens"] = ZeroShot(model, template=settings.template)._max_new_tokens
+    return settings.model_copy(update=changes)
+
+
+def _fit_settings(
+    settings: TrainSettings, model: StandIn
+) -> tuple[TrainSettings, list[Problem | str]]:
+    """Return the settings without what a rehearsal cannot run, and a remark on each change."""
+    changes: dict[str, Any] = {}
+    remarks: list[Problem | str] = []
+    agent, options = settings.agent, dict(algorithm_options(settings))
+    if is_program(agent) or agent == "tools" or hasattr(load_object(agent), "play_episodes"):
+        changes |= {"agent": "zeroshot", "agent_kwargs": {}}
+        remarks.append(f"The agent {agent} is not run; the tokens are those of zeroshot")
+    if settings.reward_model:
+        changes |= {"reward_model": "", "reward_function": ""}
+        remarks.append("The reward model is not loaded; the rewards are the environment's")
+    form = model.report_form if options.get("report") == "auto" else options.get("report")
+    if form in ("short", "scored"):  # they quote the episode, which the stand-in does not read
+        changes["options"] = {**settings.options, "reflector": "expert"}
+    count = min(_count_tasks(settings) * settings.group_size, settings.concurrency)
+    for environment in list_environments(settings):
+        capacity = find_capacity(environment.row, environment.env_kwargs)
+        if capacity is not None and capacity < count:
+            changes["concurrency"] = max(min(capacity // 2, settings.group_size), 1)
+            text = f"A worker opens {count} games at once, and Java's heap holds {capacity}"
+            mend = "Leave `env_kwargs.heap_mb` out, so that pz sizes the heap"
+            remarks.append(Problem(text, mend))
+    return settings.model_copy(update=changes), remarks
+
+
+def _probe(env: str, env_kwargs: Mapping[str, Any], lists: bool) -> Rehearsal:
+    try:
+        if lack := missing(find(env)):
+            return Rehearsal().add(Problem.of_error(lack))
+        agent, limits = load_agent("random"), Limits(turns=_PROBED_TURNS)
+        episodes = list(
+            play_held_out(
+                agent, find(env).id, _PROBED_EPISODES, env_kwargs=env_kwargs, limits=limits
+            )
         )
+    except PzError as error:
+        return Rehearsal().add(Problem.of_error(str(error)))
+    steps = [step for episode in episodes for step in episode.steps]
+    rehearsal = Rehearsal(len(episodes), len(steps)).add(*checks.check_failures(episodes))
+    if lists and steps and not any(step.admissible_commands for step in steps):
+        mend = "Take a game that lists them, or an algorithm for language models"
+        return rehearsal.add(Problem(f"{env} lists no commands to choose from", mend))
+    return rehearsal
+
+
+def _check_memory(plan: Plan, worker_bytes: int) -> Iterator[Problem]:
+    if not plan.fits_every_row:
+        rows = f"an episode may have {plan.row:,} tokens, and rows of {plan.longest_row:,} fit"
+        why = "; ".join(plan.problems) or rows
+        yield Problem(f"The run does not fit {plan.machine}: {why}", describe_remedy(plan))
+    needed = plan.host_bytes + worker_count(plan.settings) * worker_bytes
+    is_cluster = plan.settings.runtime.startswith("ray:")
+    if plan.fits and not is_cluster and 0 < plan.machine.host_bytes < needed:
+        yield Problem(
+            f"With its open games the run needs {size_text(needed)} of the host's "
+            f"{size_text(plan.machine.host_bytes)}",
+            "Lower `concurrency`, `workers` or `max_tokens_per_microbatch`",
+        )
+
+
+def _resident_bytes(*, children: bool) -> int:
+    """Return the memory of this process, and with ``children`` that of its game engines."""
+    psutil = require("psutil", "pz-agents[train]")
+    own, total = psutil.Process(), 0
+    for process in itertools.chain([own], own.children(recursive=True) if children else ()):
+        with contextlib.suppress(psutil.Error):  # it may have ended meanwhile
+            total += process.memory_info().rss
+    return total

@@ -25,7 +25,7 @@ import pydantic
 
 from pz_agents.algorithms import load_algorithm
 from pz_agents.config import Settings
-from pz_agents.learner.memory import OBSERVATION_TOKENS, size_text
+from pz_agents.learner.memory import OBSERVATION_TOKENS, USED_REPLY, PromptTokens, size_text
 from pz_agents.models import find_recipe_model
 from pz_agents.models._specs import PRETRAINED
 from pz_agents.models.metering import Spending
@@ -50,9 +50,6 @@ from pz_envs.errors import ConfigError
 
 USED_TURNS = 0.5
 """Share of the turns an episode may take that it takes. A language model in training takes all."""
-
-USED_REPLY = 0.3
-"""Share of the longest reply that a reply has."""
 
 EVALUATED_REPLY = 128
 """Tokens of a reply where the cell does not say how long one may be."""
@@ -121,7 +118,10 @@ class Estimate:
 
 
 def estimate(
-    spec: CellSpec, sister_seconds: float | None = None, need: Need | None = None
+    spec: CellSpec,
+    sister_seconds: float | None = None,
+    need: Need | None = None,
+    prompts: PromptTokens | None = None,
 ) -> Estimate:
     """Return what a cell will take.
 
@@ -129,12 +129,13 @@ def estimate(
         spec: of the cell.
         sister_seconds: a measured sister's wall clock.
         need: its GPUs; None: those that it takes of a node of eight.
+        prompts: the tokens that a rehearsal measured; None: the assumed ones.
     """
     settings = training_settings(spec) if spec.is_trained else None
     need, model = need or need_of(spec), model_of(spec, settings)
     size = None if model is None or "openai:" in model else parameters(model)
-    evaluated = _evaluated(spec, settings)
-    reads, writes, learns = _trained(spec, settings)
+    evaluated = _evaluated(spec, settings, prompts)
+    reads, writes, learns = _trained(spec, settings, prompts)
     hours, alone = None, 0.0
     if size is not None:
         alone = _hours(size, Need(players=need.players), *evaluated, 0.0)
@@ -153,6 +154,20 @@ def estimate(
     return Estimate(reads, writes, learns, *evaluated, need.gpus, hours, measured, alone)
 
 
+def estimate_step(spec: CellSpec, need: Need, prompts: PromptTokens) -> float:
+    """Return the seconds of a training step's sampling or learning, whichever is longer."""
+    settings, size = training_settings(spec), parameters(spec.model)
+    if size is None:
+        return 0.0
+    reads, writes, _ = _trained(spec, settings, prompts)
+    whole = estimate_training(size, settings, need, reads, writes)
+    return float(max(whole.sampling, whole.learning) / settings.steps)
+
+
+def _prompts_of(job: Job) -> PromptTokens | None:
+    return None if job.rehearsal is None else job.rehearsal.tokens
+
+
 class Disk(NamedTuple):
     """The bytes of a training on disk: at its ``peak``, and what is ``kept`` when it is over."""
 
@@ -164,7 +179,7 @@ def disk_use(job: Job) -> Disk:
     """Return what a job's training writes; zeros where it is over or has no memory plan."""
     if job.memory is None or not job.trains:
         return Disk()
-    reads, writes, _ = _trained(job.spec, job.memory.settings)
+    reads, writes, _ = _trained(job.spec, job.memory.settings, _prompts_of(job))
     policies = 2 * job.memory.policy_bytes  # the last and the best
     peak = job.memory.disk_bytes + int(STORED_BYTES * (reads + writes)) + policies
     return Disk(peak, peak if keeps_checkpoints(job.spec) else policies)
@@ -183,29 +198,32 @@ def sister_key(spec: CellSpec) -> str:
     return spec.model_copy(update={"seed": 0}).model_dump_json()
 
 
-def assumptions() -> str:
+def assumptions(rehearsed: bool = False) -> str:
     """Return, for people, what the figures rest on."""
+    where = " where the rehearsal measured none" if rehearsed else ""
     return (
         "These figures are arithmetic, not measurements, except hours marked *, which another seed "
         f"took. Assumed: all turns in training and {USED_TURNS:.0%} in evaluation, "
         f"{USED_REPLY:.0%} of the longest reply, {OBSERVATION_TOKENS} tokens an observation "
-        f"(mini: {_BRIEF_TOKENS}, and {_BRIEF_REPLY} a reply), and "
+        f"(mini: {_BRIEF_TOKENS}, and {_BRIEF_REPLY} a reply){where}, and "
         f"prompts that stay in the cache; a GPU samples at {DECODE_FLOPS / 1e12:.0f} and learns at "
         f"{LEARN_FLOPS / 1e12:.0f} TFLOP/s. Training on GPUs counts attention, recomputation, the "
         "reference model, the critic, moving weights and saving."
     )
 
 
-def _evaluated(spec: CellSpec, settings: Any) -> tuple[float, float]:
+def _evaluated(spec: CellSpec, settings: Any, prompts: PromptTokens | None) -> tuple[float, float]:
     """Return (read, written) in evaluation."""
     if spec.model is None:
         return 0.0, 0.0
     longest = EVALUATED_REPLY if settings is None else settings.max_new_tokens
     reply = float(spec.agent_kwargs.get("max_new_tokens", longest))
-    return _play(spec.model, spec.episodes, max(1.0, USED_TURNS * spec.max_turns), reply)
+    return _play(spec.model, spec.episodes, max(1.0, USED_TURNS * spec.max_turns), reply, prompts)
 
 
-def _trained(spec: CellSpec, settings: Any) -> tuple[float, float, float]:
+def _trained(
+    spec: CellSpec, settings: Any, prompts: PromptTokens | None
+) -> tuple[float, float, float]:
     """Return (read, written, learned from) in training.
 
     A language model that guides the search with a world model judges each turn that is collected,
@@ -224,15 +242,20 @@ def _trained(spec: CellSpec, settings: Any) -> tuple[float, float, float]:
     from pz_agents.prompting.reflect_retry import RetryOptions  # with it come all agents
 
     attempts = settings.steps * settings.groups_per_step * settings.group_size
-    reads, writes = _play(spec.model, attempts, settings.max_turns, settings.max_new_tokens)
+    reads, writes = _play(
+        spec.model, attempts, settings.max_turns, settings.max_new_tokens, prompts
+    )
     if isinstance(load_algorithm(spec.algorithm).defaults, RetryOptions):
         reads, writes = REFLECTION * reads, REFLECTION * writes
     return reads, writes, (reads + writes) * settings.iterations
 
 
-def _play(model: str | None, episodes: float, turns: float, reply: float) -> tuple[float, float]:
+def _play(
+    model: str | None, episodes: float, turns: float, reply: float, prompts: PromptTokens | None
+) -> tuple[float, float]:
     written = min(reply, _BRIEF_REPLY) if model in PRETRAINED else USED_REPLY * reply
-    return episodes * turns * _observation_tokens(model), episodes * turns * written
+    read = prompts.total(turns) if prompts else turns * _observation_tokens(model)
+    return episodes * read, episodes * turns * written
 
 
 def _observation_tokens(model: str | None) -> int:
@@ -465,8 +488,12 @@ class Line:
 def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[Line]:
     """Return the plan's lines in the order of ``jobs``; ``prices`` are those of a matrix."""
     known = sisters([(job.spec, job.measured_seconds) for job in jobs if job.measured_seconds > 0])
+    prompts = {job.id: _prompts_of(job) for job in jobs}
     guesses = {
-        job.id: estimate(job.spec, known.get(sister_key(job.spec)), job.need) for job in jobs
+        job.id: estimate(
+            job.spec, known.get(sister_key(job.spec)), job.need, prompts.get(job.source or job.id)
+        )
+        for job in jobs
     }
     bookings = _book(jobs, guesses, node)
     return [
@@ -560,7 +587,7 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
             f"in {len(short)} cells (!) the longest episodes do not fit a rank and are not learned "
             f"from whole; rows of {min(short):,} tokens fit in all"
         )
-    return "\n".join([*rows, *table, assumptions()])
+    return "\n".join([*rows, *table, assumptions(any(line.job.rehearsal for line in found))])
 
 
 def _node_texts(line: Line) -> list[str]:
@@ -619,11 +646,13 @@ def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
             "learner_bytes": line.job.memory and line.job.memory.learner,
             "engine_bytes": line.job.memory and line.job.memory.engine,
             "disk_bytes": disk_use(line.job)._asdict(),
+            "rehearsal": line.job.rehearsal and line.job.rehearsal.as_data(),
         }
         for line in found
     ]
     left = _sum_unfinished(found, gpu_price)
-    return {"cells": cells, "left": left, "assumptions": assumptions()}
+    rehearsed = any(line.job.rehearsal for line in found)
+    return {"cells": cells, "left": left, "assumptions": assumptions(rehearsed)}
 
 
 def _sum_unfinished(plan: Sequence[Line], gpu_price: float) -> Mapping[str, Any]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from pz_agents.learner.memory import Plan
+from pz_agents.llm_rl.rehearsal_report import Rehearsal
 from pz_bench.cell import CellSpec
 
 State = Literal["owed", "running", "done", "failed", "locked", "not_run"]
@@ -48,7 +49,7 @@ class Job:
     pending cell is ``owed``. Of a done cell, ``stale`` says that pz's own code has changed since,
     and ``outdated`` names settings of its training that an earlier release did not evaluate with.
     ``old_lists``: it played with lists of commands that have changed since. ``misplayed`` says
-    what its release got wrong in its game.
+    what its release got wrong in its game. ``rehearsal`` is what ``plan --rehearse`` found.
     """
 
     spec: CellSpec
@@ -73,6 +74,7 @@ class Job:
     outdated: str = ""
     old_lists: bool = False
     misplayed: str = ""
+    rehearsal: Rehearsal | None = None
 
     @property
     def title(self) -> str:

@@ -17,7 +17,13 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.errors import WrongModelError
-from pz_agents.learner.memory import Machine, check_plan, plan_memory
+from pz_agents.learner.memory import (
+    OBSERVATION_TOKENS,
+    USED_REPLY,
+    Machine,
+    check_plan,
+    plan_memory,
+)
 from pz_agents.models import find_recipe_model
 from pz_agents.training.settings import TrainSettings, count_ranks
 from pz_bench.cell import CellSpec, training_settings
@@ -157,7 +163,7 @@ def _check_memory(job: Job, machine: Machine) -> str | None:
     if not machine.gpu_bytes:
         return None
     try:
-        plan = plan_memory(settings, machine)
+        plan = plan_memory(settings, machine, job.rehearsal.most_tokens if job.rehearsal else None)
         if isinstance(settings, TrainSettings):  # the estimates of time know no other
             job.memory = plan
         check_plan(plan)
@@ -174,16 +180,37 @@ def expected_cost(spec: CellSpec) -> float:
     return turns * (1000.0 if spec.trains else 30.0 if spec.model else 1.0)
 
 
+def find_pilots(jobs: Iterable[Job]) -> list[str]:
+    """Return the ids of the cheapest training on GPUs of each environment, cheapest first."""
+    pilots: dict[str, str] = {}
+    for job in sorted((job for job in jobs if job.trains and job.need.gpus), key=_training_cost):
+        pilots.setdefault(job.spec.env, job.id)
+    return list(pilots.values())
+
+
+def _training_cost(job: Job) -> float:
+    """Return a training's parameters x tokens, roughly; only to order cells."""
+    settings = training_settings(job.spec)
+    tokens: float = settings.steps * settings.max_turns
+    if isinstance(settings, TrainSettings):
+        turn = OBSERVATION_TOKENS + USED_REPLY * settings.max_new_tokens
+        tokens *= settings.groups_per_step * settings.group_size * turn
+    return tokens * (parameters(model_of(job.spec, settings)) or _SMALL)
+
+
 class Schedule:
     """The jobs that wait, and what those that run have of a node.
 
-    Evaluations of what is trained go first, then the longest cells. A job that does not fit now
-    lets later ones pass.
+    Evaluations of what is trained go first. Then comes the cheapest training on GPUs of each
+    environment, so that a fault shows early, and then the longest cells. A job that does not fit
+    now lets later ones pass.
     """
 
     def __init__(self, jobs: Iterable[Job], node: Node) -> None:
         self._node = node
         self.waiting = sorted(jobs, key=lambda job: (not job.source, -expected_cost(job.spec)))
+        pilots = {name: place for place, name in enumerate(find_pilots(self.waiting))}
+        self.waiting.sort(key=lambda job: (not job.source, pilots.get(job.id, len(pilots))))
         self._running: dict[str, Job] = {}
         self._training = {job.id for job in self.waiting if job.trains}
 

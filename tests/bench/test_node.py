@@ -63,6 +63,9 @@ def test_all_fifty_cells_fit_eight_gpus_and_none_is_asked_for_twice(plan):
         (booking,) = cell["bookings"]
         assert booking["start"] >= cells[cell["source"]]["bookings"][0]["end"]
     assert_no_gpu_twice(planned["cells"])
+    first = sorted(cells.values(), key=lambda cell: cell["bookings"][0]["start"])[:5]
+    assert len({cell["env"] for cell in first}) == 5
+    assert {cell["model"] for cell in first} == {SMALL}
     # Two policies a cell, in bfloat16.
     assert planned["left"]["kept_bytes"] == pytest.approx(25 * 4 * (1.544e9 + 7.616e9), rel=1e-3)
 

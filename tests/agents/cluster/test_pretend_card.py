@@ -16,7 +16,7 @@ def sets(values):
 
 def language(values="", algorithm="grpo"):
     usual = "max_turns=1 max_new_tokens=3 eval_episodes=1 warmup_updates=0 "
-    usual += "reward_function=pz_agents.llm_rl.rehearsal:alternate "
+    usual += "reward_function=pz_agents.llm_rl.gpu_check:alternate "
     return [
         "--preset",
         "debug",

@@ -57,7 +57,7 @@ class Runs:
 
     def rehearse(self, folder, stale):
         """Do what ``doctor gpu`` does; with ``stale`` the engines ignore their new weights."""
-        from pz_agents.llm_rl.rehearsal import rehearse
+        from pz_agents.llm_rl.gpu_check import rehearse
 
         ignore = mock.patch("pz_agents.models.transformers.TransformersModel.load_state")
         with _recording(), ignore if stale else contextlib.nullcontext():
