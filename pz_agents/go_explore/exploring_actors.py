@@ -15,7 +15,7 @@ from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.states import State
 from pz_agents.latent.method import Root, SearchActor
 from pz_agents.latent.settings import LatentSettings
-from pz_agents.search.mcts import softmax
+from pz_agents.search.mcts import add_noise, softmax
 
 _CONCENTRATION = 1.0
 """Sum of the parameters of the Dirichlet noise."""
@@ -72,6 +72,9 @@ class ExploringActor(GraphActor, PriorActor):
     def _add_novelty(self, position: Position, root: Root, stream: np.random.Generator) -> Root:
         """Return the root with noise and a bonus for novel commands that the prior likes."""
         settings, explorer = self._settings, self._explorers[position.slot]
+        if explorer.is_new and len(self._graph.goals) > 1:
+            # In a new task every command is novel, and a bonus would only overrule the network.
+            return root._replace(prior=add_noise(root.prior, stream, settings.root))
         advice = np.ones(len(root.prior))
         if root.scores is not None:
             liking = softmax(root.scores, settings.root.temperature) * len(advice)

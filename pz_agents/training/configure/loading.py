@@ -25,6 +25,7 @@ from pz_agents.training.configure.inheritance import inherit_play, warn_of_other
 from pz_agents.training.configure.presets import (
     CPU,
     PLANNER,
+    find_family,
     merge_presets,
     merge_settings,
     names_auto,
@@ -64,7 +65,7 @@ def list_remarks(settings: Any) -> list[str]:
     if isinstance(settings, TrainSettings):
         return list(filter(None, (describe_choices(settings), describe_low_rate(settings))))
     if method_name(settings.resolved()) in ("unizero", "priorzero"):
-        return list(filter(None, [_describe_mcts_size(settings)]))
+        return list(filter(None, [_describe_mcts_size(settings), _advise_on_jericho(settings)]))
     is_auto = names_auto(settings.preset)
     return [f"preset auto chose: algorithm={settings.algorithm}, with its defaults"] * is_auto
 
@@ -77,9 +78,32 @@ def _describe_mcts_size(settings: Any) -> str:
     if CPU in names:
         return f"preset {CPU}: small sizes that learn on a CPU. The paper's: --preset standard"
     has_gpu = settings.device != "cpu" and torch.cuda.device_count()
-    if has_gpu or "smoke" in names or settings.network.embed <= _CPU_WIDTH:
+    is_large = settings.network.embed > _CPU_WIDTH and "smoke" not in names
+    sentences = []
+    if is_large and not settings.preset:
+        sentences.append(
+            f"--steps without --preset chose the paper's sizes and loss (the preset standard), "
+            f"not the default {CPU}"
+        )
+    if is_large and not has_gpu:
+        sentences.append(
+            f"{settings.algorithm} learns slowly without a GPU in these sizes. Take --preset {CPU}"
+        )
+    return ". ".join(sentences)
+
+
+def _advise_on_jericho(settings: Any) -> str:
+    """Return a line that names the preset `exploring`, or the fast lists, to a run in Jericho."""
+    if "jericho" not in map(find_family, settings.games):
         return ""
-    return f"{settings.algorithm} learns slowly without a GPU in these sizes. Take --preset {CPU}"
+    if not settings.exploring and CPU in preset_names(settings.preset, settings.own_algorithm):
+        return f"{CPU} seldom finds the rare rewards of a Jericho game. Take --preset exploring"
+    if settings.exploring and "admissible_mode" not in settings.env_kwargs:
+        return (
+            "Jericho's exact lists of commands will take most of this run's time. For faster ones: "
+            "--set env_kwargs.admissible_mode=fast"
+        )
+    return ""
 
 
 def build_settings(

@@ -138,7 +138,7 @@ def _adapt_preset(preset: Mapping[str, Any], given: Mapping[str, Any]) -> Mappin
     if preset.get("lora_rank") and given.get("lora_rank") == 0:
         left_out.add("learning_rate")  # an adapter's rate is too high for all weights
     env = given.get("env")
-    if "env_kwargs" in preset and env and _family(str(env)) != _family(preset["env"]):
+    if "env_kwargs" in preset and env and find_family(str(env)) != find_family(preset["env"]):
         left_out.add("env_kwargs")  # another game does not take them
     for name, turns in preset.get("turns_by_env", {}).items():
         if name in str(env).lower():
@@ -281,7 +281,7 @@ def _matching(layer: str, values: Mapping[str, Any]) -> list[str]:
     if layer == "base":
         subjects = [""]
     elif layer == "env":
-        subjects = [str(values.get("env", "")), _family(str(values.get("env", "")))]
+        subjects = [str(values.get("env", "")), find_family(str(values.get("env", "")))]
     elif layer == "model":
         subjects = [Path(str(values.get("model", "tiny"))).name.lower()]
     elif layer == "algorithm":
@@ -296,7 +296,7 @@ def _matching(layer: str, values: Mapping[str, Any]) -> list[str]:
     return []
 
 
-def _family(env_id: str) -> str:
+def find_family(env_id: str) -> str:
     """Return the family of an environment; empty for one that does not exist."""
     from pz_envs.catalog import find
 
