@@ -357,10 +357,12 @@ def plan(
     chosen, _ = choose_settings(context.params)
     prompts = None
     if rehearse or tokenizer or cpus:
-        from pz_agents.llm_rl.rehearsal import Rehearser
         from pz_agents.llm_rl.rehearsal_report import check_rehearsals, describe_rehearsals
+        from pz_agents.priorzero.rehearsal import PriorRehearser
 
-        rehearsal = Rehearser(tokenizer, cpus).run(add_default_engine(chosen, machine), machine)
+        rehearsal = PriorRehearser(tokenizer, cpus).run(
+            add_default_engine(chosen, machine), machine
+        )
         print(describe_rehearsals([(f"{chosen.algorithm} on {chosen.env}", rehearsal)]))
         check_rehearsals([rehearsal])
         if not rehearsal.has_plan:

@@ -32,6 +32,7 @@ WAYS = {"chat": {"template": "chat"}, "coached": {}, "think": {"choose": "think"
 def study(env: str, arguments: argparse.Namespace, **changes: Any) -> Any:
     """Return the study's settings for one environment, with four tasks."""
     given = {"preset": f"r3l-study,r3l-{env}", "model": arguments.model, "seed": arguments.seed}
+    given["learning_rate"] = 1e-6
     return settings_of(given | {"groups_per_step": 4, "group_size": 4} | changes)
 
 

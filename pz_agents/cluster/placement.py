@@ -39,14 +39,17 @@ def rank_count(settings: TrainSettings, runtime: Runtime) -> int:
     return count_ranks(settings, runtime.total().gpus - taken)
 
 
-def reserve_resources(settings: TrainSettings, runtime: Runtime) -> None:
+def reserve_resources(settings: TrainSettings, runtime: Runtime, *, plays: bool = True) -> None:
     """Hold what this process needs of a cluster, and the places of the learner ranks.
+
+    Without ``plays`` the run starts no workers and no engines.
 
     Raises:
         ConfigError: the cluster has no room for them.
     """
     check_gpus(settings, runtime)
-    check_cpus(settings, runtime)
+    idle = {"resources": {**settings.resources, "worker": {"cpus": 0}, "engine": {"cpus": 0}}}
+    check_cpus(settings if plays else settings.model_copy(update=idle), runtime)
     gpus = _gpus(runtime)
     if settings.colocate_all:
         engine, rank = _requested(settings, "engine"), _requested(settings, "rank")
@@ -101,7 +104,7 @@ def count_cpus(settings: TrainSettings, ranks: int) -> dict[Kind, float]:
     counts: dict[Kind, int] = {
         "worker": worker_count(settings),
         "engine": settings.engines,
-        "rank": ranks if settings.sharded or settings.colocate_all else 0,
+        "rank": settings.engines if settings.colocate_all else ranks * settings.sharded,
     }
     return {kind: count * _requested(settings, kind).cpus for kind, count in counts.items()}
 

@@ -76,15 +76,16 @@ class Rehearser:
 
     def run(self, settings: Any, machine: Machine) -> Rehearsal:
         """Return what a rehearsal of any method's run on ``machine`` finds."""
-        if isinstance(settings, TrainSettings):
-            ranks = count_ranks(settings, machine.gpus - settings.engines)
-            cpus = sum(count_cpus(settings, ranks).values()) * (settings.runtime != "local")
-            rehearsal = replace(self.play(settings), ray_cpus=cpus)
-            rehearsal = rehearsal.add(*self._check_runtime(settings, machine, ranks))
-        else:
-            rehearsal = self._probe_method(settings)
-        workload = find_workload(settings)
-        if workload is None or _is_unbuilt(workload.training.model):
+        is_prompted = isinstance(settings, TrainSettings)
+        rehearsal = self.play(settings) if is_prompted else self.probe_method(settings)
+        if (workload := find_workload(settings)) is None:
+            return rehearsal
+        training = workload.training
+        ranks = count_ranks(training, machine.gpus - training.engines)
+        if training.runtime != "local":
+            rehearsal = replace(rehearsal, ray_cpus=sum(count_cpus(training, ranks).values()))
+        rehearsal = rehearsal.add(*self._check_runtime(training, machine, ranks))
+        if _is_unbuilt(training.model):
             return rehearsal
         try:
             plan = plan_memory(settings, machine, rehearsal.most_tokens)
@@ -99,13 +100,11 @@ class Rehearser:
             self._done[key] = _probe(env, env_kwargs, lists)
         return self._done[key]
 
-    def _probe_method(self, settings: Any) -> Rehearsal:
+    def probe_method(self, settings: Any) -> Rehearsal:
         """Probe the games of a method that chooses from lists of commands."""
         games = (settings.env, *getattr(settings, "envs", ()))
         first, *others = (self.probe(env, settings.env_kwargs, lists=True) for env in games)
-        first = first.add(*(problem for other in others for problem in other.problems))
-        has_prior = getattr(settings, "language", None) is not None
-        return first.add("A prior's prompts are not rehearsed") if has_prior else first
+        return first.add(*(problem for other in others for problem in other.problems))
 
     def play(self, settings: TrainSettings, *, learns: bool = True) -> Rehearsal:
         """Return the findings that hold on any machine.
@@ -114,7 +113,7 @@ class Rehearser:
         """
         lacks = (missing(environment.row) for environment in list_environments(settings))
         problems = [Problem.of_error(lack) for lack in lacks if lack]
-        model, source, remarks = self._find_stand_in(settings.model)
+        model, source, remarks = self.find_stand_in(settings.model)
         if problems or model is None:
             can_probe = not problems and not settings.datasets
             probed = self.probe(settings.env, settings.env_kwargs) if can_probe else Rehearsal()
@@ -134,7 +133,7 @@ class Rehearser:
             return Rehearsal().add(Problem.of_error(str(error)), *remarks)
         return self._done[key].add(*changes, *remarks)
 
-    def _find_stand_in(self, name: str) -> tuple[StandIn | None, str, list[Problem | str]]:
+    def find_stand_in(self, name: str) -> tuple[StandIn | None, str, list[Problem | str]]:
         """Return the stand-in for a model if there is one, whose tokenizer it has, and remarks."""
         if _is_unbuilt(name):
             return None, "", [f"{name} is not built yet, so its prompts are not rehearsed"]

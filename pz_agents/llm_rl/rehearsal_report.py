@@ -23,8 +23,8 @@ _HEADS = (
     "win > loss",
 )
 _LEGEND = (
-    "first, later: mean prompt tokens of the first turn, and those that each later turn adds. "
-    "longest: tokens of a row. memory: of one worker's games."
+    "first, later: mean prompt tokens of the first turn, and those that each later turn adds (of a "
+    "prior: its whole prompt). longest: tokens of a row. memory: of one worker's games."
 )
 
 
@@ -124,7 +124,8 @@ def _table_row(title: str, item: Rehearsal) -> str:
     counts = (item.games, item.turns, *(item.tokens or ()), item.overflows, item.rows)
     texts = [f"{count:,}" for count in (*counts, item.longest_row)]
     preferred = f"{item.preferred} of {item.compared}" if item.compared else "-"
-    return _LAYOUT.format(*texts, size_text(item.worker_bytes), preferred, title)
+    memory = size_text(item.worker_bytes) if item.worker_bytes else "-"
+    return _LAYOUT.format(*texts, memory, preferred, title)
 
 
 def check_rehearsals(rehearsals: Sequence[Rehearsal]) -> None:

@@ -499,7 +499,7 @@ def _team(settings: TrainSettings, fleet: Fleet | None, folder: Path) -> Iterato
         if fleet is None:
             runtime = open_runtime(settings.runtime, logs=folder / "logs")
             stack.callback(runtime.close)
-            reserve_resources(settings, runtime)
+            reserve_resources(settings, runtime, plays=False)
         else:
             runtime = fleet.runtime
         yield stack.enter_context(contextlib.closing(Team(settings, runtime, folder)))

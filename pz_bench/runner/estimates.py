@@ -236,6 +236,7 @@ def _trained(
         used = max(1.0, USED_TURNS * settings.max_turns)
         turns = _collected_turns(settings)
         reads = turns * (1 + min(guide.history, used / 2)) * _observation_tokens(str(guide.model))
+        reads = turns * prompts.later if prompts else reads
         speaks = guide.reasoning or guide.kind == "generate"
         writes = turns * USED_REPLY * guide.max_new_tokens if speaks else 0.0
         return reads, writes, (reads + writes) if settings.trains_language else 0.0

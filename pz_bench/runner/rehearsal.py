@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from pz_agents.learner.memory import Machine
-from pz_agents.llm_rl.rehearsal import Rehearser
 from pz_agents.llm_rl.rehearsal_report import Problem, Rehearsal, describe_rehearsals
 from pz_agents.llm_rl.stand_in import ROLES
+from pz_agents.priorzero.rehearsal import PriorRehearser
 from pz_agents.training.settings import TrainSettings
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.runner.estimates import estimate_step, sister_key
@@ -32,7 +32,7 @@ def rehearse_jobs(
         tokenizer: a model whose tokenizer stands in for those that are not on this machine.
         announce: is told each environment as its turn comes.
     """
-    rehearser = Rehearser(tokenizer)
+    rehearser = PriorRehearser(tokenizer)
     sisters: dict[str, Rehearsal] = {}
     pending = [job for job in jobs if job.state != "done"]
     for env in dict.fromkeys(job.spec.env for job in pending):
@@ -54,7 +54,7 @@ def describe_jobs(jobs: Sequence[Job]) -> str:
     return describe_rehearsals(list(firsts.values()))
 
 
-def _rehearse(rehearser: Rehearser, job: Job, machine: Machine) -> Rehearsal:
+def _rehearse(rehearser: PriorRehearser, job: Job, machine: Machine) -> Rehearsal:
     spec = job.spec
     if job.trains:
         rehearsal = rehearser.run(training_settings(spec), machine)
@@ -85,7 +85,8 @@ def _prompted_settings(spec: CellSpec) -> TrainSettings:
 def _check_step(spec: CellSpec, rehearsal: Rehearsal, machine: Machine) -> Iterator[Problem]:
     """Yield a problem if a worker or a learner rank would be ended before it finishes a step."""
     settings = training_settings(spec)
-    if not (machine.gpus and rehearsal.tokens and (settings.has_fleet or settings.sharded)):
+    has_limit = isinstance(settings, TrainSettings) and (settings.has_fleet or settings.sharded)
+    if not (machine.gpus and rehearsal.tokens and has_limit):
         return
     seconds = estimate_step(spec, need_of(spec, machine.gpus), rehearsal.tokens)
     if seconds > settings.worker_seconds:

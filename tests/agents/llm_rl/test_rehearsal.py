@@ -15,6 +15,7 @@ from pz_agents.llm_rl.collector import Player
 from pz_agents.llm_rl.rehearsal import Rehearser
 from pz_agents.llm_rl.rehearsal_checks import measure_prompts
 from pz_agents.models import tiny_folder
+from pz_agents.priorzero.rehearsal import PriorRehearser
 from pz_agents.training.run import settings_of
 from pz_bench import cli as bench
 from pz_envs.scienceworld.engine import missing_engine
@@ -152,3 +153,14 @@ def test_a_matrix_is_planned_with_the_measured_tokens(lab, tmp_path, capsys):
     code, cells = plan(*options, "--set", "env_kwargs.pay=0.4")
     assert code == 2
     assert cells[0]["rehearsal"]["problems"][0]["mend"] == "--set train.options.accept=success"
+
+
+def test_a_priors_prompts_grow_with_its_history(lab):
+    def rehearse_prior(history):
+        values = {"algorithm": "priorzero", "preset": "standard", "env": lab["env"]}
+        values["language"] = {"model": lab["model"], "history": history}
+        return PriorRehearser().run(settings_of(values), Machine())
+
+    short, long = rehearse_prior(0), rehearse_prior(5)
+    assert (long.problems, long.has_plan) == ((), True)
+    assert long.longest_row > short.longest_row > 0

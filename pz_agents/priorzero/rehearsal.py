@@ -1,0 +1,78 @@
+"""Adds the prompts of a search's prior to ``plan --rehearse``.
+
+One episode is played until the prior's history is full. Each state's prompt is written by the run's
+own prior, with the real tokenizer. Nothing is searched or scored.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import functools
+import json
+import statistics
+import sys
+from dataclasses import replace
+from typing import Any
+
+from pz_agents.acting.root_prior import GameKind, PriorInput
+from pz_agents.learner.memory import PromptTokens
+from pz_agents.learner.workload import find_workload
+from pz_agents.llm_rl.rehearsal import Rehearser
+from pz_agents.llm_rl.rehearsal_report import Problem, Rehearsal
+from pz_envs.catalog import make_env
+from pz_envs.errors import PzError
+from pz_envs.seeding import generator
+
+
+class PriorRehearser(Rehearser):
+    """Rehearses any run, and measures the prompts of a prior that scores commands."""
+
+    def probe_method(self, settings: Any) -> Rehearsal:
+        """Return the probe of the games, with the tokens of whole prompts in the first game."""
+        rehearsal = super().probe_method(settings)
+        if rehearsal.problems or getattr(settings, "language", None) is None:
+            return rehearsal
+        if find_workload(settings) is None or settings.guide.kind == "auto":
+            return rehearsal.add("The prompts of this kind of prior are not rehearsed")
+        model, _, remarks = self.find_stand_in(settings.guide.model)
+        if model is None:
+            return rehearsal.add(*remarks)
+        unlimited = copy.copy(model)
+        unlimited.max_context = sys.maxsize
+        turns = min(settings.guide.history + 1, settings.max_turns)
+        try:
+            states = _play(settings.env, json.dumps(dict(settings.env_kwargs)), turns)
+            priors = (settings.prior(model), settings.prior(unlimited))
+            lengths, uncut = ([len(prior._ask(state)) for state in states] for prior in priors)
+        except PzError as error:
+            return rehearsal.add(*remarks, Problem.of_error(str(error)))
+        return Rehearsal(
+            games=1,
+            turns=len(states),
+            tokens=PromptTokens(lengths[0], round(statistics.fmean(lengths[1:] or lengths))),
+            most_tokens=PromptTokens(max(lengths), 0),
+            overflows=sum(shown < whole for shown, whole in zip(lengths, uncut, strict=True)),
+            longest_row=max(lengths),
+        ).add(*remarks)
+
+
+@functools.lru_cache(maxsize=8)
+def _play(env_id: str, env_kwargs: str, turns: int) -> list[PriorInput]:
+    """Return the states of an episode of the expert, or of random play where there is none."""
+    kwargs = {"admissible_commands": True, **json.loads(env_kwargs)}
+    rng, states = generator(0), []
+    with contextlib.closing(make_env(env_id, purpose="train", **kwargs)) as env:
+        observation, info = env.reset(seed=0, options={"expert": True})
+        state = PriorInput("", info["instruction"], (), game=GameKind(env.family, env.reply_tag))
+        for turn in range(turns):
+            commands = tuple(info["admissible_commands"] or ("look",))
+            state = replace(state, observation=observation, commands=commands, turn=turn)
+            states.append(state)
+            command = env.expert_action() or commands[rng.integers(len(commands))]
+            observation, reward, terminated, truncated, info = env.step(command)
+            if terminated or truncated:
+                break
+            history = (*state.history, (state.observation, command, reward))
+            state = replace(state, history=history, past_lists=(*state.past_lists, commands))
+    return states
