@@ -72,6 +72,7 @@ def _read_main_options(
 @app.command(
     epilog=examples(
         "run --matrix",
+        "run --matrix tales --model openai:NAME@http://localhost:8000/v1",
         "run -a ./my_agent.py:MyAgent -e pz/Countdown-v0 -n 20",
         "run -a runs/sokoban -a random -n 50",
         "run -a zeroshot --model tiny --data questions.csv",
@@ -194,6 +195,7 @@ def plan(
     from pz_agents.llm_rl.rehearsal_report import check_rehearsals
     from pz_bench import store
     from pz_bench.commands import notes
+    from pz_bench.matrix.protocols import fetch_prompts
     from pz_bench.matrix.selection import read_options
     from pz_bench.runner import estimates as planning
     from pz_bench.runner.node import USUAL, Node, find_node, fit_jobs
@@ -204,6 +206,7 @@ def plan(
     )  # fmt: skip
     chosen = selection.matrix
     store._refuse_newer_files(runs)
+    _warn(fetch_prompts(chosen))
     _warn(notes.list_left_out(chosen, has_fetched=False))
     _warn(notes.list_added(selection.added, chosen))
     specs = selection.split_cells()[0]

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import glob
 import hashlib
 import os
 import time
@@ -73,6 +74,12 @@ def find_files(folder: str, names: Iterable[str]) -> dict[str, Path]:
     """Return name -> path of those of ``names`` that ``find_file`` finds."""
     found = ((name, find_file(folder, name)) for name in names)
     return {name: path for name, path in found if path is not None}
+
+
+def _find_first(pattern: str) -> Path | None:
+    """Return the first path by name that a glob matches in ``$PZ_DATA`` or the cache."""
+    paths = (root / name for root in _roots() for name in sorted(glob.glob(pattern, root_dir=root)))
+    return next(paths, None)
 
 
 def named_file(argument: Any) -> dict[str, Path]:

@@ -233,6 +233,8 @@ class TextEnv(gymnasium.Env[str, str]):
     """Whether ``copy.deepcopy`` and ``pickle`` take the whole engine along."""
     _reset_options: ClassVar[tuple[str, ...] | None] = ("index", "expert")
     """The options that ``reset`` takes; None takes any, as do all classes from outside pz_envs."""
+    _takes_bare_commands = False
+    """Set by a caller that has read the reply itself; ``step`` then passes its text on whole."""
     _given_seed = 0
     _time_limit_steps = math.inf
     """The limit of a ``TimeLimit`` wrapper that ``make_env`` has taken off."""
@@ -519,6 +521,8 @@ class TextEnv(gymnasium.Env[str, str]):
         return self._advance(read.command), read.problem is not None
 
     def _read_reply(self, reply: str, last: Outcome) -> Reply:
+        if self._takes_bare_commands:
+            return Reply(command=reply, problem=None)
         read = parse_reply(reply, self.reply_tag, self.reply_format)
         if read.command != reply and (listed := last.admissible_commands):
             return match_listed(reply, self.reply_tag, self.reply_format, listed) or read

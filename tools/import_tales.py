@@ -1,7 +1,7 @@
-"""Puts runs of the TALES suite beside the published figures, so that their rows compare with ours.
+"""Puts runs of the TALES suite among the published rows of the matrix `tales`.
 
     python tools/import_tales.py logs/tales_MyAgent ...
-    pz-bench report
+    pz-bench run --matrix tales --model MODEL -e family:jericho
 
 TALES writes a JSON file a game and seed, ``FOLDER/JerichoEnvZork1/a0_s20241001_steps100.json``.
 Finished games of 100 steps are taken, as means over seeds; a folder is a row under its name.
@@ -56,6 +56,7 @@ if __name__ == "__main__":
         "key": KEY,
         "source": "runs of the TALES suite, read from its result files",
         "protocol": "best score within 100 steps, a finished game begins anew, mean over seeds",
+        "other_measure": ["*"],
         "unit": "percent",
         "verified": "imported by tools/import_tales.py",
         "rows": {Path(name).name: read_runs(Path(name)) for name in sys.argv[1:]},

@@ -15,6 +15,7 @@ ABOUT = {
     "zeroshot": "prompts a language model",
     "few-shot": "prompts it with the expert's episodes as examples",
     "react": "lets it think before each command",
+    "templated": "prompts it with the templates of a matrix's protocol",
     "reflexion": "lets it reflect on a failed attempt, and try again",
     "best-of-n": "samples several replies and plays the best",
     "self-consistency": "samples several replies and plays the most frequent",

@@ -42,6 +42,7 @@ BUILT_IN: Mapping[str, str] = {
     "explore": "pz_agents.explore:ExploreAgent",
     "few-shot": "pz_agents.prompting.agents:FewShot",
     "react": "pz_agents.prompting.agents:ReAct",
+    "templated": "pz_agents.prompting.templated:TemplatedAgent",
     "reflexion": "pz_agents.prompting.reflexion:Reflexion",
     "self-consistency": "pz_agents.prompting.agents:SelfConsistency",
     "tools": "pz_agents.sdk.tool_agent:ToolAgent",

@@ -27,7 +27,7 @@ from typing import Any, get_args
 import pydantic
 
 from pz_agents import algorithms, methods
-from pz_agents.config import EpisodeCount, Settings
+from pz_agents.config import EpisodeCount, Settings, parse_settings
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import change_folder, model_identity
 from pz_agents.models.files.folders import folder_label
@@ -61,6 +61,7 @@ from pz_bench.cell.programs import (
     hash_inputs,
     locate_command,
 )
+from pz_bench.protocol.schema import Protocol
 from pz_envs._editions import edition_of
 from pz_envs._version import PACKAGES
 from pz_envs.catalog import engine_module, find, rows
@@ -106,6 +107,12 @@ class CellSettings(Settings):
 
     sft: Mapping[str, Any] | None = None
     """Settings of an imitation run before the training; None: start from the model itself."""
+
+    tasks: tuple[pydantic.NonNegativeInt, ...] = ()
+    """The tasks to evaluate on, by their place in the environment's split, from 0."""
+
+    protocol: Mapping[str, Any] = {}
+    """The prompt, restarts and score of the evaluation, in place of pz's own."""
 
     @pydantic.model_validator(mode="before")
     @classmethod
@@ -183,9 +190,24 @@ class CellSpec(CellSettings):
         """Write nothing about a source or a start that is not there: ids are made of this."""
         absent = [] if self.trained_on else ["trained_on", "best"]
         absent += [
-            name for name in ("sft", "own_algorithm", "run_method") if not getattr(self, name)
+            name
+            for name in ("sft", "own_algorithm", "run_method", "tasks", "protocol")
+            if not getattr(self, name)
         ]
         return {key: value for key, value in dump(self).items() if key not in absent}
+
+    def read_protocol(self) -> Protocol | None:
+        """Return the cell's protocol, if it has one; raises ConfigError for a wrong key."""
+        return parse_settings(Protocol, self.protocol, "protocol") if self.protocol else None
+
+    @property
+    def _task_keys(self) -> dict[str, Any]:
+        """What tells its column from others with the same environment and arguments."""
+        keys = {
+            "tasks": list(self.tasks),
+            "protocol": self.protocol and self.protocol.get("name", "own"),
+        }
+        return {key: value for key, value in keys.items() if value}
 
     @property
     def source(self) -> CellSpec:
@@ -303,6 +325,7 @@ class CellSpec(CellSettings):
         source = [self.source.env, self.source.env_kwargs] if self.trained_on else []
         settings = [self.agent_kwargs, self.env_kwargs, self.train, *source]
         settings += [self.sft] if self.sft else []
+        settings += [self._task_keys] if self._task_keys else []
         kwargs = json.dumps(settings, sort_keys=True)
         return (self.player, self.model or "", short_name(self.env), str(self.seed), kwargs)
 

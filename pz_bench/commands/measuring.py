@@ -14,6 +14,7 @@ from pz_bench import runner, store
 from pz_bench.commands import api_notes, notes, status
 from pz_bench.commands.options import GPU_PRICE, OUT
 from pz_bench.matrix import Matrix
+from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
 from pz_bench.matrix.suites import update_suite
 from pz_bench.runner.estimates import find_left, gate
@@ -46,6 +47,7 @@ def measure_selection(
     matrix = selection.matrix
     store._refuse_newer_files(runs)
     selection.fetch_data()
+    warn(list(fetch_prompts(matrix)))
     warn(notes.list_left_out(matrix, has_fetched=True))
     specs, others = selection.split_cells()
     warn(notes.list_added(selection.added, matrix))
@@ -62,7 +64,9 @@ def measure_selection(
         may_not = gate(runs, counted, matrix.limits, matrix.prices, gpu_price, on_cpu=on_cpu)
         warn(notes.list_warnings(cells))
         warn(notes.list_reused_programs(cells))
-        update_suite(runs, matrix, cells, others, by_hand=selection.by_hand)
+        update_suite(
+            runs, matrix, cells, others, by_hand=selection.by_hand, reference=selection.reference
+        )
         if owed:
             with (
                 _allow(runs, matrix, owed, counted, 0.0 if on_cpu else gpu_price) as allowance,

@@ -7,7 +7,7 @@ import shlex
 import shutil
 import sys
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from pz_agents.training.configure.loading import list_remarks
@@ -17,6 +17,7 @@ from pz_bench.cell.programs import command_of
 from pz_bench.commands.options import RUNS
 from pz_bench.matrix import Matrix
 from pz_bench.matrix.expansion import _absent_environments
+from pz_bench.matrix.protocols import list_missing_files
 from pz_bench.runner import Job
 from pz_bench.runner.play_settings import describe_differences
 from pz_bench.store.own_files import describe_splits
@@ -33,11 +34,28 @@ def describe_stand_in(env_id: str, edition: Edition) -> str:
 
 def list_left_out(matrix: Matrix, *, has_fetched: bool) -> Iterator[str]:
     """Yield a line for each environment that an optional row of the matrix leaves out."""
-    for env, lack in _absent_environments(matrix).items():
+    yield from list_missing_files(matrix)
+    absent = _absent_environments(matrix)
+    if matrix.leaderboard:
+        yield from _summarize_absent(absent)
+        return
+    for env, lack in absent.items():
         if not has_fetched and comes_at_first_use(find(env)):
             yield f"not in this plan: {env}, which `run` plays too if it can download the game"
         else:
             yield f"left out: {env}: {lack}"
+
+
+def _summarize_absent(absent: Mapping[str, str]) -> Iterator[str]:
+    """Yield one line for each family's missing games, and one for those that pz can download."""
+    groups: dict[tuple[str, bool], list[str]] = {}
+    for env, lack in absent.items():
+        groups.setdefault((find(env).family, "pz-envs data get" in lack), []).append(env)
+    for (_, can_download), envs in groups.items():
+        remedy = absent[envs[0]]
+        if can_download and envs[1:]:
+            remedy = f"Get them: pz-envs data get {find(envs[0]).dataset}"
+        yield f"left out: {', '.join(find(env).title for env in envs)}. {remedy}"
 
 
 def list_added(specs: Sequence[CellSpec], matrix: Matrix) -> Iterator[str]:

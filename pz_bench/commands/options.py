@@ -61,7 +61,8 @@ ModelOption = Annotated[
         "--model",
         "--models",
         metavar="MODEL",
-        help="Language models, for agents that need one: a,b. With --matrix, one of its models or "
+        help="Language models: a name, a folder, a hub id, or openai:NAME@URL for an API. "
+        "Several: a,b. With --matrix, one of its models or "
         "a pattern like '*7B*' selects those cells; any other model replaces its models.",
     ),
 ]

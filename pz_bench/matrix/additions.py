@@ -23,6 +23,7 @@ from pz_bench.matrix.names import is_glob, match_environments
 from pz_envs import catalog
 
 _TASK_KEYS = ("env_kwargs", "episodes", "max_turns", "tests", "seeds", "optional", "presets")
+_PROTOCOL_KEYS = ("tasks", "protocol", "files")
 _PLAYER_KEYS = ("models", "agent_kwargs", "train", "sft", "best", "presets")
 
 
@@ -72,11 +73,12 @@ def add_cells(
         if pair not in present and is_asked_for(*pair)
     ]
     rows = [
-        _make_row(matrix, name, env)
+        _make_row(part, name, env)
         for name, env in pairs
         # A further test set is played by what was trained elsewhere.
         if rows_on(matrix, env) or env in new_envs
         if name in named or name not in TRAINERS or _lists_commands(env)
+        for part in _split_by_game(matrix, env)
     ]
     if not rows:
         return []
@@ -87,6 +89,12 @@ def add_cells(
     added = expand(parse_matrix(values | {"rows": rows}, in_rows, matrix.name))
     known = {spec.model_dump_json() for spec in cells}
     return [_drop_foreign_kwargs(spec) for spec in added if spec.model_dump_json() not in known]
+
+
+def _split_by_game(matrix: Matrix, env: str) -> list[Matrix]:
+    """Return a matrix for each row of a leaderboard on ``env``, since each may be another game."""
+    rows = rows_on(matrix, env) if matrix.leaderboard else ()
+    return [matrix.model_copy(update={"rows": (row,)}) for row in rows] or [matrix]
 
 
 def _kind(algorithm: str) -> tuple[bool, bool]:
@@ -114,7 +122,7 @@ def _make_row(matrix: Matrix, algorithm: str, env: str) -> dict[str, Any]:
     parts: list[tuple[Row, Sequence[str]]] = [(player, _PLAYER_KEYS)]
     if on_env:
         peer = max(on_env, key=likeness)
-        parts.append((peer, _TASK_KEYS))
+        parts.append((peer, (*_TASK_KEYS, *_PROTOCOL_KEYS)))
         if peer is not player and uses_model(algorithm) and likeness(peer)[1]:
             # The column decides the model, the replies and the budget; options are an algorithm's.
             budget = {key: value for key, value in peer.train.items() if key != "options"}

@@ -27,7 +27,7 @@ from pz_bench.cell import (
     training_settings,
     uses_model,
 )
-from pz_bench.cell.contents import locate
+from pz_bench.cell.contents import full_path, locate
 from pz_bench.matrix.labels import Labels, fill_label, settle_labels
 from pz_bench.matrix.names import covers, covers_env, match_environments
 from pz_bench.matrix.presets import write_out_presets
@@ -40,8 +40,9 @@ from pz_bench.matrix.schema import (
     SeededSettings,
 )
 from pz_bench.matrix.trained_runs import has_no_language_model, run_values
+from pz_bench.protocol.schema import TEMPLATED, Protocol
 from pz_bench.runner.node import model_of
-from pz_envs import catalog
+from pz_envs import catalog, datasets
 from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import ConfigError, did_you_mean
 
@@ -59,6 +60,10 @@ def expand(matrix: Matrix) -> list[CellSpec]:
     cells = {spec.model_dump_json(): spec for spec, _ in _labelled_cells(matrix)}
     if not cells and (absent := _absent_environments(matrix)):
         raise ConfigError(f"{matrix.name}: no cell can be run. {next(iter(absent.values()))}")
+    for row in () if cells else matrix.rows:
+        if find_files(row) is None:
+            names = ", ".join(row.files.values())
+            raise ConfigError(f"{matrix.name}: no cell can be run. The data folder lacks {names}")
     if not cells:
         raise ConfigError(f"{matrix.name}: every cell is excluded; drop some of `exclude`")
     return list(cells.values())
@@ -228,6 +233,8 @@ def _match(option: str, patterns: Sequence[str], known: set[str]) -> set[str]:
 
 
 def _expand_row(matrix: Matrix, row: Row, where: str) -> Iterator[tuple[CellSpec, Labels]]:
+    if (files := find_files(row)) is None:
+        return
     environments = [
         env
         for env in match_environments(row.environments, where)
@@ -258,8 +265,11 @@ def _expand_row(matrix: Matrix, row: Row, where: str) -> Iterator[tuple[CellSpec
                 values.pop("sft", None)
             elif algorithm == "sft" and values.get("sft"):
                 values["train"] = values.pop("sft")
-            if values.get("episodes") == "all":
-                values["episodes"] = _count_tasks(env, canonical(values.get("env_kwargs")))
+            if files:
+                values["env_kwargs"] = {**values.get("env_kwargs", {}), **files}
+            if values.get("protocol"):
+                values["protocol"] = _settle_prompt(values["protocol"], algorithm, where)
+            values |= count_episodes(env, values)
             further = {
                 key: values.pop(key) for key in ("tests", "players", "best") if key in values
             }
@@ -277,6 +287,35 @@ def _expand_row(matrix: Matrix, row: Row, where: str) -> Iterator[tuple[CellSpec
                 if trained:
                     training_settings(spec)  # what is wrong in them is found before anything runs
                     yield from _evaluations(located(spec), labels, where, **further)
+
+
+def find_files(row: Row) -> dict[str, str] | None:
+    """Return the path of each of a row's `files`; None if one is not here."""
+    paths = {}
+    for argument, pattern in row.files.items():
+        if (path := datasets._find_first(pattern)) is None:
+            return None
+        paths[argument] = full_path(str(path))
+    return paths
+
+
+def count_episodes(env: str, values: Mapping[str, Any]) -> dict[str, int]:
+    """Return the setting `episodes` where it follows from the number of tasks."""
+    if values.get("tasks") and values.get("episodes", "all") == "all":
+        return {"episodes": len(values["tasks"])}
+    if values.get("episodes") == "all":
+        return {"episodes": _count_tasks(env, canonical(values.get("env_kwargs")))}
+    return {}
+
+
+def _settle_prompt(protocol: Mapping[str, Any], algorithm: str, where: str) -> dict[str, Any]:
+    """Return a protocol with the prompt that ``algorithm`` gets on this machine, for its id."""
+    parsed = parse_settings(Protocol, protocol, f"{where}: protocol")
+    if algorithm != TEMPLATED:
+        return {key: protocol[key] for key in protocol if key != "prompt"} or {"name": parsed.name}
+    sources = parsed.prompt.sources
+    absent = {name: None for name, s in sources.items() if s and s.optional and not s.is_present()}
+    return merge_settings(protocol, {"prompt": {"sources": absent}} if absent else {})
 
 
 def _place_label(entry: Adjust) -> Adjust:
@@ -298,6 +337,8 @@ def _evaluations(
     """Yield the further evaluations of what ``spec`` trains."""
     tasks = Tasks(env=spec.env, env_kwargs=spec.env_kwargs, episodes=spec.episodes)
     columns: list[tuple[dict[str, Any], Mapping[str, Any], str]] = [({}, {}, labels.column)]
+    if tests and spec.tasks:
+        raise ConfigError(f"{where}: `tasks` would hold for its `tests` too; use only one of them")
     for test in tests:
         for env in match_environments(test.environments, f"{where}: tests"):
             episodes = test.episodes

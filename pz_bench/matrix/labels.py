@@ -65,4 +65,4 @@ def settle_labels(cells: Iterable[tuple[CellSpec, Labels]], where: str) -> dict[
 def tasks_of(spec: CellSpec) -> str:
     """Return what the cells of one column share; which commands are listed is no part of it."""
     kwargs = {key: v for key, v in spec.env_kwargs.items() if not key.startswith("admissible_")}
-    return canonical([spec.env, kwargs])
+    return canonical([spec.env, kwargs | spec._task_keys])

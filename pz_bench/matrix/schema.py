@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from typing import Any
 
@@ -15,6 +16,7 @@ from pz_bench.cell import (
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.prices import Price
+from pz_bench.protocol.schema import PublishedBoard
 from pz_bench.runner.estimates import Limits
 
 
@@ -96,6 +98,20 @@ class Row(SeededSettings):
     """Leave out each environment of this row that lacks its data or its package. `pz-bench run`
     first fetches data that are freely licensed. Without it, such cells are listed as not run."""
 
+    files: Mapping[str, str] = {}
+    """Arguments of the environment as globs in the data folder; the first match by name is
+    played. Without a match the row is left out."""
+
+    group: str = ""
+    """The column of the `leaderboard` that these games are averaged in."""
+
+    @pydantic.field_validator("files")
+    @classmethod
+    def _check_globs(cls, files: Mapping[str, str]) -> Mapping[str, str]:
+        if any(not pattern or os.path.isabs(pattern) for pattern in files.values()):
+            raise ValueError("write each glob relative to the data folder, such as games/*.z8")
+        return files
+
 
 class Exclude(Settings):
     """Cells to leave out: those that every given glob matches."""
@@ -163,6 +179,9 @@ class Matrix(Settings):
 
     published: tuple[PublishedRow, ...] = ()
     """Published figures to show under the measured rows."""
+
+    leaderboard: PublishedBoard | None = None
+    """Says that `published` has the matrix's own protocol, so that both stand in one table."""
 
     @classmethod
     def _keys_in_mappings(cls, values: Mapping[str, Any]) -> Mapping[str, str]:

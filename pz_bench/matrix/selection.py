@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fnmatch
+import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -21,6 +22,7 @@ from pz_bench.matrix import (
     load_matrix,
     matrix_names,
     parse_matrix,
+    protocols,
     select,
     unused,
 )
@@ -32,6 +34,7 @@ from pz_bench.matrix.names import match_environments
 from pz_bench.matrix.suites import find_suite
 from pz_bench.matrix.trained_runs import move_runs, tasks_of_runs
 from pz_bench.prices import override_prices, parse_price
+from pz_bench.protocol.schema import Reference
 from pz_bench.store.own_files import describe_splits
 from pz_envs import catalog
 from pz_envs._fetching import fetch_if_free
@@ -52,6 +55,8 @@ class Selection:
     """Those that were applied to the matrix."""
     built_in: bool = False
     """The matrix comes with pz. Its entries for other models than its own are no mistake."""
+    reference: Reference | None = None
+    """The matrix's leaderboard, with the settings that it has without the overrides."""
 
     @cached_property
     def cells(self) -> list[CellSpec]:
@@ -70,9 +75,12 @@ class Selection:
         """Download the freely licensed data that the selected environments lack, if possible."""
         families = [name for name in self.environments if name.startswith("family:")]
         patterns = [*self.environments, *match_environments(families, "--environments")] or ["*"]
+        selected = set()
         for env, kwargs in _needed_environments(self.matrix):
             if any(fnmatch.fnmatchcase(env, pattern) for pattern in patterns):
                 fetch_if_free(env, kwargs)
+                selected.add(env)
+        protocols.fetch_datasets(self.matrix, sorted(selected))
         needed = dict(_needed_environments(self.matrix))
         for env in {row.id for row in catalog.rows()} & set(self.environments) - needed.keys():
             fetch_if_free(env, {})
@@ -102,6 +110,7 @@ class Selection:
         label_cells(self.matrix)  # checks the labels
         jobs = runner.plan(runs, specs, retry_failed=retry_failed)
         runner.renew(jobs, fresh)
+        protocols.refuse_stand_ins(self.matrix, jobs)
         suite = None if self.by_hand else find_suite(runs, self.matrix.name)
         listed: Sequence[store.SuiteCell] = suite.cells if suite else ()
         explain_changes(runs, jobs, {cell.id for cell in listed if not cell.added})
@@ -140,12 +149,18 @@ def read_options(
     if matrix is not None:
         loaded = load_matrix(matrix, changes)
         if models and not has_models(loaded, models, envs):
-            changes, models = [*changes, f"models=[{','.join(models)}]"], []
+            changes, models = [*changes, f"models={json.dumps(models, ensure_ascii=False)}"], []
             loaded = load_matrix(matrix, changes)
         loaded = loaded.model_copy(update={"name": suite or loaded.name})
         loaded, built_in = _with_costs(loaded, prices, max_usd), matrix in matrix_names()
         agents = [_spell_as_in(loaded, name) for name in agents]
-        return Selection(loaded, agents, envs, models, overrides=changes, built_in=built_in)
+        reference = None
+        if loaded.leaderboard:
+            page = {"leaderboard": loaded.leaderboard, "published": loaded.published}
+            reference = protocols.describe_leaderboard(load_matrix(matrix).model_copy(update=page))
+        return Selection(
+            loaded, agents, envs, models, overrides=changes, built_in=built_in, reference=reference
+        )
     tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
     tasks = [*tasks, *map(_tasks_of_file, data or ())] or tasks_of_runs(agents)
     if not agents or not tasks:

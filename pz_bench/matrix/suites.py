@@ -12,6 +12,7 @@ from pz_bench.matrix import Matrix, label_cells
 from pz_bench.matrix.changes import find_superseded, table_key
 from pz_bench.matrix.labels import Labels, tasks_of
 from pz_bench.prices import Price, price_of
+from pz_bench.protocol.schema import Reference
 from pz_bench.runner import Job
 from pz_bench.store.task_sets import CURRENT_TASKS, task_set
 
@@ -28,6 +29,7 @@ def update_suite(
     others: Sequence[CellSpec],
     *,
     by_hand: bool,
+    reference: Reference | None = None,
 ) -> None:
     """Write which cells the suite's table has.
 
@@ -40,6 +42,7 @@ def update_suite(
         jobs: the cells of this run.
         others: the cells of the matrix that this run did not select.
         by_hand: the cells were named on the command line, not by a matrix.
+        reference: the matrix's leaderboard. Its table keeps the models of earlier runs.
     """
     labels = label_cells(matrix)
     cells = tuple(
@@ -51,8 +54,8 @@ def update_suite(
     old = find_suite(runs, matrix.name)
     new = store.Suite(matrix.name, matrix.title, cells, (), matrix.claims, matrix.controls)
     new = replace(new, question=matrix.question, answer=matrix.answer)
-    new = replace(new, tables=matrix.tables, published=matrix.published)
-    suite = store.merge_suite(old, new, part=bool(others))
+    new = replace(new, tables=matrix.tables, published=matrix.published, leaderboard=reference)
+    suite = store.merge_suite(old, new, part=bool(others or reference))
     prices = {cell.id: cell.price for cell in (old.cells if old else ())}
     # The cells that an earlier command ran get the matrix's labels and prices of today too.
     own = {spec.model_dump_json() for spec in (*(job.spec for job in jobs), *others)}

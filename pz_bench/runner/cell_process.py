@@ -21,6 +21,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -33,6 +34,8 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, canonical, identity, training_settings
 from pz_bench.cell.contents import is_pz_code, named_in_code, note_writes, texts_in
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
+from pz_bench.protocol.env import make_cell_env
+from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.runner.cell_notes import collect_warnings, store_findings
 from pz_bench.runner.metering import meter_cell
 from pz_bench.runner.node import CUDA, is_spread, model_of
@@ -283,6 +286,8 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
     model = None if spec.model is None else load_model(spec.model)
     if "torch" in sys.modules:
         sys.modules["torch"].set_num_threads(1)
+    if spec.algorithm == TEMPLATED:
+        kwargs = {"prompt": spec.protocol.get("prompt"), **kwargs}
     return load_agent(spec.algorithm, model=model, kwargs=kwargs), model
 
 
@@ -316,6 +321,10 @@ def _evaluate(
     concurrency = _CONCURRENCY if spec.model is None else _MODEL_CONCURRENCY
     if "openai:" in (spec.model or ""):
         concurrency = max(concurrency, getattr(model, "concurrent_requests", 0))
+    make = None
+    if spec.tasks or spec.protocol:
+        wants_commands = getattr(agent, "needs_admissible_commands", False)
+        make = partial(make_cell_env, spec, env_kwargs_of(spec), wants_commands)
     with contextlib.closing(store.EpisodeLog(folder)) as log:
         owed = [number for number in range(spec.episodes) if number not in log.numbers]
         progress("evaluate", spec.episodes - len(owed), spec.episodes)
@@ -324,6 +333,7 @@ def _evaluate(
             spec.env,
             owed,
             env_kwargs=env_kwargs_of(spec),
+            make=make,
             limits=limits,
             seed=spec.seed,
             concurrency=concurrency,

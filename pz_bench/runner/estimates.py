@@ -35,6 +35,7 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, short_model, training_settings
 from pz_bench.cell.contents import texts_in
 from pz_bench.prices import Price, price_of, without_address
+from pz_bench.protocol.tokens import PROTOCOL_ASSUMPTIONS, estimate_tokens
 from pz_bench.runner.cell_process import keeps_checkpoints
 from pz_bench.runner.job import Job, Need
 from pz_bench.runner.metering import UNITS, api_models, bill_others, describe_stop
@@ -216,6 +217,8 @@ def _evaluated(spec: CellSpec, settings: Any, prompts: PromptTokens | None) -> t
     """Return (read, written) in evaluation."""
     if spec.model is None:
         return 0.0, 0.0
+    if tokens := estimate_tokens(spec):
+        return spec.episodes * tokens.prompts, spec.episodes * tokens.replies
     longest = EVALUATED_REPLY if settings is None else settings.max_new_tokens
     reply = float(spec.agent_kwargs.get("max_new_tokens", longest))
     return _play(spec.model, spec.episodes, max(1.0, USED_TURNS * spec.max_turns), reply, prompts)
@@ -333,7 +336,9 @@ def expected(spec: CellSpec, guess: Estimate, price: Price | None, gpu_price: fl
     """Return what a cell is estimated to cost; a priced model reads its whole context each turn."""
     turns = max(1.0, USED_TURNS * spec.max_turns)
     reads, writes = guess.evaluated_prompt_tokens, guess.evaluated_sampled_tokens
-    if price is not None:
+    if estimate_tokens(spec):  # each prompt is counted whole already
+        turns = spec.max_turns
+    elif price is not None:
         # Turn k reads what the k turns before it added: the sum over k of an arithmetic row.
         reads = (reads + writes) * (turns + 1) / 2
     reads = min(reads, float(spec.episodes * spec.max_tokens)) if spec.model else 0.0
@@ -588,6 +593,8 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
             f"in {len(short)} cells (!) the longest episodes do not fit a rank and are not learned "
             f"from whole; rows of {min(short):,} tokens fit in all"
         )
+    if any(estimate_tokens(line.job.spec) for line in cells):  # hundreds of lines: the sums go last
+        return "\n".join([*table, PROTOCOL_ASSUMPTIONS, *rows])
     return "\n".join([*rows, *table, assumptions(any(line.job.rehearsal for line in found))])
 
 

@@ -54,6 +54,8 @@ def _group_of(job: Job) -> str:
     settings = [dict(part) for part in (spec.train, spec.agent_kwargs, spec.env_kwargs)]
     # Functions, programs and servers of a user are all named with a colon.
     texts = set(texts_in([spec.algorithm, spec.model, *settings])) - _OWN_RECIPES
+    if spec.protocol and (spec.model or "").startswith("openai:"):  # hundreds of short cells
+        texts -= {spec.model}
     is_plain = not any(":" in text for text in texts)
     is_own = spec.env.startswith("pz/") and job.parts["agent"] is None and is_plain
     is_local = not job.need.gpus and not spec.train.keys() & {"runtime", "workers"}

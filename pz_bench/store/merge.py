@@ -183,4 +183,5 @@ def _unite_suites(old: store.Suite | None, new: store.Suite) -> store.Suite:
     title, cells = old.title or new.title, (*ours, *others)
     old = replace(old, question=old.question or new.question, answer=old.answer or new.answer)
     old = replace(old, tables=old.tables or new.tables, published=old.published or new.published)
+    old = replace(old, leaderboard=old.leaderboard or new.leaderboard)
     return replace(old, title=title, cells=cells, claims=claims, controls=controls)

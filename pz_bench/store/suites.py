@@ -13,6 +13,7 @@ from pz_bench.cell.places import is_replaced_by, with_paths_of
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.prices import Price
+from pz_bench.protocol.schema import Reference
 from pz_bench.store.cells import (
     CellResult,
     Status,
@@ -71,6 +72,7 @@ class Suite:
     answer: str = ""
     tables: tuple[TableLayout, ...] = ()
     published: tuple[PublishedRow, ...] = ()
+    leaderboard: Reference | None = None
 
 
 def suite_names(runs: Path) -> tuple[str, ...]:
@@ -111,6 +113,9 @@ def read_suite(runs: Path, name: str) -> Suite:
             answer,
             tuple(parse_settings(TableLayout, t, str(path)) for t in values.get("tables", ())),
             tuple(parse_settings(PublishedRow, p, str(path)) for p in values.get("published", ())),
+            parse_settings(Reference, board, str(path))
+            if (board := values.get("leaderboard"))
+            else None,
         )
     except (OSError, ValueError, TypeError, KeyError, ConfigError) as error:
         raise DataError(
@@ -135,6 +140,8 @@ def write_suite(runs: Path, suite: Suite) -> None:
         "published": [row.model_dump(mode="json") for row in suite.published],
         **VERSIONED,
     }
+    if suite.leaderboard:
+        values["leaderboard"] = suite.leaderboard.model_dump(mode="json")
     write_atomic(suite_path(runs, suite.name), json.dumps(values, indent=1, sort_keys=True) + "\n")
 
 

@@ -47,6 +47,7 @@ class ALFWorldEnv(TextEnv):
         engine: ``"native"``, or ``"reference"`` for TextWorld's PDDL engine in a child process. A
             file that the native engine does not cover is played on the reference anyway.
         admissible_commands: whether ``info`` lists the commands that do something now.
+        verbatim: take only the game's own wording of ``move X to Y`` or ``put X in/on Y``.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 
@@ -66,6 +67,7 @@ class ALFWorldEnv(TextEnv):
         source: str | None = None,
         engine: EngineName = "native",
         admissible_commands: bool = True,
+        verbatim: bool = False,
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
     ) -> None:
@@ -73,6 +75,7 @@ class ALFWorldEnv(TextEnv):
         if engine not in get_args(EngineName):
             raise ConfigError(f"engine={engine!r}: allowed are {', '.join(get_args(EngineName))}")
         self._split = split
+        self._verbatim = verbatim
         self._games = load_games(split, source)
         self._chosen = choose(self._games.games, task_types)
         self.task_range = range(len(self._chosen))
@@ -151,7 +154,7 @@ class ALFWorldEnv(TextEnv):
     def _advance(self, command: str) -> Outcome:
         household = self._playing
         assert household is not None
-        command = self._record.worded(command)
+        command = command if self._verbatim else self._record.worded(command)
         answer = household.play(command)
         if answer is None:
             return self._outcome_of(household, NOTHING, valid=False)

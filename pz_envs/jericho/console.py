@@ -71,6 +71,7 @@ class Console:
         stack = (ctypes.c_uint16 * (lib.getStackSize() // 2)).in_dll(lib, "stack")
         self._stack, self._stack_at = memoryview(stack).cast("B").cast("H"), ctypes.addressof(stack)
         self._text: str | None = None
+        self.opening = ""
         self._quit = False
         self._upper: list[_Upper] = []
         self._draws_status = ctypes.c_ubyte.in_dll(lib, "h_version").value <= 3
@@ -98,7 +99,7 @@ class Console:
         self._final.clear()
         self._begin_turn()
         text: str = interruptible(self._frotz.reset)[0]
-        text = self._text or text
+        text = self.opening = self._text or text
         # Where a game begins it is not over.
         self._final[self._position()] = False
         return text
@@ -180,6 +181,12 @@ class Console:
             self._lib.flush_buffer()
             self._lib.dumb_clear_screen()
             self._replace()
+
+    def detach(self) -> None:
+        """Give the interpreter its own functions back, so that all further texts are jericho's."""
+        for table, index, original, _, _ in self._replaced:
+            table[index] = original
+        self._replaced = []
 
     def _replace(self) -> None:
         for table, index, _, replacement, _ in self._replaced:

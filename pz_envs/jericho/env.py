@@ -19,6 +19,7 @@ import numpy as np
 
 from pz_envs.errors import ConfigError, InfraError, require
 from pz_envs.jericho._stories import find_or_fetch_story
+from pz_envs.jericho._verbatim import VerbatimEngine
 from pz_envs.jericho.engine import HALTED, Engine, Report
 from pz_envs.jericho.games import MIT_ZORK1_MD5, find_game
 from pz_envs.process import Worker
@@ -150,6 +151,7 @@ class JerichoEnv(InterpreterEnv):
         isolated: run the engine in a child process, so a crash or hang costs one episode.
         timeout_s: seconds allowed for a step, and again for listing commands. A hung engine can be
             stopped only when isolated.
+        verbatim: texts and endings are exactly jericho's, and hints and ``undo`` are allowed.
         reply_format: see ``TextEnv``.
         render_mode: None or ``"ansi"``.
 
@@ -171,6 +173,7 @@ class JerichoEnv(InterpreterEnv):
         fixed_seed: bool = False,
         isolated: bool = True,
         timeout_s: float = 30.0,
+        verbatim: bool = False,
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
     ) -> None:
@@ -182,7 +185,7 @@ class JerichoEnv(InterpreterEnv):
         path, md5 = find_or_fetch_story(self.game, story)
         require("jericho", "pz-envs[jericho]")
         super().__init__(
-            Engine,
+            VerbatimEngine if verbatim else Engine,
             {
                 "story": str(path),
                 "md5": md5,

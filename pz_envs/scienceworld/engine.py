@@ -168,6 +168,11 @@ class Simulator:
         with self._turn("look"):
             return str(self.link.call(self._server, "freeActionLook"))
 
+    def describe_task(self) -> str:
+        """Return the answer to the command ``task``, without taking a turn."""
+        with self._turn("task"):
+            return str(self.link.call(self._server, "freeActionTaskDesc"))
+
     def gold(self) -> tuple[str, ...]:
         """Return the solution that ``load`` with ``gold`` found."""
         with self._turn("gold"):

@@ -61,6 +61,7 @@ class ScienceWorldEnv(TextEnv):
         heap_mb: Java's heap limit in MiB; an environment takes about 13. All environments of a
             process share it. Training and evaluation raise it where they open more.
         timeout_s: seconds allowed for one engine call. Then the engine's process is killed.
+        verbatim: the instruction is the package's ``taskDesc``, and commands are not checked.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 
@@ -83,6 +84,7 @@ class ScienceWorldEnv(TextEnv):
         admissible_mode: Literal["all", "short"] = "all",
         heap_mb: int = DEFAULT_HEAP_MB,
         timeout_s: float = 60.0,
+        verbatim: bool = False,
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
     ) -> None:
@@ -103,6 +105,7 @@ class ScienceWorldEnv(TextEnv):
             entry.name: simplification_text(simplifications, entry)
             for entry in dict.fromkeys(entry for entry, _ in self._episodes)
         }
+        self._verbatim = verbatim
         self._lists = admissible_commands
         self._is_short = admissible_mode == "short"
         self._focus: str | None = None
@@ -168,6 +171,8 @@ class ScienceWorldEnv(TextEnv):
         self._task_id = f"scienceworld/{task.name}/{variation}"
         self._max_score = 1.0
         self._instruction = _INSTRUCTION.format(description=description, actions="\n".join(actions))
+        if self._verbatim:
+            self._instruction = self._simulator.describe_task()
         return self._outcome_of(self._simulator, answer)
 
     def _advance(self, command: str) -> Outcome:
@@ -179,7 +184,7 @@ class ScienceWorldEnv(TextEnv):
             problem = f"it has {len(command)} characters, at most {MAX_LENGTH} are allowed"
         elif not (command.isascii() and command.isprintable()):
             problem = "only printable ASCII characters on one line are allowed"
-        if problem is not None:
+        if problem is not None and not self._verbatim:
             return self._unreadable(self._outcome, f"That is no command: {problem}.")
         answer = self._simulator.step(command)
         self._history.append(command)

@@ -61,14 +61,16 @@ class Engine:
 
     Args:
         commands: list the admissible commands in every report.
+        verbatim: leave the texts as TextWorld returns them.
 
     Raises:
         ConfigError: jericho is not installed.
     """
 
-    def __init__(self, *, commands: bool) -> None:
+    def __init__(self, *, commands: bool, verbatim: bool = False) -> None:
         jericho = require("jericho", _EXTRA)
         self._listing = commands
+        self._verbatim = verbatim
         # The constructor would look the file up and warn that jericho cannot see its score.
         self._frotz = jericho.FrotzEnv.__new__(jericho.FrotzEnv)
         self._frotz.frotz_lib = self._lib = jericho.jericho._load_frotz_lib()
@@ -97,6 +99,8 @@ class Engine:
             raise DataError(
                 f"{path} says that its maximum score is {max_score!r:.40}; needed is 1 or more"
             )
+        if self._verbatim:  # TextWorld asks for them too, which adds a blank line to each turn
+            self._send("tw-extra-infos moves")
         game = self._game
         if game.tracker is not None:
             self._send("tw-trace-actions")
@@ -106,7 +110,7 @@ class Engine:
         self._followed = 0
         description = game.story.description or {}
         objective = str(description.get("objective") or "")
-        return self._report(_clean(text), accepted=True), int(max_score), objective
+        return self._report(self._show(text), accepted=True), int(max_score), objective
 
     def step(self, text: str) -> Report:
         """Apply one command; any text is survived.
@@ -135,7 +139,7 @@ class Engine:
         if game.tracker is not None:
             game.tracker.follow(raw)
             raw = _EVENT.sub("", raw)
-        return self._report(_clean(raw), accepted=bool(scores) or self._over)
+        return self._report(self._show(raw), accepted=bool(scores) or self._over)
 
     def world(self) -> str:
         """Return a hash of the game's objects, see ``hash_world``."""
@@ -204,6 +208,9 @@ class Engine:
                     f"({type(error).__name__}: {error})"
                 ) from error
         return _Game(story, tuple(tidy(str(command)) for command in recorded), tracker)
+
+    def _show(self, raw: str) -> str:
+        return _INFOS.sub("", raw) if self._verbatim else _clean(raw)
 
     def _send(self, command: str) -> str:
         answer: bytes = self._lib.step(command.encode("ascii") + b"\n")

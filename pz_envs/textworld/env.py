@@ -68,6 +68,7 @@ class TextWorldEnv(InterpreterEnv):
         admissible_commands: list in info what can be done; a step takes up to 1.6 times as long.
         isolated: run the engine in a child process, so a crash or hang costs one episode.
         timeout_s: seconds allowed for a step. A hung engine can be stopped only when isolated.
+        verbatim: texts are exactly TextWorld's, with its banner and status lines.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 
@@ -95,6 +96,7 @@ class TextWorldEnv(InterpreterEnv):
         admissible_commands: bool = False,
         isolated: bool = True,
         timeout_s: float = 30.0,
+        verbatim: bool = False,
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
     ) -> None:
@@ -112,7 +114,7 @@ class TextWorldEnv(InterpreterEnv):
         self._index = 0
         super().__init__(
             Engine,
-            {"commands": admissible_commands},
+            {"commands": admissible_commands, "verbatim": verbatim},
             isolated=isolated,
             timeout_s=timeout_s,
             reply_format=reply_format,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, ClassVar, Literal
 
 from pz_envs.errors import ConfigError, EnvError, did_you_mean
@@ -38,6 +39,8 @@ class ExpressEnv(TextEnv):
         use_dev: play the dev split in place of the test split, for tuning; training is unchanged.
         games: how many of the fold's games are played, up to 1000; None is 100 for dev and test.
             In training it is all, or the 100 problems of Arithmetic and Sorting.
+        verbatim: play as the package does: an observation is the answer alone, commands reach the
+            engine unchanged, and ``help`` repeats the task.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 
@@ -59,6 +62,7 @@ class ExpressEnv(TextEnv):
         split: Literal["train", "dev", "test"] = "train",
         use_dev: bool = False,
         games: int | None = None,
+        verbatim: bool = False,
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
     ) -> None:
@@ -79,6 +83,7 @@ class ExpressEnv(TextEnv):
         self._first = self._task = Task(game, text, split, _FIRST_SEEDS[split])
         self.task_range = range(games)
         self._games = games
+        self._verbatim = verbatim
         self._session: Session | None = None
         self._history: list[str] = []
 
@@ -101,7 +106,7 @@ class ExpressEnv(TextEnv):
         task = self._first._replace(seed=self._first.seed + task_index(options, self._games))
         self._instruction, answer = self._begin(task)
         self._task_id = "/".join(filter(None, ("twx", task.game, task.params, str(task.seed))))
-        return _outcome_of(answer, 0.0)
+        return _outcome_of(answer, 0.0, self._verbatim)
 
     def _begin(self, task: Task) -> tuple[str, dict[str, Any]]:
         if self._session is not None and self._session.jvm.ended:
@@ -116,6 +121,11 @@ class ExpressEnv(TextEnv):
         last = self._outcome
         assert last is not None
         listed = last.admissible_commands or ()
+        if self._verbatim and command == "help":
+            return replace(last, observation=self._instruction, reward=0.0, valid=True)
+        if self._verbatim:
+            outcome = _outcome_of(self._send(command), last.score, verbatim=True)
+            return replace(outcome, valid=command in listed)
         if command not in listed:
             typed = " ".join(command.lower().split())
             command = next((known for known in listed if known.lower() == typed), "")
@@ -152,12 +162,12 @@ def _read_params(text: object) -> dict[str, int]:
         ) from None
 
 
-def _outcome_of(answer: Mapping[str, Any], last_score: float) -> Outcome:
+def _outcome_of(answer: Mapping[str, Any], last_score: float, verbatim: bool = False) -> Outcome:
     parts = (answer[part].strip() for part in ("observation", "inventory", "look"))
     score = float(answer["score"])
     won = bool(answer["tasksuccess"]) or score >= 1
     return Outcome(
-        "\n".join(filter(None, dict.fromkeys(parts))),
+        answer["observation"] if verbatim else "\n".join(filter(None, dict.fromkeys(parts))),
         score=max(score, 0.0),
         reward=score - last_score,
         terminated=won or bool(answer["taskfailure"]),

@@ -201,7 +201,7 @@ def short_name(cell: CellResult, only_one: bool) -> str:
 
 def task_arguments(spec: CellSpec) -> dict[str, Any]:
     """Return the environment's arguments but those that say which commands a player is shown."""
-    arguments = spec.env_kwargs
+    arguments = {**spec.env_kwargs, **spec._task_keys}
     return {key: value for key, value in arguments.items() if not key.startswith("admissible_")}
 
 

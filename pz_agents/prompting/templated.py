@@ -1,0 +1,127 @@
+"""The agent ``templated``: its whole prompt is data, so it can follow a published protocol.
+
+It adds nothing to the templates. Each prompt is rendered anew from text, as those protocols do.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from pz_agents.config import parse_settings
+from pz_agents.models.protocol import (
+    Completion,
+    GenerateRequest,
+    LanguageModel,
+    Message,
+    counted,
+    training_sample,
+)
+from pz_agents.prompting._prompt_templates import Exchange, PromptTemplates, turn_variables
+from pz_agents.types import Action, Trajectory, Turn
+from pz_envs.errors import ConfigError
+
+_logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Episode:
+    opening: str
+    history: list[Exchange] = field(default_factory=list)
+
+
+class _Question(NamedTuple):
+    variables: Mapping[str, Any]
+    message: Message
+    request: GenerateRequest
+
+
+class TemplatedAgent:
+    """Asks the model for one reply a turn, with messages from Jinja templates.
+
+    A prompt that does not fit the model's context loses the older half of its past turns.
+
+    Args:
+        model: the policy.
+        prompt: the templates, as under ``protocol.prompt`` in a matrix; None sends the bare
+            observations.
+        temperature: 0 is greedy.
+        max_new_tokens: the most tokens of a reply.
+
+    Raises:
+        ConfigError: an argument or a template is wrong.
+        DataError: a file that the templates quote cannot be downloaded.
+    """
+
+    def __init__(
+        self,
+        model: LanguageModel,
+        prompt: Mapping[str, Any] | None = None,
+        temperature: float = 1.0,
+        max_new_tokens: int = 128,
+    ) -> None:
+        if not 0 <= temperature < math.inf:
+            raise ConfigError(f"temperature={temperature}: allowed are 0 (greedy) and above")
+        if max_new_tokens < 1:
+            raise ConfigError(f"max_new_tokens={max_new_tokens}: allowed are 1 and above")
+        self.model = model
+        self._templates = parse_settings(PromptTemplates, prompt or {}, "prompt")
+        self.needs_admissible_commands = "commands" in self._templates.system + self._templates.user
+        self._sources = self._templates.load_sources()
+        self._temperature = float(temperature)
+        self._max_new_tokens = max_new_tokens
+        self._episodes: dict[str, _Episode] = {}
+        self._has_warned = False
+
+    def act(self, turns: Sequence[Turn]) -> list[Action]:
+        """Return one command a turn; a reply that says more is in the action's notes."""
+        questions = [self._write_question(turn) for turn in turns]
+        completions = self.model.generate([question.request for question in questions])
+        return list(map(self._read_reply, turns, questions, completions))
+
+    def end(self, trajectory: Trajectory) -> None:
+        """Forget the episode."""
+        self._episodes.pop(trajectory.key, None)
+
+    def _write_question(self, turn: Turn) -> _Question:
+        episode = self._episodes.setdefault(turn.episode.key, _Episode(turn.observation))
+        variables = turn_variables(turn.index + 1, episode.opening, turn.observation, turn.info)
+        variables |= self._sources
+        while True:
+            messages = self._templates.write(variables, episode.history)
+            ids = self.model.render(messages)
+            if len(ids) + self._max_new_tokens <= self.model.max_context or not episode.history:
+                break
+            del episode.history[: (len(episode.history) + 1) // 2]
+            self._warn_of_context()
+        request = GenerateRequest(
+            ids,
+            self._max_new_tokens,
+            turn.seed,
+            self._temperature,
+            stops=self._templates.stop,
+            goes_on=True,
+        )
+        return _Question(variables, messages[-1], request)
+
+    def _read_reply(self, turn: Turn, question: _Question, completion: Completion) -> Action:
+        exchange = self._templates.read(question.variables, question.message, completion.text)
+        self._episodes[turn.episode.key].history.append(exchange)
+        notes: dict[str, Any] = {"thought": completion.thought} if completion.thought else {}
+        if completion.text.strip() != exchange.command:
+            notes["reply"] = completion.text
+        ids = question.request.prompt_ids
+        sample = training_sample(ids, completion, self._temperature)
+        notes = counted(notes, ids, completion) if sample is None else notes
+        return Action(exchange.command, sample, notes)
+
+    def _warn_of_context(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            _logger.warning(
+                "the oldest turns were left out of prompts that did not fit the context of %s",
+                self.model.name,
+            )
