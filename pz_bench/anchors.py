@@ -1,4 +1,8 @@
-"""Reads ``anchors.json``, the published figures that come with pz."""
+"""Reads ``anchors.json``, the published figures that come with pz.
+
+A source's ``turns`` is its turn limit, or one for each environment. ``other_measure`` has globs
+over ``SYSTEM @ ENVIRONMENT`` for figures that are not the mean final score of a column's episodes.
+"""
 
 from __future__ import annotations
 

@@ -176,6 +176,14 @@ class PromptTemplates(Settings):
     command: TemplateText = "{{ reply }}"
     """The command that a reply stands for; spaces around it are removed."""
 
+    @property
+    def shows_commands(self) -> bool:
+        """Whether a message uses the variable ``commands``."""
+        import jinja2.meta
+
+        trees = (_compile(text).environment.parse(text) for text in (self.system, self.user))
+        return any("commands" in jinja2.meta.find_undeclared_variables(tree) for tree in trees)
+
     def load_sources(self) -> dict[str, Any]:
         """Return the variables that ``sources`` defines."""
         return {name: source and source.load() for name, source in self.sources.items()}

@@ -69,7 +69,7 @@ class TemplatedAgent:
             raise ConfigError(f"max_new_tokens={max_new_tokens}: allowed are 1 and above")
         self.model = model
         self._templates = parse_settings(PromptTemplates, prompt or {}, "prompt")
-        self.needs_admissible_commands = "commands" in self._templates.system + self._templates.user
+        self.needs_admissible_commands = self._templates.shows_commands
         self._sources = self._templates.load_sources()
         self._temperature = float(temperature)
         self._max_new_tokens = max_new_tokens

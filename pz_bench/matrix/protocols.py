@@ -69,7 +69,7 @@ def refuse_stand_ins(matrix: Matrix, jobs: Sequence[Job]) -> None:
         if edition and job.state == "owed":
             job.state = "not_run"
             job.reason = (
-                f"Only a stand-in is here, and `leaderboard.stand_ins` is off. {describe(edition)}"
+                f"Only a stand-in is here (see `leaderboard.stand_ins`). {describe(edition)}"
             )
 
 

@@ -22,7 +22,7 @@ _USED_REPLY = 0.3
 _MOST_RENDERED = 20
 
 PROTOCOL_ASSUMPTIONS = (
-    f"A protocol's cells count every turn's whole prompt, for all turns, with {_OBSERVATION_TOKENS} "
+    f"A protocol's cells count the whole prompt of all their turns, with {_OBSERVATION_TOKENS} "
     "tokens an observation. A model that wins early takes less, a verbose one more."
 )
 

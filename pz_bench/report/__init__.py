@@ -14,7 +14,7 @@ from pz_bench import store
 from pz_bench.report import _check
 from pz_bench.report.content import headline, tables
 from pz_bench.report.leaderboard import Leaderboard, build, read_training
-from pz_bench.report.prose import definitions, findings, footnotes, protocol
+from pz_bench.report.prose import definitions, findings, footnotes, protocol, standings
 from pz_bench.report.render import episodes
 from pz_bench.report.render.data_files import as_csv, as_json
 from pz_bench.report.render.latex import missing_letters, to_latex
@@ -53,6 +53,7 @@ def load(runs: Path, name: str) -> Leaderboard:
         answer=suite.answer,
         tables=suite.tables,
         published=suite.published,
+        reference=suite.leaderboard,
     )
 
 
@@ -143,6 +144,7 @@ def to_html(board: Leaderboard) -> str:
         definitions=definitions.definitions(board),
         episodes_page=headline.episodes_page(board) if board.origin else "",
         curves=[curves.sheet_panels(board, sheet) for sheet in curves.training_sheets(board)],
+        departures=standings.list_departures(board),
         protocol=protocol.paragraph(board),
         split_interval=split_interval,
         tables=tables,

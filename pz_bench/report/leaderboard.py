@@ -19,6 +19,7 @@ from pz_bench import scores, stats
 from pz_bench.cell import CellSpec, canonical
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
+from pz_bench.protocol.schema import Reference
 from pz_bench.report.content import cell_warnings, games, means, pairs, ranking
 from pz_bench.report.content.answer import add_answer
 from pz_bench.report.content.board import (
@@ -70,6 +71,7 @@ from pz_bench.report.content.published import (
 )
 from pz_bench.report.content.replication import replicate
 from pz_bench.report.content.short_names import shorten_rows
+from pz_bench.report.content.standings import add_standings
 from pz_bench.scores import Score, rounded
 from pz_bench.scores.comparisons import is_same_code
 from pz_bench.scores.returns import ReturnRange, scale_returns
@@ -116,6 +118,7 @@ def build(
     answer: str = "",
     tables: Sequence[TableLayout] = (),
     published: Sequence[PublishedRow] = (),
+    reference: Reference | None = None,
 ) -> Leaderboard:
     """Return the leaderboard of ``results``, whatever their order.
 
@@ -133,6 +136,7 @@ def build(
         answer: its written answer, with figures in braces.
         tables: the tables that the page opens with.
         published: figures of others, to stand under the rows.
+        reference: the published leaderboard that ``published`` belongs to, and the rows join.
 
     Raises:
         ConfigError: a cell's environment does not exist.
@@ -197,7 +201,8 @@ def build(
         published=tuple(
             figure
             for column in environments
-            for figure in column_figures(column.name, _sample(columns[column.name]))
+            for figure in column_figures(column.name, columns[column.name])
+            if column.returns is None
         ),
         curves=tuple(filter(None, curves)),
         shared=tuple(column.name for column in shared),
@@ -210,6 +215,8 @@ def build(
     if games.is_table_of_games(cells, environments):
         board = _with_games(board, lines, training or {})
     board = _with_ranks(replicate(claims, board, lines, training or {}), lines, shared)
+    if reference is not None:
+        board, published = add_standings(board, lines, results, reference, published), ()
     return add_answer(add_layout(board, lines, tables, published), lines, question, answer)
 
 

@@ -88,8 +88,8 @@ COLUMNS = (
     Column(
         Header(
             "Best in 100",
-            "Highest score within 100 steps, mean; a finished game begins anew, as in TALES; the "
-            "score beside it is the final one of an episode",
+            "Highest score within 100 steps of consecutive episodes, mean; the player remembers "
+            "nothing of an earlier episode",
         ),
         lambda score: number(amount(score.best, 2), score.best),
         lambda score: score.best is not None,

@@ -25,6 +25,7 @@ from pz_bench.scores.instances import (
     rounded,
     values_by_instance,
 )
+from pz_bench.scores.listing import Listing, how_listed
 from pz_bench.scores.returns import ReturnRange
 from pz_bench.store import CellResult, EpisodeRecord
 from pz_bench.store.task_sets import task_set
@@ -61,8 +62,8 @@ class Score:
     different tasks were played. ``improve`` and
     ``improve_per_base`` are the shares of retries, and of base attempts, that a retry bettered
     while training, a mean over seeds. ``best`` is, in games that count points, the mean of the
-    highest score shown within 100 steps, in the family's own units, by the rule of TALES: a
-    finished game begins anew; None where steps were not recorded. ``pass_at`` has (k, unbiased
+    highest score shown within 100 steps, in the family's own units, over consecutive
+    episodes; None where steps were not recorded. ``pass_at`` has (k, unbiased
     pass@k) of mathematics, each seed a sample of the instances that all seeds played. Numbers are
     None where no episode was played. ``planned`` is the number of episodes a seed.
     ``on_training_data`` says that the row was trained on the game or tasks that it is scored on:
@@ -75,6 +76,7 @@ class Score:
     ``searched`` is the share of moves that a planner's search chose; None for other players.
     ``usd``, ``requests``, ``cached_tokens`` and ``reasoning_tokens`` are what an API model has
     billed, summed over the seeds and with unfinished episodes. Without a price ``usd`` is None.
+    ``commands`` says who got the admissible commands: the ``prompt``, the ``agent``, or ``no`` one.
     """
 
     environment: str
@@ -122,6 +124,7 @@ class Score:
     requests: int | None = None
     cached_tokens: int | None = None
     reasoning_tokens: int | None = None
+    commands: Listing | None = None
 
 
 def score(
@@ -216,6 +219,7 @@ def score(
         temperature=play.temperature,
         max_new_tokens=play.max_new_tokens,
         choose=play.choose,
+        commands=how_listed(played_cells[0], row),
         seeds_needed=count_needed_seeds(cells),
         reward=rounded(returns.to_return(mean)) if returns else _mean(episodes, lambda e: e.reward),
         by_return=returns is not None,

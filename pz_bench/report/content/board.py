@@ -384,6 +384,47 @@ class Origin:
 
 
 @dataclass(frozen=True, slots=True)
+class Placing:
+    """A row of a published leaderboard; ``source`` is None if it was measured here.
+
+    ``value`` is its overall score and ``groups`` its mean in each group, as shares of one. A
+    measured row has at least ``seeds`` seeds in every game, and played with these ``changes``.
+    """
+
+    system: str
+    source: str | None
+    value: float
+    groups: tuple[float | None, ...]
+    low: float | None = None
+    high: float | None = None
+    usd: float | None = None
+    seeds: int = 0
+    changes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class StandingTable:
+    """Rows on the same games, best first. ``groups`` has (name, games compared, all its games)."""
+
+    groups: tuple[tuple[str, int, int], ...]
+    missing: tuple[str, ...]
+    seeds: int
+    placings: tuple[Placing, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Standings:
+    """A matrix's `leaderboard` with a table for each set of games; ``notes`` name the rest."""
+
+    source: str
+    measure: str
+    mean: str
+    departures: tuple[str, ...]
+    tables: tuple[StandingTable, ...]
+    notes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Leaderboard:
     """Everything a report shows; made of plain values, but for ``origin``.
 
@@ -408,6 +449,7 @@ class Leaderboard:
 
     ``parts`` are the matrix's `tables`, and ``quoted`` its `published` figures, as printed.
     ``mixed_code`` has (environment, releases) where the rows were measured with different code.
+    ``standings`` place the rows in a published leaderboard.
     """
 
     suite: str
@@ -443,6 +485,7 @@ class Leaderboard:
     parts: tuple[Part, ...] = ()
     quoted: tuple[Published, ...] = ()
     mixed_code: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    standings: Standings | None = None
 
     def select(self, part: Part) -> Leaderboard:
         """Return the leaderboard of one part alone; its findings name no other row or column."""
@@ -480,6 +523,7 @@ class Leaderboard:
             against_random=within(self.against_random),
             warnings=(),
             parts=(),
+            standings=None,
         )
 
     def column(self, name: str) -> Environment:

@@ -120,6 +120,7 @@ def _main_methods(board: Leaderboard) -> Table:
         label(f"This table: {row.label}"),
         number(_steps_text(steps), max(steps, default=None)),
         *(_points_cell(points.get(game.name)) for game in _published_games(board)),
+        Cell(_steps_text([score.max_turns for score in row.scores]), kind="missing"),
         Cell(f"{handicaps}, seed", kind="missing"),
         Cell("measured", kind="missing"),
     )
@@ -144,6 +145,7 @@ def _methods_table(board: Leaderboard, methods: Sequence[PublishedMethod]) -> Ta
         Header("Method"),
         Header("Steps", "Environment steps of training"),
         *(Header(game.short, "Game points") for game in _published_games(board)),
+        Header("Turns", "The turn limit of an episode"),
         Header("Handicaps"),
         Header("Read", "Whether the scores were read in the paper itself"),
     )
@@ -156,6 +158,7 @@ def _methods_table(board: Leaderboard, methods: Sequence[PublishedMethod]) -> Ta
                 Cell(name, name, method.metric, "label"),
                 number(_steps_text(steps), method.env_steps),
                 *(_points_cell(method.points.get(game.name)) for game in _published_games(board)),
+                Cell(str(method.turns or _UNKNOWN), kind="missing"),
                 Cell(_handicaps_text(method), kind="missing"),
                 Cell("first-hand" if method.first_hand else "second-hand", kind="missing"),
             )

@@ -20,6 +20,7 @@ from pz_bench.report.content.board import (
 from pz_bench.report.content.cell_warnings import NO_UPDATE
 from pz_bench.report.content.ranking import is_of_models_only
 from pz_bench.report.content.short_names import name_heading
+from pz_bench.report.prose.standings import describe_games, standing_table
 from pz_bench.scores import Score
 from pz_bench.scores.columns import dollars
 from pz_bench.scores.returns import ReturnRange, is_users_game
@@ -94,7 +95,16 @@ def first_tables(board: Leaderboard) -> list[Section]:
         Section(f"table-{number}", part.title, first_table(board.select(part)), part.note)
         for number, part in enumerate(board.parts, start=1)
     ]
+    sections = [*standing_sections(board), *sections]
     return sections or [Section("table", "", first_table(board))]
+
+
+def standing_sections(board: Leaderboard) -> list[Section]:
+    """Return the tables in which the rows stand among published ones."""
+    return [
+        Section(f"standing-{number}", "", standing_table(table), describe_games(table))
+        for number, table in enumerate(board.standings.tables if board.standings else (), start=1)
+    ]
 
 
 def first_table(board: Leaderboard) -> Table:

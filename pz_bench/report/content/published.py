@@ -6,13 +6,14 @@ table of games shows, with their budgets and handicaps.
 
 from __future__ import annotations
 
-import functools
+import fnmatch
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from pz_bench.anchors import load_sources
 from pz_bench.report.content.board import Environment, Published, PublishedMethod
 from pz_bench.report.content.names import environment_name, stand_in, without_engine_arguments
 from pz_bench.scores import rounded, rounded_or_none
@@ -26,29 +27,42 @@ _WEBSHOP = "pz/WebShop-v0"
 _SOURCE_EDITIONS = {"webshop-rl": "WebShop-1000"}
 
 
-def column_figures(name: str, cell: CellResult) -> list[Published]:
-    """Return the figures that were measured on what a column played.
+def column_figures(name: str, cells: Sequence[CellResult]) -> list[Published]:
+    """Return the figures that have a column's tasks, turn limit and kind of score.
 
     Args:
         name: the column's name.
-        cell: one of its cells, a started one if there is any.
+        cells: its cells. A figure is shown if any of them has the figure's turn limit.
     """
+    cell = next((cell for cell in cells if cell.identity), cells[0])
     spec, edition = cell.spec, stand_in(cell)
+    arguments = without_engine_arguments(spec.env_kwargs)
+    arguments.pop("reply_format", None)
     if spec.env == _WEBSHOP:  # `source` is where the shop lies; the edition says which shop it is
         if not cell.identity:
             return []
-        arguments = {key: value for key, value in spec.env_kwargs.items() if key != "source"}
-        spec = spec.model_copy(update={"env_kwargs": arguments})
-    elif catalog.find(spec.env).family == "jericho":
-        arguments = without_engine_arguments(spec.env_kwargs)
-        if not arguments.pop("fixed_seed", False):  # published scores have the game's seed fixed
-            return []
-        spec = spec.model_copy(update={"env_kwargs": arguments})
+        arguments.pop("source", None)
+    elif catalog.find(spec.env).family == "jericho" and not arguments.pop("fixed_seed", False):
+        return []  # published scores have the game's seed fixed
+    tasks = environment_name(spec.model_copy(update={"env_kwargs": arguments}))
+    limits = {cell.spec.max_turns for cell in cells}
     return [
         replace(figure, environment=name)
-        for figure in published_figures([environment_name(spec)])
+        for figure in published_figures([tasks])
         if _SOURCE_EDITIONS.get(figure.source) == (edition.name if edition else None)
+        if _is_same_measure(figure, spec.env, limits)
     ]
+
+
+def _is_same_measure(figure: Published, env_id: str, turn_limits: set[int]) -> bool:
+    """Return whether a figure is a mean final score, with one of these turn limits."""
+    source = next(source for source in read_sources() if source["key"] == figure.source)
+    name = f"{figure.system} @ {figure.environment}"
+    if any(fnmatch.fnmatchcase(name, glob) for glob in source.get("other_measure", ())):
+        return False
+    turns = source.get("turns")
+    turns = turns.get(env_id) if isinstance(turns, dict) else turns
+    return turns is None or turns in turn_limits
 
 
 def published_figures(environments: Iterable[str]) -> tuple[Published, ...]:
@@ -72,7 +86,8 @@ def published_methods(games: Sequence[Environment]) -> Iterator[PublishedMethod]
     """Yield the methods that have a score in any of these Jericho games.
 
     Only a game with a fixed seed has any, as they were measured so; a stand-in has none.
-    The best method of each game is among the main ones.
+    The main ones stand beside pz's mean scores. They include the best method of each game, and
+    none that reports the best score of a run.
     """
     names = {
         game.name: catalog.find(game.id).kwargs.get("game")
@@ -80,22 +95,23 @@ def published_methods(games: Sequence[Environment]) -> Iterator[PublishedMethod]
         if game.fixed_seed and not game.stand_in
     }
     methods = json.loads((Path(__file__).parents[2] / "published_jericho.json").read_bytes())
+    means = [method for method in methods if not method["metric"].startswith("best")]
     best = {
-        game: max((method["points"].get(game, 0.0) for method in methods), default=0.0)
+        game: max((method["points"].get(game, 0.0) for method in means), default=0.0)
         for game in names.values()
     }
     for method in methods:
         known = {name: game for name, game in names.items() if game in method["points"]}
         points = {name: method["points"][game] for name, game in known.items()}
         is_best = any(points[name] == best[game] > 0 for name, game in known.items())
+        is_main = method in means and (method["main"] or is_best)
         if points:
-            yield PublishedMethod(**method | {"points": points, "main": method["main"] or is_best})
+            yield PublishedMethod(**method | {"points": points, "main": is_main})
 
 
-@functools.cache
 def read_sources() -> tuple[Mapping[str, Any], ...]:
     """Return the sources of published figures: key, source, protocol, how checked, and figures."""
-    return tuple(json.loads((Path(__file__).parents[2] / "anchors.json").read_bytes()))
+    return load_sources()
 
 
 def _figures_of(source: Mapping[str, Any], environment: str) -> Iterator[Published]:

@@ -352,7 +352,7 @@ def sections(board: Leaderboard) -> list[Section]:
     """Return the tables over all environments that have any line, in the order of the page."""
     is_provisional = any(row.aggregate and row.aggregate.provisional for row in board.rows)
     provisional = f"*: provisional, from fewer than {ENOUGH_SEEDS} seeds." if is_provisional else ""
-    is_cut = len(headline_columns(board)) < len(board.columns)
+    is_cut = len(headline_columns(board)) < len(board.columns) or board.standings
     every = headline(board, board.columns) if is_cut or board.parts else Table((), ())
     if every.rows and len(board.columns) > max(MOST_COLUMNS, len(board.rows)):
         every = turn(every)

@@ -10,6 +10,7 @@ from pz_bench.report.content.means import finished, is_random, macro_mean
 from pz_bench.report.content.pairs import PLAYED_DIFFERENTLY
 from pz_bench.report.content.ranking import is_of_models_only
 from pz_bench.report.prose.lists import listed, name_places
+from pz_bench.report.prose.standings import describe_places
 from pz_bench.scores import FEWEST_SEEDS, Comparison
 from pz_bench.scores.comparisons import OTHER_CODE_MARK
 from pz_bench.texttable import count, percent, signed, span
@@ -20,6 +21,8 @@ _MOST_LEADS = 2
 
 def opening(board: Leaderboard) -> list[str]:
     """Return what stands between the question and the first table; three sentences with it."""
+    if board.standings and (places := list(describe_places(board.standings))):
+        return [*filter(None, [board.answer]), *places]
     if board.answer:
         return [board.answer]
     last = [seeds_note(board)] if is_of_models_only(board.rows) else []

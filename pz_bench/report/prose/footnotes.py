@@ -30,6 +30,7 @@ from pz_bench.report.content.names import EARLIER_MARK
 from pz_bench.report.prose.findings import opening, seeds_note
 from pz_bench.report.prose.lists import MOST_NAMES, Place, listed, name_places
 from pz_bench.report.prose.protocol import how_played
+from pz_bench.report.prose.standings import describe_measure
 from pz_bench.scores import Score
 from pz_bench.scores.comparisons import OTHER_CODE_MARK
 from pz_bench.store.task_sets import describe_task_set
@@ -88,6 +89,8 @@ def legend(board: Leaderboard, columns: Sequence[Environment], *, for_paper: boo
 
     ``for_paper`` leaves out the advice on seeds.
     """
+    if board.standings and board.standings.tables and not for_paper:
+        return describe_measure(board.standings)
     unit = "Game points" if board.in_points else "Percent"
     if returns := sum(column.returns is not None for column in columns):
         unit = "Mean return" if returns == len(columns) else f"{unit} or mean return"

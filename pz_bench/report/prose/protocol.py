@@ -15,6 +15,11 @@ _CHOICES = {
     "whole": "chosen whole among the admissible commands",
     "think": "a free thought, then one of the admissible commands",
 }
+_LISTS = {
+    "prompt": "listed in the prompt where the game has a list",
+    "agent": "available to the agent where the game has a list",
+    "no": "not listed",
+}
 _MOST_COLUMNS = 12
 _MOST_ROWS = 16
 
@@ -71,10 +76,13 @@ def _sentences(board: Leaderboard, results: list[Score]) -> Iterator[str]:
         f"We evaluate with pz{f' {versions}' if versions else ''} on "
         f"{listed(columns, 'environments', _MOST_COLUMNS)}."
     )
+    if board.standings:
+        yield f"The protocol is that of {board.standings.source}. Score: {board.standings.measure}."
     yield f"Seeds for each score: {number_range([len(score.seeds) for score in results])}."
     if all(score.status == "ranked" for score in results):
         yield "All rows of an environment play the same task instances."
     yield how_played(board)
+    yield _describe_lists(board)
     yield from _training(board)
     if any(score.on_training_data for score in results):
         yield "Some scores are on tasks that were trained on; the table says which."
@@ -90,6 +98,16 @@ def _sentences(board: Leaderboard, results: list[Score]) -> Iterator[str]:
     if "alfworld" in board.families:
         yield "ALFWorld's games of one task configuration count as one cluster."
     yield "Differences are paired on the shared instances, with t tests and Holm's correction."
+
+
+def _describe_lists(board: Leaderboard) -> str:
+    values = {
+        (row.label, score.environment): _LISTS[score.commands]
+        for row in board.rows
+        for score in row.scores
+        if score.commands and not row.anchor
+    }
+    return f"Admissible commands: {name_values(board, values)}." if values else ""
 
 
 def _column(board: Leaderboard, column: Environment) -> str:

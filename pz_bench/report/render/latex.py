@@ -13,10 +13,11 @@ import unicodedata
 from collections.abc import Collection, Iterator, Sequence
 
 from pz_bench.report.content.board import MOST_COLUMNS, Leaderboard
-from pz_bench.report.content.headline import first_table, headline
+from pz_bench.report.content.headline import first_table, headline, standing_sections
 from pz_bench.report.content.tables import paper_sections
 from pz_bench.report.prose import footnotes, protocol
-from pz_bench.report.prose.findings import unequal_starts
+from pz_bench.report.prose.findings import opening, unequal_starts
+from pz_bench.report.prose.standings import list_departures
 from pz_bench.texttable import Cell, Table, split_interval
 from pz_envs._terminal import printable
 
@@ -107,6 +108,14 @@ def to_latex(board: Leaderboard, pictures: Collection[str] = ()) -> str:
         pictures: file names of the plots beside it.
     """
     parts = [_PREAMBLE, rf"\paragraph{{Protocol.}} {escape(protocol.paragraph(board))}"]
+    for section in standing_sections(board):
+        notes = [
+            footnotes.legend(board, ()),
+            section.note,
+            *opening(board),
+            *list_departures(board),
+        ]
+        parts += _floats(section.table, board.title, notes, f"{board.suite}-{section.anchor}")
     for number, part in enumerate(board.parts, start=1):
         alone = board.select(part)
         notes = [part.note, footnotes.legend(alone, alone.columns, for_paper=True)]

@@ -11,7 +11,7 @@ from urllib.parse import quote
 from pz_bench.report.content import tables
 from pz_bench.report.content.board import Leaderboard
 from pz_bench.report.content.headline import first_tables, headline_columns
-from pz_bench.report.prose import findings, footnotes, protocol
+from pz_bench.report.prose import findings, footnotes, protocol, standings
 from pz_bench.report.prose.definitions import definitions
 from pz_bench.texttable import Cell, Table
 from pz_envs._terminal import printable
@@ -36,14 +36,17 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
     """
     columns = headline_columns(board)
     images = _images(pictures)
+    shown = 0 if board.standings else 1  # the plots have pz's own mean, not the leaderboard's
     parts = [
         f"# {_escape(board.title)}",
         f"**{_escape(board.question)}**" if board.question else "",
         _paragraph(" ".join(findings.opening(board))),
         *_first_tables(board),
         _paragraph(footnotes.legend(board, columns)),
-        *images[:1],
+        *images[:shown],
     ]
+    if departures := standings.list_departures(board):
+        parts += ["## Departures from the original", _bullets(departures)]
     notes = [*findings.further_findings(board), *footnotes.notes(board, columns)]
     if any(name.endswith("-training.svg") for name in pictures):
         notes.append(f"Learning curves. {footnotes.curves_caption(board)}")
@@ -53,8 +56,8 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
     if warnings := footnotes.warnings(board):
         parts.append(_fold(f"Warnings ({len(warnings)})", [_bullets(warnings)]))
     parts.append(_fold("Protocol", [_escape(protocol.paragraph(board)), *_versions(board)]))
-    if images[1:]:
-        parts.append(_fold("More plots", images[1:]))
+    if images[shown:]:
+        parts.append(_fold("More plots", images[shown:]))
     for section in tables.sections(board):
         content = [_table(section.table, section.code), _escape(section.note)]
         parts.append(_fold(section.title, [f'<a id="{section.anchor}"></a>', *content]))

@@ -11,7 +11,7 @@ from rich.text import Text
 
 from pz_bench.report.content import replication, tables
 from pz_bench.report.content.board import Environment, Leaderboard
-from pz_bench.report.content.headline import headline, headline_columns, turn
+from pz_bench.report.content.headline import headline, headline_columns, standing_sections, turn
 from pz_bench.report.prose import findings, footnotes
 from pz_bench.texttable import (
     ABSENT,
@@ -37,10 +37,26 @@ def render_terminal(board: Leaderboard, *, details: bool = False) -> RenderableT
     A table that is too wide is turned (a line an environment) or loses its intervals. If it still
     does not fit, it is printed in several parts. ``details`` adds every note and warning.
     """
+    standings = list(_standings(board))
+    if standings and not details:
+        return Group(*standings)
     if not details:
         return Group(*_first_tables(board), _Answer(board))
     lines = (Text(printable(text), style=style) for text, style in _details(board))
-    return Group(_Headline(board, board.columns), *lines)
+    return Group(_Headline(board, board.columns), *lines, *standings)
+
+
+def _standings(board: Leaderboard) -> Iterator[RenderableType]:
+    """Yield the published table with the measured rows in it, and their places last."""
+    if not (sections := standing_sections(board)):
+        return
+    for section in sections:
+        yield fit_table(board.title, section.table, always=3)
+        yield Text(printable(section.note), style="dim")
+    yield Text(printable(footnotes.legend(board, ())), style="dim")
+    if warnings := footnotes.warnings(board):
+        yield Text(f"{count(len(warnings), 'warning')}: --details", style="yellow")
+    yield Text(printable(" ".join(findings.opening(board))), style="bold")
 
 
 def _first_tables(board: Leaderboard) -> Iterator[RenderableType]:

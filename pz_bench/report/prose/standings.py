@@ -1,0 +1,116 @@
+"""The table and the sentences that show where measured rows stand among published ones."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from pz_bench.protocol.schema import OVERALL
+from pz_bench.report.content.board import Leaderboard, Placing, StandingTable, Standings
+from pz_bench.texttable import ABSENT, Cell, Header, Table, count, mean_text, number, percent, share
+
+_MOST_NAMED = 3
+
+
+def standing_table(standing: StandingTable) -> Table:
+    """Return measured and published rows in the order of their overall scores."""
+    groups = standing.groups if len(standing.groups) > 1 else ()
+    has_dollars = any(placing.usd is not None for placing in standing.placings)
+    heads = (
+        Header("#", "Place by the overall score"),
+        Header("Model"),
+        Header(OVERALL, _count_games(standing)),
+        *([Header("Dollars", "What the API has billed for this row")] if has_dollars else []),
+        *(Header(name, f"{played} of {total} games") for name, played, total in groups),
+    )
+    lines = []
+    for row in standing.placings:
+        is_measured, place = row.source is None, _find_place(standing, row)
+        name = f"{row.system} (measured)" if is_measured else row.system
+        dollars = (
+            Cell(ABSENT, kind="missing") if row.usd is None else number(_usd(row.usd), row.usd)
+        )
+        cells = (
+            number(str(place), place),
+            Cell(name, name, row.source or "", "label"),
+            number(mean_text(row.value, row.low, row.high), row.value),
+            *([dollars] if has_dollars else []),
+            *map(share, row.groups if groups else ()),
+        )
+        lines.append(tuple(replace(cell, strong=is_measured) for cell in cells))
+    return Table(heads, tuple(lines))
+
+
+def describe_places(standings: Standings) -> Iterator[str]:
+    """Yield where the first measured rows stand, how they differ, and what is not compared."""
+    measured = [(t, row) for t in standings.tables for row in t.placings if row.source is None]
+    for standing, row in measured[:_MOST_NAMED]:
+        cost = "" if row.usd is None else f", for ${_usd(row.usd)}"
+        games = f" on {_count_games(standing)}" if standing.missing else ""
+        yield (
+            f"{row.system} scores {mean_text(row.value, row.low, row.high)}{games}{cost}: place "
+            f"{_find_place(standing, row)} of {len(standing.placings)}{_neighbors(standing, row)}."
+        )
+    for standing, row in measured:
+        seeds = [f"{row.seeds} of {standing.seeds} seeds"] if row.seeds < standing.seeds else []
+        if changes := [*row.changes, *seeds]:
+            yield f"Unlike the protocol, {row.system} played with {', '.join(changes)}."
+    yield from standings.notes
+
+
+def describe_games(standing: StandingTable) -> str:
+    """Return which games a table is over, if it lacks any."""
+    if not standing.missing:
+        return ""
+    parts = ", ".join(f"{name} {played} of {total}" for name, played, total in standing.groups)
+    return (
+        f"All rows are averaged over the same {_count_games(standing)} ({parts}), so the published "
+        "scores differ from their source's."
+    )
+
+
+def describe_measure(standings: Standings) -> str:
+    """Return the legend of the tables."""
+    rows = (row for table in standings.tables for row in table.placings)
+    sources = "; ".join(dict.fromkeys(row.source for row in rows if row.source))
+    published = f" Published rows: {sources}." if sources else ""
+    return (
+        f"Percent: {standings.measure}; mean over {standings.mean}, with a 95 % interval over "
+        f"games and seeds.{published}"
+    )
+
+
+def list_departures(board: Leaderboard) -> list[str]:
+    """Return how the matrix differs from its original, and which games are missing."""
+    if board.standings is None:
+        return []
+    missing = (
+        f"Missing from the table of {_count_games(table)}: {', '.join(table.missing)}."
+        for table in board.standings.tables
+        if table.missing
+    )
+    return [*board.standings.departures, *missing]
+
+
+def _count_games(standing: StandingTable) -> str:
+    played = sum(games for _, games, _ in standing.groups)
+    total = count(played + len(standing.missing), "game")
+    return f"{played} of {total}" if standing.missing else total
+
+
+def _find_place(standing: StandingTable, row: Placing) -> int:
+    """Return a row's place; rows that show the same score share one."""
+    shown = float(percent(row.value))
+    return 1 + sum(float(percent(other.value)) > shown for other in standing.placings)
+
+
+def _neighbors(standing: StandingTable, row: Placing) -> str:
+    others = [p for p in standing.placings if p.source and percent(p.value) != percent(row.value)]
+    above = [("below", other) for other in others if other.value > row.value][-1:]
+    below = [("above", other) for other in others if other.value < row.value][:1]
+    parts = [f"{word} {other.system} ({percent(other.value)})" for word, other in above + below]
+    return f", {' and '.join(parts)}" if parts else ""
+
+
+def _usd(dollars: float) -> str:
+    return f"{dollars:.4f}" if 0 < dollars < 0.01 else f"{dollars:,.2f}"

@@ -1,0 +1,28 @@
+"""Whether the player of a cell was given the admissible commands."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from pz_agents.prompting.conversation import TEMPLATES, for_family
+from pz_bench.protocol.schema import TEMPLATED
+from pz_bench.store import CellResult
+from pz_envs.families import EnvRow
+
+Listing = Literal["prompt", "agent", "no"]
+
+
+def how_listed(cell: CellResult, row: EnvRow) -> Listing:
+    """Return who got the list of a game that has one; ``agent`` if pz does not know the prompt."""
+    spec = cell.spec
+    is_hidden = spec.protocol and not spec.protocol.get("list_commands")
+    if is_hidden or spec.env_kwargs.get("admissible_commands") is False:
+        return "no"
+    if spec.algorithm == TEMPLATED and (protocol := spec.read_protocol()):
+        return "prompt" if protocol.prompt.shows_commands else "no"
+    template = TEMPLATES.get(str(cell.play.get("template")))
+    if template is None:
+        return "agent"
+    if for_family(template, row.family).lists_commands:
+        return "prompt"
+    return "agent" if cell.play.get("choose") else "no"
