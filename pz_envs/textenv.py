@@ -522,7 +522,7 @@ class TextEnv(gymnasium.Env[str, str]):
 
     def _read_reply(self, reply: str, last: Outcome) -> Reply:
         if self._takes_bare_commands:
-            return Reply(command=reply, problem=None)
+            return Reply(reply)
         read = parse_reply(reply, self.reply_tag, self.reply_format)
         if read.command != reply and (listed := last.admissible_commands):
             return match_listed(reply, self.reply_tag, self.reply_format, listed) or read

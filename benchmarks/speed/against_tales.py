@@ -147,8 +147,8 @@ def main(folder, checkout, python, games):
         pairs = list(zip(ours[opening], theirs[opening], strict=False))
         different = [(left[-1], right[-1]) for left, right in pairs if left != right]
         print(
-            f"{name_in_tales(cell)}: {len(pairs) - len(different)} of {len(ours[opening])} requests "
-            f"equal, {summary['nb_resets']} restarts, pz {episode.score_norm:.3f}, "
+            f"{name_in_tales(cell)}: {len(pairs) - len(different)} of {len(ours[opening])} "
+            f"requests equal, {summary['nb_resets']} restarts, pz {episode.score_norm:.3f}, "
             f"TALES {summary['norm_score']:.3f}"
         )
         for left, right in different[:1]:

@@ -15,6 +15,7 @@ from pz_bench.protocol.schema import OVERALL, TEMPLATED, Game, Protocol, Referen
 from pz_bench.runner import Job
 from pz_envs import catalog, datasets
 from pz_envs._editions import describe, edition_of
+from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import ConfigError, DataError, did_you_mean
 
 
@@ -107,11 +108,13 @@ def _list_games(matrix: Matrix) -> Iterator[Game]:
     excluded = [part.env for part in matrix.exclude if part.algorithm == part.model == "*"]
     for row in sorted(matrix.rows, key=lambda row: TEMPLATED not in row.algorithms):
         algorithm = TEMPLATED if TEMPLATED in row.algorithms else row.algorithms[0]
-        for env, turns in match_environments(row.environments, matrix.name).items():
+        for env in match_environments(row.environments, matrix.name):
             if any(covers_env(pattern, env) for pattern in excluded):
                 continue
             adjust = (_place_label(p) for p in matrix.adjust if covers(p, algorithm, env, None))
-            values = {"max_turns": turns} | _merge_levels(algorithm, matrix.defaults, row, *adjust)
+            values = _merge_levels(algorithm, matrix.defaults, row, *adjust)
+            if "max_turns" not in values:
+                values["max_turns"] = find_turn_limit(env, values.get("env_kwargs"))
             values |= count_episodes(env, values)
             given = {key: values[key] for key in values.keys() & CellSettings.model_fields.keys()}
             spec = parse_settings(

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from pz_bench.anchors import find_sources
 from pz_bench.layout import PublishedRow
 from pz_bench.protocol.schema import TEMPLATED, Game, Reference
-from pz_bench.report.content.board import Leaderboard, Line, Placing, StandingTable, Standings
+from pz_bench.report.content.board import Leaderboard, Line, Placing, Standings, StandingTable
 from pz_bench.report.prose.lists import listed
 from pz_bench.scores import MAX_FAILURES, portable, rounded, rounded_or_none, standing
 from pz_bench.scores.eligibility import count_failures, is_open

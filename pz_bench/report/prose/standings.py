@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from pz_bench.protocol.schema import OVERALL
-from pz_bench.report.content.board import Leaderboard, Placing, StandingTable, Standings
+from pz_bench.report.content.board import Leaderboard, Placing, Standings, StandingTable
 from pz_bench.texttable import ABSENT, Cell, Header, Table, count, mean_text, number, percent, share
 
 _MOST_NAMED = 3
