@@ -47,7 +47,7 @@ def scripted(reply):
     def answer(body):
         choice = {"message": {"role": "assistant", "content": reply(body)}, "finish_reason": "stop"}
         usage = {"prompt_tokens": 1000, "completion_tokens": 1}
-        return Refused(200, {"choices": [choice], "usage": usage})
+        return Refused({"choices": [choice], "usage": usage}, status=200)
 
     return StrictServer(answer)
 

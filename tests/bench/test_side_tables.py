@@ -27,7 +27,7 @@ def test_published_figures_are_of_environments_of_the_table_and_have_no_rank(mak
     table = tables.published(board, detective)
     rows = {row[1].text: [cell.text for cell in row] for row in table.rows}
     assert rows["DRRN"] == ["published", "DRRN", "54.9", "197.8 of 360 points", "jericho"]
-    assert rows["gpt-4.1"][2:] == ["65.6", "65.6 %", "tales"]
+    assert "gpt-4.1" not in rows  # TALES counts the best of several lives
     assert not {each.label for each in board.rows} & set(rows)
     assert {each.environment for each in board.published} == {
         f"{game} (fixed_seed=true)" for game in (DETECTIVE, ZORK)
@@ -72,7 +72,7 @@ def test_result_files_of_tales_become_a_row(tmp_path):
 def test_alfworld_s_seen_and_unseen_games_are_columns_of_their_own(make_cell):
     made = [
         replace(
-            make_cell("random", "pz/ALFWorld-v0", [1, 0], env_kwargs=kwargs),
+            make_cell("random", "pz/ALFWorld-v0", [1, 0], env_kwargs=kwargs, max_turns=50),
             identity={"data": {"games.tar.xz": "ab"}},
         )
         for kwargs in ({}, {"split": "valid_unseen"}, {"split": "train", "task_types": "look"})
