@@ -56,6 +56,7 @@ nav:
   - Guides:
       - Your own agent: guides/agent.md
       - API models: guides/api-models.md
+      - Published leaderboards: guides/leaderboards.md
       - Train your own agent: guides/train-agent.md
       - Your own environment: guides/new-environment.md
       - Your own data and reward: guides/own-data.md

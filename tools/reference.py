@@ -28,9 +28,11 @@ from pz_agents.methods import TRAINER_PLACES
 from pz_agents.models.openai import ServerSettings
 from pz_agents.models.vllm import EngineSettings
 from pz_agents.pretraining._recipe import Recipe
+from pz_agents.prompting._prompt_templates import Source
 from pz_agents.training.settings import TrainSettings
 from pz_bench import cli as bench_cli
 from pz_bench.matrix import Matrix
+from pz_bench.protocol.schema import Protocol
 from pz_envs import cli as envs_cli
 
 REFERENCE = Path(__file__).resolve().parents[1] / "docs" / "reference"
@@ -190,6 +192,10 @@ def _matrix_page(listed: Listed) -> list[str]:
         "`seeds`, `tests` and `best`; an entry of `exclude` takes the three patterns of `adjust`. "
         "[Running benchmarks](../bench.md) has examples.",
         _table(_rows(Matrix, listed), "Key=default"),
+        "## Under `protocol`",
+        _table(_rows(Protocol, listed), "Key=default"),
+        "## An entry of `protocol.prompt.sources`",
+        _table(_rows(Source, listed), "Key=default"),
     ]
 
 

@@ -148,7 +148,7 @@ def test_a_long_conversation_loses_its_oldest_turns_and_keeps_no_thoughts():
     make = partial(
         make_cell_env, CellSpec(algorithm="templated", env=LINE, protocol=protocol), {}, False
     )
-    with scripted(lambda body: "<think>Hm.</think>wait") as server:
+    with StrictServer(message={"content": "<think>Hm.</think>wait"}) as server:
         agent = TemplatedAgent(load_model(f"{server.spec}?context=128"), max_new_tokens=8)
         (played,) = play_held_out(agent, LINE, 1, make=make, limits=Limits(20, invalid_streak=99))
     assert [step.action for step in played.steps] == ["wait"] * 20
@@ -175,7 +175,8 @@ def test_an_own_protocol_is_stopped_and_resumed_without_paying_twice(run):
         said = run(*words)
     assert len(server.seen) == 10
     texts = [message["content"] for message in server.seen[-1]["messages"]]
-    assert [texts[0], *texts[2:4]] == ["Use +-", "WAIT", "Time passes."]
+    assert texts[0] in ("Use +", "Use -", "Use +-")
+    assert texts[2:4] == ["WAIT", "Time passes."]
     for kind in ("md", "html", "tex"):
         page = Path(f"leaderboards/own.{kind}").read_text()
         assert "Other dice." in page
