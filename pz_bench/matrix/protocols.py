@@ -10,6 +10,7 @@ from pz_bench.anchors import find_sources
 from pz_bench.cell import CellSettings, CellSpec, located
 from pz_bench.matrix.expansion import _merge_levels, _place_label, count_episodes, find_files
 from pz_bench.matrix.names import covers, covers_env, match_environments
+from pz_bench.matrix.presets import write_out_presets
 from pz_bench.matrix.schema import Matrix
 from pz_bench.protocol.schema import OVERALL, TEMPLATED, Game, Protocol, Reference
 from pz_bench.runner import Job
@@ -112,7 +113,8 @@ def _list_games(matrix: Matrix) -> Iterator[Game]:
             if any(covers_env(pattern, env) for pattern in excluded):
                 continue
             adjust = (_place_label(p) for p in matrix.adjust if covers(p, algorithm, env, None))
-            values = _merge_levels(algorithm, matrix.defaults, row, *adjust)
+            presets = write_out_presets(row.presets, algorithm, env)
+            values = _merge_levels(algorithm, presets, matrix.defaults, row, *adjust)
             if "max_turns" not in values:
                 values["max_turns"] = find_turn_limit(env, values.get("env_kwargs"))
             values |= count_episodes(env, values)
