@@ -37,7 +37,12 @@ INTEGER_GAP = 0.25
 MOST_WEIGHTS = 2 * 10**9
 """Larger networks are left to transformers, because the sampler keeps a copy of the weights."""
 
-_FAMILIES = {"llama": "Llama", "qwen2": "Qwen2", "qwen3": "Qwen3"}
+REJOINED_WIDTH = 896
+"""From this width on, the learner keeps no copies of joined projections for the backward pass."""
+
+FAMILIES = {"llama": "Llama", "qwen2": "Qwen2", "qwen3": "Qwen3"}
+"""The values of ``model_type`` that the sampler knows, and how their classes' names begin."""
+
 _PARTS = ("ForCausalLM", "Model", "DecoderLayer", "Attention", "MLP", "RMSNorm", "RotaryEmbedding")
 _PLAIN_MODULES = (
     *("Linear", "Embedding", "ModuleList", "SiLU", "SiLUActivation"),
@@ -60,14 +65,14 @@ def is_enabled() -> bool:
     return choice == "auto" and find_spec("numba") is not None
 
 
-def is_supported(network: Any) -> bool:
+def is_supported(network: Any, *, any_type: bool = False) -> bool:
     """Return whether the sampler computes what ``network`` does now, and is worth its start.
 
     Quantized layers, hooks, sliding windows and adapters other than plain LoRA change the
-    computation.
+    computation. So do weights that are not float32, unless ``any_type`` says that they will be.
     """
     config: Any = getattr(network, "config", None)
-    family = _FAMILIES.get(getattr(config, "model_type", ""))
+    family = FAMILIES.get(getattr(config, "model_type", ""))
     if family is None or config.hidden_size < LEAST_WIDTH:
         return False
     positions = config.rope_parameters
@@ -87,9 +92,9 @@ def is_supported(network: Any) -> bool:
             return False
         for weight in module._parameters.values():
             if weight is not None:
-                if type(weight) is not torch.nn.Parameter or weight.dtype is not torch.float32:
+                if type(weight) is not torch.nn.Parameter or not weight.is_cpu:
                     return False
-                if not weight.is_cpu:
+                if weight.dtype is not torch.float32 and not any_type:
                     return False
                 count += weight.numel()
     return count <= MOST_WEIGHTS

@@ -8,17 +8,26 @@ integers as the sampler does; the head's gradients are float32 even then.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor
+from torch.autograd.graph import saved_tensors_hooks
 from torch.nn.functional import linear, silu
 
 from pz_agents.cpu.heap import keep_freed_memory
 from pz_agents.cpu.integer_products import LinearWithGradient, VocabularyHead, to_array
 from pz_agents.cpu.vectors import LANES
-from pz_agents.models._cpu import gradients, kernels, low_rank_factors, uses_integers
+from pz_agents.models._cpu import (
+    REJOINED_WIDTH,
+    gradients,
+    kernels,
+    low_rank_factors,
+    uses_integers,
+)
 from pz_agents.models._cpu.kernels import Integers
 from pz_agents.models._cpu.network import Linear, make_rotations
 from pz_agents.models.network.tries import Trie
@@ -73,16 +82,18 @@ class CompiledPass:
         """Return the outputs of linear layers side by side; they all have a bias, or none has."""
         weight = torch.cat([layer.weight for layer in layers]) if layers[1:] else layers[0].weight
         bias = None if layers[0].bias is None else torch.cat([layer.bias for layer in layers])
-        is_cast = torch.is_autocast_enabled("cpu")
+        is_cast, width = torch.is_autocast_enabled("cpu"), self._network.config.hidden_size
         out: Tensor
-        if self._integers and not is_cast:
-            product = VocabularyHead if layers[0] is self._network.lm_head else LinearWithGradient
-            out = product.apply(rows, weight, bias)  # type: ignore[no-untyped-call]
-        elif is_cast or self._network.config.hidden_size >= _WIDE:
-            out = linear(rows, weight, bias)
-        else:
-            out = _Product.apply(rows, weight)  # type: ignore[no-untyped-call]
-            out = out if bias is None else out + bias
+        with _rejoin(weight, layers) if layers[1:] and width >= REJOINED_WIDTH else nullcontext():
+            if self._integers and not is_cast:
+                is_head = layers[0] is self._network.lm_head
+                product = VocabularyHead if is_head else LinearWithGradient
+                out = product.apply(rows, weight, bias)  # type: ignore[no-untyped-call]
+            elif is_cast or width >= _WIDE:
+                out = linear(rows, weight, bias)
+            else:
+                out = _Product.apply(rows, weight)  # type: ignore[no-untyped-call]
+                out = out if bias is None else out + bias
         factors = [*map(low_rank_factors, layers)]
         if not any(factors):
             return out
@@ -93,6 +104,24 @@ class CompiledPass:
             for pair, layer in zip(factors, layers, strict=True)
         ]
         return torch.addmm(out, linear(rows, torch.cat(downs)), torch.block_diag(*ups).T)  # type: ignore[no-untyped-call]
+
+
+def _rejoin(joined: Tensor, layers: Sequence[Any]) -> saved_tensors_hooks:
+    """Let the backward pass join the layers' weights again; ``joined`` is not kept for it.
+
+    Such copies of all layers would take two thirds of the network's size.
+    """
+    address = joined.data_ptr()
+
+    def pack(saved: Tensor) -> Any:
+        return (saved.shape, saved.stride()) if saved.data_ptr() == address else saved.detach()
+
+    def unpack(saved: Any) -> Tensor:
+        if isinstance(saved, Tensor):
+            return saved
+        return torch.cat([layer.weight.detach() for layer in layers]).as_strided(*saved)
+
+    return saved_tensors_hooks(pack, unpack)
 
 
 def _normalize(rows: Tensor, norm: Any) -> Tensor:

@@ -68,11 +68,14 @@ EMPTY = Text(np.empty(0, np.int32))
 
 
 class Network:
-    """A copy of the weights of a network that ``is_supported``, laid out for the kernels."""
+    """A copy of the weights of a network that ``is_supported``, laid out for the kernels.
+
+    ``release`` is called whenever a layer's weights have been copied.
+    """
 
     @torch.no_grad()
     @torch.autocast("cpu", enabled=False)  # type: ignore[untyped-decorator]
-    def __init__(self, network: Any) -> None:
+    def __init__(self, network: Any, release: Callable[[], None] = lambda: None) -> None:
         config, body = network.config, network.model
         self._width = body.layers[0].self_attn.head_dim
         self._key_heads = config.num_key_value_heads
@@ -81,13 +84,13 @@ class Network:
         self._rotations = np.empty((0, self._width), np.float32)
         self._embeddings = _to_array(body.embed_tokens.weight)
         integers = uses_integers(network)
-        self._layers = [_Layer(layer, integers) for layer in body.layers]
         self._norm = _to_array(body.norm.weight)
-        weight, bias = _join([network.lm_head])
-        self.vocabulary, extra = len(bias), -len(bias) % LANES
-        self._head = Linear(
-            pad(weight, (0, 0, 0, extra)), pad(bias, (0, extra), value=-torch.inf), integers
-        )
+        self.vocabulary = len(network.lm_head.weight)
+        self._head = _make_head(network.lm_head, integers)  # first: its temporaries are the largest
+        self._layers: list[_Layer] = []
+        for layer in body.layers:
+            self._layers.append(_Layer(layer, integers))
+            release()
         head_size = (2 * self._width + -self._width % LANES) * LANES
         self._page_size = len(self._layers) * self._key_heads * head_size
 
@@ -255,6 +258,12 @@ def make_rotations(frequencies: Tensor, count: int) -> Singles:
     return np.hstack([np.cos(exact), np.sin(exact)]).astype(np.float32)
 
 
+def _make_head(layer: Any, integers: bool) -> Linear:
+    weight, bias = _join([layer], LANES)
+    bias[len(layer.weight) :] = -torch.inf
+    return Linear(weight, bias, integers)
+
+
 def _locate_pages(texts: Sequence[Text]) -> tuple[Integers, Integers, Integers]:
     """Return the texts' lengths, where each begins among all pages, and the pages' addresses."""
     counts = np.array([len(text.pages) for text in texts])
@@ -276,11 +285,11 @@ def _join(layers: Sequence[Any], multiple: int = 1) -> tuple[Tensor, Tensor]:
         extra = weight.new_zeros(-len(weight) % multiple, weight.shape[1])
         weights += [weight, extra]
         biases += [bias, extra[:, 0]]
-    return torch.cat(weights), torch.cat(biases)
+    return torch.cat(weights).float(), torch.cat(biases).float()
 
 
 def _to_array(tensor: Tensor) -> Singles:
-    return tensor.detach().contiguous().numpy()
+    return tensor.detach().float().contiguous().numpy()
 
 
 def _share_work(compute: Callable[[slice], Singles], count: int, work: int, axis: int) -> Singles:

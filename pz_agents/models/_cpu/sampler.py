@@ -8,6 +8,7 @@ from itertools import islice, pairwise
 from typing import Any
 
 import numpy as np
+import torch
 
 from pz_agents.models._choices import Constraint
 from pz_agents.models._cpu import kernels
@@ -52,11 +53,14 @@ class Sampler:
     Args:
         network: one that ``is_supported``.
         version: of the weights.
+        release: called whenever a layer's weights have been copied.
     """
 
-    def __init__(self, network: Any, version: int) -> None:
+    def __init__(
+        self, network: Any, version: int, release: Callable[[], None] = lambda: None
+    ) -> None:
         self._stamp = _stamp_weights(network, version)
-        self._network = Network(network)
+        self._network = Network(network, release)
         self._conversations: Conversations[Text] = Conversations()
         self._scored: Conversations[Text] = Conversations(SCORED_BYTES, RECENT)
 
@@ -269,6 +273,8 @@ def _stamp_weights(network: Any, version: int) -> list[object]:
     adapters = [getattr(module, "_disable_adapters", False) for module in network.modules()]
     stamp: list[object] = [version, adapters]
     for weight in network.parameters():
+        if weight.dtype is not torch.float32:  # a view of its file, which nobody writes to
+            continue
         entries = weight.detach().numpy().reshape(-1)
         probes = entries[:: len(entries) // _PROBES + 1].tobytes()
         stamp.append((weight.data_ptr(), 0 if weight.is_inference() else weight._version, probes))

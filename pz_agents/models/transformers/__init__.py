@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -64,6 +64,7 @@ from pz_agents.models.weights.adapters import (
     untie_differing,
 )
 from pz_agents.models.weights.loading import read_tokenizer
+from pz_agents.models.weights.mapped import MappedNetwork, map_network
 from pz_agents.models.weights.reading import TAKES, read_network
 from pz_agents.types import Ids, LogProbs
 
@@ -91,7 +92,6 @@ class TransformersModel(ConstrainingModel):
         template_arguments: variables of the chat template, such as ``enable_thinking``.
 
     Attributes:
-        network: the transformers model, in evaluation mode.
         chat: the tokenizer.
         origin: what a folder of trained weights has from this one.
         vocabulary: how many token ids there are.
@@ -103,6 +103,7 @@ class TransformersModel(ConstrainingModel):
     """
 
     can_choose = True
+    _mapped: MappedNetwork | None = None
 
     def __init__(
         self,
@@ -120,28 +121,47 @@ class TransformersModel(ConstrainingModel):
         self._batch_tokens = batch_tokens
         self.autocast: torch.dtype | None = None
         chat = read_tokenizer(folder, template_arguments)
-        self.network: Any = read_network(folder, self._dtype).to(self._device)
+        self._may_compile = _cpu.is_enabled()
+        mapped = map_network(folder) if target.type == "cpu" else None
+        if mapped is None:
+            self.network = read_network(folder, self._dtype).to(self._device)
+        elif self._may_compile and _cpu.is_supported(mapped.network, any_type=True):
+            self._mapped = mapped
+        else:
+            self.network = mapped.to_float32()
+        network = mapped.network if mapped else self.network
         self.origin = Origin(folder)
         self.origin.keep_arguments(chat.template.arguments)
         if chat.replacement:
             self.origin.replace_template(chat.replacement)
-        self.network.eval()
-        if hasattr(self.network.config, "rescale_every"):
+        network.eval()
+        if hasattr(network.config, "rescale_every"):
             # RWKV would halve weights in place when it answers, and they would be saved so.
-            self.network.config.rescale_every = 0
-        ends = self.network.generation_config.eos_token_id
+            network.config.rescale_every = 0
+        ends = network.generation_config.eos_token_id
         self._ends = {chat.end_of_turn_id, *([ends] if isinstance(ends, int) else ends or ())}
-        self.network.generation_config = GenerationConfig()
-        config = self.network.config.get_text_config(decoder=True)
+        network.generation_config = GenerationConfig()
+        config = network.config.get_text_config(decoder=True)
         template = str(getattr(config, "pz_template", "chat"))
         super().__init__(name or folder_label(folder.resolve()), chat, template)
         self.report_form = str(getattr(config, "pz_report", "json"))
         self.max_context = context_of(config, chat.tokenizer)
-        self.vocabulary = vocabulary_of(self.network)
+        self.vocabulary = vocabulary_of(network)
         self._conversations: Conversations[Prefix] = Conversations()
         self._sampler: Sampler | None = None
-        self._may_compile = _cpu.is_enabled()
-        self._refuse_unfit(folder)
+        self._refuse_unfit(network, folder)
+
+    @cached_property
+    def network(self) -> Any:
+        """The transformers model, in evaluation mode.
+
+        On a CPU, a large model that only plays never needs it, and so takes half the memory.
+        """
+        if self._mapped is None:
+            raise AttributeError("network")
+        self._sampler = None
+        network, self._mapped = self._mapped.to_float32(), None
+        return network
 
     @torch.no_grad()
     def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
@@ -185,7 +205,9 @@ class TransformersModel(ConstrainingModel):
         for prefix_ids, candidates in requests:
             check_candidates(self, prefix_ids, candidates)
             self._check_ids(np.concatenate([prefix_ids, *candidates]))
-        if any(candidates for _, candidates in requests) and (sampler := self._cpu_sampler()):
+        if not any(len(candidates) for _, candidates in requests):
+            return [[] for _ in requests]
+        if sampler := self._cpu_sampler():
             return sampler.score(requests)
         with self._products():
             return [score_candidates(self.network, *request) for request in requests]
@@ -233,11 +255,16 @@ class TransformersModel(ConstrainingModel):
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the attributes for a copy, without the sampler: its cache holds addresses."""
-        return {**vars(self), "_sampler": None}
+        return {**vars(self), "network": self.network, "_sampler": None, "_mapped": None}
 
     def _cpu_sampler(self) -> Sampler | None:
         """Return pz's own sampler with the current weights; None where transformers computes."""
-        if not (self._may_compile and _cpu.is_supported(self.network)):
+        if self._mapped is not None and "network" not in vars(self) and self._may_compile:
+            from pz_agents.models._cpu.sampler import Sampler
+
+            if self._sampler is None:
+                self._sampler = Sampler(self._mapped.network, self.version, self._mapped.release)
+        elif not (self._may_compile and _cpu.is_supported(self.network)):
             self._sampler = None
         elif self._sampler is None or not self._sampler.is_current(self.network, self.version):
             from pz_agents.models._cpu.sampler import Sampler
@@ -274,15 +301,15 @@ class TransformersModel(ConstrainingModel):
     def _products(self) -> torch.autocast:
         return torch.autocast(self._device.type, self.autocast, enabled=self.autocast is not None)
 
-    def _refuse_unfit(self, folder: Path) -> None:
+    def _refuse_unfit(self, network: Any, folder: Path) -> None:
         """Raise a ``ModelError`` where answers would be wrong, or would fail later."""
         reason = ""
-        if reads_ahead(self.network):
+        if reads_ahead(network):
             reason = "sees what follows a token, so it cannot write one token after another"
-        elif not continues_right(self.network):
+        elif not continues_right(network):
             reason = "answers differently, or not at all, when it goes on from its cache"
         if reason:
-            kind = type(self.network).__name__
+            kind = type(network).__name__
             raise ModelError(f"The {kind} in {folder} {reason}. {TAKES}")
         tokenizer = self.chat.tokenizer
         used = self.render([{"role": "user", "content": "?"}]).tolist()

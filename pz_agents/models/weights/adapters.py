@@ -63,8 +63,8 @@ def keep_adapter_apart(model: Any, rank: int | Mapping[str, Any]) -> None:
     Adding an adapter to weights in bfloat16 rounds its small updates away. Weights in float32 go on
     merging, which samples faster. Nothing happens with rank 0, or to a model without a ``network``.
     """
-    network = getattr(model, "network", None)
-    if rank and network is not None and network.dtype != torch.float32 and not has_adapter(network):
+    network = getattr(model, "network", None) if rank else None
+    if network is not None and network.dtype != torch.float32 and not has_adapter(network):
         add_adapter(network, rank, seed=0)
 
 
