@@ -58,6 +58,7 @@ nav:
       - API models: guides/api-models.md
       - Published leaderboards: guides/leaderboards.md
       - Train your own agent: guides/train-agent.md
+      - Constrained decoding: guides/constrained-decoding.md
       - Your own environment: guides/new-environment.md
       - Your own data and reward: guides/own-data.md
       - Your own algorithm: guides/new-algorithm.md

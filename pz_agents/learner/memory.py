@@ -76,6 +76,10 @@ _GRAPH_BYTES = 10**9
 """An allowance for vLLM's CUDA graphs and attention workspace. It has not been measured."""
 
 
+LIBRARY_BYTES = 7 * 10**8
+"""What a process holds without a GPU before any weights: Python, torch, transformers, numba."""
+
+
 _MOST_TOKENS = 2**20
 
 
@@ -485,11 +489,25 @@ class _Run:
         elif self.sleeps:
             copies += self.shape.pinned_bytes() * settings.engines
         if not self.machine.gpus:
-            return copies + self.ranks * sum(self.rank(tokens).values())
+            return copies + self.ranks * sum(self.rank(tokens).values()) + self._cpu_processes()
         # Every rank makes a whole reference and a whole critic before it keeps its shards.
         loading = self.ranks * (model * self.reference + critic) * settings.sharded
         saving = model * (settings.sharded and not self.lora)  # the first rank gathers the policy
         return copies + max(loading, sum(self.state().values()) * self.offload + saving)
+
+    def _cpu_processes(self) -> int:
+        """Return the bytes of libraries and of the models that sample, without GPUs."""
+        from pz_agents.models._cpu import sampler_bytes
+
+        settings, shape = self.settings, self.shape
+        weights, packed = 4 * shape.parameters, sampler_bytes(shape.parameters, shape.width)
+        processes = 1 + settings.workers + settings.engines + self.ranks * settings.sharded
+        players = settings.engines or settings.workers
+        if self.load.is_frozen:
+            models = max(players, 1) * (packed + 4 * shape.embedding if packed else weights)
+        else:
+            models = players * (weights + packed) or packed
+        return processes * LIBRARY_BYTES + models
 
     def problems(self) -> Iterator[str]:
         """Yield why the run cannot start."""
@@ -547,7 +565,7 @@ class Plan:
         learner: what the fullest learner's GPU holds at its peak.
         engine: what each engine's GPU holds; empty without engines.
         engine_context: the longest context that an engine has room for, up to the model's own.
-        host_bytes: tensors in the host's memory, of all processes.
+        host_bytes: tensors in the host's memory, of all processes; without GPUs, libraries too.
         checkpoint_bytes: one checkpoint on disk.
         policy_bytes: the trained model alone on disk.
         problems: why the run cannot start; empty if it can.

@@ -133,6 +133,13 @@ def uses_integers(network: Any) -> bool:
     return network.config.hidden_size >= INTEGER_WIDTH and has_fast_integers()
 
 
+def sampler_bytes(parameters: int, width: int) -> int:
+    """Return the size of the sampler's copy of a Llama or Qwen network; 0 if it makes none."""
+    if not is_enabled() or width < LEAST_WIDTH or parameters > MOST_WEIGHTS:
+        return 0
+    return parameters * (2 if width >= INTEGER_WIDTH and has_fast_integers() else 4)
+
+
 def rounding_gap(network: Any) -> float:
     """Return by how many nats the sampler's integer products may move a log-prob; 0: not used."""
     rounds = is_sampled_here(network) and uses_integers(network)

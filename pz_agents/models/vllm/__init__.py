@@ -1,7 +1,7 @@
 """vLLM behind the LanguageModel protocol: continuous batching, a prefix cache, weights in place.
 
 The engine runs in a thread of this process (``EngineLoop``). Any number of threads may call
-``generate`` and ``score``, any number of asyncio tasks ``generate_async`` and ``score_async``: it
+``generate`` and ``score``, any number of asyncio tasks ``generate_async``: it
 is one path, and all their requests share the engine's batches. New weights go in when nothing is
 being answered. Only this module imports vllm; ``available`` says whether it is there.
 
@@ -211,10 +211,6 @@ class VllmModel(ConstrainingModel):
         """Return ``score`` of each prefix and its candidates; they share the engine's batches."""
         with let_others_run():
             return self._engine.wait(self._score(requests))
-
-    async def score_async(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
-        """Do what ``score`` does, in any event loop; cancelling it ends its requests."""
-        return (await self._engine.join(self._score([(prefix_ids, candidates)])))[0]
 
     def load_weights(self, source: Path) -> int:
         """Load a folder's weights in place; see ``LanguageModel``.

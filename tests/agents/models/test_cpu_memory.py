@@ -10,10 +10,12 @@ from learner_cases import wide_network
 from tiny_recipe import tiny_tokenizer
 
 from pz_agents.errors import ModelError
+from pz_agents.learner.memory import LIBRARY_BYTES, Machine, plan_memory
 from pz_agents.models._trie_scores import Arithmetic, text_states
 from pz_agents.models.protocol import GenerateRequest
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.models.weights import mapped
+from pz_agents.training.settings import TrainSettings
 
 
 def save(folder, architecture="llama", dtype=torch.bfloat16, **options):
@@ -60,6 +62,20 @@ def test_transformers_samples_in_float32_and_a_cut_file_is_explained(tmp_path, m
         file.write_bytes(damaged)
         with pytest.raises(ModelError, match="holds no causal language model"):
             TransformersModel(tmp_path, device="cpu")
+
+
+def test_the_plan_counts_libraries_and_the_samplers_copy(monkeypatch):
+    def beside_learner(**changes):
+        settings = TrainSettings(env="pz/Countdown-v0", steps=1, model="mini", **changes)
+        plan = plan_memory(settings, Machine())
+        rest = plan.host_bytes - plan.learner_bytes + plan.learner.get("sampling", 0)
+        processes, rest = divmod(rest, LIBRARY_BYTES)
+        return processes, rest / plan.shape.parameters
+
+    assert beside_learner() == (1, 4)
+    assert beside_learner(workers=2) == (3, 16)
+    monkeypatch.setenv("PZ_SAMPLER", "transformers")
+    assert beside_learner() == (1, 0)
 
 
 @pytest.mark.parametrize("integers", [False, True])
