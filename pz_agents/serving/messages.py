@@ -160,8 +160,8 @@ def from_chat(answer: Mapping[str, Any], body: Mapping[str, Any]) -> Json:
     if reply.text or not reply.calls:
         blocks.append({"type": "text", "text": reply.text or reply.refusal})
     blocks += map(_call_block, reply.calls)
-    reason = _stop_reason(reply, blocks)
-    uncached = reply.prompt_tokens - reply.cached_tokens - reply.cache_write_tokens
+    reason, usage = _stop_reason(reply, blocks), reply.usage
+    uncached = usage.prompt_tokens - usage.cached_tokens - usage.cache_write_tokens
     return {
         "id": f"msg_{uuid.uuid4().hex}",
         "type": "message",
@@ -172,9 +172,9 @@ def from_chat(answer: Mapping[str, Any], body: Mapping[str, Any]) -> Json:
         "stop_sequence": reply.stop_text if reason == "stop_sequence" else None,
         "usage": {
             "input_tokens": max(uncached, 0),
-            "cache_read_input_tokens": reply.cached_tokens,
-            "cache_creation_input_tokens": reply.cache_write_tokens,
-            "output_tokens": reply.sampled_tokens,
+            "cache_read_input_tokens": usage.cached_tokens,
+            "cache_creation_input_tokens": usage.cache_write_tokens,
+            "output_tokens": usage.sampled_tokens,
         },
     }
 

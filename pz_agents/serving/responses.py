@@ -165,7 +165,7 @@ def _read_format(given: Any) -> Json | None:
 def from_chat(answer: Mapping[str, Any], body: Mapping[str, Any]) -> Json:
     """Return a whole ``answer`` of Chat Completions as the response to ``body``."""
     reply, key = read_reply(answer), uuid.uuid4().hex
-    reason = _INCOMPLETE.get(reply.finish)
+    reason, usage = _INCOMPLETE.get(reply.finish), reply.usage
     status = "incomplete" if reason else "completed"
     return {
         "id": f"resp_{key}",
@@ -180,14 +180,14 @@ def from_chat(answer: Mapping[str, Any], body: Mapping[str, Any]) -> Json:
             name: usual if body.get(name) is None else body[name] for name, usual in _ECHOED.items()
         },
         "usage": {
-            "input_tokens": reply.prompt_tokens,
+            "input_tokens": usage.prompt_tokens,
             "input_tokens_details": {
-                "cached_tokens": reply.cached_tokens,
-                "cache_write_tokens": reply.cache_write_tokens,
+                "cached_tokens": usage.cached_tokens,
+                "cache_write_tokens": usage.cache_write_tokens,
             },
-            "output_tokens": reply.sampled_tokens,
-            "output_tokens_details": {"reasoning_tokens": reply.reasoning_tokens},
-            "total_tokens": reply.prompt_tokens + reply.sampled_tokens,
+            "output_tokens": usage.sampled_tokens,
+            "output_tokens_details": {"reasoning_tokens": usage.reasoning_tokens},
+            "total_tokens": usage.prompt_tokens + usage.sampled_tokens,
         },
     }
 

@@ -5,58 +5,40 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
-from pz_agents.models.chat.message import ToolCall, dump_arguments
+from pz_agents.models.chat.message import ToolCall
+from pz_agents.models.metering import Spending
+from pz_agents.models.openai import replies
 from pz_agents.serving.api import ApiError
 
 Json = dict[str, Any]
 
 
 class ChatReply(NamedTuple):
-    """The first choice of a chat answer. What a server has left out is empty or 0.
-
-    ``cached_tokens`` and ``cache_write_tokens`` are part of ``prompt_tokens``.
-    """
+    """The first choice of a chat answer. What a server has left out is empty or 0."""
 
     text: str
     thought: str
     refusal: str
-    calls: list[ToolCall]
+    calls: tuple[ToolCall, ...]
     finish: str
     stop_text: str | None
     log_probs: list[Json]
-    prompt_tokens: int
-    sampled_tokens: int
-    cached_tokens: int
-    cache_write_tokens: int
-    reasoning_tokens: int
+    usage: Spending
 
 
 def read_reply(answer: Mapping[str, Any]) -> ChatReply:
     """Return the reply in a whole answer of Chat Completions."""
-    choice, usage = answer["choices"][0], answer.get("usage") or {}
-    message, cache = choice.get("message") or {}, usage.get("prompt_tokens_details") or {}
-    text, stop_text = message.get("content") or "", choice.get("stop_reason")
+    choice = answer["choices"][0]
+    message, stop_text = choice["message"], choice.get("stop_reason")
     return ChatReply(
-        text=text if isinstance(text, str) else "".join(part.get("text", "") for part in text),
-        thought=message.get("reasoning_content") or message.get("reasoning") or "",
+        *replies.read_reply(message),
         refusal=message.get("refusal") or "",
-        calls=[_read_call(call, n) for n, call in enumerate(message.get("tool_calls") or ())],
+        calls=replies.read_tool_calls(message),
         finish=choice.get("finish_reason") or "stop",
         stop_text=stop_text if isinstance(stop_text, str) else None,
         log_probs=(choice.get("logprobs") or {}).get("content") or [],
-        prompt_tokens=usage.get("prompt_tokens") or 0,
-        sampled_tokens=usage.get("completion_tokens") or 0,
-        cached_tokens=cache.get("cached_tokens") or 0,
-        cache_write_tokens=cache.get("cache_write_tokens") or 0,
-        reasoning_tokens=(usage.get("completion_tokens_details") or {}).get("reasoning_tokens")
-        or 0,
+        usage=replies.read_usage(answer),
     )
-
-
-def _read_call(call: Json, number: int) -> ToolCall:
-    arguments = call["function"].get("arguments") or "{}"
-    text = arguments if isinstance(arguments, str) else dump_arguments(arguments)
-    return ToolCall(call.get("id") or f"call_{number}", call["function"]["name"], text)
 
 
 def copy_fields(
