@@ -59,6 +59,7 @@ nav:
       - Published leaderboards: guides/leaderboards.md
       - Train your own agent: guides/train-agent.md
       - Constrained decoding: guides/constrained-decoding.md
+      - Programs and frameworks: guides/programs.md
       - Your own environment: guides/new-environment.md
       - Your own data and reward: guides/own-data.md
       - Your own algorithm: guides/new-algorithm.md

@@ -566,7 +566,9 @@ def print_episodes(
         print(json.dumps(episode))
 
 
-@app.command(**_help("Serve a model over the OpenAI API.", "serve --model tiny --port 8000"))
+@app.command(
+    **_help("Serve a model over OpenAI's and Anthropic's APIs.", "serve --model tiny --port 8000")
+)
 def serve(
     model: Annotated[str, typer.Option(help=MODEL_HELP)] = "tiny",
     port: Annotated[

@@ -8,6 +8,8 @@ from pz_envs.errors import ConfigError, InfraError, LostError, PzError
 class AgentError(PzError):
     """An agent could not be loaded or broke its contract."""
 
+    _turn_notes: dict[str, object] | None = None  # what a program had asked before it failed
+
 
 class AlgorithmError(PzError):
     """An algorithm broke its contract, or failed ``check_algorithm``."""

@@ -160,6 +160,7 @@ class Step:
         return int(own) + int(self.notes.get("other_cut", 0))
 
 
+@added_from("error_notes")
 @dataclass(frozen=True, slots=True, eq=False)
 class Trajectory:
     """A finished episode.
@@ -167,7 +168,7 @@ class Trajectory:
     ``reward`` is the sum of step rewards; ``score``, ``score_norm`` and ``success`` are the
     environment's last word. A failed episode (``status`` ``failed``, ``error`` says why) has
     score_norm 0 and success False and stays in every denominator. ``instruction`` is the
-    environment's.
+    environment's. ``error_notes`` hold the requests of the turn in which a program failed.
     """
 
     key: str
@@ -190,6 +191,7 @@ class Trajectory:
     kind: str = "base"
     seconds: float = 0.0
     instruction: str = ""
+    error_notes: Mapping[str, Any] | None = None
 
     @property
     def sampled_tokens(self) -> int:

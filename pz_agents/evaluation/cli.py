@@ -115,6 +115,8 @@ def evaluate(
         say(line, err=True)
     concurrency = concurrency or _default_concurrency(model)
     player = _load_player(agent, model, record, plan.agent_kwargs, kwargs, max(concurrency, _SLOTS))
+    if agent == "tools" and (names := getattr(player, "tool_names", ())):
+        say(f"tools: {', '.join(names)}", err=True)
     played = _play(player, env, count, plan, seed=seed, concurrency=concurrency)
     _say_turn_limit(played, plan.max_turns)
     _report(played, policy, as_json)

@@ -22,7 +22,7 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
@@ -495,6 +495,8 @@ class _Rollout:
             _logger.log(level, "episode %s failed: %s", live.spec.key, text, exc_info=told)
         now = self._now()
         trajectory = live.trajectory(now, terminated=terminated, truncated=truncated, error=text)
+        if isinstance(error, AgentError) and error._turn_notes:
+            trajectory = replace(trajectory, error_notes=error._turn_notes)
         if live.told and self._tell_end:
             try:
                 with self._random.paused():

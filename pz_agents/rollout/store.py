@@ -505,6 +505,8 @@ def encode(trajectory: Trajectory) -> bytes:
         "steps": [_plain_step(trajectory.key, step) for step in trajectory.steps],
         "lengths": lengths,
     }
+    if trajectory.error_notes is None:
+        del document["error_notes"]
     text = json.dumps(document, separators=(",", ":")).encode()
     arrays = [array.astype(array.dtype.newbyteorder("<")).tobytes() for array in [*ids, *log_probs]]
     body = b"".join([text, *arrays])

@@ -197,7 +197,7 @@ class _Program:
         if self._failed is None and isinstance(outcome, EOFError):
             self._fail(f"ended in turn {turn.index} (exit code {self._process.wait(5)})")
         if self._failed is not None:
-            raise self._failed
+            raise self.recording.attach_requests(self._failed)
         self._action = self._action or _note_earlier(self.recording.take_action(outcome))
         return self._action
 

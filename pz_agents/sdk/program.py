@@ -132,17 +132,17 @@ class ProgramAgent:
 
     def _read_action(self, recording: Recording) -> Action | AgentError:
         if failure := recording.find_failure():
-            return failure
+            return recording.attach_requests(failure)
         outcome = recording.outcome
         if isinstance(outcome, TooManyCallsError):
             outcome = Answer("")  # the model's fault, so the episode counts and is trained on
         if isinstance(outcome, TimeoutError):
-            return AgentError(
+            outcome = AgentError(
                 f"{self._launcher.name} neither called its model nor answered within "
                 f"{self._seconds:g} s. If it needs longer, raise the agent's `seconds`"
             )
         if isinstance(outcome, AgentError):
-            return outcome
+            return recording.attach_requests(outcome)
         return recording.take_action(outcome.text, outcome.reward)
 
 

@@ -262,6 +262,12 @@ class Recording(Session):
         exchanges = self._take_exchanges()
         return self._log.make_action(text, exchanges, reward, "calls" if stopped else "")
 
+    def attach_requests(self, error: AgentError) -> AgentError:
+        """Return the error of a failed turn, with the record of that turn's requests."""
+        if self.exchanges and error._turn_notes is None:
+            error._turn_notes = dict(self.take_action("").notes)
+        return error
+
     def find_failure(self) -> RequestFailedError | None:
         """Return why the turn has no score, if one of its requests failed outside the model.
 

@@ -123,8 +123,8 @@ class ToolAgent:
         self._chats: dict[str, _Chat] = {}
         self._idle: list[list[Any]] = [[make() for make in self._classes]]
         self._schemas = describe_tools(self._tools_of(self._idle[0]))
-        if self._schemas:
-            _logger.info("tools: %s", ", ".join(s["function"]["name"] for s in self._schemas))
+        self.tool_names = [schema["function"]["name"] for schema in self._schemas]
+        _logger.info("tools: %s", ", ".join(self.tool_names))
         self._is_api = not getattr(model, "tells_ids", True)
         try:
             render_with_tools(model, [{"role": "user", "content": "?"}], describe_tools([act]))

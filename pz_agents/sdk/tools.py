@@ -72,7 +72,8 @@ def _load_entry(entry: Any) -> list[Any]:
     for name, value in loaded.items():
         if name.startswith("_") or not _is_defined_in(value, loaded["__name__"]):
             continue
-        if inspect.isfunction(value) or hasattr(_class_of(value), "reset"):
+        is_own = getattr(value, "__module__", None) == loaded["__name__"]
+        if is_own and (inspect.isfunction(value) or hasattr(_class_of(value), "reset")):
             tools.append(value)
         elif not _class_of(value):
             tools += _offer(value, name, entry)
@@ -83,12 +84,12 @@ def _load_entry(entry: Any) -> list[Any]:
 
 def _is_defined_in(value: Any, module: str) -> bool:
     """Return whether ``value`` is a callable of ``module``, or an object that wraps one."""
-    if inspect.ismodule(value):
-        return False
+    if isinstance(value, partial) or inspect.ismodule(value):
+        return isinstance(value, partial)
     is_plain = inspect.isroutine(value) or inspect.isclass(value)
     held = [] if is_plain else filter(inspect.isfunction, getattr(value, "__dict__", {}).values())
     closure = value.__closure__ if inspect.isfunction(value) else None
-    parts = [value, getattr(value, "func", None), *held]
+    parts = [value, *held]
     parts += inspect.getclosurevars(value).nonlocals.values() if closure else ()
     return any(callable(part) and getattr(part, "__module__", None) == module for part in parts)
 

@@ -112,7 +112,8 @@ PriceOption = Annotated[
     typer.Option(
         "--price",
         metavar="MODEL=READ,WRITE",
-        help="Dollars for a million tokens of a model. A third number prices cached prompt tokens.",
+        help="Dollars for a million tokens of a model. Two more numbers price cache reads "
+        "and cache writes.",
     ),
 ]
 GpusOption = Annotated[

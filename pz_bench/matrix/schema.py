@@ -159,7 +159,7 @@ class Matrix(Settings):
     """What all cells may spend together; no cell is started that would go beyond it."""
 
     prices: Mapping[str, Price] = {}
-    """Dollars for a million tokens, by glob over models."""
+    """Dollars for a million tokens, by glob over models; the most specific glob holds."""
 
     claims: tuple[Claim, ...] = ()
     """Claims about the rows, fixed before the run; the leaderboard tests each."""

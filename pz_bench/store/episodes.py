@@ -34,8 +34,9 @@ class EpisodeRecord:
     clock. A failed episode (``status`` ``failed``) has score 0, success False and stays in every
     denominator. Of its ``replies`` by a model ``cut_replies`` ended at their greatest length.
     ``steps`` are JSON objects, see ``record_turns``. ``instruction`` is the environment's.
-    ``scores_only``: the transcript was left out, and each step holds only its ``score``. A new
-    field needs a default, for lines that were written without it.
+    ``scores_only``: the transcript was left out, and each step holds only its ``score``.
+    ``error_notes`` hold the requests of the turn in which a program failed.
+    A new field needs a default, for lines that were written without it.
     """
 
     episode: int
@@ -62,6 +63,7 @@ class EpisodeRecord:
     cut_replies: int = 0
     instruction: str = ""
     scores_only: bool = False
+    error_notes: Mapping[str, Any] | None = None
 
 
 def record(
@@ -186,7 +188,14 @@ def _unpack(turns: Iterable[Mapping[str, Any]], key: str) -> list[list[str] | No
 def without_transcript(episode: EpisodeRecord) -> EpisodeRecord:
     """Return the episode with all that tables need of it: of each turn, only the score."""
     steps = tuple(_step_of(step["score"]) for step in episode.steps)
-    return replace(episode, steps=steps, final_observation="", instruction="", scores_only=True)
+    return replace(
+        episode,
+        steps=steps,
+        final_observation="",
+        instruction="",
+        scores_only=True,
+        error_notes=None,
+    )
 
 
 @functools.lru_cache(maxsize=4096, typed=True)
@@ -200,6 +209,8 @@ def to_line(episode: EpisodeRecord) -> str:
     values = {item.name: getattr(episode, item.name) for item in fields(episode)}
     if not episode.scores_only:
         del values["scores_only"]
+    if episode.error_notes is None:
+        del values["error_notes"]
     return canonical(values | VERSIONED) + "\n"
 
 

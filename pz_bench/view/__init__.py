@@ -28,6 +28,7 @@ from pz_bench.view import failures, page
 from pz_bench.view.failures import outcome as outcome
 from pz_bench.view.page import Group, TurnView
 from pz_bench.view.page import read_reply as read_reply
+from pz_bench.view.requests import describe_requests
 from pz_bench.view.thinking import Thinking
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, did_you_mean
@@ -244,6 +245,10 @@ def _panel(text: str, title: str) -> Panel:
     return Panel(_text(text), title=title, box=box.ROUNDED)
 
 
+def _requests(described: Sequence[tuple[str, str]]) -> list[RenderableType]:
+    return [Panel(_text(text), title=_text(title)) for title, text in described]
+
+
 def turn_by_turn(cell: CellResult, *, full: bool = False) -> RenderableType:
     """Return the shown episodes for a terminal, each with its instruction and first prompt.
 
@@ -267,6 +272,7 @@ def turn_by_turn(cell: CellResult, *, full: bool = False) -> RenderableType:
             seen = [_panel(prompt or "", "prompt, as the model saw it")] if is_shown else []
             parts += [observation, *seen, *reply]
         parts.append(_panel(episode.final_observation, "end"))
+        parts += _requests(describe_requests(episode.error_notes or {})) if full else []
         if episode.error:
             parts.append(_text(episode.error, style="red"))
     return Stack(*parts)
@@ -297,7 +303,7 @@ def _step(
         kept = words if full else words[:_FOLDED_WORDS]
         more = f" … ({len(words)} words)" if len(kept) < len(words) else ""
         parts.append(_text(f"  thinks: {' '.join(kept)}{more}", style="dim italic"))
-    parts += [Panel(_text(text), title=_text(title)) for title, text in thinking.requests if full]
+    parts += _requests(thinking.requests) if full else []
     parts += [_text(f"  calls {call}", style="dim") for call in thinking.tool_calls]
     if step.get("pieces"):
         parts.append(_heat(step["pieces"], step["log_probs"]))

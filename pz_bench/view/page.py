@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from pz_bench.store import COMMANDS, PROMPT, CellResult, EpisodeRecord, commands_of, prompts_of
 from pz_bench.view import failures
+from pz_bench.view.requests import describe_requests
 from pz_bench.view.thinking import NOTES, Thinking, read_thinking
 from pz_envs.replies import parse_reply
 
@@ -117,6 +118,8 @@ def episode_data(episode: EpisodeRecord) -> dict[str, Any]:
 def _page_data(episode: EpisodeRecord) -> dict[str, Any]:
     """Return ``episode_data`` with each turn's ``thinking`` in place of those notes."""
     values = episode_data(episode)
+    if notes := values.pop("error_notes"):
+        values["requests"] = describe_requests(notes)
     if not episode.scores_only:
         for step, turn in zip(values["steps"], read_turns(episode), strict=True):
             step["thinking"] = {

@@ -18,6 +18,7 @@ from pz_agents.rollout.request_log import EpisodeLog, floor_stopped, list_findin
 from pz_agents.sdk.program import ProgramAgent
 from pz_agents.sdk.tool_agent import ToolAgent
 from pz_agents.sdk.trainee import load_trainee
+from pz_bench import store
 from pz_bench.view.requests import describe_requests
 from tests.support.strict_server import Refused, StrictServer, error
 
@@ -73,6 +74,10 @@ def test_a_refusal_that_the_program_hides_fails_its_episode(play, request_, caus
     (line,) = findings(played).splitlines()
     assert line.startswith("2 of 2 episodes failed")
     assert cause in line
+    stored = store.from_line(store.to_line(store.record(0, played[0])))
+    (_, answered), (_, refused) = describe_requests(stored.error_notes)
+    assert answered.endswith("reply: 7")
+    assert cause in refused.partition("refused: ")[2]
 
 
 @pytest.mark.parametrize(("refused", "status"), [("{}", "ok"), ("another question", "failed")])
