@@ -20,7 +20,9 @@ Ids = NDArray[np.int32]
 LogProbs = NDArray[np.float32]
 
 Finish = Literal["stop", "length"]
-Truncation = Literal["", "turns", "tokens", "time", "invalid", "repeats", "calls", "context"]
+Truncation = Literal[
+    "", "turns", "tokens", "time", "invalid", "repeats", "calls", "context", "crash"
+]
 Status = Literal["ok", "failed", "rejected"]
 
 _UNSCORED = 1.0

@@ -6,7 +6,7 @@ Programs and the agent ``tools`` keep it in a step's notes under ``REQUEST_LOG``
   its other ``fields``, and the ``messages`` after the first ``kept`` ones of the chat before it.
   It has ``replies``, or an ``error``, or neither if its client left. ``other_model`` is who
   answered in place of the policy.
-- ``stopped``: ``calls`` or ``context``, if pz ended the turn at that limit.
+- ``stopped``: ``calls`` or ``context``, if pz ended the turn at that limit; or a scored ``crash``.
 - ``own_reward``: the agent graded the turn itself.
 """
 
@@ -37,6 +37,7 @@ _FEWEST_ALIKE = 3
 _STOPS = {
     "calls": "were stopped at `max_calls`, with an empty answer",
     "context": "were stopped, because the model's context was full",
+    "crash": "crashed after a reply, and count as wrong answers (`score_crashes`)",
 }
 
 _logger = logging.getLogger(__name__)

@@ -46,6 +46,10 @@ class Answer(NamedTuple):
     reward: float | None = None
 
 
+class CrashError(AgentError):
+    """A program raised an exception, or exited with another code than 0."""
+
+
 @dataclass(frozen=True, slots=True)
 class Job:
     """One run of a program.
@@ -129,7 +133,7 @@ class CommandLauncher:
         if code != 0:
             lines = _read_tail(folder / "stderr").splitlines()[-_ERROR_LINES:]
             last = ". It said last:\n" + "\n".join(line[:500] for line in lines) if lines else ""
-            return AgentError(f"{self.name} failed with exit code {code}{last}")
+            return CrashError(f"{self.name} failed with exit code {code}{last}")
         text = _read_tail(folder / "stdout")
         if not (folder / "reward").exists():
             return Answer(text)
@@ -259,7 +263,7 @@ class FunctionLauncher:
             )
             return self._read(asyncio.run(result) if inspect.iscoroutine(result) else result)
         except (Exception, SystemExit) as error:  # foreign code: its fault is this episode's alone
-            return AgentError(f"{self.name} raised {describe_error(error)}")
+            return CrashError(f"{self.name} raised {describe_error(error)}")
 
     def _read(self, result: object) -> Answer | AgentError:
         if result is None or isinstance(result, str):

@@ -15,17 +15,23 @@ import shutil
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar
 
 from pz_agents.errors import AgentError, RequestFailedError, WrongAgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk._external import PROGRAM, command_words
-from pz_agents.sdk.launchers import Answer, CommandLauncher, FunctionLauncher, Job
+from pz_agents.sdk.exchanges import policy_calls
+from pz_agents.sdk.launchers import CommandLauncher, CrashError, FunctionLauncher, Job
 from pz_agents.sdk.proxy import Recording, RecordingProxy, TooManyCallsError
 from pz_agents.sdk.recording import Sampling, row_of
 from pz_agents.types import Action, Turn
 
+_CRASH_ADVICE = (
+    "\nIf the model's reply caused this, the agent's option score_crashes=true counts it as a "
+    "wrong answer"
+)
 _SHARED_CLIENT = (
     "other episodes made no call of their own, and used this one's client. Make a new client "
     "from `base_url` in each call of the function"
@@ -46,6 +52,7 @@ class ProgramAgent:
         models: for a name or a glob, the spec of the model that answers, such as a judge. It is
             not trained. ``model`` answers for all other names, and for the spec ``policy``.
         preload: more modules that are imported once, before the script is forked.
+        score_crashes: a crash after a reply of the policy is a wrong answer, not a failed episode.
 
     Attributes:
         proxy: serves the model.
@@ -67,6 +74,7 @@ class ProgramAgent:
         fork: bool = True,
         models: Mapping[str, str] | None = None,
         preload: str | Sequence[str] = (),
+        score_crashes: bool = False,
     ) -> None:
         if not (max_calls >= 1 and 0 < seconds < math.inf):
             raise WrongAgentError(f"max_calls={max_calls}, seconds={seconds}: both must be above 0")
@@ -77,6 +85,7 @@ class ProgramAgent:
             else FunctionLauncher(program)
         )
         self.model = model
+        self._scores_crashes = score_crashes
         self._max_calls, self._seconds = int(max_calls), seconds
         self.proxy = RecordingProxy(model, in_rounds=True, models=models)
         self.proxy.sampling = Sampling(temperature, max_new_tokens)
@@ -135,7 +144,13 @@ class ProgramAgent:
             return recording.attach_requests(failure)
         outcome = recording.outcome
         if isinstance(outcome, TooManyCallsError):
-            outcome = Answer("")  # the model's fault, so the episode counts and is trained on
+            return recording.take_action("", stopped="calls")  # the model's fault, so it counts
+        if isinstance(outcome, CrashError):
+            has_reply = bool(policy_calls(recording.exchanges))
+            if has_reply and self._scores_crashes:
+                action = recording.take_action("", stopped="crash")
+                return replace(action, notes={**action.notes, "crash": str(outcome)})
+            outcome = AgentError(f"{outcome}{_CRASH_ADVICE if has_reply else ''}")
         if isinstance(outcome, TimeoutError):
             outcome = AgentError(
                 f"{self._launcher.name} neither called its model nor answered within "

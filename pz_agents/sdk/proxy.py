@@ -35,7 +35,7 @@ from pz_agents.serving.api import ApiError, Call
 from pz_agents.serving.backend import Backend
 from pz_agents.serving.server import ModelServer
 from pz_agents.serving.sessions import Exchange, Session
-from pz_agents.types import Action
+from pz_agents.types import Action, Truncation
 from pz_envs.errors import InfraError
 from pz_envs.seeding import derive_seed
 from pz_envs.web import LOOPBACK
@@ -256,11 +256,11 @@ class Recording(Session):
         """Return the policy's calls since the last action or ``take``."""
         return policy_calls(self._take_exchanges())
 
-    def take_action(self, text: str, reward: float | None = None) -> Action:
+    def take_action(
+        self, text: str, reward: float | None = None, stopped: Truncation = ""
+    ) -> Action:
         """Return the turn's action, with its samples and the record of its requests."""
-        stopped = isinstance(self.outcome, TooManyCallsError)
-        exchanges = self._take_exchanges()
-        return self._log.make_action(text, exchanges, reward, "calls" if stopped else "")
+        return self._log.make_action(text, self._take_exchanges(), reward, stopped)
 
     def attach_requests(self, error: AgentError) -> AgentError:
         """Return the error of a failed turn, with the record of that turn's requests."""

@@ -16,6 +16,7 @@ _LIMITS = {
     "repeats": "too many repeated actions",
     "calls": "limit of model calls",
     "context": "full context",
+    "crash": "crash of the program",
 }
 
 

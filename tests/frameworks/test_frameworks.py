@@ -60,11 +60,12 @@ def by_position(completions):
     return list(range(len(completions)))
 
 
-# DSPy asks for its format in the prompt, which a model as small as `mini` cannot follow.
-@pytest.mark.parametrize("framework", [name for name in FRAMEWORKS if name != "dspy"])
+@pytest.mark.parametrize("framework", FRAMEWORKS)
 def test_an_agent_with_structured_output_is_trained(framework, questions, tmp_path):
     pz_agents.train(
         agent=agent_of(framework, "typed"),
+        # DSPy asks for its format in the prompt alone, which `mini` cannot follow.
+        agent_kwargs={"score_crashes": framework == "dspy"},
         data=questions,
         model="mini?chat_template=qwen2_5",
         reward_function=f"{__file__}:by_position",

@@ -166,6 +166,16 @@ def test_a_first_step_of_crashes_stops_a_run(play):
         check_first_step(play(lambda task, base_url: 1 / 0), "program:x")
 
 
+def test_on_request_a_crash_after_a_reply_is_a_wrong_answer(play):
+    def solve(task, base_url):
+        return {}[say(base_url, task)]
+
+    assert "score_crashes" in play(solve)[0].error
+    (episode,) = play(solve, score_crashes=True)
+    assert (episode.status, episode.truncated, len(episode.steps[0].samples)) == ("ok", "crash", 1)
+    assert play(lambda task, base_url: 1 / 0, score_crashes=True)[0].status == "failed"
+
+
 def test_a_shared_client_gives_no_episode_the_replies_of_others(play, monkeypatch):
     monkeypatch.setattr("pz_agents.sdk.proxy._PATIENCE_SECONDS", 0.0)
     first = {}
