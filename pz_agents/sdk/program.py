@@ -26,12 +26,9 @@ from pz_agents.sdk.exchanges import policy_calls
 from pz_agents.sdk.launchers import CommandLauncher, CrashError, FunctionLauncher, Job
 from pz_agents.sdk.proxy import Recording, RecordingProxy, TooManyCallsError
 from pz_agents.sdk.recording import Sampling, row_of
+from pz_agents.serving.conversations import Call
 from pz_agents.types import Action, Turn
 
-_CRASH_ADVICE = (
-    "\nIf the model's reply caused this, the agent's option score_crashes=true counts it as a "
-    "wrong answer"
-)
 _SHARED_CLIENT = (
     "other episodes made no call of their own, and used this one's client. Make a new client "
     "from `base_url` in each call of the function"
@@ -146,11 +143,11 @@ class ProgramAgent:
         if isinstance(outcome, TooManyCallsError):
             return recording.take_action("", stopped="calls")  # the model's fault, so it counts
         if isinstance(outcome, CrashError):
-            has_reply = bool(policy_calls(recording.exchanges))
-            if has_reply and self._scores_crashes:
+            calls = policy_calls(recording.exchanges)
+            if calls and self._scores_crashes:
                 action = recording.take_action("", stopped="crash")
                 return replace(action, notes={**action.notes, "crash": str(outcome)})
-            outcome = AgentError(f"{outcome}{_CRASH_ADVICE if has_reply else ''}")
+            outcome = AgentError(f"{outcome}{_advise_on_crash(calls)}")
         if isinstance(outcome, TimeoutError):
             outcome = AgentError(
                 f"{self._launcher.name} neither called its model nor answered within "
@@ -159,6 +156,14 @@ class ProgramAgent:
         if isinstance(outcome, AgentError):
             return recording.attach_requests(outcome)
         return recording.take_action(outcome.text, outcome.reward)
+
+
+def _advise_on_crash(calls: Sequence[Call]) -> str:
+    if not calls:
+        return ""
+    is_cut = calls[-1].completion.finish == "length"
+    cut = "The model's last reply was cut at its token limit (`max_new_tokens`). " * is_cut
+    return f"\n{cut}The agent's option score_crashes=true counts such a crash as a wrong answer"
 
 
 def find_command(command: str) -> list[str]:

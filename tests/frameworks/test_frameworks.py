@@ -64,8 +64,6 @@ def by_position(completions):
 def test_an_agent_with_structured_output_is_trained(framework, questions, tmp_path):
     pz_agents.train(
         agent=agent_of(framework, "typed"),
-        # DSPy asks for its format in the prompt alone, which `mini` cannot follow.
-        agent_kwargs={"score_crashes": framework == "dspy"},
         data=questions,
         model="mini?chat_template=qwen2_5",
         reward_function=f"{__file__}:by_position",
