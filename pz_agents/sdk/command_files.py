@@ -19,12 +19,18 @@ _MODULES = (".js", ".mjs", ".cjs", ".ts", ".mts", ".rb", ".lua", ".pl", ".php", 
 _FOLLOWED = (*_MODULES, ".sh", ".bash", ".zsh", ".json", ".yaml", ".yml", ".toml", ".ini", ".cfg")
 _LONGEST_SCRIPT = 256 << 10
 _PATH = re.compile(r"[\w./-]+")
+_QUOTED_PATH = re.compile(r"""["']([\w./ -]{1,200})(?=["'])""")
 _MODULE_OPTION = re.compile(r"""(?<![\w-])-m["', ]+([A-Za-z_][\w.]*)""")
 _IMPORT = re.compile(r"""(?:require\w*|import|from)[ (]+["']([\w./-]+)["']""")
 _STARTS_PROCESS = re.compile(r"subprocess|os\.system|popen|check_output", re.IGNORECASE)
 _WRITES = re.compile(
-    r"""([\w.-]{1,200})["'](?:, *(?:mode=)?["'][wax][bt]?["']|\)\.(?:write_|open\(["'][wax]))"""
-    r"""|(?:(?:\s[12&]?>|>>) *|tee (?:-a )?|(?:append|write)File\w*\()["']?(?:[\w.-]*/)*([\w.-]+)"""
+    r"""(?<![\w.-])([\w.-]+)["']
+        (?:,\s*(?:mode=)?["'][wax][bt]?["']           # open("out.txt", "a")
+          |\)\.(?:write_|open\(["'][wax]))            # Path("out.txt").write_text
+      |(?:(?:\s[12&]?>|>>)[ ]*|tee[ ](?:-a[ ])?       # date >> out.txt
+          |(?:append|write)File\w*\()                 # appendFileSync("out.txt"
+        ["']?(?:[\w.-]*/)*([\w.-]+)""",
+    re.VERBOSE,
 )
 
 
@@ -42,7 +48,8 @@ def reached_paths(words: Sequence[str]) -> list[Path]:
     """
     given = given_files(words)
     modules = [Path(os.path.abspath(name)) for name in _modules_run(" ".join(words))]
-    inline = " ".join(word for word in words if " " in word)  # as after `sh -c`
+    # A script may stand in the command itself, as after `sh -c`.
+    inline = " ".join(word for word in words if " " in word and not given_files([word]))
     found = dict.fromkeys([*given, *modules, *_paths_in(inline, Path.cwd())])
     written = set(_written_names(inline))
     pending = list(found)
@@ -90,7 +97,8 @@ def _named_by(script: Path, text: str) -> Iterator[Path]:
 def _paths_in(text: str, folder: Path) -> Iterator[Path]:
     """Yield what the words of ``text`` would name, from ``folder`` and from the working folder."""
     text = re.sub(r"(?m)^[ \t]*(?:#|//).*|\$\w+", "", text)
-    names = {word for word in _PATH.findall(text) if re.search(r"\w\.[A-Za-z]|/\w", word)}
+    words = (*_PATH.findall(text), *_QUOTED_PATH.findall(text))
+    names = {word for word in words if re.search(r"\w\.[A-Za-z]|/\w", word)}
     names |= {name.lstrip("/") for name in names}  # after a variable that holds the folder
     names.update(_modules_run(text))
     for module in _IMPORT.findall(text):

@@ -57,17 +57,19 @@ def list_reasons(
     if any(cell.superseded for cell in cells):
         reasons.append("measured with other defaults or files than the row has today; run it again")
     if any(map(_hides_refusals, cells)):
-        reasons.append(
-            "0.5.0 scored a program that got no reply from its model; run it with --fresh"
-        )
+        reasons.append("0.5.0 scored turns without a reply of the model; run it with --fresh")
     other_data = _other_data(cells, played)
     return [*reasons, other_data] if other_data else reasons
 
 
 def _hides_refusals(cell: CellResult) -> bool:
-    """Return whether a cell's score may be that of refused requests, which 0.5.0 did not notice."""
-    is_old = cell.release == "0.5.0" and cell.spec.algorithm.startswith(PROGRAM)
-    return is_old and bool(cell.episodes) and not any(e.replies or e.score for e in cell.episodes)
+    """Return whether 0.5.0 refused a program's requests, or held `tools` to a guessed context."""
+    if cell.release != "0.5.0" or not cell.episodes:
+        return False
+    if cell.spec.algorithm == "tools" and (cell.spec.model or "").startswith("openai:"):
+        return any(e.truncated == "invalid" and e.replies < e.turns for e in cell.episodes)
+    is_program = cell.spec.algorithm.startswith(PROGRAM)
+    return is_program and not any(e.replies or e.score for e in cell.episodes)
 
 
 def is_open(cell: CellResult) -> bool:

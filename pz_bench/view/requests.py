@@ -23,7 +23,9 @@ def describe_requests(notes: Mapping[str, Any]) -> list[tuple[str, str]]:
 def _describe_request(request: Mapping[str, Any]) -> Iterator[str]:
     fields = {"model": request.get("model"), **request["fields"]}
     if tools := objects_in(fields.get("tools")):
-        fields["tools"] = [(tool.get("function") or tool).get("name") for tool in tools]
+        fields["tools"] = [
+            tool.get("name") for tool in objects_in([t.get("function", t) for t in tools])
+        ]
     given = ((name, value) for name, value in fields.items() if value is not None)
     yield " ".join(f"{name}={json.dumps(value, ensure_ascii=False)}" for name, value in given)
     if request["kept"]:

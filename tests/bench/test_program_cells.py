@@ -2,10 +2,13 @@
 
 import csv
 import json
+import sys
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
+from pz_agents.cli import app
 from pz_agents.models.metering import Answered, Spending
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, cell_id, identity, located
@@ -13,6 +16,7 @@ from pz_bench.cell.programs import note_outputs
 from pz_bench.cli import main
 from pz_bench.prices import Price, find_unused, override_prices, parse_price, price_of
 from pz_bench.runner.metering import CellMeter
+from pz_bench.runner.play_settings import agent_kwargs_of
 from tests.support.strict_server import StrictServer
 
 
@@ -41,6 +45,7 @@ def id_of(agent):
         ("program:python a.py --config=c.yaml", {"a.py": "", "c.yaml": "prompt: p.txt"}),
         ("program:sh x/a.sh", {"x/a.sh": 'python "$HERE/b.py"', "x/b.py": "open('p.txt')"}),
         ("program:sh -c 'python -m a | cat'", {"a.py": "open('p.txt')"}),
+        ("program:sh a.sh", {"a.sh": "cat p.txt 'my notes.md'", "my notes.md": ""}),
         ("program:node a.js", {"a.js": "require('./b')", "b.js": "readFileSync('p.txt')"}),
     ],
 )
@@ -126,6 +131,37 @@ def test_a_table_states_the_sampling_that_was_sent_and_bills_the_judge(capsys):
     rows = csv.DictReader(Path("leaderboards/t.csv").read_text().splitlines())
     stated = {(float(r["temperature"]), r["max_new_tokens"]) for r in rows if r["temperature"]}
     assert stated == {(0, "20"), (0.3, "30")}
+
+
+SCRIPT = """
+import json, os, urllib.request
+body = json.dumps({"messages": [{"role": "user", "content": open("prompt.txt").read()}]})
+urllib.request.urlopen(os.environ["OPENAI_BASE_URL"] + "/chat/completions", body.encode())
+with open(os.environ["PZ_REWARD_FILE"], "w") as file:
+    file.write("0.5")
+"""
+
+
+def test_a_program_is_mended_trained_resumed_and_played_as_its_run(caplog):
+    rows = (json.dumps({"question": str(n), "answer": "7"}) for n in range(20))
+    write({"solve.py": SCRIPT, "q.jsonl": "\n".join(rows)})
+    agent = f"program:{sys.executable} -S solve.py"
+    words = "train --data q.jsonl --model tiny --out run --set groups_per_step=1 --set group_size=2"
+    words += " --set max_new_tokens=4 --set schedule=constant --set agent_kwargs.max_calls=3"
+
+    def train(steps):
+        return CliRunner().invoke(app, [*words.split(), "--agent", agent, "--steps", steps])
+
+    assert "FileNotFoundError" in str(train("1").exception)
+    write({"prompt.txt": "Guess."})
+    assert f"--agent '{agent}' --set max_calls=3" in train("1").output
+    assert json.loads(Path("run/rollouts.jsonl").read_text().splitlines()[0])["turns"][0]["reply"]
+    write({"prompt.txt": "Count carefully."})
+    caplog.clear()
+    assert train("2").exit_code == 0
+    assert "prompt.txt" in caplog.text
+    spec = CellSpec(algorithm=agent, env="pz/NumberLine-v0", model="run")
+    assert agent_kwargs_of(spec) == {"temperature": 1.0, "max_new_tokens": 4}
 
 
 def test_a_resumed_cell_replays_the_whole_answers_of_a_program(tmp_path):

@@ -30,7 +30,7 @@ import pydantic
 
 from pz_agents._interleave import let_others_run
 from pz_agents.config import Settings
-from pz_agents.errors import ModelError
+from pz_agents.errors import ModelError, RefusedError
 from pz_agents.models._specs import parse_name
 from pz_agents.models.chat.message import ParsedReply, Tools
 from pz_agents.models.chat.tokenizer import ChatTokenizer
@@ -240,7 +240,10 @@ class OpenAIModel(ChatModel):
             for name, value in list(fixed.items())
             if isinstance(value, _ADAPTABLE.get(name, ())) or (name, value) == _NO_REASONING
         }
-        size = len(json.dumps(fixed, ensure_ascii=False)) // 4
+        try:
+            size = len(json.dumps(dict(body), ensure_ascii=False, allow_nan=False).encode()) // 4
+        except ValueError as error:
+            raise RefusedError(f"the request cannot be sent as JSON: {error}") from None
 
         def ask() -> Answered:
             if native:

@@ -184,18 +184,15 @@ class Habits:
     def _otherwise(self, name: str, value: Any, text: str) -> tuple[Habits, str] | None:
         """Return how to send a refused field otherwise; None: not at all."""
         numbers = [float(each.replace(",", "")) for each in _NUMBER.findall(text)]
-        if name == "max_tokens":
+        if name in ("max_tokens", "max_completion_tokens"):
             sent = min(value, self.most.get(name, math.inf))
             lower = [each for each in numbers if _FEWEST_TOKENS <= each < sent]
             if lower:
                 return self._at_most(name, int(max(lower)))
             if name not in self.names:
-                other = "max_completion_tokens"
+                other = "max_completion_tokens" if name == "max_tokens" else "max_tokens"
                 told = f"`{name}` is sent as `{other}`"
                 return replace(self, names={**self.names, name: other}), told
-        elif name == "max_completion_tokens" and name not in self.names:
-            told = f"`{name}` is sent as `max_tokens`"
-            return replace(self, names={**self.names, name: "max_tokens"}), told
         elif name == "seed" and name not in self.most and not _UNKNOWN.search(text):
             return self._at_most(name, _LARGEST_SEED)
         elif name == "temperature" and value > 1 and name not in self.most:

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from pz_agents.models.chat.message import Message, ToolCall
-from pz_agents.models.openai.replies import objects_in
+from pz_agents.models.openai.replies import objects_in, read_tool_calls
 
 OUTPUT_ITEMS = "output_items"
 STATELESS: Mapping[str, Any] = {"store": False, "include": ["reasoning.encrypted_content"]}
@@ -78,8 +78,8 @@ def _write_items(message: Message) -> Iterator[Mapping[str, Any]]:
     else:
         if content:
             yield {"role": role, "content": content}
-        for call in objects_in(message.get("tool_calls")):
-            yield {"type": "function_call", "call_id": call.get("id"), **call.get("function", {})}
+        for id_, name, arguments in read_tool_calls(message):
+            yield {"type": "function_call", "call_id": id_, "name": name, "arguments": arguments}
 
 
 def _write_part(part: Mapping[str, Any], role: object) -> Mapping[str, Any]:
@@ -103,8 +103,8 @@ def read_response(response: Any, stop: Any = None) -> Any:
     reason = str((response.get("incomplete_details") or {}).get("reason"))
     finish = _FINISH_REASONS.get(reason, "tool_calls" if "tool_calls" in message else "stop")
     choice = {"index": 0, "message": message, "finish_reason": finish}
-    for text in [stop] if isinstance(stop, str) else stop or ():
-        if text and text in (message["content"] or "") and "tool_calls" not in message:
+    for text in map(str, filter(None, stop if isinstance(stop, list) else [stop])):
+        if text in (message["content"] or "") and "tool_calls" not in message:
             message["content"] = message["content"].partition(text)[0]
             choice |= {"finish_reason": "stop", "stop_reason": text}
     usage = response.get("usage") or {}

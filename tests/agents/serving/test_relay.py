@@ -69,6 +69,16 @@ def test_a_refusal_arrives_as_the_api_gave_it_and_is_not_repeated(status):
     assert (caught.value.status_code, caught.value.code, len(api.seen)) == (status, "odd", 1)
 
 
+def test_what_json_cannot_carry_is_the_clients_fault():
+    body = json.dumps({"messages": [{"role": "user", "content": "\ud800"}]}).encode()
+    with (
+        StrictServer() as api,
+        ModelServer(load_model(api.spec)) as server,
+        pytest.raises(urllib.error.HTTPError, match="400"),
+    ):
+        urllib.request.urlopen(f"{server.url}/chat/completions", body)
+
+
 def test_a_signature_survives_the_translation_to_another_api():
     with StrictServer(message=SIGNED) as api, ModelServer(load_model(api.spec)) as server:
         create = anthropic.Anthropic(base_url=server.root, api_key="x").messages.create
