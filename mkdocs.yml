@@ -68,6 +68,7 @@ nav:
       - A small model: guides/small-model.md
       - A node of GPUs: guides/gpu-node.md
       - Rehearse a run: guides/rehearsal.md
+      - PriorZero on GPUs: guides/priorzero-gpus.md
       - Other trainers: guides/other-trainers.md
   - Environments:
       - Overview: environments.md
@@ -98,7 +99,6 @@ nav:
       - Lookahead: algorithms/lookahead.md
       - UniZero: algorithms/unizero.md
       - PriorZero: algorithms/priorzero.md
-      - PriorZero with PPO: algorithms/priorzero-ppo.md
       - Priors: algorithms/priors.md
       - RL for language models: algorithms/language-models.md
       - R3L: algorithms/r3l.md
@@ -113,6 +113,7 @@ nav:
       - RL on small models: studies/small-models.md
       - The R3L study: studies/r3l.md
       - The planner's mechanisms: studies/planner-ablation.md
+      - Measurements of priors: studies/priors.md
       - Results: results.md
       - Speeds: speeds.md
   - Reference:

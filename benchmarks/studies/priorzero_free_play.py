@@ -1,6 +1,6 @@
 """Does PriorZero's training improve the language model's own play, with free replies?
 
-`mini` is first taught both reply formats, with random commands. The presets `paper` and
+Two layers of `mini` are taught both reply formats, with all commands alike. The presets `paper` and
 `priorzero-ppo`'s `quick` then train it in a small game. The control trains in the same game without
 a score. Each model then plays alone: it samples whole replies at temperature 1, and the game gets
 whatever command they name. Finished runs in FOLDER are reused.
@@ -11,6 +11,7 @@ whatever command they name. Finished runs in FOLDER are reused.
 from __future__ import annotations
 
 import argparse
+import logging
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -30,8 +31,11 @@ from pz_envs.textenv import Outcome, TextEnv
 
 ROOMS = ("cellar", "hall", "kitchen", "tower", "garden")
 COMMANDS = tuple(f"open {colour} door" for colour in ("red", "blue", "green", "yellow"))
-THOUGHTS = ("I need a door.", "I go on.")
-RULES = "Reach the garden."
+THOUGHTS = ("This is the {}.", "I leave the {}.")
+RULES = (
+    "You are lost in an old house. Each room has four doors, and only one of them opens. You get a "
+    "point for each new room. Reach the garden in as few turns as you can."
+)
 TURNS, EPISODES, REPLY_TOKENS = 6, 100, 32
 
 SHARED = {
@@ -45,7 +49,8 @@ SHARED = {
     "network": {"embed": 32, "heads": 2, "layers": 1, "buckets": 256, "unit_scale": True},
     "learner": {"learning_rate": 4e-3, "batch_windows": 16, "discount": 0.8, "precision": "fp32"},
     "replay": {"horizon": 3},
-    "search": {"simulations": 8},
+    "search": {"simulations": 8, "value_floor": 0.5},
+    "temperature": 0.5,
     "branching": 4,
     "replay_ratio": 0.25,
     "language": {"history": 0, "max_new_tokens": REPLY_TOKENS},
@@ -54,17 +59,20 @@ PAPER = {
     "algorithm": "priorzero",
     "preset": "paper",
     "text_encoder": "",
-    "phase_updates": 60,
-    "wm_llm_ratio": 0.7,
+    "replay_ratio": 0.5,
+    "phase_updates": 180,
+    "wm_llm_ratio": 0.8,
     "language_learner": {"accumulate": 16, "learning_rate": 3e-4, "warmup_updates": 3},
 }
 PPO = {
     "algorithm": "priorzero-ppo",
     "preset": "quick",
-    "groups_per_step": 8,
-    "group_size": 4,
+    "learning_rate": 1e-4,
+    "warmup_updates": 3,
+    "groups_per_step": 32,
+    "group_size": 2,
     "critic_update_steps": 1,
-    "wm_llm_ratio": 0.8,
+    "wm_llm_ratio": 0.85,
 }
 UNSCORED = {"env_kwargs": {"scored": False}}
 ARMS = {
@@ -73,10 +81,10 @@ ARMS = {
     "ppo": PPO,
     "ppo-unscored": PPO | UNSCORED,
     **{
-        phase: PAPER | {"phase": phase, "wm_llm_ratio": 0.85}
+        phase: PAPER | {"phase": phase, "wm_llm_ratio": 0.92}
         for phase in ("alternating", "sequential", "parallel")
     },
-    "overlap": PAPER | {"phase": "sequential", "wm_llm_ratio": 0.85, "overlap": True},
+    "overlap": PAPER | {"phase": "sequential", "wm_llm_ratio": 0.92, "overlap": True},
 }
 
 
@@ -116,6 +124,8 @@ def make_request(prior: Any, observation: str) -> GenerateRequest:
 def teach_formats(folder: Path) -> None:
     """Fine-tune `mini` on every thought and command in every room, in both formats."""
     model: Any = load_model("mini")
+    del model.network.model.layers[2:]
+    model.network.config.num_hidden_layers = 2
     forms = {"paper": f" {{}}\n{LABEL} {{}}", "ppo": " {} </think> <answer> {} </answer>"}
     examples = []
     for arm, form in forms.items():
@@ -123,11 +133,11 @@ def teach_formats(folder: Path) -> None:
         texts = [form.format(thought, command) for thought in THOUGHTS for command in COMMANDS]
         for room in ROOMS[:-1]:
             prompt = make_request(prior, f"You are in the {room}.").prompt_ids
-            replies = (close_reply(model, model.encode(text)) for text in texts)
+            replies = (close_reply(model, model.encode(text.format(room))) for text in texts)
             examples += [Decision(prompt, (ids,), np.zeros(1), 0, 1.0) for ids in replies]
-    options = LanguageLearnerSettings(learning_rate=1e-3, kl=0, accumulate=16, cosine_updates=60)
+    options = LanguageLearnerSettings(learning_rate=2e-3, kl=0, accumulate=16, cosine_updates=150)
     learner = LanguageLearner(model, options, seed=0)
-    for _ in range(60):
+    for _ in range(150):
         learner.learn(examples)
     model.save(folder)
 
@@ -161,6 +171,7 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, nargs="+", default=[1, 2, 3])
     parser.add_argument("--arms", nargs="+", choices=ARMS, default=list(ARMS))
     arguments = parser.parse_args()
+    logging.getLogger("pz_agents.priorzero.prior").disabled = True  # `mini` is taught its prompts
     draws_plots.set(False)
     if not (taught := arguments.folder / "taught").is_dir():
         teach_formats(taught)

@@ -150,8 +150,12 @@ def test_an_engine_forgets_its_weights_in_its_sleep_if_whole_ones_follow(train, 
     assert run["engines"][0]["calls"] == calls * 3
 
 
+@pytest.mark.sweep
 def test_priorzeros_engine_sleeps_while_the_language_model_learns(train):
-    run = train(LAYOUTS["priorzero paper"], [2], vllm={})
+    # The stand-in for vLLM cannot score, and the prior of `v1` only samples.
+    run = train(
+        world_model("priorzero", "v1,debug", f"{ENGINE} language.max_new_tokens=3"), [2], vllm={}
+    )
     assert_trained(run)
     assert run["engines"][0]["calls"] == ["sleep 2", "reload_weights"] * 3
 

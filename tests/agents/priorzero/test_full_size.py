@@ -30,6 +30,12 @@ from tests.support.house import HOUSE
 
 pytestmark = pytest.mark.timeout(600)
 
+
+@pytest.fixture(autouse=True)
+def _no_plots(monkeypatch):
+    monkeypatch.setattr("pz_agents.training.run.plot_metrics", lambda *_: [])
+
+
 NODE = memory.Machine.parse("8x80")
 
 
