@@ -28,7 +28,6 @@ from pz_agents.methods import TRAINER_PLACES
 from pz_agents.models.openai import ServerSettings
 from pz_agents.models.vllm import EngineSettings
 from pz_agents.pretraining._recipe import Recipe
-from pz_agents.prompting._prompt_templates import Source
 from pz_agents.training.settings import TrainSettings
 from pz_bench import cli as bench_cli
 from pz_bench.matrix import Matrix
@@ -194,8 +193,6 @@ def _matrix_page(listed: Listed) -> list[str]:
         _table(_rows(Matrix, listed), "Key=default"),
         "## Under `protocol`",
         _table(_rows(Protocol, listed), "Key=default"),
-        "## An entry of `protocol.prompt.sources`",
-        _table(_rows(Source, listed), "Key=default"),
     ]
 
 

@@ -5,7 +5,8 @@
 CHECKOUT is microsoft/tale-suite at fdbdf2b, and PYTHON has its requirements. A GAME is an id or a
 glob, as for `pz-bench run -e`. The script prints, for each game, how many requests had the same
 messages and sampling settings, and both scores. It then prints the CPU time of both commands
-(Linux only). TALES plays pz's data files, and its counting of tokens is turned off.
+(Linux only). TALES plays pz's data files, and its counting of tokens is turned off. Its Java gets
+pz's constant identity hashes, which decide the order of equally named objects in ScienceWorld.
 
 The model answers at once. It makes mistakes, asks for help, and then follows the walkthrough.
 """
@@ -95,7 +96,8 @@ def prepare_tales(folder, checkout, url):
     models = [{"model_id": "scripted", "model_name": "scripted", "api_base": url}]
     (folder / "extra-openai-models.yaml").write_text(json.dumps(models))
     paths = dict.fromkeys(("TALES_CACHE_HOME", "LLM_USER_PATH"), str(folder))
-    return os.environ | paths | {"WANDB_ERROR_REPORTING": "false"}
+    java = "-XX:+UnlockExperimentalVMOptions -XX:hashCode=2"
+    return os.environ | paths | {"WANDB_ERROR_REPORTING": "false", "JAVA_TOOL_OPTIONS": java}
 
 
 def run(server, command, **options):

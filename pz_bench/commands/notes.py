@@ -16,7 +16,7 @@ from pz_bench.cell import CellSpec, training_settings
 from pz_bench.cell.programs import command_of
 from pz_bench.commands.options import RUNS
 from pz_bench.matrix import Matrix
-from pz_bench.matrix.expansion import _absent_environments
+from pz_bench.matrix.expansion import _absent_environments, _needed_environments
 from pz_bench.matrix.protocols import list_missing_files
 from pz_bench.runner import Job
 from pz_bench.runner.play_settings import describe_differences
@@ -37,7 +37,8 @@ def list_left_out(matrix: Matrix, *, has_fetched: bool) -> Iterator[str]:
     yield from list_missing_files(matrix)
     absent = _absent_environments(matrix)
     if matrix.leaderboard:
-        yield from _summarize_absent(absent)
+        needed = dict(_needed_environments(matrix))
+        yield from _summarize_absent({env: absent[env] for env in absent if env in needed})
         return
     for env, lack in absent.items():
         if not has_fetched and comes_at_first_use(find(env)):

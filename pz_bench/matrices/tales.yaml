@@ -17,6 +17,8 @@ leaderboard:
     - A conversation that outgrows the model's context loses its oldest turns, with a warning.
     - Jericho refuses commands that open files, such as save and restore, and drops backslashes and
       characters outside ASCII. A story that halts the interpreter restarts.
+    - ScienceWorld lists objects of the same name in a fixed order. In TALES the order depends on
+      Java's identity hashes.
     - TextWorld also refuses undo, restart, quit, hint, empty commands and those over 100 characters.
 defaults:
   episodes: 1

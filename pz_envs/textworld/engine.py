@@ -210,7 +210,9 @@ class Engine:
         return _Game(story, tuple(tidy(str(command)) for command in recorded), tracker)
 
     def _show(self, raw: str) -> str:
-        return _INFOS.sub("", raw) if self._verbatim else _clean(raw)
+        if self._verbatim:  # jericho cuts the first character and the prompt of TextWorld's games
+            return _INFOS.sub("", _PROMPT.sub("", raw))[1:]
+        return _clean(raw)
 
     def _send(self, command: str) -> str:
         answer: bytes = self._lib.step(command.encode("ascii") + b"\n")

@@ -68,7 +68,7 @@ class TextWorldEnv(InterpreterEnv):
         admissible_commands: list in info what can be done; a step takes up to 1.6 times as long.
         isolated: run the engine in a child process, so a crash or hang costs one episode.
         timeout_s: seconds allowed for a step. A hung engine can be stopped only when isolated.
-        verbatim: texts are exactly TextWorld's, with its banner and status lines.
+        verbatim: texts are exactly TextWorld's, with its banner and blank lines.
         reply_format: see ``TextEnv``.
         render_mode: see ``TextEnv``.
 

@@ -280,6 +280,17 @@ def test_a_verbatim_story_prints_what_jericho_does(game):
             assert env.step(command)[0] == original.step(command)[0]
 
 
+@pytest.mark.java
+def test_textworld_express_shows_the_task_once_and_then_bare_answers(tales):
+    spec = CellSpec(**next(game for game in tales.games if game.name == "Sorting").settings)
+    if lack := catalog.missing(catalog.find(spec.env)):
+        pytest.skip(lack)
+    with make_cell_env(spec, spec.env_kwargs, False, spec.env) as env:
+        opening, info = env.reset(seed=5)
+        assert info["task_id"] == "twx/sorting/20000"
+        assert opening == f"{env.step('help')[0]}\n\n{env.step('look around')[0]}"
+
+
 def read_transcripts(name):
     return [json.loads(line) for line in (TRANSCRIPTS / name).read_text().splitlines()]
 
@@ -305,21 +316,29 @@ def test_real_models_commands_get_the_scores_of_tales(run, game):
 
 @needs_transcripts
 @pytest.mark.data
-@pytest.mark.parametrize(
-    "matrix", ["alfworld-react", pytest.param("alfworld-verl-agent", marks=pytest.mark.sweep)]
-)
-def test_a_real_models_commands_win_the_same_games_of_alfworld(run, matrix):
+@pytest.mark.parametrize("matrix", ["alfworld-react", "alfworld-verl-agent"])
+@pytest.mark.parametrize("games", [8, pytest.param(134, marks=pytest.mark.sweep)])
+def test_a_real_models_commands_win_the_same_games_of_alfworld(run, matrix, games):
     logs = {log["task"]: log for log in read_transcripts("alfworld.jsonl")}
     env, commands = catalog.make_env("pz/ALFWorld-v0", split="valid_unseen"), {}
     # Several games begin with the same text, so the server knows a turn by its seed.
-    for episode in range(134):
+    for episode in range(games):
         task = env.reset(seed=evaluation_seed("pz/ALFWorld-v0", episode))[1]["extra"]["game"]
         for turn, command in enumerate(logs[task]["commands"]):
             tagged = re.sub(">put (.*) in/on", r">move \1 to", f"<action>{command}</action>")
             seed = derive_seed(0, "turn", str(episode), turn)
             commands[seed] = command if matrix == "alfworld-react" else tagged
     with scripted(lambda body: commands.get(body["seed"], "think: stuck")) as server:
-        run(matrix, server.spec, "--seeds", "0", "--set", "env_kwargs.split=valid_unseen")
+        run(
+            matrix,
+            server.spec,
+            "--seeds",
+            "0",
+            f"-n{games}",
+            "--set",
+            "env_kwargs.split=valid_unseen",
+        )
     (cell,) = store.load_suite(Path("runs"), matrix)
     won = {episode.task_id.split("/", 2)[2]: episode.success for episode in cell.episodes}
-    assert won == {task: log["won"] for task, log in logs.items()}
+    assert len(won) == games
+    assert won == {task: logs[task]["won"] for task in won}
