@@ -10,8 +10,10 @@ leaderboard:
   departures:
     - ReAct uses text completion. pz sends the same text as one chat message, after a system message
       that asks for the next line, and removes a ">" before the reply.
-    - The games are those of ALFWorld 0.4.2, which reworded some texts. The examples' "put X in/on Y"
-      is accepted, and arrivals and the answer to "put" are shown in the old words.
+    - The games are those of ALFWorld 0.4.2, which reworded some texts. Arrivals and the answer to
+      "put" are shown in the examples' words.
+    - Besides "put X in/on Y", the games accept "put X in Y", "put X on Y" and "move X to Y". ReAct's
+      games did not, so a model that strays from the examples scores higher here.
     - A transcript that outgrows the model's context loses its oldest turns, with a warning.
 published:
   - {system: text-davinci-002, source: &readme "ReAct's README", scores: {Overall: 78.4}}

@@ -37,10 +37,8 @@ def make_cell_env(
         known = game.task_range or ()
         if max(spec.tasks) >= len(known):
             game.close()
-            raise ConfigError(
-                f"`tasks` names task {max(spec.tasks)}, but {env_id} has {len(known)} numbered "
-                "tasks, counted from 0"
-            )
+            has = f"tasks 0 to {len(known) - 1}" if known else "no numbered tasks; use `episodes`"
+            raise ConfigError(f"`tasks` names task {max(spec.tasks)}, but {env_id} has {has}")
         env = NamedTasks(env, [known[task] for task in spec.tasks], evaluation_seed(env_id, 0))
     return _HighestScore(env) if protocol and protocol.score == "highest" else WrappedEnv(env)
 

@@ -297,9 +297,15 @@ def read_transcripts(name):
 
 @needs_transcripts
 @pytest.mark.data
-@pytest.mark.parametrize("game", ["Detective", pytest.param("Zork1", marks=pytest.mark.sweep)])
-def test_real_models_commands_get_the_scores_of_tales(run, game):
-    logs = [log for log in read_transcripts("tales.jsonl") if log["game"] == game]
+@pytest.mark.parametrize(
+    ("game", "last"),
+    [
+        ("Detective", 2),
+        *(pytest.param(game, 10, marks=pytest.mark.sweep) for game in ("Detective", "Zork1")),
+    ],
+)
+def test_real_models_commands_get_the_scores_of_tales(run, game, last):
+    logs = [log for log in read_transcripts("tales.jsonl") if log["game"] == game][-last:]
 
     def reply(body):
         return logs[int(body["model"][1:])]["commands"][len(body["messages"]) // 2 - 1]
@@ -325,7 +331,8 @@ def test_a_real_models_commands_win_the_same_games_of_alfworld(run, matrix, game
     for episode in range(games):
         task = env.reset(seed=evaluation_seed("pz/ALFWorld-v0", episode))[1]["extra"]["game"]
         for turn, command in enumerate(logs[task]["commands"]):
-            tagged = re.sub(">put (.*) in/on", r">move \1 to", f"<action>{command}</action>")
+            # verl-agent's games know only the newer wording.
+            tagged = re.sub(r">put (.*?\d) \S+", r">move \1 to", f"<action>{command}</action>")
             seed = derive_seed(0, "turn", str(episode), turn)
             commands[seed] = command if matrix == "alfworld-react" else tagged
     with scripted(lambda body: commands.get(body["seed"], "think: stuck")) as server:
