@@ -160,6 +160,12 @@ def test_a_free_thought_ends_in_time_for_a_listed_command(template, words):
     assert {pattern.fullmatch(text)[1] for text in texts} == set(COMMANDS)
 
 
+def test_an_integer_without_bounds_ends(tiny):
+    schema = {"properties": {"value": {"type": "integer"}}, "required": ["value"]}
+    replies = [tiny.decode(walk(tiny.chat, Grammar.json(schema), seed)) for seed in range(200)]
+    assert 10**17 < max(abs(json.loads(reply)["value"]) for reply in replies) <= 10**18
+
+
 def test_fields_in_quotes_make_json(tiny):
     grammar = Grammar.sequence('{"why": "', Free(30), '", "step": ', Regex(r"[1-9]\d?"), "}")
     for seed in range(20):
@@ -226,6 +232,7 @@ def nested(depth):
         ({"$defs": {f"{n}": {"$ref": f"#/$defs/{n + 1}"} for n in range(5000)}}, "too large"),
         ({"$ref": "#"}, "no token can continue"),
         (nested(200), "recursion"),
+        (nested(790), "recursion"),
         ({"const": float("nan")}, "not valid JSON"),
         ([], "must be an object"),
     ],
