@@ -447,7 +447,9 @@ def view(
     ] = None,
     inspect: Annotated[
         Path | None,
-        typer.Option("--inspect", metavar="FILE", help="Write a log for Inspect AI to this file."),
+        typer.Option(
+            "--inspect", metavar="FILE", help="Write a log for Inspect AI: a file or a folder."
+        ),
     ] = None,
     as_json: options.JsonOption = False,
     suite: options.SuiteOption = None,
@@ -513,12 +515,15 @@ def view(
         write_atomic(gif, to_gif(cells))
         _say(f"written: {gif}")
     elif inspect is not None:
-        from pz_bench.store.inspect_log import to_inspect
+        from pz_bench.store.inspect_log import is_listed, name_log, to_inspect
 
         if len(cells) != 1:
             raise ConfigError(f"--inspect writes one cell a log; {len(cells)} are named")
+        inspect = inspect / name_log(cells[0]) if inspect.is_dir() else inspect
         write_atomic(inspect, to_inspect(cells[0]))
         _say(f"written: {inspect}")
+        if not is_listed(inspect.name):
+            _say("Inspect lists only logs whose names begin with a time. For one, name a folder.")
     elif as_json and training:
         _print_json([rollout for group in groups for rollout in group.rollouts])
     elif as_json:

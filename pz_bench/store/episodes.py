@@ -315,12 +315,13 @@ def _add_episodes(folder: Path, size: int) -> Totals:
         sum(episode.prompt_tokens for episode in episodes),
         sum(episode.sampled_tokens for episode in episodes),
         any(e.max_score and not is_clipped(e) for e in good) if good else bool(episodes),
-        _mean_over_tasks(episodes, "score_norm"),
-        _mean_over_tasks(episodes, "success"),
+        mean_over_tasks(episodes, "score_norm"),
+        mean_over_tasks(episodes, "success"),
     )
 
 
-def _mean_over_tasks(episodes: Sequence[EpisodeRecord], metric: str) -> float:
+def mean_over_tasks(episodes: Sequence[EpisodeRecord], metric: str) -> float:
+    """Return the mean of a field as a table has it: each task counts once, a failure as 0."""
     is_one_game = len({episode.task_id for episode in episodes} - {""}) < 2
     values: dict[object, list[float]] = {}
     for episode in episodes:

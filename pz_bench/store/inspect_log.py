@@ -3,11 +3,23 @@
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from pz_bench.store import CellResult, EpisodeRecord
+from pz_bench.store.episodes import mean_over_tasks
+
+
+def name_log(cell: CellResult) -> str:
+    """Return a file name under which Inspect's viewer lists the cell's log."""
+    return f"{datetime.now(UTC):%Y-%m-%dT%H-%M-%S}_pz_{cell.id}.json"
+
+
+def is_listed(name: str) -> bool:
+    """Return whether Inspect's viewer takes a JSON file of this name for a log."""
+    return re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d[:-]\d\d[:-]\d\d.*\.json", name) is not None
 
 
 def to_inspect(cell: CellResult) -> str:
@@ -62,8 +74,7 @@ def to_inspect(cell: CellResult) -> str:
 
 
 def _mean(cell: CellResult, name: str) -> dict[str, Any]:
-    values = [float(getattr(episode, name)) for episode in cell.episodes]
-    mean = {"name": "mean", "value": sum(values) / max(len(values), 1)}
+    mean = {"name": "mean", "value": mean_over_tasks(cell.episodes, name)}
     return {"name": name, "scorer": name, "metrics": {"mean": mean}}
 
 

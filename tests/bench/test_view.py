@@ -16,7 +16,7 @@ from pz_bench import cell as cells
 from pz_bench import report, store, view
 from pz_bench.cli import main
 from pz_bench.commands.view import render, select
-from pz_bench.store.inspect_log import to_inspect
+from pz_bench.store.inspect_log import is_listed, name_log, to_inspect
 from pz_bench.view import failures
 from pz_bench.view import page as view_page
 from pz_envs.errors import ConfigError
@@ -306,6 +306,7 @@ def test_inspect_gets_its_header_and_no_epochs_for_unequal_repeats(make_cell):
     assert {"status", "eval", "plan", "stats"} <= log.keys()
     assert [sample["id"] for sample in log["samples"]] == ["a", "b", "a #2"]
     assert (log["eval"]["dataset"]["samples"], log["eval"]["config"]["epochs"]) == (3, 1)
+    assert (is_listed(name_log(cell)), is_listed("log.json")) == (True, False)
 
 
 def test_a_game_without_a_maximum_is_not_called_lost(make_cell):
