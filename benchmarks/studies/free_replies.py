@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import statistics
 from typing import Any
 
@@ -48,7 +49,7 @@ def play(settings: Any, model: Any, show: bool) -> list[Any]:
 def replies(model: Any, arguments: argparse.Namespace) -> None:
     """Print how many first replies have their tag and are accepted by the game."""
     for env in arguments.envs:
-        for way in arguments.ways:
+        for way in arguments.ways or WAYS:
             settings = study(env, arguments, max_turns=1, max_new_tokens=192, **WAYS[way])
             steps = [episode.steps[0] for episode in play(settings, model, arguments.show)]
             valid = sum(step.valid and not step.format_error for step in steps)
@@ -92,15 +93,17 @@ def reflections(model: Any, arguments: argparse.Namespace) -> None:
 
 def tokens(model: Any, arguments: argparse.Namespace) -> None:
     """Print the new prompt tokens of a turn, in three rehearsed and three real turns."""
-    for env in arguments.envs:
-        settings = study(env, arguments, groups_per_step=2, max_turns=3, max_new_tokens=64)
+    for env, way in itertools.product(arguments.envs, arguments.ways or ["coached"]):
+        settings = study(
+            env, arguments, groups_per_step=2, max_turns=3, max_new_tokens=64, **WAYS[way]
+        )
         rehearsal = Rehearser().play(settings)
         first, later = rehearsal.tokens
         planned = later + (first - later) * rehearsal.games / rehearsal.turns
         episodes = play(settings, model, arguments.show)
         real = statistics.fmean(n for episode in episodes for n in count_new_tokens(episode))
         print(
-            f"{env}: rehearsed {planned:.0f}, real {real:.0f} ({planned / real - 1:+.0%}); "
+            f"{env} {way}: rehearsed {planned:.0f}, real {real:.0f} ({planned / real - 1:+.0%}); "
             f"{rehearsal.tokens} and {measure_prompts(episodes)[0]}",
             flush=True,
         )
@@ -113,7 +116,7 @@ def main() -> None:
     parser.add_argument("measure", choices=measures)
     parser.add_argument("--model", default="HuggingFaceTB/SmolLM2-360M-Instruct")
     parser.add_argument("--envs", nargs="+", choices=ENVS, default=ENVS)
-    parser.add_argument("--ways", nargs="+", choices=WAYS, default=list(WAYS))
+    parser.add_argument("--ways", nargs="+", choices=WAYS)
     parser.add_argument("--outcome", choices=("game", "report"), default="game")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--show", action="store_true")

@@ -14,7 +14,7 @@ from pz_agents.algorithms import base_name, imitates
 from pz_agents.errors import ModelError
 from pz_agents.models import find_recipe_model, model_folder
 from pz_agents.models.files.folders import read_config
-from pz_agents.training.settings import algorithm_options
+from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs.catalog import find
 
 CORRECTIONS = {
@@ -45,8 +45,7 @@ def find_corrections(settings: Any) -> list[str]:
         "imitation-choices": imitates(name) and settings.choose and not settings.datasets,
         "distill-exact": name == "distill" and settings.options.get("divergence") != "sampled",
         "prior-prompts": _has_corrected_prior(settings),
-        "rounded-wins": name in ("raft", "raft-pp", "opmd-reweight")
-        and "ScienceWorld" in settings.env,
+        "rounded-wins": _has_rounded_wins(settings),
         "r3l-outcome": base_name(name) == "r3l" and _corrects_reports(settings),
     }
     return [correction for correction in CORRECTIONS if applies.get(correction)]
@@ -75,3 +74,15 @@ def _corrects_reports(settings: Any) -> bool:
             config = read_config(model_folder(settings.model, weights=False) / "config.json")
     form = config.get("pz_report", "json") if options["report"] == "auto" else options["report"]
     return bool(form == "json" and (settings.template or config.get("pz_template")) != "compact")
+
+
+def _has_rounded_wins(settings: Any) -> bool:
+    """Return whether a threshold on the return decides which ScienceWorld episodes are wins."""
+    if not isinstance(settings, TrainSettings):
+        return False
+    games = (settings.env, *(share.env for share in settings.envs))
+    if not any("scienceworld" in game.lower() for game in games):
+        return False
+    options = dict(algorithm_options(settings))
+    reweights = options.get("success_by") == "reward" and options["success_advantage"] is not None
+    return reweights or isinstance(options.get("accept"), float)

@@ -18,11 +18,13 @@ def write_out_presets(text: str, algorithm: str, env: str) -> CellSettings:
     """
     if not text:
         return CellSettings()
-    values = merge_presets(preset_names(text), given={"env": env, "algorithm": algorithm})
+    trains = is_algorithm(algorithm)
+    given = {"env": env, "algorithm": algorithm} if trains else {"env": env}
+    values = merge_presets(preset_names(text), given=given)
     cell = {"env_kwargs": values.pop("env_kwargs", None)}
     if values.get("env", env) == env:
         cell["max_turns"] = values.get("max_turns")
-    if is_algorithm(algorithm):
+    if trains:
         decided = ("algorithm", "env", "model")
         cell["train"] = {name: value for name, value in values.items() if name not in decided}
     return CellSettings.model_validate(cell)

@@ -59,6 +59,9 @@ def _rehearse(rehearser: PriorRehearser, job: Job, machine: Machine) -> Rehearsa
     if job.trains:
         rehearsal = rehearser.run(training_settings(spec), machine)
         rehearsal = rehearsal.add(*_check_step(spec, rehearsal, machine))
+    elif spec.protocol:
+        note = "A protocol's prompts are not rehearsed; the plan estimates their tokens"
+        return rehearser.probe(spec.env, env_kwargs_of(spec)).add(note)
     elif spec.model is not None and not (spec.is_trained or spec.run_method):
         rehearsal = rehearser.play(_prompted_settings(spec), learns=False)
     else:

@@ -58,7 +58,12 @@ def test_too_few_cpus_stop_a_private_ray_and_warn_a_cluster(caplog):
 @pytest.mark.parametrize(
     ("changes", "corrections"),
     [
-        ({"algorithm": "raft"}, ["rounded-wins"]),
+        ({"algorithm": "raft", "options": {"accept": 1.0}}, ["rounded-wins"]),
+        (
+            {"algorithm": "raft-pp", "env": "pz/Vault-v0", "envs": ["pz/ScienceWorld-v0"]},
+            ["rounded-wins"],
+        ),
+        ({"algorithm": "opmd"}, []),
         ({"algorithm": "r3l"}, ["r3l-outcome"]),
         ({"algorithm": "r3l", "options": {"outcome": "report"}}, []),
         ({"algorithm": "r3l", "model": "mini"}, []),
