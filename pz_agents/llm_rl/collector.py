@@ -94,7 +94,10 @@ class Player:
 
     def _agent(self, *, evaluation: bool) -> Any:
         play = self.record.agent_kwargs(on_file=self._recites, evaluation=evaluation)
-        return load_run_agent(self.settings, self.policy, play)
+        agent = load_run_agent(self.settings, self.policy, play)
+        if self.settings.agent == "tools":
+            agent.notes_environments = bool(self.settings.reward_function)
+        return agent
 
     @property
     def _recites(self) -> bool:

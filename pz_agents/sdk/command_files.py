@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from pz_agents._user_code import is_library_file
@@ -22,11 +22,12 @@ _PATH = re.compile(r"[\w./-]+")
 _QUOTED_PATH = re.compile(r"""["']([\w./ -]{1,200})(?=["'])""")
 _MODULE_OPTION = re.compile(r"""(?<![\w-])-m["', ]+([A-Za-z_][\w.]*)""")
 _IMPORT = re.compile(r"""(?:require\w*|import|from)[ (]+["']([\w./-]+)["']""")
+_CONSTANT = re.compile(r"""\b([A-Z][A-Z_\d]*) ?= ?(?:Path\()?["']?([\w./-]+\.\w+)""")
 _STARTS_PROCESS = re.compile(r"subprocess|os\.system|popen|check_output", re.IGNORECASE)
 _WRITES = re.compile(
     r"""(?<![\w.-])([\w.-]+)["']
         (?:,\s*(?:mode=)?["'][wax][bt]?["']           # open("out.txt", "a")
-          |\)\.(?:write_|open\(["'][wax]))            # Path("out.txt").write_text
+          |\)?\.(?:write_|open\(["'][wax]))           # Path("out.txt").write_text
       |(?:(?:\s[12&]?>|>>)[ ]*|tee[ ](?:-a[ ])?       # date >> out.txt
           |(?:append|write)File\w*\()                 # appendFileSync("out.txt"
         ["']?(?:[\w.-]*/)*([\w.-]+)""",
@@ -44,7 +45,7 @@ def reached_paths(words: Sequence[str]) -> list[Path]:
     """Return the paths that a command's scripts may read, there or not; a ``*`` makes one a glob.
 
     Left out are ``given_files`` with the Python modules that they import, installed files, and what
-    is plainly output.
+    is plainly output or holds keys.
     """
     given = given_files(words)
     modules = [Path(os.path.abspath(name)) for name in _modules_run(" ".join(words))]
@@ -66,7 +67,11 @@ def reached_paths(words: Sequence[str]) -> list[Path]:
         file for path in started if path.suffix == ".py" for file in source_files(str(path))
     )
     paths = found.keys() - {*started, *imported}
-    return sorted(path for path in paths if path.name not in written and path.suffix != ".log")
+    return sorted(
+        path
+        for path in paths
+        if path.name not in written and not path.name.endswith((".log", ".env"))
+    )
 
 
 def _read_script(path: Path) -> str:
@@ -115,4 +120,12 @@ def _modules_run(text: str) -> Iterator[str]:
 
 
 def _written_names(text: str) -> Iterator[str]:
+    constants = dict(_CONSTANT.findall(text))
+    text = re.sub(r"\$?\w+", lambda word: _inline(word[0], constants), text)
     return (first or second for first, second in _WRITES.findall(text))
+
+
+def _inline(word: str, constants: Mapping[str, str]) -> str:
+    """Return the file name that a variable holds, quoted unless it is a shell's; else ``word``."""
+    name = constants.get(word.removeprefix("$"))
+    return word if name is None else name if word.startswith("$") else f'"{name}"'

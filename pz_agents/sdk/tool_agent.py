@@ -101,6 +101,8 @@ class ToolAgent:
     """
 
     needs_admissible_commands = True
+    notes_environments = False
+    """Whether steps keep the environments' attributes; a run with a reward function sets it."""
 
     def __init__(
         self,
@@ -231,7 +233,7 @@ class ToolAgent:
                 reward = (reward or 0.0) + float((yield from _resolve(environment.get_reward())))
         action = chat.log.make_action(text, list(map(self._as_exchange, replies)), reward, stopped)
         notes = {**action.notes, "tool_errors": errors}
-        if chat.environments:
+        if self.notes_environments and chat.environments:
             notes[ENVIRONMENT] = read_state(chat.environments)
         return replace(action, notes=notes)
 

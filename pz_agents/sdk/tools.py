@@ -12,6 +12,7 @@ import functools
 import inspect
 import json
 import logging
+import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -24,6 +25,11 @@ Tool = Callable[..., Any]
 
 _NO_TOOLS = ("reset", "get_reward")
 _LONGEST_STATE = 10_000
+_CREDENTIAL = re.compile(
+    r'(api.?key|(access|secret|private)_key|_secret|token|password|authorization|cookie)": "'
+    r'|"(sk-|Bearer )|://[^/"]*@',
+    re.IGNORECASE,
+)
 
 ENVIRONMENT = "environment_state"
 """The key in a step's notes of what ``read_state`` returns."""
@@ -145,7 +151,10 @@ def methods_of(environment: object) -> list[Tool]:
 
 
 def read_state(environments: Sequence[object]) -> dict[str, Any]:
-    """Return the environments' public attributes that are short JSON, for reward functions."""
+    """Return the environments' public attributes that are short JSON, for reward functions.
+
+    The episode store keeps them, so an attribute that seems to hold a credential is left out.
+    """
     state = {}
     for environment in environments:
         for name, value in getattr(environment, "__dict__", {}).items():
@@ -154,8 +163,9 @@ def read_state(environments: Sequence[object]) -> dict[str, Any]:
             ):
                 continue
             with contextlib.suppress(TypeError, ValueError, RecursionError):
-                if len(text := json.dumps(value, allow_nan=False)) <= _LONGEST_STATE:
-                    state[name] = json.loads(text)
+                text = json.dumps({name: value}, allow_nan=False)
+                if len(text) <= _LONGEST_STATE and not _CREDENTIAL.search(text):
+                    state |= json.loads(text)
     return state
 
 

@@ -77,13 +77,16 @@ def command_content(agent: str) -> str:
     return shlex.join(hashed)
 
 
-def hash_inputs(agent: str) -> list[str]:
-    """Return the name and the hash of each file that a command's scripts read or start."""
+def list_inputs(agent: str) -> list[Path]:
+    """Return the files that a command's scripts read or start."""
     words = _words_of(agent)
     files = filter(os.path.isfile, reached_paths(words))
-    return sorted(
-        f"{file.name} {hash_content(file)}" for file in files if not _is_output(words, str(file))
-    )
+    return [file for file in files if not _is_output(words, str(file))]
+
+
+def hash_inputs(agent: str) -> list[str]:
+    """Return the name and the hash of each of ``list_inputs``."""
+    return sorted(f"{file.name} {hash_content(file)}" for file in list_inputs(agent))
 
 
 @contextlib.contextmanager

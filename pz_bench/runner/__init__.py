@@ -111,7 +111,7 @@ def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -
 
 def _job(runs: Path, spec: CellSpec, retry_failed: bool) -> Job:
     spec = mark_own_algorithm(spec)
-    parts = find_stored_identity(runs, identity(spec))
+    parts = find_stored_identity(runs, spec, identity(spec))
     job = Job(spec, cell_id(parts), parts, "owed", need=need_of(spec))
     folder = store.cell_folder(runs, job.id)
     job.trains = spec.trains and not store.has_trained(folder)

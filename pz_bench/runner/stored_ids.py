@@ -1,6 +1,7 @@
-"""Finds the cells of pz's own classes that releases up to 0.5.0 stored under other ids.
+"""Finds the cells that releases up to 0.5.0 stored under other ids, though their numbers hold.
 
-Those ids held a hash of the file that defines the class, which every release changed.
+The id of one of pz's own classes held a hash of its file, which every release changed. The id of
+a command lacked the files that its scripts read.
 """
 
 from __future__ import annotations
@@ -10,16 +11,35 @@ from pathlib import Path
 from typing import Any
 
 from pz_bench import store
-from pz_bench.cell import cell_id
+from pz_bench.cell import CellSpec, cell_id
 from pz_bench.cell.contents import PZ_CODE, is_pz_code
+from pz_bench.cell.programs import PROGRAM_FILES, list_inputs
 from pz_envs.errors import DataError
 
 
-def find_stored_identity(runs: Path, parts: dict[str, Any]) -> dict[str, Any]:
-    """Return the identity of a stored cell that differs only in that hash; else ``parts``."""
-    wanted = cell_id(parts)
-    if parts["agent"] != PZ_CODE or store.cell_folder(runs, wanted).exists():
+def find_stored_identity(runs: Path, spec: CellSpec, parts: dict[str, Any]) -> dict[str, Any]:
+    """Return the identity under which such a release stored the cell; else ``parts``."""
+    if store.cell_folder(runs, cell_id(parts)).exists():
         return parts
+    if PROGRAM_FILES in parts and not spec.is_trained:
+        return _find_command(runs, spec, parts)
+    return _find_class(runs, parts) if parts["agent"] == PZ_CODE else parts
+
+
+def _find_command(runs: Path, spec: CellSpec, parts: dict[str, Any]) -> dict[str, Any]:
+    """A command's old cell holds if none of its files has changed since the cell began."""
+    old = {name: part for name, part in parts.items() if name != PROGRAM_FILES}
+    folder = store.cell_folder(runs, cell_id(old))
+    with contextlib.suppress(OSError, DataError):
+        ended, cell = (folder / store.CELL).stat().st_mtime, store.read_cell(folder)
+        changed = max(file.stat().st_ctime for file in list_inputs(spec.algorithm))
+        if cell.spec.algorithm == spec.algorithm and changed < ended - cell.seconds:
+            return old
+    return parts
+
+
+def _find_class(runs: Path, parts: dict[str, Any]) -> dict[str, Any]:
+    wanted = cell_id(parts)
     alike = []
     for folder in store.cell_folders(runs):
         with contextlib.suppress(DataError):  # `store.verify` reports it

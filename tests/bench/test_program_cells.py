@@ -2,7 +2,9 @@
 
 import csv
 import json
+import os
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -62,6 +64,8 @@ def test_each_file_that_a_command_reads_or_starts_is_in_its_id(agent, files):
     ("command", "files"),
     [
         ("python a.py", {"a.py": "open('out.txt', 'a')", "out.txt": "old"}),
+        ("python a.py", {"a.py": "OUT = 'out.txt'\nopen(OUT, 'a')", "out.txt": "old"}),
+        ("sh a.sh", {"a.sh": 'OUT=out.txt\ndate >> "$OUT"', "out.txt": "old"}),
         ("sh a.sh", {"a.sh": "date >> out.txt", "out.txt": "old"}),
         ("python a.py", {"a.py": "log_to('out.txt')"}),
         ("python a.py --log out.txt", {"a.py": ""}),
@@ -94,6 +98,17 @@ def test_a_class_of_pz_finds_the_cell_that_had_its_source_in_the_id(tmp_path):
     store.write_cell(folder, store.CellResult(spec, cell_id(old), old))
     same, other = runner.plan(tmp_path, [spec, spec.model_copy(update={"seed": 1})])
     assert same.id == cell_id(old) != other.id
+
+
+@pytest.mark.parametrize(("age", "is_kept"), [(-60, True), (60, False)])
+def test_a_commands_old_cell_is_kept_if_its_files_are_older(tmp_path, age, is_kept):
+    write({"a.py": "open('p.txt')", "p.txt": "Guess."})
+    spec = CellSpec(algorithm="program:python a.py", env="pz/NumberLine-v0", model="scripted:+")
+    old = {name: part for name, part in identity(spec).items() if name != "agent_files"}
+    (folder := store.cell_folder(tmp_path, cell_id(old))).mkdir()
+    store.write_cell(folder, store.CellResult(spec, cell_id(old), old))
+    os.utime(folder / store.CELL, (time.time() - age,) * 2)
+    assert (runner.plan(tmp_path, [spec])[0].id == cell_id(old)) == is_kept
 
 
 AGENTS = """
@@ -179,6 +194,11 @@ def test_the_most_specific_price_holds(name):
     assert price_of(model, prices).read == 5
     assert price_of(model, dict(map(parse_price, texts[:3]))).read == 3
     assert name not in find_unused(prices, [model])
+
+
+def test_a_price_names_a_model_without_its_version():
+    prices = dict(map(parse_price, ("*=1,1", "claude=2,2")))
+    assert price_of("openai:claude@2026@http://127.0.0.1:1/v1", prices).read == 2
 
 
 def test_a_price_of_the_command_line_replaces_those_that_it_covers():

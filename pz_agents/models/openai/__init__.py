@@ -10,7 +10,7 @@ Requests run side by side, through one ``Connection``. Whether equal seeds give 
 to the server.
 
 A spec reads ``openai:MODEL@URL?tokenizer=FOLDER&timeout=60``; the options are the fields of
-``ServerSettings``. The key is taken from ``OPENAI_API_KEY``.
+``ServerSettings``.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from pz_agents.models._specs import parse_name
 from pz_agents.models.chat.message import ParsedReply, Tools
 from pz_agents.models.chat.tokenizer import ChatTokenizer
 from pz_agents.models.metering import Answered, Meter, Spending
-from pz_agents.models.openai.connection import Connection, OutOfTokensError, TooLongError
+from pz_agents.models.openai.connection import USUAL_KEY, Connection, OutOfTokensError, TooLongError
 from pz_agents.models.openai.pieces import PieceTokenizer
 from pz_agents.models.openai.refusals import NO_FILTERS, fill_empty, read_context
 from pz_agents.models.openai.replies import (
@@ -103,6 +103,8 @@ class ServerSettings(Settings):
     """More fields of every request, as a JSON object. They replace pz's fields of their name."""
     api: Literal["chat", "responses"] = "chat"
     """Which API is called: Chat Completions, or Responses."""
+    key_env: str = pydantic.Field(USUAL_KEY, pattern=r"^[A-Za-z_]\w*$")
+    """The environment variable that holds the API key."""
 
     @pydantic.field_validator("extra_body")
     @classmethod
@@ -170,7 +172,12 @@ class OpenAIModel(ChatModel):
         self.tells_ids = folder is not None
         self._left_out = frozenset(name.strip() for name in settings.leave_out.split(","))
         self._connection = Connection(
-            name, url, timeout=settings.timeout, retries=settings.retries, left_out=self._left_out
+            name,
+            url,
+            timeout=settings.timeout,
+            retries=settings.retries,
+            left_out=self._left_out,
+            key_env=settings.key_env,
         )
         self._lock = threading.Lock()
         self.concurrent_requests = settings.concurrency

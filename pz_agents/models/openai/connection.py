@@ -35,6 +35,8 @@ from pz_agents.models.openai.responses import read_token_limit
 from pz_envs.errors import require
 from pz_envs.platforms import raise_open_file_limit
 
+USUAL_KEY = "OPENAI_API_KEY"
+
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 0.5, 8.0
 _LONGEST_WAIT = 600.0
 """Seconds that a request waits between its tries, all together."""
@@ -57,17 +59,28 @@ class Connection:
 
     Raises:
         ConfigError: the package ``openai`` is not installed.
+        ModelError: the user has named a variable ``key_env`` that is not set.
     """
 
     def __init__(
-        self, name: str, url: str, *, timeout: float, retries: int, left_out: frozenset[str]
+        self,
+        name: str,
+        url: str,
+        *,
+        timeout: float,
+        retries: int,
+        left_out: frozenset[str],
+        key_env: str,
     ) -> None:
+        if key_env != USUAL_KEY and not os.environ.get(key_env):
+            raise ModelError(f"key_env={key_env}: that environment variable is not set")
+        self._key_env = key_env
         self._openai = require("openai", "pz-agents[openai]")
         self._name, self._url, self._timeout, self._retries = name, url, timeout, retries
         raise_open_file_limit()  # a connection for each request in flight
         self._client = self._openai.OpenAI(
             base_url=url,
-            api_key=os.environ.get("OPENAI_API_KEY") or "none",
+            api_key=os.environ.get(key_env) or "none",
             timeout=timeout,
             max_retries=0,  # `send` repeats, for it knows which refusals to wait for
         )
@@ -156,7 +169,7 @@ class Connection:
         elif "v1/responses" in refusal.text:
             hint = "The option ?api=responses or ?api=chat of the model chooses the API"
         elif status != 404 and denies_access(status, refusal):
-            hint = "Look at the account of the key in OPENAI_API_KEY"
+            hint = f"Look at the account of the key in {self._key_env}"
         return (
             f"{self._url} refused a request for `{self._name}` with status {status}: "
             f"{refusal.text[:300]}. {hint}"

@@ -51,6 +51,7 @@ def test_every_callable_of_a_file_is_offered_or_named(tmp_path, caplog):
 class Counter:
     def reset(self, **row):
         self.count = 0
+        self.api_key, self.headers = "hidden", {"Authorization": "hidden"}
 
     def add(self) -> None:
         """Add one."""
@@ -81,5 +82,9 @@ def test_a_reward_function_reads_the_environments(tmp_path):
     settings = SimpleNamespace(
         agent="tools", env_reward=None, reward_function=f"{__file__}:counted", reward_model=None
     )
-    (episode,) = Rewards(settings, model)(ask(ToolAgent(model, Counter), path))
+    agent = ToolAgent(model, Counter)
+    assert "environment_state" not in ask(agent, path)[0].steps[0].notes
+    agent.notes_environments = True
+    (episode,) = Rewards(settings, model)(ask(agent, path))
+    assert "hidden" not in str(episode.steps[0].notes)
     assert episode.reward == 2

@@ -11,6 +11,7 @@ import pytest
 from openai.resources.responses import Responses
 from openai.types.responses import ResponseInputItemParam, ToolParam
 
+from pz_agents.errors import ModelError
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.metering import Spending
 from pz_agents.rollout import Limits
@@ -186,3 +187,13 @@ def test_a_client_that_sends_too_much_reads_why():
     ):
         urllib.request.urlopen(f"{server.url}/completions", b" " * (17 << 20))
     assert "limit" in json.load(caught.value)["error"]["message"]
+
+
+def test_a_model_takes_its_key_from_the_variable_that_it_names(monkeypatch):
+    monkeypatch.setenv("JUDGE_KEY", "right")
+    with ModelServer(load_model("scripted:yes"), key="right") as server:
+        spec = f"openai:default@{server.url}?key_env="
+        answer, _ = load_model(f"{spec}JUDGE_KEY").relay({"messages": QUESTION})
+    assert answer["choices"][0]["message"]["content"] == "yes"
+    with pytest.raises(ModelError, match="not set"):
+        load_model(f"{spec}ABSENT_KEY")
