@@ -23,6 +23,11 @@ def north(observation, info): return "north"
 """
 
 
+@pytest.fixture(autouse=True)
+def in_tmp_path(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
 def measure(agent, env, episodes, runs):
     row = {"algorithms": [agent], "environments": [env], "episodes": episodes}
     return pz_bench.run({"name": "m", "rows": [row]}, runs=runs, jobs=1).to_frame().value.iloc[0]
@@ -39,13 +44,12 @@ def test_eval_takes_the_games_limit_or_pays_at_its_own_and_says_so(flag, score):
 
 
 def test_status_counts_a_repeated_task_once_as_the_table_does(tmp_path):
-    value = measure("random", "pz/NumberLine-v0", 40, tmp_path)
-    status = read_status(tmp_path, *list_cells(tmp_path))
+    value = measure("random", "pz/NumberLine-v0", 40, runs := tmp_path / "runs")
+    status = read_status(runs, *list_cells(runs))
     assert status.task_success == pytest.approx(value, abs=1e-6) != status.success
 
 
 def test_a_notebooks_game_gets_text_in_the_cells_process(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
     monkeypatch.setitem(sys.modules, "__main__", main := ModuleType("__main__"))
     monkeypatch.setitem(linecache.cache, "<cell>", (0, None, NOTEBOOK.splitlines(True), "<cell>"))
     exec(compile(NOTEBOOK, "<cell>", "exec"), vars(main))
