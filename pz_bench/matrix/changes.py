@@ -10,7 +10,7 @@ from typing import Any
 
 from pz_bench import store
 from pz_bench._legacy.misplayed import explain_misplay
-from pz_bench.cell import CellSpec, short_model
+from pz_bench.cell import CellSpec, flatten_settings, short_model
 from pz_bench.cell import identity as identify
 from pz_bench.cell.contents import is_pz_code
 from pz_bench.cell.corrections import CORRECTIONS
@@ -90,7 +90,10 @@ def find_superseded(
         if explain_misplay(listed.spec, cell):
             superseded.add(cell.id)
         with contextlib.suppress(PzError):  # what it names is not on this machine
-            old, new = dict(_flatten(cell.identity)), dict(_flatten(identify(listed.spec)))
+            old, new = (
+                dict(flatten_settings(cell.identity)),
+                dict(flatten_settings(identify(listed.spec))),
+            )
             counted = ("spec.", "corrections", *(("agent", "model") if in_matrix else ()))
             keys = {key for key in (*old, *new) if key.startswith(counted)} - _PARENTS
             keys -= {"agent"} if is_pz_code(listed.spec.algorithm) else set()
@@ -105,7 +108,7 @@ def list_changes(cell: store.CellResult, identity: Mapping[str, Any]) -> list[st
     """Return a phrase for each difference between a stored cell and the ``identity`` of another."""
     if tasks := task_set(cell):
         return [f"the stored result was {describe_task_set(tasks)}; it stays in the table, marked"]
-    old, new = dict(_flatten(cell.identity)), dict(_flatten(identity))
+    old, new = dict(flatten_settings(cell.identity)), dict(flatten_settings(identity))
     changed = (key for key in sorted(old.keys() | new.keys()) if old.get(key) != new.get(key))
     phrases = (_describe(key, old.get(key), new.get(key)) for key in changed)
     kind = "algorithm's" if cell.spec.own_algorithm else "agent's"
@@ -124,15 +127,6 @@ def _finished_cells(runs: Path, skipped: Collection[str]) -> Iterator[store.Cell
             continue  # `store.verify` reports it before any table is written
         if cell.status == "done":
             yield cell
-
-
-def _flatten(values: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, str]]:
-    """Yield the dotted key and the JSON text of each value in nested mappings."""
-    for key, value in values.items():
-        if isinstance(value, Mapping):
-            yield from _flatten(value, f"{prefix}{key}.")
-        else:
-            yield f"{prefix}{key}", json.dumps(value, sort_keys=True, ensure_ascii=False)
 
 
 def _describe(key: str, old: str | None, new: str | None) -> str:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from pz_agents.config import parse_settings
+from pz_bench import store
 from pz_bench.anchors import find_sources
 from pz_bench.cell import CellSettings, CellSpec, located
 from pz_bench.matrix.expansion import _merge_levels, _place_label, count_episodes, find_files
@@ -36,10 +38,32 @@ def fetch_prompts(matrix: Matrix) -> Iterator[str]:
         except DataError as error:
             if not source.optional:
                 raise
-            yield (
-                f"{error}. Until then the matrix's own wording is used. Once the file is here, the "
-                "same command measures all cells again"
-            )
+            yield f"{error}. Without it the matrix's own wording is used, and the page says so"
+
+
+def check_same_prompts(runs: Path, jobs: Sequence[Job], listed: Sequence[store.SuiteCell]) -> None:
+    """Raise ConfigError if a cell would be paid for again because a prompt's file came or went."""
+    stored = {cell.spec.slot: cell for cell in listed if cell.spec.protocol}
+    for job in jobs if stored else ():
+        old = stored.get(job.spec.slot)
+        if job.state != "owed" or job.fresh or old is None:
+            continue
+        before, now = _absent_sources(old.spec), _absent_sources(job.spec)
+        if before == now or not store.cell_folder(runs, old.id).exists():
+            continue
+        flags = " ".join(f"--set protocol.prompt.sources.{name}=null" for name in sorted(before))
+        began, remedy = "the matrix's own wording", f"add {flags}"
+        if now - before:
+            began, remedy = "a downloaded prompt that is now missing", "get that file again"
+        raise ConfigError(
+            f"{job.title} was begun with {began}. To go on that way, {remedy}. To measure all "
+            "cells again, add --fresh all"
+        )
+
+
+def _absent_sources(spec: CellSpec) -> set[str]:
+    sources = spec.protocol.get("prompt", {}).get("sources", {})
+    return {name for name, source in sources.items() if source is None}
 
 
 def fetch_datasets(matrix: Matrix, env_ids: Sequence[str]) -> None:

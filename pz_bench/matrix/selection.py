@@ -113,6 +113,7 @@ class Selection:
         protocols.refuse_stand_ins(self.matrix, jobs)
         suite = None if self.by_hand else find_suite(runs, self.matrix.name)
         listed: Sequence[store.SuiteCell] = suite.cells if suite else ()
+        protocols.check_same_prompts(runs, jobs, listed)
         explain_changes(runs, jobs, {cell.id for cell in listed if not cell.added})
         return jobs
 

@@ -5,13 +5,14 @@ A measured and a published mean are always over the same games. Values are share
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from statistics import fmean
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
 from pz_bench import stats
+from pz_bench.cell import flatten_settings
 from pz_bench.protocol.schema import OVERALL, Game, Reference
 from pz_bench.scores.instances import matrix
 from pz_bench.scores.summary import _interval, score
@@ -46,7 +47,7 @@ class Mean(NamedTuple):
 def find_changes(cell: CellResult, game: Game) -> Changes:
     """Return the settings of a cell that are not those of its game."""
     played, wanted = (
-        dict(_flatten({key: settings[key] for key in _COMPARED if key in settings}))
+        dict(flatten_settings({key: settings[key] for key in _COMPARED if key in settings}))
         for settings in (cell.spec.model_dump(mode="json"), game.settings)
     )
     ignored = tuple(f"env_kwargs.{name}" for name in (*game.files, *_OF_ENGINE))
@@ -54,7 +55,7 @@ def find_changes(cell: CellResult, game: Game) -> Changes:
     for key in sorted(played.keys() | wanted.keys()):
         if played.get(key) == wanted.get(key) or key in ignored:
             continue
-        value = str(played.get(key))
+        value = played.get(key, "null")
         text = f"{key}={value}" if len(value) <= _LONGEST_VALUE else key
         if not key.startswith(_OF_PLAYER):
             changes.measure.append(text)
@@ -63,14 +64,6 @@ def find_changes(cell: CellResult, game: Game) -> Changes:
         else:
             changes.player.append("another prompt" if key.startswith("protocol") else text)
     return changes
-
-
-def _flatten(values: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
-    for key, value in values.items():
-        if isinstance(value, Mapping):
-            yield from _flatten(value, f"{prefix}{key}.")
-        else:
-            yield prefix + key, value
 
 
 def group_games(games: Sequence[Game]) -> dict[str, list[Game]]:

@@ -15,12 +15,12 @@ from pz_agents.models import load_model
 from pz_agents.prompting.templated import TemplatedAgent
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
-from pz_bench import report, store
-from pz_bench.cell import CellSpec
+from pz_bench import report, runner, store
+from pz_bench.cell import CellSpec, identity
 from pz_bench.cli import main
 from pz_bench.layout import PublishedRow
 from pz_bench.matrix import expand, load_matrix
-from pz_bench.matrix.protocols import describe_leaderboard, fetch_prompts
+from pz_bench.matrix.protocols import check_same_prompts, describe_leaderboard, fetch_prompts
 from pz_bench.protocol.env import ProtocolRules, make_cell_env
 from pz_bench.protocol.schema import Protocol
 from pz_bench.protocol.tokens import estimate_tokens
@@ -130,6 +130,12 @@ def test_a_prompt_is_downloaded_and_a_missing_one_gives_other_cells(tmp_path, mo
     assert not list(fetch_prompts(matrix))
     (online,) = expand(matrix)
     assert offline.id != online.id
+    store.create_cell(tmp_path, offline, identity(offline))
+    begun = [store.SuiteCell(offline.id, offline)]
+    with pytest.raises(ConfigError, match="--fresh all") as refusal:
+        check_same_prompts(tmp_path, runner.plan(tmp_path, [online]), begun)
+    advised = re.findall(r"--set (\S+null)", str(refusal.value))
+    assert expand(load_matrix(values, advised)) == [offline]
     assert offline.read_protocol().prompt.load_sources() == {"theirs": None}
     assert online.read_protocol().prompt.load_sources() == {"theirs": {"TEXT": "Play well."}}
 
@@ -332,7 +338,7 @@ def test_a_real_models_commands_win_the_same_games_of_alfworld(run, matrix, game
         task = env.reset(seed=evaluation_seed("pz/ALFWorld-v0", episode))[1]["extra"]["game"]
         for turn, command in enumerate(logs[task]["commands"]):
             # verl-agent's games know only the newer wording.
-            tagged = re.sub(r">put (.*?\d) \S+", r">move \1 to", f"<action>{command}</action>")
+            tagged = re.sub(">put (.*) in/on", r">move \1 to", f"<action>{command}</action>")
             seed = derive_seed(0, "turn", str(episode), turn)
             commands[seed] = command if matrix == "alfworld-react" else tagged
     with scripted(lambda body: commands.get(body["seed"], "think: stuck")) as server:
@@ -347,5 +353,5 @@ def test_a_real_models_commands_win_the_same_games_of_alfworld(run, matrix, game
         )
     (cell,) = store.load_suite(Path("runs"), matrix)
     won = {episode.task_id.split("/", 2)[2]: episode.success for episode in cell.episodes}
-    assert len(won) == games
+    assert [episode.error for episode in cell.episodes] == [None] * games
     assert won == {task: logs[task]["won"] for task in won}
