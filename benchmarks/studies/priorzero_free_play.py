@@ -140,6 +140,7 @@ def teach_formats(folder: Path) -> None:
     for _ in range(150):
         learner.learn(examples)
     model.save(folder)
+    model.network.config.save_pretrained(folder)
 
 
 def play_freely(arm: str, folder: Path) -> str:
