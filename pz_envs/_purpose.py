@@ -15,11 +15,9 @@ from typing import Any, Literal
 
 from pz_envs.families import EnvRow
 
-
-class DefaultSplit(str):
-    """A split in Gymnasium's registry, as opposed to one that a user has named."""
-
-    __slots__ = ()
+_default_splits: dict[str, str] = {}
+"""The splits in Gymnasium's registry. Each is an object of its own, so that its identity tells it
+from an equal one that a user has named. A subclass of ``str`` could not be written as YAML."""
 
 
 @dataclass(slots=True)
@@ -51,17 +49,25 @@ def passing_on(request: Request) -> Iterator[None]:
 
 
 def default_kwargs(row: EnvRow) -> dict[str, Any]:
-    """Return a row's arguments, with those that a purpose replaces as ``DefaultSplit``."""
+    """Return a row's arguments, with those that a purpose replaces marked as defaults."""
     keys = {*row.train_kwargs, *row.eval_kwargs}
     return {
-        key: DefaultSplit(value) if key in keys and isinstance(value, str) else value
+        key: _mark_default(value) if key in keys and isinstance(value, str) else value
         for key, value in row.kwargs.items()
     }
 
 
+def _mark_default(split: str) -> str:
+    return _default_splits.setdefault(split, split.encode().decode())
+
+
+def _is_default(value: object) -> bool:
+    return isinstance(value, str) and _default_splits.get(value) is value
+
+
 def add_split(env: object, arguments: Sequence[Any], named: Mapping[str, Any]) -> dict[str, Any]:
     """Return the named arguments for the constructor of ``env``, with the purpose's split."""
-    kwargs = {k: str(v) if isinstance(v, DefaultSplit) else v for k, v in named.items()}
+    kwargs = dict(named)
     request, kind = _request.get(), type(env)
     if request is None or id(env) in request.made:
         return kwargs
@@ -73,7 +79,7 @@ def add_split(env: object, arguments: Sequence[Any], named: Mapping[str, Any]) -
         rows, key=lambda r: sum(1 if given.get(k) == v else -1 for k, v in r.kwargs.items())
     )
     split = {"train": row.train_kwargs, "eval": row.eval_kwargs, None: {}}[request.purpose]
-    chosen = {key for key, value in given.items() if not isinstance(value, DefaultSplit)}
+    chosen = {key for key, value in given.items() if not _is_default(value)}
     if (row.train_kwargs.keys() | row.eval_kwargs.keys()) - chosen and request.purpose:
         request.has_set_split = True
         defaults = {key: row.kwargs[key] for key in row.train_kwargs if key in row.kwargs}

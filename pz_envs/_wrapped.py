@@ -13,6 +13,7 @@ import gymnasium
 import numpy as np
 from gymnasium.wrappers import OrderEnforcing, PassiveEnvChecker, TimeLimit
 
+from pz_envs._legacy.whole_replies import reads_whole_replies, warn_of_commands
 from pz_envs._rendering import as_text, warn_of_lost_observation
 from pz_envs.replies import Reply
 from pz_envs.textenv import AdaptedEnv, Command, Info, Outcome, Snapshot, TextEnv, World, text_env
@@ -53,6 +54,7 @@ class WrappedEnv(TextEnv):
         self._begun: tuple[int, Mapping[str, Any]] = (0, {})
         self._replies: list[str] = []
         self._bare_start = ""  # the snapshot without wrappers that the episode began at, in hex
+        self._passes_replies, self._has_warned = reads_whole_replies(env), False
         self._inner = inner
 
     def __getattr__(self, name: str) -> Any:
@@ -121,7 +123,11 @@ class WrappedEnv(TextEnv):
     def _read_and_advance(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
         """Give the wrappers the reply's command, so that they work alike for every agent."""
         self._replies.append(reply)
-        inner, read = self._inner, self._read_reply(reply, last)
+        inner = self._inner
+        read = Reply(None) if self._passes_replies else self._read_reply(reply, last)
+        if read.command not in (None, reply) and not self._has_warned:
+            self._has_warned = True
+            warn_of_commands(self._env)
         action = Command(reply if read.command is None else read.command)
         action.reply, demanded = reply, inner.reply_format
         if read.command is not None:

@@ -17,6 +17,9 @@ from pz_envs import catalog
 from pz_envs._inspection import open_game
 from pz_envs._layers import list_wrappers, overrides
 from pz_envs._legacy.text_actions import takes_text
+from pz_envs._legacy.whole_replies import reads_whole_replies
+from pz_envs.families import EnvRow
+from pz_envs.foreign import PARTNERS
 from pz_envs.textenv import TextEnv
 
 
@@ -28,16 +31,26 @@ def explain_misplay(spec: CellSpec, cell: CellResult) -> str:
     release = tuple(map(int, re.findall(r"\d+", cell.release)[:2]))
     if release >= (0, 6):
         return ""
-    if spec.env.startswith("textarena:"):
-        return "TextArena's rewards and tasks were not corrected"
     with contextlib.suppress(Exception):  # foreign code, which may not be on this machine
         row = catalog.find(spec.env)
-        if row.family == "textarena" and spec.model and not cell.play.get("choose"):
-            return "only the last line of an untagged reply was searched for a move"
+        if row.entry_point == PARTNERS["textarena"]:
+            return _compare_arena(spec, row, is_free=not cell.play.get("choose"))
         if catalog._is_users(row):
             make = catalog._factory(row)
             if catalog._may_wrap(row) or not issubclass(getattr(make, "func", make), TextEnv):
                 return _compare_play(spec, release)
+    return ""
+
+
+def _compare_arena(spec: CellSpec, row: EnvRow, *, is_free: bool) -> str:
+    game = row.kwargs["name"]
+    if not game.startswith(("TicTacToe", "ConnectFour")):
+        if row.family != "textarena" or game.startswith("2048"):
+            return "TextArena's rewards and tasks were not corrected"
+        if spec.max_turns < row.max_turns:
+            return "a game that the turn limit cut got no partial credit"
+    if spec.model and is_free:
+        return "only the last line of an untagged reply was searched for a move"
     return ""
 
 
@@ -51,11 +64,16 @@ def _compare_play(spec: CellSpec, release: tuple[int, ...]) -> str:
             if wrappers and release < (0, 5):
                 return "the game was played without its wrappers"
             reads_actions = maps_actions or any(overrides(layer, "step") for layer in wrappers)
-            return "wrappers got whole replies" if reads_actions and spec.model else ""
+            differs = reads_actions and spec.model and not reads_whole_replies(env)
+            return "wrappers got whole replies" if differs else ""
+        took_text = takes_text(env)
+        observation, info = env.reset(seed=0)
+        # Without a maximum, tables show no success rate.
+        if info.get("max_score") and "'is_success'" in str(env.unwrapped.step.__code__.co_consts):
+            return "`is_success` was not read"
         if release < (0, 5):
             return ""
-        took_text = takes_text(env)
-        shows_text = isinstance(env.reset(seed=0)[0], str)
+        shows_text = isinstance(observation, str)
         is_declared = isinstance(env.action_space, gymnasium.spaces.Text)
         if not is_declared and takes_text(env) and not took_text:
             return "the game takes text, and was sent numbers"

@@ -6,7 +6,7 @@ title: The planner on public games
 question: Does the planner learn games that others wrote, and where does its search help?
 answer: >-
   It is clearly ahead of random play in 12 of these 15 games, each tested by itself. It was tuned
-  on all of them. It does
+  on all of them; the table untuned-games has four others. It does
   not learn 2048, and its gains in GuessTheNumber and Sorting are not clear. It searches in five.
   That adds {planner > planner without search @ FrozenLake} points on new FrozenLake maps, and
   {planner > planner without search @ Hanoi} in Hanoi, where it replays the best route of its
@@ -28,12 +28,14 @@ tables:
       chosen after its test score with 512, which was 29 % and varied more between seeds. Three
       of its five seeds win no more often than random play. An episode
       has at most 20 turns; in Coin and Cooking 30. Cooking has one room and two ingredients. The
-      scores are of the test fold, and the planner was tuned on the dev fold.
+      scores are of the test fold, and the planner was tuned on the dev fold. TWC1's 100 test games
+      have 44 different starts.
   - title: Other puzzles
     columns: [pz/2048-v0, pz/GuessTheNumber-v0]
     note: >-
       Training has 128 episodes in 2048, which is won at the tile 64, and 512 in GuessTheNumber. In
       2048 the world model is too poor to be searched, and the planner forfeits by invalid moves.
+      Both rates in 2048 are upper bounds: these cells also counted full partial credit as a win.
 published:
   - system: DRRN
     source: Wang et al. 2023 (arXiv:2210.07382, table 2), on the same 100 test games, in 50 turns.

@@ -74,6 +74,8 @@ def turned(): return gym.wrappers.TransformAction(gym.make("FrozenLake-v1"), lam
         ("0.6.0", "lake", {}, ""),
         ("0.5.0", "turned", {}, "names of the actions"),
         ("0.5.0", "textarena:Bandit-v0", {}, "rewards"),
+        ("0.5.0", "pz_envs:pz/2048-v0", {}, "rewards"),
+        ("0.5.0", "textarena:TicTacToe-v0", {}, ""),
     ],
 )
 def test_a_misplayed_cell_is_kept_without_a_rank(release, game, kwargs, cause, tmp_path):

@@ -109,6 +109,23 @@ def test_a_wrapper_gets_the_command_of_a_reply(form):
     assert env.step("more")[4]["format_error"] == (form == "tags")
 
 
+def test_a_format_reward_keeps_the_whole_reply_and_a_doubtful_wrapper_is_warned_of():
+    class Thinks(gymnasium.Wrapper):
+        def step(self, action):
+            text, _, *rest = self.env.step(action)
+            return text, "<think>" in action, *rest
+
+    class Length(gymnasium.Wrapper):
+        def step(self, action):
+            text, _, *rest = self.env.step(action)
+            return text, len(action), *rest
+
+    reply = "<think>Hm.</think><action>up</action>"
+    assert begin(Thinks(make_env(LAKE)))[0].step(reply)[1] == 1
+    with pytest.warns(UserWarning, match=r"action\.reply"):
+        assert begin(Length(make_env(LAKE)))[0].step(reply)[1] == len("up")
+
+
 def test_a_history_of_observations_is_shown_as_one_text():
     env, first, _ = begin(wrappers.FrameStackObservation(make_env(LAKE), 2, padding_type="zero"))
     assert env.step("up")[0] == f"{first}\n\n{env.unwrapped._outcome.observation}"
