@@ -230,9 +230,13 @@ class TransformersModel(ConstrainingModel):
         that the model was loaded from. The adapter's folder has the path of the weights it belongs
         to, which must stay there.
         """
+        mapped = None if "network" in vars(self) else self._mapped
+        network = mapped.network if mapped else self.network
         with without_progress_bars():
             tokenizer_class = type(self.chat.tokenizer).__name__
-            self.origin.save(self.network, Path(folder), tokenizer_class=tokenizer_class)
+            self.origin.save(network, Path(folder), tokenizer_class=tokenizer_class)
+        if mapped:
+            mapped.release()
 
     def load_state(self, state: Mapping[str, torch.Tensor]) -> int:
         """Copy a ``state_dict`` of the same architecture in place; returns the new version.

@@ -84,9 +84,12 @@ def _map_file(path: Path) -> mmap.mmap:
 def _view_tensors(mapped: mmap.mmap) -> dict[str, torch.Tensor]:
     """Return a safetensors file's tensors. It holds the header's length, the header, the data."""
     start = 8 + int.from_bytes(mapped[:8], "little")
-    data = torch.frombuffer(mapped, dtype=torch.uint8, offset=start)
-    return {
-        name: data[slice(*entry["data_offsets"])].view(_TYPES[entry["dtype"]]).view(entry["shape"])
-        for name, entry in json.loads(mapped[8:start]).items()
-        if name != "__metadata__"
-    }
+    tensors = {}
+    for name, entry in json.loads(mapped[8:start]).items():
+        if name != "__metadata__":
+            begin, end = entry["data_offsets"]
+            data = torch.frombuffer(
+                mapped, dtype=torch.uint8, count=end - begin, offset=start + begin
+            )
+            tensors[name] = data.view(_TYPES[entry["dtype"]]).view(entry["shape"])
+    return tensors

@@ -25,6 +25,11 @@ def save(folder, architecture="llama", dtype=torch.bfloat16, **options):
     return folder
 
 
+def saved_files(model, folder):
+    model.save(folder)
+    return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
 def play(model):
     prompt = model.render([{"role": "user", "content": "Hello"}])
     (done,) = model.generate([GenerateRequest(prompt, 6, seed=0)])
@@ -41,10 +46,11 @@ def test_a_model_gets_float32_weights_only_when_they_are_asked_for(options, tmp_
     model = TransformersModel(folder, device="cpu")
     shutil.rmtree(folder)
     assert play(model) == play(usual)
+    assert saved_files(model, tmp_path / "mapped") == saved_files(usual, tmp_path / "usual")
     assert "network" not in vars(model)
     with torch.inference_mode():
         assert play(copy.deepcopy(model)) == play(usual)
-    assert model.network.config.to_dict() == usual.network.config.to_dict()
+    assert model.network.config.dtype == torch.float32
     ids, before = torch.arange(9)[None], play(usual)
     for network in (model.network, usual.network):
         network(ids, labels=ids).loss.backward()
