@@ -122,6 +122,8 @@ class TemplatedAgent:
         if not self._has_warned:
             self._has_warned = True
             _logger.warning(
-                "the oldest turns were left out of prompts that did not fit the context of %s",
+                "the oldest turns were left out of prompts that did not fit the context of %s "
+                "(%d tokens). If a served model has more, add ?context=N to it",
                 self.model.name,
+                self.model.max_context,
             )

@@ -536,6 +536,11 @@ class Leaderboard:
         return (*self.environments, *self.unselected)
 
     @property
+    def _has_standing(self) -> bool:
+        """Whether the page opens with a published table."""
+        return bool(self.standings and self.standings.tables)
+
+    @property
     def not_run(self) -> tuple[tuple[str, Score], ...]:
         """(row's label, score) of everything that was planned and not run."""
         return tuple(

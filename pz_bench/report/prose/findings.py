@@ -31,6 +31,8 @@ def opening(board: Leaderboard) -> list[str]:
 
 def further_findings(board: Leaderboard) -> list[str]:
     """Return the findings that the opening has no room for."""
+    if board._has_standing:  # the other findings are about the macro mean
+        return list(filter(None, [missing(board)]))
     said = opening(board)
     return [sentence for sentence in findings(board) if sentence not in said]
 

@@ -53,6 +53,12 @@ def notes(
 
     With ``is_complete`` the other columns are in tables like this one.
     """
+    if board._has_standing and not is_complete:
+        return [
+            "The further tables and plots have pz's macro mean, in which each family counts once. "
+            "Only the overall score compares with the published ones.",
+            how_played(board),
+        ]
     sentences = []
     if board.parts:
         sentences.append(

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 
 from pz_bench.report.content.board import Environment, Leaderboard
 from pz_bench.report.prose.lists import listed, name_values
-from pz_bench.scores import Score
+from pz_bench.report.prose.standings import describe_games, describe_measure
+from pz_bench.scores import MAX_FAILURES, Score
 from pz_bench.texttable import number_range
 
 _CHOICES = {
@@ -77,7 +78,7 @@ def _sentences(board: Leaderboard, results: list[Score]) -> Iterator[str]:
         f"{listed(columns, 'environments', _MOST_COLUMNS)}."
     )
     if board.standings:
-        yield f"The protocol is that of {board.standings.source}. Score: {board.standings.measure}."
+        yield f"The protocol is that of {board.standings.source}."
     yield f"Seeds for each score: {number_range([len(score.seeds) for score in results])}."
     if all(score.status == "ranked" for score in results):
         yield "All rows of an environment play the same task instances."
@@ -92,6 +93,11 @@ def _sentences(board: Leaderboard, results: list[Score]) -> Iterator[str]:
         "seeds": "Student's over training seeds in a single game",
     }
     used = [text for key, text in methods.items() if any(s.interval == key for s in results)]
+    if board.standings and board.standings.tables:
+        yield f"A cell is left out if over {100 * MAX_FAILURES:.0f} % of its episodes failed."
+        yield describe_measure(board.standings)
+        yield from map(describe_games, board.standings.tables)
+        return
     yield "A failed episode scores 0."
     if used:
         yield f"Intervals are {100 * board.level:.0f} %: {'; '.join(used)}."

@@ -9,6 +9,8 @@ from pz_bench.protocol.schema import OVERALL
 from pz_bench.report.content.board import Leaderboard, Placing, Standings, StandingTable
 from pz_bench.texttable import ABSENT, Cell, Header, Table, count, mean_text, number, percent, share
 
+DOLLARS = "Dollars"
+
 _MOST_NAMED = 3
 
 
@@ -20,7 +22,7 @@ def standing_table(standing: StandingTable) -> Table:
         Header("#", "Place by the overall score"),
         Header("Model"),
         Header(OVERALL, _count_games(standing)),
-        *([Header("Dollars", "What the API has billed for this row")] if has_dollars else []),
+        *([Header(DOLLARS, "What the API has billed for this row")] if has_dollars else []),
         *(Header(name, f"{played} of {total} games") for name, played, total in groups),
     )
     lines = []

@@ -13,6 +13,7 @@ from pz_bench.report.content import replication, tables
 from pz_bench.report.content.board import Environment, Leaderboard
 from pz_bench.report.content.headline import headline, headline_columns, standing_sections, turn
 from pz_bench.report.prose import findings, footnotes
+from pz_bench.report.prose.standings import DOLLARS
 from pz_bench.texttable import (
     ABSENT,
     Cell,
@@ -51,12 +52,28 @@ def _standings(board: Leaderboard) -> Iterator[RenderableType]:
     if not (sections := standing_sections(board)):
         return
     for section in sections:
-        yield fit_table(board.title, section.table, always=3)
-        yield Text(printable(section.note), style="dim")
+        yield _Standing(board.title, section.table)
+        yield from filter(None, [Text(printable(section.note), style="dim")])
     yield Text(printable(footnotes.legend(board, ())), style="dim")
     if warnings := footnotes.warnings(board):
         yield Text(f"{count(len(warnings), 'warning')}: --details", style="yellow")
     yield Text(printable(" ".join(findings.opening(board))), style="bold")
+
+
+@dataclass(frozen=True, slots=True)
+class _Standing:
+    """A published table; on a narrow console, without the columns of its groups."""
+
+    title: str
+    table: Table
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        """Yield the table."""
+        form = fit_table(self.title, self.table, always=3)
+        if not form.fits(console, options.max_width):
+            kept = range(3 + (DOLLARS in form.names))
+            form = fit_table(self.title, self.table.select(kept), always=3)
+        yield form
 
 
 def _first_tables(board: Leaderboard) -> Iterator[RenderableType]:
