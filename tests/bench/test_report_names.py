@@ -58,7 +58,7 @@ def test_a_stand_in_and_its_benchmark_are_two_columns_and_are_not_compared(make_
     waiting = replace(make_cell("c.py:C", ALFWORLD, [], status="not_run"), identity={})
     made = [
         with_data(make_cell("a.py:A", ALFWORLD, [1, 1]), {}),
-        with_data(make_cell("b.py:B", ALFWORLD, [1, 0]), GAMES),
+        with_data(make_cell("b.py:B", ALFWORLD, [1, 0], max_turns=50), GAMES),
     ]
     board = report.build([*made, waiting], "s")
     assert [column.short for column in board.environments] == [
@@ -71,7 +71,7 @@ def test_a_stand_in_and_its_benchmark_are_two_columns_and_are_not_compared(make_
 
 
 def test_the_small_shop_has_only_the_figures_that_were_measured_in_it(make_cell):
-    cell = make_cell("random", SHOP, [1, 0], env_kwargs={"source": "products_1000"})
+    cell = make_cell("random", SHOP, [1, 0], env_kwargs={"source": "products_1000"}, max_turns=15)
     board = report.build([cell], "s")
     assert {figure.source for figure in board.published} == {"webshop-rl"}
     assert {figure.environment for figure in board.published} == {board.environments[0].name}
