@@ -114,6 +114,8 @@ def forecast_updates(settings: GuidedSettings) -> str:
         if collections * turns >= settings.max_env_steps > 0:
             break
     world, language = map(sum, zip(*updates, strict=True))
+    if settings.exploring:
+        world += settings.exploring.new_best_updates * sum(due.world > 0 for due in updates)
     text = f"in {len(updates):,} steps the world model takes up to {world:,} updates, and the "
     if not settings.trains_language:
         return f"{text}language model is frozen"
