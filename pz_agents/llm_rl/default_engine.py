@@ -52,6 +52,8 @@ def add_default_engine(settings: Any, machine: Machine | None = None) -> Any:
     has_own_prior = ":" in getattr(getattr(settings, "language", None), "kind", "")
     if workload is None or has_own_prior or not _suits_vllm(workload.training):
         return settings
+    if workload.is_frozen:  # without engines its policy holds a copy of the model, which users read
+        return settings
     machine = machine or Machine.here()
     if not machine.gpus:
         return settings

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
+import torch
 
 from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.errors import ModelError
@@ -50,8 +51,10 @@ class PriorTrainer:
     def __init__(self, settings: GuidedSettings, source: str, engines: PooledModel | None) -> None:
         self.settings, self.source, self.engines = settings, source, engines
         self.model: LanguageModel = engines or load_model(source)
-        if isinstance(self.model, TransformersModel):
-            network, precision = self.model.network, settings.training().precision
+        precision = settings.training().precision
+        may_cast = torch.cuda.is_available() or precision == "bfloat16"
+        if may_cast and isinstance(self.model, TransformersModel):
+            network = self.model.network  # on a CPU this makes float32 weights
             self.model.autocast = autocast_type(precision, network.device, network)
         self.prior = settings.prior(self.model)
         self.asked = settings.root.mode != "off"
@@ -79,9 +82,8 @@ class PriorTrainer:
     def save(self, folder: Path) -> None:
         """Write the model into a checkpoint's folder, where an agent may look for it."""
         target, settings = folder / FOLDER / "model", self.settings
-        if isinstance(self.model, TransformersModel) and getattr(
-            settings, "language_learner", True
-        ):
+        keeps_copy = getattr(settings, "language_learner", True) is not None
+        if keeps_copy and isinstance(self.model, TransformersModel):
             self.model.save(target)
         elif self.source != settings.guide.model:  # the one of `start_from`
             clone_tree(Path(self.source), target)
