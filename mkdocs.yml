@@ -99,6 +99,7 @@ nav:
       - Lookahead: algorithms/lookahead.md
       - UniZero: algorithms/unizero.md
       - PriorZero: algorithms/priorzero.md
+      - PriorZero in Zork: algorithms/exploring.md
       - Priors: algorithms/priors.md
       - RL for language models: algorithms/language-models.md
       - R3L: algorithms/r3l.md

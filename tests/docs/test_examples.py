@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 
 import pz_agents
+from pz_envs import datasets
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
-SMALL = {"steps": 1, "groups_per_step": 2, "verdict_episodes": 2}
+SMALL = {"steps": 1, "verdict_episodes": 2}
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_plots")]
 
@@ -25,13 +26,21 @@ def run_example(tmp_path, monkeypatch):
 
 
 def test_grpo_and_r3l_each_give_a_verdict(run_example, capsys):
-    run_example("grpo_and_r3l.py", model="mini")
+    run_example("grpo_and_r3l.py", model="mini", groups_per_step=2)
     assert capsys.readouterr().out.count("Verdict") == 2
+
+
+@pytest.mark.data
+def test_priorzero_gives_a_verdict_in_zork(run_example):
+    if datasets.find_file("jericho", "zork1.z5") is None:
+        pytest.skip("no zork1.z5; set PZ_DATA")
+    small = {"turns_per_step": 20, "max_turns": 10, "slots": 1, "max_updates": 2}
+    assert run_example("priorzero_in_zork.py", **small)["policy"].verdict.step == 1
 
 
 def test_two_workers_play_on_ray(run_example):
     pytest.importorskip("ray", reason="needs pz-agents[ray]")
-    policy = run_example("workers_on_ray.py")["policy"]
+    policy = run_example("workers_on_ray.py", groups_per_step=2)["policy"]
     assert policy.verdict.step == 1
     assert len(list((policy.parent / "logs").glob("*orker*"))) == 2
 
