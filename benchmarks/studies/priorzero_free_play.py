@@ -67,12 +67,13 @@ PAPER = {
 PPO = {
     "algorithm": "priorzero-ppo",
     "preset": "quick",
-    "learning_rate": 1e-4,
+    "learning_rate": 3e-4,
+    "options": {"beta": 0.5},
     "warmup_updates": 3,
     "groups_per_step": 32,
     "group_size": 2,
     "critic_update_steps": 1,
-    "wm_llm_ratio": 0.85,
+    "wm_llm_ratio": 0.8,
 }
 UNSCORED = {"env_kwargs": {"scored": False}}
 ARMS = {
