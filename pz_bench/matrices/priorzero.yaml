@@ -1,27 +1,58 @@
 # The latent MCTS with and without a language model's prior, and Go-Explore, in Jericho games. The
-# lists of commands use no walkthrough. The MCTS plays 7,200 environment steps, and Go-Explore
-# 10,000. Every game is played with the fixed seed of the published scores, where one evaluation
-# episode says all about a greedy player. Zork I is also played with a new seed in every episode.
-# The preset `cpu` was tuned on Detective with seeds from 100, and `frontier` on Detective, Zork I
-# and Pentari. Ztuu's story must be added by hand.
+# lists of commands use no walkthrough. Every game is played with the fixed seed of the published
+# scores, where one evaluation episode says all about a greedy player. Zork I is also played with a
+# new seed in every episode. Presets were tuned with seeds from 100. Ztuu's story must be added by
+# hand.
 name: priorzero
-title: MCTS, priors and Go-Explore in Jericho games
-question: Does the papers' tree search learn a text adventure, and does a prior help?
+title: PriorZero, UniZero and Go-Explore in Jericho games
+question: Does MCTS in a learned model learn a text adventure, and does a prior help?
 answer: >-
-  With a changed loss, it learns Detective, which it was tuned on. After 7,200 steps UniZero has
-  {unizero @ Detective} points, {unizero > random @ Detective} more than random play. With the prior
-  mini-prior, PriorZero has {priorzero @ Detective}, so the prior adds nothing clear; alone, that
-  prior is level with random play. Go-Explore, which has no network, reaches {go-explore @
-  Detective} after 10,000 steps. In Zork I, a network and a prior add nothing clear to it: all three
-  have {go-explore ~ frontier ~ frontier with prior @ Zork1} points.
+  With the preset exploring, PriorZero scores {priorzero exploring @ Zork1} points in Zork I after
+  10,000 steps, where published UniZero has 44, and {priorzero exploring @ Detective} in Detective.
+  The gain comes from exploration: neither the search nor the small prior adds anything clear, and
+  Go-Explore without a network has {go-explore @ Zork1} in Zork I.
+published:
+  - system: UniZero
+    source: >-
+      second-hand, with an unknown number of steps. LightZero's settings have Jericho's valid actions,
+      the fixed seed, and 500 turns in Zork I, 50 in Acorncourt and 100 in the others
+    scores: {Zork1: 44, Detective: 295, Acorncourt: 10, Omniquest: 10}
 tables:
+  - title: PriorZero after 10,000 steps
+    columns: [Zork1, Detective]
+    rows: [priorzero exploring, its policy head alone, its prior alone, go-explore, random]
+    note: >-
+      Unlike in the paper, training episodes return to recorded states (these steps count), novelty
+      shapes the root, and the policy learns from graph backups and the best episodes, not from
+      visits. The search chooses every scored command, without a graph or a stored route. go-explore
+      replays its best route and stops there. The prior is mini-prior, frozen.
+  - title: PriorZero after 2,500 steps
+    columns: [Zork1, Acorncourt, Omniquest, Pentari, Ludicorp]
+    rows: ["priorzero exploring, 2,500 steps", random]
+    note: >-
+      The preset was tuned on Zork I, and tried on Detective and Omniquest. The other games were run
+      only afterwards, but the novelty and the returns are Go-Explore's, which was tuned on Pentari too.
+  - title: Search and prior, after 2,500 steps
+    columns: [Zork1]
+    rows: ["priorzero exploring, 2,500 steps", trained without search, no prior, trains its prior,
+           the trained prior alone, its prior alone, "go-explore, 2,500 steps"]
+    note: >-
+      "trained without search" has one simulation, so the root's bonus has no effect either. "trains
+      its prior" updates the language model in every step, and searches with the new weights.
+  - title: Each part switched off, after 2,500 steps
+    columns: [Zork1]
+    rows: [no prior, no returns, no novelty, no graph backups, no self-imitation]
+    note: >-
+      All rows are unizero with the preset exploring; "no prior" has all four parts. It has the
+      highest mean, but three seeds tell no row apart from it.
   - title: The papers' MCTS
     columns: [Detective]
     rows: [unizero, priorzero, "unizero, no search", mini-prior alone, "unizero (quick), 2,000 steps",
            random]
     note: >-
-      unizero and priorzero have the preset cpu, which adds terms to the paper's loss and was tuned
-      on this game with other seeds. The paper's loss has only the short run of the row quick.
+      unizero and priorzero play 7,200 steps with the preset cpu, which adds terms to the paper's
+      loss and was tuned on this game with other seeds.
+      The paper's loss has only the short run of the row quick.
       Training and scoring play the same fixed game. Their training episodes, and those of their
       curves, have 60 turns. The prior is frozen. It was taught on walkthroughs and short
       explorations of 30 other Jericho games. "no search" plays the policy head that the search has
@@ -106,3 +137,34 @@ rows:
     episodes: 1
     label: frontier+ppo, 2,000 steps
     train: {preset: frontier, steps: 4}
+  - &exploring
+    algorithms: [priorzero]
+    environments: [pz/Zork1-v0]
+    seeds: *five
+    label: priorzero exploring
+    train: &long {preset: exploring, eval_every: 5, verdict_episodes: 0}
+    players:
+      - {agent_kwargs: {simulations: 1, mode: wm}, label: its policy head alone}
+      - {agent_kwargs: {mode: llm}, label: its prior alone}
+  - {<<: *exploring, environments: [pz/Detective-v0], seeds: [0, 1, 2]}
+  # Short runs: four games whose lists of commands are slow, and the controls.
+  - algorithms: [priorzero]
+    environments: [pz/Zork1-v0, pz/Acorncourt-v0, pz/Omniquest-v0, pz/Pentari-v0, pz/Ludicorp-v0]
+    label: priorzero exploring, 2,500 steps
+    train: &short {<<: *long, steps: 5, eval_episodes: 0}
+  - &control
+    algorithms: [priorzero]
+    environments: [pz/Zork1-v0]
+    label: trained without search
+    train: {<<: *short, search: {simulations: 1}}
+  - <<: *control
+    label: trains its prior
+    train: {<<: *short, wm_llm_ratio: 0.5, language_learner: {learning_rate: 5.0e-4}}
+    players: [{agent_kwargs: {mode: llm}, label: the trained prior alone}]
+  - {<<: *control, algorithms: [graph], label: "go-explore, 2,500 steps",
+     train: {steps: 5, eval_episodes: 0, verdict_episodes: 0}}
+  - &no_prior {<<: *control, algorithms: [unizero], label: no prior, train: *short}
+  - {<<: *no_prior, label: no returns, train: {<<: *short, exploring: {returns: false}}}
+  - {<<: *no_prior, label: no novelty, train: {<<: *short, exploring: {novelty: false}}}
+  - {<<: *no_prior, label: no graph backups, train: {<<: *short, exploring: {backups: false}}}
+  - {<<: *no_prior, label: no self-imitation, train: {<<: *short, exploring: {best_share: 0}}}
