@@ -54,6 +54,8 @@ def find_failure(exchanges: Sequence[Exchange], *, was_stopped: bool) -> Request
 
 
 def _asks_again(first: Exchange, second: Exchange) -> bool:
+    if not first.body:  # it could not be translated, so only its model is known
+        return bool(first.name) and first.name == second.name
     question = [message.get("content") for message in _messages_of(first)[-1:]]
     has_question = any(message.get("content") in question for message in _messages_of(second))
     return has_question and first.other_model == second.other_model

@@ -31,9 +31,12 @@ from pz_agents.serving.translation import (
 
 _DROPPED = (
     *("stream", "metadata", "thinking", "cache_control", "context_management", "diagnostics"),
-    *("service_tier", "speed", "inference_geo"),
+    *("service_tier", "speed", "inference_geo", "thread"),
 )
-_REFUSED = ("container", "mcp_servers", "thread")
+_REFUSED = ("container", "mcp_servers")
+_THREAD_CHARS = 64 << 20
+"""Most characters of the stored threads of one session."""
+_NO_THREAD = "thread_not_found"
 _ERRORS = {
     401: "authentication_error",
     402: "billing_error",
@@ -227,4 +230,43 @@ def error_body(error: ApiError) -> Json:
     # These errors have no code. Clients that shorten a conversation look for the words.
     words = "prompt is too long. " if error.code == "context_length_exceeded" else ""
     details = {"type": _ERRORS.get(error.status, usual), "message": words + error.message}
-    return {"type": "error", "error": details}
+    # With this code, the client sends its whole conversation again.
+    code = {"details": {"error_code": _NO_THREAD}} if error.code == _NO_THREAD else {}
+    return {"type": "error", "error": {**details, **code}}
+
+
+class Threads:
+    """A session's latest conversations with the field ``thread``, which ``tool_runner`` sends."""
+
+    def __init__(self) -> None:
+        self._stored: dict[str, str] = {}
+        self._size = 0
+
+    def add(self, body: Mapping[str, Any], whole: Mapping[str, Any]) -> None:
+        """Keep the conversation of an expanded ``body`` with its answer, if it is a thread."""
+        if not body.get("thread"):
+            return
+        said = [*body["messages"], {"role": "assistant", "content": whole["content"]}]
+        kept = {"system": body.get("system"), "tools": body.get("tools"), "messages": said}
+        self._stored[whole["id"]] = text = json.dumps(kept)
+        self._size += len(text)
+        while self._size > _THREAD_CHARS:
+            self._size -= len(self._stored.pop(next(iter(self._stored))))
+
+    def expand(self, body: Mapping[str, Any]) -> Json:
+        """Return ``body`` with the system prompt, tools and messages of the thread it continues.
+
+        Raises:
+            ApiError: that thread is not kept.
+        """
+        match body.get("thread"):
+            case None | {"type": "create"}:
+                return dict(body)
+            case {"previous_message_id": str(previous)} if previous in self._stored:
+                kept = json.loads(self._stored[previous])
+                new = [message for _, message in entries(body.get("messages"), "messages")]
+                return {**kept, **body, "messages": [*kept["messages"], *new]}
+        problem = (
+            "`thread` names none of this session's latest replies. Send the whole conversation"
+        )
+        raise ApiError(problem, status=404, param="thread", code=_NO_THREAD)

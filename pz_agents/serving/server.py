@@ -176,8 +176,11 @@ class ModelServer:
         route = exchange.route
         answer = partial(backend.answer, _kind_of(route), session, exchange, seed, is_long=is_long)
         if route == "/messages":
-            exchange.body = messages.to_chat(body)
-            return messages.from_chat(await answer(), body)
+            expanded = session.threads.expand(body)
+            exchange.body = messages.to_chat(expanded)
+            whole = messages.from_chat(await answer(), expanded)
+            session.threads.add(expanded, whole)
+            return whole
         if route != "/responses":
             exchange.body = body
             return await answer()

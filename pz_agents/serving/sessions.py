@@ -12,6 +12,7 @@ from typing import Any
 
 from pz_agents.models.protocol import Completion, GenerateRequest
 from pz_agents.serving.conversations import Call, Memory, VendorFields
+from pz_agents.serving.messages import Threads
 from pz_agents.serving.responses import History
 
 
@@ -45,6 +46,7 @@ class Session:
         memory: the token ids of its conversations.
         vendor_fields: what an API model has attached to its replies.
         history: its responses, for ``previous_response_id``.
+        threads: its conversations in Messages, for ``thread``.
         waiting: how many of its requests are being answered.
         seed: of its present turn.
         fits_limits: a token limit beyond the model's context is lowered, and not refused.
@@ -56,6 +58,7 @@ class Session:
         self.memory = Memory()
         self.vendor_fields = VendorFields()
         self.history = History()
+        self.threads = Threads()
         self.waiting = self.seed = 0
 
     def receive(self, exchange: Exchange) -> None:

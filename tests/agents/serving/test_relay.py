@@ -91,6 +91,20 @@ def test_a_signature_survives_the_translation_to_another_api():
     assert (sent["reasoning_content"], sent["tool_calls"]) == ("Hm.", [CALL])
 
 
+def test_a_thread_of_messages_keeps_its_system_prompt_and_its_conversation():
+    with StrictServer() as api, client_of(api.spec) as client:
+
+        def post(**fields):
+            return client.post("/messages", body={"messages": QUESTION, **fields}, cast_to=object)
+
+        first = post(system="Be brief.", thread={"type": "create"})
+        post(thread={"type": "continue", "previous_message_id": first["id"]})
+        with pytest.raises(openai.NotFoundError, match="whole conversation"):
+            post(thread={"type": "continue", "previous_message_id": "other"})
+    said = [message["content"] for message in api.seen[1]["messages"]]
+    assert said == ["Be brief.", "Go.", "look", "Go."]
+
+
 def test_tools_sends_a_reply_back_whole_and_only_fields_of_the_api():
     with StrictServer(message=SIGNED) as api:
         play(api.spec)
