@@ -104,3 +104,10 @@ def test_the_page_and_its_plots_are_written(make_cell, seed):
     board = draw_board(random.Random(seed), make_cell)
     page = report.files(board)["drawn.html"].decode()
     assert all(part.title in page for part in board.parts)
+
+
+def test_an_id_finds_its_column_with_arguments_and_a_glob_may_find_none(make_cell):
+    cell = make_cell("first", "pz/Sokoban-v0", [1, 0], env_kwargs={"size": 6})
+    table = TableLayout(title="Boxes", columns=("pz/Sokoban-v0", "Zork1*"))
+    board = report.build([cell], "m", tables=[table])
+    assert (len(board.parts[0].columns), board.warnings) == (1, ())

@@ -53,14 +53,22 @@ def _list_unknown(
     named = [("tables", name) for table in tables for name in table.columns]
     named += [("published", name) for row in published for name in row.scores]
     for key, name in dict.fromkeys(named):
+        if key == "tables" and ("*" in name or _find_columns(board.columns, name)):
+            continue  # a glob may stand for optional columns
         if not any(column.is_named(name) for column in board.columns):
             hint = did_you_mean(name, board.short_names.values())
             yield f"`{key}` names a column `{name}` that the table lacks.{hint}"
 
 
+def _find_columns(columns: Sequence[Environment], pattern: str) -> list[Environment]:
+    """Return the columns that ``pattern`` names; if none, those of that id with any arguments."""
+    named = [column for column in columns if column.is_named(pattern)]
+    return named or [column for column in columns if column.id == pattern]
+
+
 def _rank_part(board: Leaderboard, lines: Mapping[str, Line], table: TableLayout) -> Part | None:
     """Return one table with its rows ranked on its columns alone; None if none has a score."""
-    named = (c for pattern in table.columns for c in board.environments if c.is_named(pattern))
+    named = (c for pattern in table.columns for c in _find_columns(board.environments, pattern))
     columns: list[Environment] = list(dict.fromkeys(named))
     names = [column.name for column in columns]
     cells = cells_by_row(lines)
