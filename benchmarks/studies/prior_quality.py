@@ -41,6 +41,7 @@ PLOT = Path(__file__).parents[2] / "docs/images/prior-quality.svg"
 
 ENV, TARGET, MOST_STEPS = "pz/Zork1-v0", 44, 2500
 ENV_KWARGS = {"admissible_mode": "fast", "fixed_seed": True, "isolated": False}
+SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 WALKTHROUGH = (
     "north,north,up,take egg,down,south,east,open window,west,west,take lantern,take sword,"
     "push carpet,open trap door,down,light lantern,south,east,take painting,west,north,north,"
@@ -175,9 +176,9 @@ def report(rows: Sequence[dict[str, Any]], marked: Sequence[str]) -> None:
         else:
             axes.errorbar(accuracy, mean, [[mean - low], [high - mean]], fmt="s", label=prior)
     for model in marked:
-        accuracy = 100 * measure_accuracy(model)
-        print(f"| {model} | {accuracy:.0f} % | 0 | | |")
-        axes.axvline(accuracy, color="grey", linestyle=":", label=f"{model} (accuracy only)")
+        name, accuracy = Path(model).name, 100 * measure_accuracy(model)
+        print(f"| {name} | {accuracy:.0f} % | 0 | | |")
+        axes.axvline(accuracy, color="grey", linestyle=":", label=f"{name} (accuracy only)")
     if curve:
         accuracies, means, lows, highs = zip(*curve, strict=True)
         axes.plot(accuracies, means, "ko-", label="synthetic (knows the walkthrough)")
@@ -193,7 +194,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--priors", nargs="*", default=["none", "0.3", "0.6", "0.9", "mini-prior"])
     parser.add_argument("--seeds", type=int, default=5)
-    parser.add_argument("--mark", nargs="*", default=["smollm2"], help="models without runs")
+    parser.add_argument("--mark", nargs="*", default=[SMOLLM2], help="models without runs")
     options = parser.parse_args()
     rows = list(map(json.loads, RESULTS.read_text().splitlines())) if RESULTS.exists() else []
     for prior in options.priors:
