@@ -9,7 +9,7 @@ name: new-tasks
 title: The lookahead and its parts on new tasks
 question: What do the lookahead's parts add on tasks that are new in every episode?
 answer: >-
-  The lookahead is a short search over hand-made features, with a language model as its prior. It
+  The lookahead, a short search over hand-made features with a language model as its prior,
   wins {lookahead @ ALFWorld unseen} % of ALFWorld's unseen games, which informed its design. Its
   prior alone wins {prior alone @ ALFWorld unseen} %, and {prior and hand rule @ ALFWorld unseen} %
   with a hand rule. GRPO wins {grpo, as in the study @ ALFWorld unseen} % after as many episodes,
