@@ -68,10 +68,10 @@ def _glob_of(model: str, globs: Iterable[str]) -> str | None:
         bare.setdefault(glob.removeprefix(f"{kind}:"), glob)
     # A name also counts without its version after `@`, and by its part after the last colon.
     short = whole.partition("@")[0].rpartition(":")[2]
-    glob = best_glob(name or kind, bare)
-    if glob in (None, "*"):
-        glob = best_glob(short, bare) or best_glob(whole, bare)
-    return bare.get(glob or "")
+    best = best_glob(name or kind, bare)
+    if best in (None, "*"):
+        best = best_glob(short, bare) or best_glob(whole, bare)
+    return bare.get(best or "")
 
 
 def find_unused(prices: Mapping[str, Price], models: Iterable[str]) -> list[str]:

@@ -39,6 +39,7 @@ _UNIZERO = "pz_agents.latent.settings:LatentSettings"
 _PRIORZERO = "pz_agents.priorzero.settings:PriorZeroSettings"
 _PPO = "pz_agents.priorzero.ppo_settings:PpoSettings"
 _SETTINGS = "pz_agents.training.settings:TrainSettings"
+_REFUSALS = "pz_agents.models.openai.refusals"
 
 MOVED = {
     "pz_agents.hybrid.trainer:FREE_TO_CHANGE": f"{_PPO}.free",
@@ -46,6 +47,13 @@ MOVED = {
     "pz_agents.hybrid.trainer:last_evaluation": _LAST_EVALUATION,
     "pz_agents.hybrid.trainer:player": _PLAYER,
     "pz_agents.hybrid.trainer:progress_line": _STEP_LINE,
+    "pz_agents.models.openai:Habits": f"{_REFUSALS}:Habits",
+    "pz_agents.models.openai:Refusal": f"{_REFUSALS}:Refusal",
+    "pz_agents.models.openai:context_length": f"{_REFUSALS}:context_length",
+    "pz_agents.models.openai:is_spent": f"{_REFUSALS}:is_spent",
+    "pz_agents.models.openai:parse_refusal": f"{_REFUSALS}:parse_refusal",
+    "pz_agents.models.openai:pause_of": f"{_REFUSALS}:pause_of",
+    "pz_agents.models.openai:read_refusal": f"{_REFUSALS}:read_refusal",
     "pz_agents.priorzero.run:FREE_TO_CHANGE": f"{_UNIZERO}.free",
     "pz_agents.priorzero.run:Settings": _UNIZERO,
     "pz_agents.priorzero.run:last_evaluation": _LAST_EVALUATION,

@@ -243,7 +243,8 @@ class LanguageModelTrainer(Trainer):
         self._lease = self.store.lease(count, settings.sampling, seed=step)
         self._played = [episode for group in self._lease.groups for episode in group]
         self._requests.observe(self._played)
-        if step == 1:
+        # A game's failures may be those of a few tasks, so the failure budget judges a longer run.
+        if step == 1 and (settings.agent != "zeroshot" or settings.steps == 1):
             check_first_step(self._played, settings.agent)
         self._episodes = self.collector.apply_reward_functions(self._played)
         if self._has_own_rewards:

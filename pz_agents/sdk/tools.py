@@ -122,6 +122,7 @@ def _as_function(tool: Any, name: str = "") -> Tool:
     The arguments that a ``partial`` has fixed are not offered.
     """
     signature = inspect.signature(tool, eval_str=True)
+    inner: Any
     fixed, inner = (tool.keywords, tool.func) if isinstance(tool, partial) else ({}, tool)
     parameters = [p for p in signature.parameters.values() if p.name not in fixed]
     is_object = not hasattr(inner, "__name__")
@@ -140,7 +141,7 @@ def _as_function(tool: Any, name: str = "") -> Tool:
 
 def methods_of(environment: object) -> list[Tool]:
     """Return the tools of an instance of an environment class, in TRL's order."""
-    tools = []
+    tools: list[Tool] = []
     for name, member in inspect.getmembers(type(environment), predicate=callable):
         if name.startswith("_") or name in _NO_TOOLS or inspect.isclass(member):
             continue
@@ -155,7 +156,7 @@ def read_state(environments: Sequence[object]) -> dict[str, Any]:
 
     The episode store keeps them, so an attribute that seems to hold a credential is left out.
     """
-    state = {}
+    state: dict[str, Any] = {}
     for environment in environments:
         for name, value in getattr(environment, "__dict__", {}).items():
             if name.startswith("_") or (
