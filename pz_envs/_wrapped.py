@@ -7,16 +7,17 @@ import json
 import warnings
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import gymnasium
 import numpy as np
 from gymnasium.wrappers import OrderEnforcing, PassiveEnvChecker, TimeLimit
 
-from pz_envs._legacy.whole_replies import reads_whole_replies, warn_of_commands
 from pz_envs._rendering import as_text, warn_of_lost_observation
+from pz_envs._wrapper_actions import WholeReply, list_command_mappers, map_command
 from pz_envs.replies import Reply
-from pz_envs.textenv import AdaptedEnv, Command, Info, Outcome, Snapshot, TextEnv, World, text_env
+from pz_envs.textenv import AdaptedEnv, Info, Outcome, Snapshot, TextEnv, World, text_env
 
 
 def as_text_env(env: gymnasium.Env[Any, Any]) -> TextEnv:
@@ -34,6 +35,13 @@ def as_text_env(env: gymnasium.Env[Any, Any]) -> TextEnv:
     keeps_texts = getattr(env.unwrapped, "action_space", None) == getattr(env, "action_space", None)
     is_wrapped = isinstance(env.unwrapped, TextEnv) and keeps_texts
     return WrappedEnv(env) if is_wrapped else AdaptedEnv(env)
+
+
+def _add_command(game: TextEnv, text: str) -> WholeReply:
+    command = game._read_reply(str(text), game._outcome or Outcome("", 0)).command
+    reply = WholeReply(text)
+    reply.command = str(text) if command is None else command
+    return reply
 
 
 class WrappedEnv(TextEnv):
@@ -54,7 +62,8 @@ class WrappedEnv(TextEnv):
         self._begun: tuple[int, Mapping[str, Any]] = (0, {})
         self._replies: list[str] = []
         self._bare_start = ""  # the snapshot without wrappers that the episode began at, in hex
-        self._passes_replies, self._has_warned = reads_whole_replies(env), False
+        for wrapper in list_command_mappers(env):
+            wrapper.action = partial(map_command, wrapper, partial(_add_command, inner))
         self._inner = inner
 
     def __getattr__(self, name: str) -> Any:
@@ -121,26 +130,13 @@ class WrappedEnv(TextEnv):
         return self._outcome_of(observation, 0.0, False, False, info)
 
     def _read_and_advance(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
-        """Give the wrappers the reply's command, so that they work alike for every agent."""
+        """Pass the whole reply on: the inner environment reads it."""
         self._replies.append(reply)
-        inner = self._inner
-        read = Reply(None) if self._passes_replies else self._read_reply(reply, last)
-        if read.command not in (None, reply) and not self._has_warned:
-            self._has_warned = True
-            warn_of_commands(self._env)
-        action = Command(reply if read.command is None else read.command)
-        action.reply, demanded = reply, inner.reply_format
-        if read.command is not None:
-            inner.reply_format = "auto"  # a command that a wrapper has changed has no tag
-        try:
-            result = self._env.step(action)
-        finally:
-            inner.reply_format = demanded
+        result = self._env.step(_add_command(self._inner, reply))
         outcome = self._outcome_of(*result)
         if outcome.truncated:
             outcome = self._cut_short(replace(outcome, truncated=False))
-        is_misformed = read.command is not None and read.problem is not None
-        return outcome, is_misformed or bool(result[4].get("format_error"))
+        return outcome, bool(result[4].get("format_error"))
 
     def _read_reply(self, reply: str, last: Outcome) -> Reply:
         return self._inner._read_reply(reply, last)

@@ -91,12 +91,6 @@ create_zero_array.register(TextSpace, lambda space: "")
 register_shared_memory(TextSpace)
 
 
-class Command(str):
-    """The action that a wrapper gets: the command that was read from ``reply``."""
-
-    reply: str
-
-
 @added_from("truncated")
 @dataclass(frozen=True, slots=True)
 class Outcome:
@@ -515,7 +509,7 @@ class TextEnv(gymnasium.Env[str, str]):
 
     def _read_and_advance(self, reply: str, last: Outcome) -> tuple[Outcome, bool]:
         """Return what follows a whole reply, and whether it broke the format."""
-        read = self._read_reply(reply.reply if isinstance(reply, Command) else reply, last)
+        read = self._read_reply(str(reply), last)
         if read.command is None:
             return self._unreadable(last, f"Your reply could not be read: {read.problem}."), True
         return self._advance(read.command), read.problem is not None

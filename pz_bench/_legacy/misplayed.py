@@ -17,7 +17,7 @@ from pz_envs import catalog
 from pz_envs._inspection import open_game
 from pz_envs._layers import list_wrappers, overrides
 from pz_envs._legacy.text_actions import takes_text
-from pz_envs._legacy.whole_replies import reads_whole_replies
+from pz_envs._wrapper_actions import list_command_mappers
 from pz_envs.families import EnvRow
 from pz_envs.foreign import PARTNERS
 from pz_envs.textenv import TextEnv
@@ -63,9 +63,8 @@ def _compare_play(spec: CellSpec, release: tuple[int, ...]) -> str:
         if isinstance(env.unwrapped, TextEnv):
             if wrappers and release < (0, 5):
                 return "the game was played without its wrappers"
-            reads_actions = maps_actions or any(overrides(layer, "step") for layer in wrappers)
-            differs = reads_actions and spec.model and not reads_whole_replies(env)
-            return "wrappers got whole replies" if differs else ""
+            differs = spec.model and list_command_mappers(env)
+            return "action wrappers got whole replies" if differs else ""
         took_text = takes_text(env)
         observation, info = env.reset(seed=0)
         # Without a maximum, tables show no success rate.

@@ -94,7 +94,7 @@ class ProtocolRules(gymnasium.Wrapper[str, str, str, str]):
         """Play one turn, and restart the game if it ends short of a full win."""
         protocol, before = self._protocol, self._score
         for rule in protocol.intercept:
-            if re.search(rule.pattern, action):
+            if re.search(rule.pattern, getattr(action, "command", action)):
                 info = self._report() | {"valid": rule.valid, "format_error": not rule.valid}
                 return rule.answer, 0.0, False, False, info
         observation, _, terminated, truncated, info = self._game.step(action)

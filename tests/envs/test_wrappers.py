@@ -109,21 +109,44 @@ def test_a_wrapper_gets_the_command_of_a_reply(form):
     assert env.step("more")[4]["format_error"] == (form == "tags")
 
 
-def test_a_format_reward_keeps_the_whole_reply_and_a_doubtful_wrapper_is_warned_of():
-    class Thinks(gymnasium.Wrapper):
-        def step(self, action):
-            text, _, *rest = self.env.step(action)
-            return text, "<think>" in action, *rest
+class Paid(gymnasium.Wrapper):
+    def __init__(self, env, pay):
+        super().__init__(env)
+        self.pay = pay
 
-    class Length(gymnasium.Wrapper):
-        def step(self, action):
-            text, _, *rest = self.env.step(action)
-            return text, len(action), *rest
+    def step(self, action):
+        text, _, *rest = self.env.step(action)
+        return text, self.pay(action), *rest
 
-    reply = "<think>Hm.</think><action>up</action>"
-    assert begin(Thinks(make_env(LAKE)))[0].step(reply)[1] == 1
-    with pytest.warns(UserWarning, match=r"action\.reply"):
-        assert begin(Length(make_env(LAKE)))[0].step(reply)[1] == len("up")
+
+REPLY = "<think>Not up?</think><action>up</action>"
+
+
+def test_a_wrappers_step_gets_the_whole_reply():
+    def reward(pay):
+        return begin(Paid(make_env(LAKE), pay))[0].step(REPLY)[1]
+
+    assert reward(len) == len(REPLY)
+    assert reward(lambda action: action.command == "up") == 1
+    with pytest.warns(UserWarning, match=r"action\.command"):
+        assert reward(lambda action: action == "up") == 0
+
+
+@pytest.mark.parametrize(
+    ("change", "passed"),
+    [
+        ({"up": "down"}.get, REPLY.replace(">up<", ">down<")),
+        (lambda text: text.strip().lower(), REPLY),
+        (lambda text: text[:10], REPLY[:10]),
+        (lambda text: text.split()[0], "<think>Not"),
+        (lambda text: "down" if "Not" in text else "up", "down"),
+    ],
+)
+def test_an_action_wrapper_maps_the_command_unless_it_parses_the_reply(change, passed):
+    seen = []
+    inner = Paid(make_env(LAKE), lambda action: seen.append(str(action)) or 0)
+    env = begin(Paid(wrappers.TransformAction(inner, change, None), len))[0]
+    assert (env.step(REPLY)[1], seen) == (len(REPLY), [passed])
 
 
 def test_a_history_of_observations_is_shown_as_one_text():
