@@ -38,7 +38,7 @@ from pz_agents.models._trie_scores import body_states
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.network.architecture import states_at
 from pz_agents.models.protocol import Message, past_reply
-from pz_agents.models.transformers import Origin, TransformersModel
+from pz_agents.models.transformers import Origin, TransformersModel, default_device
 from pz_agents.models.weights.adapters import add_adapter, merged_state
 from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.settings import TrainSettings, algorithm_options
@@ -194,7 +194,12 @@ class Critic(RowUpdater):
         self.resume(upgrade_updater_state(saved, self.module, folder / "critic"), folder)
 
     def _shuffle(self, rows: Sequence[TrainRow]) -> NDArray[np.intp]:
-        """Shuffle whole groups where tries pay, so that only one mini-batch reads a prompt."""
+        """Shuffle whole groups where tries pay, so that only one mini-batch reads a prompt.
+
+        A CPU shuffles rows: its runs repeat exactly, and stored cells have that order.
+        """
+        if default_device().type == "cpu":
+            return super()._shuffle(rows)
         groups = np.array(group_numbers(rows))
         count = int(groups.max(initial=-1)) + 1
         if count < self.settings.policy_update_steps or not trie_pays(rows):

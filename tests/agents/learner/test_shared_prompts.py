@@ -62,9 +62,17 @@ def test_rows_that_share_little_stay_padded():
     assert not trie_pays([])
 
 
-def test_the_critics_mini_batches_hold_whole_groups():
-    rows = prompted_rows(groups=6)
-    step = updaters_of(critic_updates=3)[1].step_rows(rows)
+def test_the_critics_mini_batches_hold_whole_groups_except_on_a_cpu(monkeypatch):
+    rows, critic = prompted_rows(groups=6), updaters_of(critic_updates=3)[1]
+
+    def step_on(device):
+        monkeypatch.setattr("pz_agents.learner.critic.default_device", lambda: torch.device(device))
+        torch.manual_seed(0)
+        return critic.step_rows(rows)
+
+    order = torch.randperm(len(rows), generator=torch.Generator().manual_seed(0))
+    assert np.concatenate(step_on("cpu").minibatches).tolist() == order.tolist()
+    step = step_on("cuda")
     assert [len({rows[number].group_id for number in part}) for part in step.minibatches] == [2] * 3
 
 
