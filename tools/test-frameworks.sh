@@ -7,6 +7,7 @@ cd "$(dirname "$0")/.."
 venv=${FRAMEWORKS_VENV:-$PWD/.venv-frameworks}
 pins=tools/requirements-frameworks.txt
 export PATH=$PWD/.venv/bin:$PATH
+unset ANTHROPIC_API_KEY ANTHROPIC_AUTH_TOKEN  # a script with both vendors' clients would keep them
 
 if ! cmp -s "$pins" "$venv/.installed"; then
   echo "installing the frameworks in $venv"

@@ -74,6 +74,16 @@ def reached_paths(words: Sequence[str]) -> list[Path]:
     )
 
 
+def read_scripts(words: Sequence[str]) -> str:
+    """Return a command with the texts of its scripts and settings, without comment lines."""
+    started = [*given_files(words), *map(Path, _modules_run(" ".join(words)))]
+    imported = (
+        file for path in started if path.suffix == ".py" for file in source_files(str(path))
+    )
+    texts = map(_read_script, dict.fromkeys([*started, *imported, *reached_paths(words)]))
+    return re.sub(r"(?m)^[ \t]*(?:#|//).*", "", "\n".join([" ".join(words), *texts]))
+
+
 def _read_script(path: Path) -> str:
     """Return the text of a user's script or settings; empty for any other file."""
     if not os.path.isfile(path) or _is_installed(path) or not os.access(path, os.R_OK):

@@ -93,6 +93,19 @@ class RequestLog:
         action = recorded_action(text, policy_calls(exchanges), reward)
         return replace(action, notes={**action.notes, REQUEST_LOG: log})
 
+    def find_judge(self, exchanges: Sequence[Exchange]) -> RequestFailedError | None:
+        """Return an error if the policy has answered, unasked, for a second vendor's model."""
+        answered = [item for item in exchanges if item.calls and not item.other_model]
+        of_openai = {item.name for item in answered if item.route != "/messages"}
+        for item in answered if of_openai else ():
+            if item.name not in of_openai and not self._is_named(item.name):
+                return RequestFailedError(
+                    f"the program asks for `{item.name}` by Anthropic's API and for another model "
+                    "by OpenAI's, so the policy may be grading itself. Say who answers with the "
+                    f'agent\'s option models={{"{item.name}": "MODEL"}}; MODEL may be `policy`'
+                )
+        return None
+
     def _describe(self, exchange: Exchange) -> Any:
         messages, replies = _messages_of(exchange), [call.message for call in exchange.calls]
         before, self._chat = self._chat, list(map(_essence, [*messages, *replies[:1]]))

@@ -90,7 +90,7 @@ class ExternalAgent:
         self._exit_seconds = exit_seconds
         self._model_name = model.name
         self._programs: dict[str, _Program] = {}
-        self.proxy = RecordingProxy(model, in_rounds=True, models=models)
+        self.proxy = RecordingProxy(model, in_rounds=True, models=models, command=self._words)
         self._end = weakref.finalize(self, _close, self.proxy, self._programs)
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:

@@ -76,15 +76,16 @@ class ProgramAgent:
         if not (max_calls >= 1 and 0 < seconds < math.inf):
             raise WrongAgentError(f"max_calls={max_calls}, seconds={seconds}: both must be above 0")
         modules = preload.replace(",", " ").split() if isinstance(preload, str) else preload
+        words = find_command(program) if isinstance(program, str) else []
         self._launcher: CommandLauncher | FunctionLauncher = (
-            CommandLauncher(find_command(program), fork=fork, preload=modules)
+            CommandLauncher(words, fork=fork, preload=modules)
             if isinstance(program, str)
             else FunctionLauncher(program)
         )
         self.model = model
         self._scores_crashes = score_crashes
         self._max_calls, self._seconds = int(max_calls), seconds
-        self.proxy = RecordingProxy(model, in_rounds=True, models=models)
+        self.proxy = RecordingProxy(model, in_rounds=True, models=models, command=words)
         self.proxy.sampling = Sampling(temperature, max_new_tokens)
         self._end = weakref.finalize(self, _close, self.proxy, self._launcher)
 

@@ -16,6 +16,7 @@ from typing import Any
 
 import numpy as np
 
+from pz_agents._legacy.logged_replies import recall_replies
 from pz_agents.errors import ModelError
 from pz_agents.models.chat.message import ParsedReply
 from pz_agents.models.openai import replies
@@ -68,6 +69,10 @@ class Backend:
         """
         model, body = self.model, session.adjust_body(exchange.body)
         if kind == "chat" and self._relays(body):
+            if model.meter.has_completions and (
+                logged := await run_in_thread(recall_replies, model, session, body, seed)
+            ):
+                return await self._deliver(session, exchange, body, *logged)
             return await self._relay(session, exchange, body)
         # Messages demands a limit, so its clients send a large one.
         fits = session.fits_limits or exchange.route == "/messages"
@@ -76,12 +81,23 @@ class Backend:
         asked = replace(asked, requests=tuple(map(session.adjust_request, asked.requests)))
         held = session.hold(asked.requests)
         sampled = await (asyncio.wrap_future(held) if held else self._generate(asked.requests))
+        return await self._deliver(session, exchange, body, asked, sampled)
+
+    async def _deliver(
+        self,
+        session: Session,
+        exchange: Exchange,
+        body: Mapping[str, Any],
+        asked: api.Asked,
+        sampled: Sequence[Completion],
+    ) -> dict[str, Any]:
+        model = self.model
         completions = [api.cut(completion, asked.requests[0].stops) for completion in sampled]
         scored = (
             await run_in_thread(self._score_prompts, asked) if asked.fields.prompt_logprobs else []
         )
         calls = api.read_calls(asked, completions, model)
-        for call in calls if kind == "chat" else ():
+        for call in calls if asked.kind == "chat" else ():
             session.memory.add(model, call)
         exchange.body = {**body, "temperature": asked.requests[0].temperature}
         exchange.calls = calls

@@ -20,7 +20,7 @@ import tempfile
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 from typing import Any, TypeVar
@@ -158,6 +158,9 @@ class CellMeter(Meter):
         self._folder, self._other_model = folder, other_model
         self._open = 0
         self._logged = _read_replies(folder / REPLIES)
+        self.has_completions = not other_model and any(
+            isinstance(reply, Completion) for same in self._logged.values() for reply in same
+        )
         self._ledger: Ledger | None = None
         self._price = _FREE
         if (path := folder / _ALLOWANCE).is_file():
@@ -168,6 +171,14 @@ class CellMeter(Meter):
     def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
         """Return the reply that an earlier process got for this request, else a new one."""
         return self._replay(_key_of(request), ask, asdict)
+
+    def recall(self, request: GenerateRequest, limits: Iterable[int]) -> Completion | None:
+        """Return the reply that an earlier process got for ``request`` with one of these limits."""
+        for key in filter(self._logged.get, _keys_of(request, limits)):
+            with self._lock:
+                replies: list[Completion] = self._logged[key]
+                return replies.pop(0) if replies else None
+        return None
 
     def relay(self, key: object, ask: Callable[[], Answered]) -> Answered:
         """Return the answer that an earlier process got for a program's request, else a new one."""
@@ -254,8 +265,18 @@ def meter_cell(folder: Path, model: Any, others: Mapping[str, Any]) -> Iterator[
 
 
 def _key_of(request: GenerateRequest) -> str:
-    values = [getattr(request, item.name) for item in fields(request) if item.name != "grammar"]
-    return hashlib.sha256(json.dumps(values, default=lambda v: v.tolist()).encode()).hexdigest()
+    return next(_keys_of(request, [request.max_new_tokens]))
+
+
+def _keys_of(request: GenerateRequest, limits: Iterable[int]) -> Iterator[str]:
+    """Yield the hash of a request's fields as a JSON list, with each limit in place of its own."""
+    values = (getattr(request, item.name) for item in fields(request) if item.name != "grammar")
+    prompt, _, *others = (json.dumps(value, default=lambda v: v.tolist()) for value in values)
+    start, end = hashlib.sha256(f"[{prompt}, ".encode()), ", ".join(others)
+    for limit in limits:
+        digest = start.copy()
+        digest.update(f"{limit}, {end}]".encode())
+        yield digest.hexdigest()
 
 
 def _read_replies(path: Path) -> dict[str, list[Any]]:

@@ -123,3 +123,23 @@ def test_modules_are_preloaded_and_each_episode_has_its_own_address_and_cache(tm
     played = ask(make(preload="wave"), path, count=2)
     assert len({word for episode in played for word in episode.steps[0].action.split()}) == 4
     assert "`absent` cannot be imported" in ask(make(preload="absent"), path)[0].error
+
+
+@pytest.mark.parametrize(
+    ("uses", "models", "is_kept"),
+    [
+        ("import openai, anthropic", None, True),
+        ("import openai, anthropic", {"*": "policy"}, False),
+        ("import anthropic", None, False),
+    ],
+)
+def test_a_program_keeps_its_own_judge_at_anthropic(uses, models, is_kept, tmp_path, monkeypatch):
+    own = {"ANTHROPIC_API_KEY": "mine", "ANTHROPIC_BASE_URL": "my-address"}
+    for name, value in own.items():
+        monkeypatch.setenv(name, value)
+    script = tmp_path / "solve.py"
+    script.write_text(f"import os\ndef clients(): {uses}\nprint(*map(os.getenv, {list(own)}))")
+    path = write_rows(tmp_path / "rows.jsonl", [{"question": "a", "answer": "7"}])
+    agent = ProgramAgent(f"{sys.executable} -S {script}", ScriptedModel(["7"]), models=models)
+    printed = ask(agent, path)[0].steps[0].action.split()
+    assert [word in own.values() for word in printed] == [is_kept] * 2

@@ -244,3 +244,13 @@ def test_the_viewer_shows_each_message_once(questions):
     assert "system: Be brief." in first
     assert first.endswith('reply: lookup({"name": "x"})')
     assert second.splitlines()[1:] == ["(3 messages as before)", "tool: 41", "reply: 7"]
+
+
+def test_the_policy_does_not_answer_unasked_for_a_second_vendor(play):
+    def solve(task, base_url):
+        body = {"model": "claude", "max_tokens": 9, "messages": [{"role": "user", "content": "?"}]}
+        openai.OpenAI(base_url=base_url, api_key="x").post("/messages", body=body, cast_to=object)
+        return say(base_url, task)
+
+    assert 'models={"claude": "MODEL"}' in play(solve)[0].error
+    assert play(solve, models={"*": "policy"})[0].success
