@@ -7,10 +7,14 @@ stay in the store, without a rank, until they are measured again.
 from __future__ import annotations
 
 import contextlib
+import inspect
 import re
+from pathlib import Path
 
 import gymnasium
 
+from pz_agents.sdk.object_names import is_stored_object
+from pz_bench._legacy.misanswered import explain_misanswer
 from pz_bench.cell import CellSpec
 from pz_bench.store import CellResult
 from pz_envs import catalog
@@ -23,15 +27,18 @@ from pz_envs.foreign import PARTNERS
 from pz_envs.textenv import TextEnv
 
 
-def explain_misplay(spec: CellSpec, cell: CellResult) -> str:
-    """Return what the cell's release got wrong in its game; empty if nothing.
+def explain_misplay(spec: CellSpec, cell: CellResult, folder: Path) -> str:
+    """Return what the cell's release got wrong in its game or its requests; empty if nothing.
 
     ``spec`` is the cell as it is named today: its files may have moved.
     """
     release = tuple(map(int, re.findall(r"\d+", cell.release)[:2]))
     if release >= (0, 6):
-        return ""
+        return cell.misplayed
     with contextlib.suppress(Exception):  # foreign code, which may not be on this machine
+        if cause := explain_misanswer(spec, folder):
+            return cause
+    with contextlib.suppress(Exception):
         row = catalog.find(spec.env)
         if row.entry_point == PARTNERS["textarena"]:
             return _compare_arena(spec, row, is_free=not cell.play.get("choose"))
@@ -65,10 +72,10 @@ def _compare_play(spec: CellSpec, release: tuple[int, ...]) -> str:
                 return "the game was played without its wrappers"
             differs = spec.model and list_command_mappers(env)
             return "action wrappers got whole replies" if differs else ""
-        took_text = takes_text(env)
+        took_text = takes_text(env) and not (is_stored_object(spec.env) and _lacked_source(env))
         observation, info = env.reset(seed=0)
         # Without a maximum, tables show no success rate.
-        if info.get("max_score") and "'is_success'" in str(env.unwrapped.step.__code__.co_consts):
+        if info.get("max_score") and any(map(_tells_is_success, [*wrappers, env.unwrapped])):
             return "`is_success` was not read"
         if release < (0, 5):
             return ""
@@ -79,3 +86,18 @@ def _compare_play(spec: CellSpec, release: tuple[int, ...]) -> str:
         if not shows_text and (maps_actions or any(overrides(w, "render") for w in wrappers)):
             return "the rendering or the names of the actions left out a wrapper"
     return ""
+
+
+def _lacked_source(env: gymnasium.Env[object, object]) -> bool:
+    """Return whether only source that is in no file, a notebook's, shows that a game takes text."""
+    step = inspect.unwrap(type(env.unwrapped).step)
+    is_plain = getattr(env.action_space, "n", 0) == 1 or any(
+        hint in (str, "str") for hint in step.__annotations__.values()
+    )
+    return not (is_plain or Path(step.__code__.co_filename).is_file())
+
+
+def _tells_is_success(layer: object) -> bool:
+    methods = inspect.getmembers(type(layer), inspect.isfunction)
+    texts = str([inspect.unwrap(method).__code__.co_consts for _, method in methods])
+    return "'is_success'" in texts and "'success'" not in texts

@@ -87,7 +87,7 @@ def find_superseded(
         if task_set(cell) or not (in_matrix or cell.release != VERSION):
             continue
         parents[cell.id] = {cell.identity["spec"].get(key) for key in ("sft", "trained_on")}
-        if explain_misplay(listed.spec, cell):
+        if explain_misplay(listed.spec, cell, store.cell_folder(runs, cell.id)):
             superseded.add(cell.id)
         with contextlib.suppress(PzError):  # what it names is not on this machine
             old, new = (

@@ -124,7 +124,7 @@ def _job(runs: Path, spec: CellSpec, retry_failed: bool) -> Job:
                 job.outdated = ", ".join(find_outdated(folder, spec))
                 job.stale = is_stale(cell)
                 job.old_lists = has_old_lists(cell.release, spec.env_kwargs)
-                job.misplayed = explain_misplay(spec, cell)
+                job.misplayed = explain_misplay(spec, cell, folder)
             if retry_failed and (
                 cell.status == "failed"
                 or any(episode.status == "failed" for episode in store.read_episodes(folder))
@@ -511,6 +511,7 @@ class _Pool:
                 job.state, job.reason = "locked", "another process is measuring it"
                 self.view(self.board, job)
                 return
+        job.misplayed = "" if job.fresh else job.misplayed
         job.fresh, job.stale, job.old_lists, job.outdated = False, False, False, ""
         store.create_cell(self.runs, job.spec, job.parts)
         if store.read_cell(folder).status != "partial":

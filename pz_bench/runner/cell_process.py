@@ -31,6 +31,7 @@ from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
 from pz_agents.training.metrics import read_metrics
 from pz_bench import store
+from pz_bench._legacy.misplayed import explain_misplay
 from pz_bench.cell import CellSpec, canonical, identity, training_settings
 from pz_bench.cell.contents import is_pz_code, named_in_code, note_writes, texts_in
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
@@ -110,6 +111,7 @@ def measure(folder: Path) -> int:
             try:
                 _check_unchanged(cell)
                 began += _build_model(spec, progress)
+                _note_misplay(folder)
                 store.begin_cell(folder)
                 code = texts_in([spec.algorithm, spec.env, dict(spec.train)])
                 named = (path for text in code for path in named_in_code(text))
@@ -157,6 +159,14 @@ def _check_unchanged(cell: store.CellResult) -> None:
             f"{', '.join(changed)} of this cell changed since it was planned; run the same "
             "command again, which measures it as a new cell"
         )
+
+
+def _note_misplay(folder: Path) -> None:
+    """Keep what an earlier release got wrong in the part that it measured."""
+    cell = store.read_cell(folder)
+    has_begun = (folder / store.TRAIN).exists() or store.read_totals(folder).turns
+    if has_begun and (cause := explain_misplay(cell.spec, cell, folder)):
+        store.write_cell(folder, replace(cell, misplayed=cause))
 
 
 def _build_model(spec: CellSpec, progress: Progress) -> float:

@@ -54,7 +54,9 @@ def list_reasons(
     )
     if len({canonical(spec.model_dump(mode="json")) for spec in specs}) > 1:
         reasons.append("the seeds were run with different settings")
-    if any(cell.superseded for cell in cells):
+    if misplayed := max(cell.misplayed for cell in cells):
+        reasons.append(f"begun by a release in which {misplayed}; run it with --fresh")
+    elif any(cell.superseded for cell in cells):
         reasons.append("measured with other defaults or files than the row has today; run it again")
     if any(map(_hides_refusals, cells)):
         reasons.append("0.5.0 scored turns without a reply of the model; run it with --fresh")

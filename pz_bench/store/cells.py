@@ -54,6 +54,8 @@ class CellResult:
     and are not in ``cell.json``. Neither is ``folders``: by path, the folder that a table shows
     before a file's name, where it has several files of that name. Nor are ``spending``, which an
     API model has billed, its ``usd`` at the suite's price, and the suite's mark ``superseded``.
+    ``misplayed`` says what the release that began the cell got wrong in it. ``metric`` is that of
+    the pz id inside a user's wrappers.
     """
 
     spec: CellSpec
@@ -82,6 +84,8 @@ class CellResult:
     spending: Spending | None = None
     usd: float | None = None
     superseded: bool = False
+    misplayed: str = ""
+    metric: Literal["success", "score_norm", ""] = ""
 
     @property
     def title(self) -> str:
@@ -148,6 +152,7 @@ def write_cell(folder: Path, cell: CellResult) -> None:
     values = {item.name: getattr(cell, item.name) for item in fields(cell)}
     del values["episodes"], values["row_label"], values["column_label"], values["folders"]
     del values["spending"], values["usd"], values["superseded"]
+    values = {k: value for k, value in values.items() if value or k not in ("misplayed", "metric")}
     values |= VERSIONED
     values |= {"spec": cell.spec.model_dump(mode="json"), "seconds": round(cell.seconds, 3)}
     write_atomic(folder / CELL, json.dumps(values, indent=2, sort_keys=True) + "\n")

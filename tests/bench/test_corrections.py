@@ -1,14 +1,20 @@
 """A correction of an algorithm gives new ids to the cells that it changes, and to no others."""
 
+import linecache
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
+from pz_agents.sdk.object_names import name_object
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, identity
 from pz_bench.commands.notes import list_stale
 from pz_bench.matrix import Matrix, changes
 from pz_bench.matrix.suites import update_suite
+from pz_bench.runner.cell_process import _note_misplay
+from pz_bench.scores.eligibility import list_reasons
+from pz_bench.store.files import EPISODES
 
 
 def parts_of(algorithm, **train):
@@ -60,6 +66,11 @@ def lake(**kwargs): return gym.wrappers.ClipReward(gym.make("pz/FrozenLake-v0", 
 def short(): return gym.wrappers.TimeLimit(gym.make("pz/NumberLine-v0"), 2)
 def bare(): return gym.make("pz/NumberLine-v0")
 def turned(): return gym.wrappers.TransformAction(gym.make("FrozenLake-v1"), lambda a: 3 - a, None)
+class Told(gym.Env):
+    action_space = observation_space = gym.spaces.Text(9)
+    def reset(self, seed=None, options=None): return "?", {"max_score": 9}
+    def step(self, action): return "!", 1, True, False, self.info()
+    def info(self): return {"is_success": True}
 """
 
 
@@ -72,6 +83,7 @@ def turned(): return gym.wrappers.TransformAction(gym.make("FrozenLake-v1"), lam
         ("0.5.0", "lake", {}, "same split"),
         ("0.5.0", "lake", {"split": "test"}, ""),
         ("0.6.0", "lake", {}, ""),
+        ("0.5.0", "Told", {}, "is_success"),
         ("0.5.0", "turned", {}, "names of the actions"),
         ("0.5.0", "textarena:Bandit-v0", {}, "rewards"),
         ("0.5.0", "pz_envs:pz/2048-v0", {}, "rewards"),
@@ -90,3 +102,66 @@ def test_a_misplayed_cell_is_kept_without_a_rank(release, game, kwargs, cause, t
     update_suite(runs, matrix, jobs, [], by_hand=False)
     assert store.read_suite(runs, "m").cells[0].superseded == bool(cause)
     assert cause in "".join(list_stale(jobs))
+
+
+API = "openai:m@http://127.0.0.1:1/v1"
+TOOL = 'def now() -> int:\n    """Tell the time."""\n'
+
+
+def store_old(runs, spec, episodes=()):
+    (job,) = runner.plan(runs, [spec])
+    folder = store.cell_folder(runs, job.id)
+    store.write_cell(folder, store.CellResult(spec, job.id, job.parts, "done", release="0.5.0"))
+    (folder / EPISODES).write_text("".join(map(store.to_line, episodes)))
+    (job,) = runner.plan(runs, [spec])
+    assert job.state == "done"
+    return job
+
+
+@pytest.mark.parametrize(
+    ("agent", "model", "code", "cause"),
+    [
+        ("program:python {}", API, "ask(tool_choice='none')", "tool_choice"),
+        ("program:python {}", "tiny", "ask(tool_choice='none')", ""),
+        ("program:python {}", API, "ask(tool_choice='auto', presence_penalty=0)", ""),
+        ("program:python {}", API, "ask([{'type': 'text'}, {'type': 'text'}])", "text parts"),
+        ("{}:f", "tiny", "def f(task, base_url): ask(response_format=1)", "response_format"),
+        ("tools", API, TOOL, ""),
+        ("tools", API, f"import functools\n@functools.cache\n{TOOL}", "decorated"),
+    ],
+)
+def test_only_an_agent_that_was_mishandled_loses_its_rank(agent, model, code, cause, tmp_path):
+    (file := tmp_path / "mine.py").write_text(code)
+    kwargs = {"tools": str(file)} if agent == "tools" else {}
+    spec = CellSpec(
+        algorithm=agent.format(file), env="pz/NumberLine-v0", model=model, agent_kwargs=kwargs
+    )
+    said = store_old(tmp_path / "runs", spec).misplayed
+    assert cause in said if cause else not said
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_withheld_replies_unrank_a_cell_even_after_a_resume(is_cut, make_cell, tmp_path):
+    spec = CellSpec(algorithm="zeroshot", env="pz/NumberLine-v0", model=API)
+    step = {"action": "", "score": 0, "notes": {"other_replies": 1, "other_cut": int(is_cut)}}
+    episode = replace(make_cell("random", spec.env, [0]).episodes[0], steps=(step,))
+    folder = store.cell_folder(tmp_path, store_old(tmp_path, spec, [episode]).id)
+    _note_misplay(folder)
+    store.begin_cell(folder)
+    assert ("content filter" in str(list_reasons([store.read_cell(folder)], [0], {}))) != is_cut
+
+
+NOTEBOOK = """
+import gymnasium as gym
+class Door(gym.Env):
+    action_space, observation_space = gym.spaces.Discrete(2), gym.spaces.Text(9)
+    def reset(self, seed=None, options=None): return "?", {}
+    def step(self, action): return "!", float(action == "open"), True, False, {}
+"""
+
+
+def test_a_notebooks_game_that_was_sent_numbers_loses_its_rank(tmp_path, monkeypatch):
+    monkeypatch.setitem(linecache.cache, "<cell>", (0, None, NOTEBOOK.splitlines(True), "<cell>"))
+    exec(compile(NOTEBOOK, "<cell>", "exec"), scope := {"__name__": "__main__"})
+    spec = CellSpec(algorithm="random", env=name_object(scope["Door"], folder=tmp_path / "code"))
+    assert "sent numbers" in store_old(tmp_path / "runs", spec).misplayed
