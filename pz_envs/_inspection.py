@@ -8,7 +8,7 @@ import json
 import os
 import warnings
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, Literal
 
 import gymnasium
 from gymnasium.wrappers import TimeLimit
@@ -27,6 +27,18 @@ def open_game(
         env, request = catalog._make_game(catalog.find(env_id), "eval", None, kwargs)
         with contextlib.closing(env):
             yield env, request
+
+
+def find_inner_metric(
+    env_id: str, kwargs: Mapping[str, Any]
+) -> Literal["success", "score_norm", ""]:
+    """Return the metric of the pz id in a user's wrappers; empty for any other game."""
+    with contextlib.suppress(Exception):  # foreign code: playing the game reports its fault
+        if catalog._may_wrap(catalog.find(env_id)):
+            with open_game(env_id, kwargs) as (env, request):
+                if inner := request.made.get(id(env.unwrapped)):
+                    return inner.metric
+    return ""
 
 
 def find_turn_limit(env_id: str, kwargs: Mapping[str, Any] | None = None) -> int:

@@ -220,7 +220,7 @@ def _report(played: Sequence[Trajectory], policy: str, as_json: bool) -> None:
     from pz_agents.rollout.request_log import EpisodeLog, list_findings
 
     figures = summarize(played)
-    if "success" in figures and not as_json:
+    if "success" in figures and figures["failed"] < len(played) and not as_json:
         say(_headline(figures), err=True)
     _print_figures(figures, as_json)
     _say_overlap(policy, map(episode_key, played))

@@ -15,7 +15,7 @@ from pz_agents.protocols import Agent
 from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.loop import run_episodes
-from pz_agents.rollout.request_log import count_without_call
+from pz_agents.rollout.request_log import count_without_call, is_unanswered
 from pz_agents.types import Trajectory, drop_untold, share_cut
 from pz_envs import catalog
 from pz_envs.errors import ConfigError
@@ -96,6 +96,8 @@ def list_held_out(
 def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
     """Return what held-out episodes say about their agent; a failed one is no success.
 
+    One whose request got no reply is left out of success, score and reward, unless all are.
+
     Returns:
         The number of ``episodes`` and of different ``tasks``; ``success`` with its 95 % interval
         ``low`` to ``high`` (Wilson, over the tasks); ``score_norm``, ``reward``, ``turns`` and
@@ -104,10 +106,11 @@ def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
         number that ``failed``. Success and ``score_norm`` are absent where no maximum is told.
         ``no_call`` counts a program's episodes that never asked the model, if there are any.
     """
-    success = _mean([float(item.success) for item in played])
-    tasks = len({first_equal_task(item.task_id) for item in played})
+    scored = [item for item in played if not is_unanswered(item.error)] or played
+    success = _mean([float(item.success) for item in scored])
+    tasks = len({first_equal_task(item.task_id) for item in scored})
     # A game that is the only task is sampled by its luck: then each episode counts.
-    trials = tasks if tasks > 1 else len(played)
+    trials = tasks if tasks > 1 else len(scored)
     low, high = wilson(success * trials, trials)
     figures = {
         "episodes": len(played),
@@ -115,8 +118,8 @@ def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
         "success": success,
         "low": low,
         "high": high,
-        "score_norm": _mean([item.score_norm for item in played]),
-        "reward": _mean([item.reward for item in played]),
+        "score_norm": _mean([item.score_norm for item in scored]),
+        "reward": _mean([item.reward for item in scored]),
         "turns": _mean([float(len(item.steps)) for item in played]),
         "sampled_tokens": _mean([float(item.sampled_tokens) for item in played]),
         "cut_replies": share_cut(played),

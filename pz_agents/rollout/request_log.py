@@ -18,13 +18,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from pz_agents.errors import RequestFailedError
+from pz_agents.errors import ModelError, RefusedError, RequestFailedError
 from pz_agents.types import Trajectory, Truncation
 
 REQUEST_LOG = "request_log"
 POLICY = "policy"
 """In the option ``models``, the model that is measured or trained."""
 
+NO_CALL = "made no call to the model"
 NO_CALL_CAUSES = (
     "Likely causes: the program has its own `base_url` or a .env file, it caches replies, or its "
     "episodes share one client"
@@ -32,6 +33,7 @@ NO_CALL_CAUSES = (
 UNREAD = "the client left before the reply came. Its timeout may be too short"
 
 _FAILED = f"{RequestFailedError.__name__}: "
+_UNANSWERED = (_FAILED, f"{ModelError.__name__}: ", f"{RefusedError.__name__}: ")
 _MOST_REFUSALS = 5
 _FEWEST_ALIKE = 3
 _STOPS = {
@@ -78,6 +80,11 @@ def requests_in(notes: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
 def policy_requests(notes: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
     """Return the requests that the policy answered, in the notes of some steps."""
     return [r for r in requests_in(notes) if "replies" in r and "other_model" not in r]
+
+
+def is_unanswered(error: str | None) -> bool:
+    """Return whether an episode's error is a request without a reply, which is no score."""
+    return (error or "").startswith(_UNANSWERED)
 
 
 def count_without_call(episodes: Sequence[Trajectory]) -> dict[str, float]:
@@ -139,7 +146,7 @@ def _causes(episode: EpisodeLog) -> Iterator[str]:
     if episode.error and episode.error.startswith(_FAILED):
         yield f"failed, because {episode.error.removeprefix(_FAILED)}"
     if _made_no_call(episode):
-        yield f"made no call to the model, so their score is not the model's. {NO_CALL_CAUSES}"
+        yield f"{NO_CALL}, so their score is not the model's. {NO_CALL_CAUSES}"
     yield from (_STOPS[stop] for stop in map(stop_of, episode.notes) if stop in _STOPS)
     for request in requests_in(episode.notes):
         if "error" in request:

@@ -17,9 +17,9 @@ import numpy as np
 from pz_bench import scores
 from pz_bench.commands.sides import find_side
 from pz_bench.report.content.names import column_namer, group_cells, short_name
+from pz_bench.scores.instances import find_env_row
 from pz_bench.scores.returns import scale_returns
 from pz_bench.texttable import Header, Table, label, share
-from pz_envs import catalog
 from pz_envs.errors import ConfigError
 
 
@@ -70,7 +70,7 @@ def compare(runs: Path, left: str, right: str, suite: str | None = None) -> Comp
         scaled, returns = scale_returns([*column, *right_columns[name]])
         sides = (scaled[: len(column)], scaled[len(column) :])
         env = column[0].spec.env
-        metric = "score_norm" if returns else catalog.find(env).metric
+        metric = "score_norm" if returns else find_env_row(scaled).metric
         comparison = scores.compare(
             *sides, metric, environment=name, row=left_label, against=right_label
         )

@@ -74,6 +74,7 @@ from pz_bench.report.content.short_names import shorten_rows
 from pz_bench.report.content.standings import add_standings
 from pz_bench.scores import Score, rounded
 from pz_bench.scores.comparisons import is_same_code
+from pz_bench.scores.instances import find_env_row
 from pz_bench.scores.returns import ReturnRange, scale_returns
 from pz_bench.stats import Aggregate
 from pz_bench.store import CellResult
@@ -357,7 +358,7 @@ def _environments(
 
 def _environment(name: str, short: str, cells: Sequence[CellResult]) -> Environment:
     edition = stand_in(_sample(cells))
-    row = catalog.find(cells[0].spec.env)
+    row = find_env_row(cells)
     family = catalog.find_family(with_folders(cells[0], row.family, row.id))
     return Environment(
         name=name,
@@ -403,7 +404,7 @@ def _row(
     row_scores = tuple(
         scores.score(
             line[column.name],
-            catalog.find(column.id),
+            replace(catalog.find(column.id), metric=column.metric),
             column.name,
             sorted({cell.spec.seed for cell in line[column.name]}),
             played[column.name],

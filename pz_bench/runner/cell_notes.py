@@ -18,6 +18,7 @@ from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.runner.observed_play import Samplings, read_observed
 from pz_bench.store.own_files import is_scored_on_training_data
+from pz_envs._inspection import find_inner_metric
 from pz_envs.datasets import files_below, hash_file
 
 _WEIGHT_FILES = (".safetensors", ".bin", ".pt")
@@ -74,6 +75,7 @@ def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | N
             on_training_data=is_seen,
             warnings=tuple(dict.fromkeys([*warnings, *of_requests])),
             play=play,
+            metric=find_inner_metric(spec.env, spec.env_kwargs),
             weights=hash_weights(model),
             start_weights=hash_weights(start),
         ),

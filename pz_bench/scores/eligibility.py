@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
+from pz_agents.rollout.request_log import NO_CALL
 from pz_agents.sdk._external import PROGRAM
 from pz_bench.cell import canonical
 from pz_bench.scores.instances import (
@@ -60,8 +61,22 @@ def list_reasons(
         reasons.append("measured with other defaults or files than the row has today; run it again")
     if any(map(_hides_refusals, cells)):
         reasons.append("0.5.0 scored turns without a reply of the model; run it with --fresh")
+    elif any(map(never_asks_model, cells)):
+        reasons.append(f"the program {NO_CALL}")
     other_data = _other_data(cells, played)
     return [*reasons, other_data] if other_data else reasons
+
+
+def never_asks_model(cell: CellResult) -> bool:
+    """Return whether a program played a whole cell without the model whose name the row bears.
+
+    Every program must be given a model, so one that needs none names `tiny` or a scripted one.
+    """
+    if (cell.spec.model or "tiny").partition(":")[0] in ("tiny", "scripted"):
+        return False
+    played = [episode for episode in cell.episodes if episode.status == "ok"]
+    is_program = cell.spec.algorithm.startswith(PROGRAM) or NO_CALL in " ".join(cell.warnings)
+    return bool(is_program and played) and not any(episode.replies for episode in played)
 
 
 def _hides_refusals(cell: CellResult) -> bool:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Literal
 
 import numpy as np
 
+from pz_agents.rollout.request_log import is_unanswered
 from pz_bench import stats
 from pz_bench.store import CellResult, EpisodeRecord
+from pz_envs import catalog
+from pz_envs.families import EnvRow
 from pz_envs.seeding import derive_seed
 from pz_envs.twx.repeats import first_equal_task
 
@@ -20,6 +24,17 @@ FEWEST_SEEDS = 3
 """Training seeds that a statement about an algorithm needs."""
 
 Metric = Literal["success", "score_norm"]
+
+
+def find_env_row(cells: Sequence[CellResult]) -> EnvRow:
+    """Return the catalogue's row of a column; a wrapped pz id has the metric of that id."""
+    row = catalog.find(cells[0].spec.env)
+    return next((replace(row, metric=cell.metric) for cell in cells if cell.metric), row)
+
+
+def scored_episodes(cell: CellResult) -> Sequence[EpisodeRecord]:
+    """Return a cell's episodes without those whose requests got no reply, unless that is all."""
+    return [e for e in cell.episodes if not is_unanswered(e.error)] or cell.episodes
 
 
 def matrix(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:
@@ -54,7 +69,7 @@ def clusters_of(cells: Sequence[CellResult], instances: Iterable[int] | None = N
     In a single game, and for a task without an id, each environment seed is its own origin.
     """
     first = find_instances(cells)
-    episodes = [episode for cell in cells for episode in cell.episodes]
+    episodes = [episode for cell in cells for episode in scored_episodes(cell)]
     tasks = {episode.env_seed: episode.task_id for episode in episodes if episode.task_id}
     if instances is None:
         instances = sorted({first.get(episode.env_seed, episode.env_seed) for episode in episodes})
@@ -108,7 +123,7 @@ def values_by_instance(
 ) -> dict[int, list[float]]:
     """Return instance -> the value of each time that the cell played it, ``without`` env seeds."""
     values: dict[int, list[float]] = {}
-    for episode in cell.episodes:
+    for episode in scored_episodes(cell):
         if str(episode.env_seed) not in without:
             value = float(getattr(episode, metric)) if episode.status == "ok" else 0.0
             instance = instances.get(episode.env_seed, episode.env_seed)

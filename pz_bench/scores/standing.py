@@ -14,10 +14,9 @@ import numpy as np
 from pz_bench import stats
 from pz_bench.cell import flatten_settings
 from pz_bench.protocol.schema import OVERALL, Game, Reference
-from pz_bench.scores.instances import matrix
+from pz_bench.scores.instances import find_env_row, matrix
 from pz_bench.scores.summary import _interval, score
 from pz_bench.store import CellResult
-from pz_envs import catalog
 
 Groups = Mapping[str, Sequence[Game]]
 
@@ -101,7 +100,7 @@ def measured_mean(games: Sequence[Game], cells: Mapping[str, Sequence[CellResult
 
     The interval treats the games, or the tasks of a single game, as a sample.
     """
-    rows = {game.name: catalog.find(cells[game.name][0].spec.env) for game in games}
+    rows = {game.name: find_env_row(cells[game.name]) for game in games}
     if len(games) == 1:
         ((name, row),) = rows.items()
         alone = score(cells[name], row, name, [cell.spec.seed for cell in cells[name]])

@@ -12,6 +12,7 @@ import numpy as np
 
 from pz_agents.models.metering import Spending, sum_spending
 from pz_agents.rollout.evaluate import wilson
+from pz_agents.rollout.request_log import is_unanswered
 from pz_bench import stats
 from pz_bench.scores.decoding import Choice, how_played
 from pz_bench.scores.eligibility import count_failures, first_reason, is_open, list_reasons
@@ -23,6 +24,7 @@ from pz_bench.scores.instances import (
     is_trained_on_one_game,
     matrix,
     rounded,
+    scored_episodes,
     values_by_instance,
 )
 from pz_bench.scores.listing import Listing, how_listed
@@ -165,8 +167,9 @@ def score(
         max_turns=max(cell.spec.max_turns for cell in cells),
     )
     result = _with_spending(result, [cell for cell in cells if cell.spending])
-    if not episodes:
-        return result
+    if all(is_unanswered(episode.error) for episode in episodes):
+        return replace(result, failures=len(episodes))
+    scored = [episode for cell in cells for episode in scored_episodes(cell)]
     values = matrix(cells, row.metric)
     tasks = len({first_equal_task(episode.task_id) for episode in episodes if episode.task_id})
     is_game = tasks == 1 and row.metric == "score_norm"
@@ -192,7 +195,7 @@ def score(
         high=None if interval is None else rounded(interval.high),
         interval=method,
         success_rate=rounded(float(np.nanmean(matrix(cells, "success")))),
-        score=_mean(episodes, lambda episode: episode.score if episode.status == "ok" else 0.0),
+        score=_mean(scored, lambda episode: episode.score if episode.status == "ok" else 0.0),
         max_score=rounded(most),
         turns=_mean(episodes, lambda episode: episode.turns),
         invalid_share=_share(episodes, "invalid", "turns") or 0.0,
@@ -221,7 +224,7 @@ def score(
         choose=play.choose,
         commands=how_listed(played_cells[0], row),
         seeds_needed=count_needed_seeds(cells),
-        reward=rounded(returns.to_return(mean)) if returns else _mean(episodes, lambda e: e.reward),
+        reward=rounded(returns.to_return(mean)) if returns else _mean(scored, lambda e: e.reward),
         by_return=returns is not None,
         searched=_searched(played_cells),
     )
@@ -355,7 +358,7 @@ def _best(cells: Sequence[CellResult]) -> float | None:
         return None
     games: dict[tuple[int, str], list[EpisodeRecord]] = {}
     for cell in cells:
-        for episode in cell.episodes:
+        for episode in scored_episodes(cell):
             games.setdefault((cell.spec.seed, episode.task_id), []).append(episode)
     highest = [
         _highest(played[first:] + played[:first])

@@ -31,8 +31,8 @@ class EpisodeRecord:
     """One evaluated episode, as a line of ``episodes.jsonl``.
 
     ``reward`` sums the step rewards; ``score`` is in the family's own units; ``seconds`` is wall
-    clock. A failed episode (``status`` ``failed``) has score 0, success False and stays in every
-    denominator. Of its ``replies`` by a model ``cut_replies`` ended at their greatest length.
+    clock. A failed episode (``status`` ``failed``) has score 0 and success False.
+    Of its ``replies`` by a model ``cut_replies`` ended at their greatest length.
     ``steps`` are JSON objects, see ``record_turns``. ``instruction`` is the environment's.
     ``scores_only``: the transcript was left out, and each step holds only its ``score``.
     ``error_notes`` hold the requests of the turn in which a program failed.

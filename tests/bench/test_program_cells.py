@@ -5,6 +5,7 @@ import json
 import os
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.models.metering import Answered, Spending
-from pz_bench import runner, store
+from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, cell_id, identity, located
 from pz_bench.cell.programs import note_outputs
 from pz_bench.cli import main
@@ -210,3 +211,28 @@ def test_a_price_of_the_command_line_replaces_those_that_it_covers():
 def test_cache_writes_have_their_price(text, usd):
     spending = Spending(6_000_000, cached_tokens=2_000_000, cache_write_tokens=3_000_000)
     assert parse_price(text)[1].usd(spending) == usd
+
+
+def test_a_program_without_calls_has_no_rank_and_a_wrapped_id_keeps_its_metric():
+    game = "def game(): return gym.Wrapper(gym.make('pz/NumberLine-v0'))"
+    write({"mine.py": f"import gymnasium as gym\n{game}\ndef solve(task, base_url): return '+'"})
+    with StrictServer() as api:
+        words = f"run -a ./mine.py:solve -e ./mine.py:game -n 1 --seeds 0 --model {api.spec}"
+        main([*words.split(), "--suite", "t", "--set", "max_turns=1"])
+    rows = csv.DictReader(Path("leaderboards/t.csv").read_text().splitlines())
+    (row,) = (row for row in rows if row["metric"] and row["model"])
+    assert (row["status"], row["metric"]) == ("unranked", "success")
+    assert "no call" in row["reason"]
+
+
+@pytest.mark.parametrize(
+    ("error", "failed", "value"),
+    [("RequestFailedError", 1, 1.0), ("AgentError", 1, 0.98), ("ModelError", 50, None)],
+)
+def test_a_request_without_a_reply_is_no_score(error, failed, value, make_cell):
+    cell, other = (make_cell(name, "pz/NumberLine-v0", [1] * 50) for name in ("first", "random"))
+    broken = [replace(e, status="failed", error=f"{error}: no") for e in cell.episodes[:failed]]
+    board = report.build([replace(cell, episodes=(*broken, *cell.episodes[failed:])), other], "s")
+    (score,) = next(row.scores for row in board.rows if not row.anchor)
+    assert (score.value, score.failures) == (value, failed)
+    assert "failed" in report.to_markdown(board)

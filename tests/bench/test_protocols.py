@@ -1,5 +1,6 @@
 """Protocols as data: their rules and prompts, and the measured row in the published table."""
 
+import csv
 import hashlib
 import itertools
 import json
@@ -189,6 +190,9 @@ def test_an_own_protocol_is_stopped_and_resumed_without_paying_twice(run):
         assert "listed in the prompt" in page
         assert "1.00: place 2 of 2, below theirs (40.0)" in page
     assert "for $1.00: place 2 of 2" in said
+    *_, overall = csv.DictReader(Path("leaderboards/own.csv").read_text().splitlines())
+    stated = [overall[key] for key in ("column", "rank", "value", "usd")]
+    assert stated == ["Overall", "2", "0.0", "1.0"]
 
 
 def test_no_stand_in_is_paid_for(run):

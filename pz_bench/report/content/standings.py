@@ -15,7 +15,7 @@ from pz_bench.protocol.schema import TEMPLATED, Game, Reference
 from pz_bench.report.content.board import Leaderboard, Line, Placing, Standings, StandingTable
 from pz_bench.report.prose.lists import listed
 from pz_bench.scores import MAX_FAILURES, portable, rounded, rounded_or_none, standing
-from pz_bench.scores.eligibility import count_failures, is_open
+from pz_bench.scores.eligibility import count_failures, is_open, never_asks_model
 from pz_bench.store import CellResult
 from pz_envs import catalog
 
@@ -91,7 +91,7 @@ def _read_row(name: str, cells: Sequence[CellResult], reference: Reference) -> _
     for cell in cells:
         game = games.get(cell.column_label or catalog.find(cell.spec.env).title)
         is_broken = count_failures(cell.episodes) > MAX_FAILURES * len(cell.episodes)
-        if game is None or is_open(cell) or is_broken:
+        if game is None or is_open(cell) or is_broken or never_asks_model(cell):
             continue
         changes = standing.find_changes(cell, game)
         played.measure.update(changes.measure)

@@ -8,10 +8,12 @@ from __future__ import annotations
 import csv
 import io
 import json
+from collections.abc import Iterator
 from dataclasses import asdict, fields, replace
 from typing import Any
 
-from pz_bench.report.content.board import MEAN, Leaderboard
+from pz_bench.protocol.schema import OVERALL, TEMPLATED
+from pz_bench.report.content.board import MEAN, Leaderboard, Row
 from pz_bench.scores import Score
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs._terminal import printable
@@ -43,15 +45,12 @@ def as_csv(board: Leaderboard) -> str:
 
     What has no number is empty. The macro mean's environment is ``macro mean``; it is over the
     whole suite, so a ranked row can be without one. Text that a spreadsheet would run as a formula
-    begins with an apostrophe.
+    begins with an apostrophe. The scores in a published leaderboard come last, as ``Overall``.
     """
     stand_ins = {column.name: column.stand_in for column in board.environments}
     lines: list[dict[str, Any]] = []
     for row in board.rows:
-        head = {
-            column: getattr(row, column) for column in (*_ROW_COLUMNS, "earlier_tasks", "control")
-        }
-        head[FORMAT_KEY] = FORMAT_VERSION
+        head = _head_of(row)
         macro: dict[str, Any] = {"environment": MEAN, "column": MEAN, "reason": row.reason}
         if row.macro is None:
             macro["status"] = "unranked"
@@ -66,11 +65,35 @@ def as_csv(board: Leaderboard) -> str:
             for name in ("pass_at", "truncated"):
                 line[name] = " ".join(f"{key}:{share}" for key, share in line[name])
             lines.append(head | line)
+    lines += _overall_lines(board)
     buffer = io.StringIO()
     writer = csv.DictWriter(buffer, _COLUMNS, lineterminator="\n")
     writer.writeheader()
     writer.writerows({column: _inert(value) for column, value in line.items()} for line in lines)
     return buffer.getvalue()
+
+
+def _overall_lines(board: Leaderboard) -> Iterator[dict[str, Any]]:
+    """Yield each measured row's score by the protocol; its rank is among the published rows."""
+    rows = {row.label.removeprefix(f"{TEMPLATED} · "): row for row in board.rows}
+    for table in board.standings.tables if board.standings else ():
+        played, games = (sum(counts) for counts in list(zip(*table.groups, strict=True))[1:])
+        for placing in table.placings:
+            if placing.source is None:
+                part = [f"on {played} of {games} games"] * (played < games)
+                yield {
+                    **_head_of(rows[placing.system]),
+                    **{name: getattr(placing, name) for name in ("value", "low", "high", "usd")},
+                    **dict.fromkeys(("environment", "column"), OVERALL),
+                    "rank": 1 + sum(other.value > placing.value for other in table.placings),
+                    "status": "ranked",
+                    "reason": "; ".join([*part, *placing.changes]),
+                }
+
+
+def _head_of(row: Row) -> dict[str, Any]:
+    names = (*_ROW_COLUMNS, "earlier_tasks", "control")
+    return {name: getattr(row, name) for name in names} | {FORMAT_KEY: FORMAT_VERSION}
 
 
 def _inert(value: object) -> object:
