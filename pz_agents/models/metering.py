@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import json
+import os
+import pkgutil
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from pz_agents.models.protocol import Completion, GenerateRequest
+
+METER_VARIABLE = "PZ_METER"
+"""Tells a run's workers who meters their second models, as JSON: ``[module:factory, argument]``."""
 
 
 class Spending(NamedTuple):
@@ -68,3 +74,10 @@ class Meter:
         """Count what a try has taken."""
         with self._lock:
             self.total = sum_spending((self.total, spending))
+
+
+def attach_inherited_meter(model: Any, spec: str) -> None:
+    """Give an API model the meter that ``METER_VARIABLE`` names, if that is set."""
+    if hasattr(model, "meter") and (named := os.environ.get(METER_VARIABLE)):
+        factory, argument = json.loads(named)
+        model.meter = pkgutil.resolve_name(factory)(argument, spec)

@@ -12,7 +12,7 @@ from pz_bench.cell import CellSpec
 from pz_bench.matrix import Matrix
 from pz_bench.prices import find_unused, price_of, without_address
 from pz_bench.runner.job import Job
-from pz_bench.runner.metering import api_models, bill_others, other_api_models
+from pz_bench.runner.metering import api_models, bill_others
 from pz_bench.store.spending import read_spending
 
 _STATED_LIMIT = re.compile(r"\b(\d{1,6}) (?:moves|turns|steps|guesses|attempts)\b")
@@ -24,9 +24,7 @@ def uses_api(job: Job) -> bool:
 
 
 def list_price_warnings(matrix: Matrix, specs: Sequence[CellSpec]) -> Iterator[str]:
-    """Yield a line for prices that apply to no model, and for requests that are not counted."""
-    if any(spec.trains and other_api_models(spec) for spec in specs):
-        yield "what a second API model bills during training is not counted, and has no limit"
+    """Yield a line for prices that apply to no model."""
     models = {model for spec in specs for model in (spec.model, *api_models(spec)) if model}
     if unused := [glob for glob in find_unused(matrix.prices, models) if glob != "*"]:
         names = ", ".join(sorted(set(map(without_address, models)))) or "none"

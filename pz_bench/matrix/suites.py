@@ -11,9 +11,10 @@ from pz_bench.cell import CellSpec, canonical
 from pz_bench.matrix import Matrix, label_cells
 from pz_bench.matrix.changes import find_superseded, table_key
 from pz_bench.matrix.labels import Labels, tasks_of
-from pz_bench.prices import Price, price_of
+from pz_bench.prices import price_of
 from pz_bench.protocol.schema import Reference
 from pz_bench.runner import Job
+from pz_bench.runner.metering import other_api_models
 from pz_bench.store.task_sets import CURRENT_TASKS, task_set
 
 
@@ -56,11 +57,11 @@ def update_suite(
     new = replace(new, question=matrix.question, answer=matrix.answer)
     new = replace(new, tables=matrix.tables, published=matrix.published, leaderboard=reference)
     suite = store.merge_suite(old, new, part=bool(others or reference))
-    prices = {cell.id: cell.price for cell in (old.cells if old else ())}
+    before = {cell.id: cell for cell in (old.cells if old else ())}
     # The cells that an earlier command ran get the matrix's labels and prices of today too.
     own = {spec.model_dump_json() for spec in (*(job.spec for job in jobs), *others)}
     labelled = (
-        _price(_label(cell, labels.get(key, Labels())), matrix, prices.get(cell.id))
+        _price(_label(cell, labels.get(key, Labels())), matrix, before.get(cell.id, cell))
         if (key := cell.spec.model_dump_json()) in own
         else cell
         for cell in suite.cells
@@ -88,11 +89,14 @@ def _label(cell: store.SuiteCell, labels: Labels) -> store.SuiteCell:
     return replace(cell, row_label=labels.row, column_label=labels.column)
 
 
-def _price(cell: store.SuiteCell, matrix: Matrix, before: Price | None) -> store.SuiteCell:
-    """Return the cell with the matrix's price of its API model, else with the one that it had."""
+def _price(cell: store.SuiteCell, matrix: Matrix, before: store.SuiteCell) -> store.SuiteCell:
+    """Return the cell with the matrix's prices of its API models, else with those that it had."""
+    known = dict(before.other_prices)
+    others = ((m, price_of(m, matrix.prices) or known.get(m)) for m in other_api_models(cell.spec))
+    cell = replace(cell, other_prices=tuple(others))
     if not (cell.spec.model or "").startswith("openai:"):
         return cell
-    return replace(cell, price=price_of(cell.spec.model, matrix.prices) or before)
+    return replace(cell, price=price_of(cell.spec.model, matrix.prices) or before.price)
 
 
 def _share_column_labels(cells: Sequence[store.SuiteCell]) -> tuple[store.SuiteCell, ...]:

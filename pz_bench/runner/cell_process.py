@@ -38,7 +38,7 @@ from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
 from pz_bench.protocol.env import make_cell_env
 from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.runner.cell_notes import collect_warnings, store_findings
-from pz_bench.runner.metering import meter_cell
+from pz_bench.runner.metering import meter_cell, meter_training
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
 from pz_bench.runner.play_settings import (
@@ -198,7 +198,8 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     # The leaderboard has the curves, so a run that is not kept whole needs no plots of its own.
     before = draws_plots.set(keeps_checkpoints(spec))
     try:
-        train_both(add_default_engine(settings), run, on_progress=on_step)
+        with meter_training(folder):
+            train_both(add_default_engine(settings), run, on_progress=on_step)
     finally:
         draws_plots.reset(before)
     last = checkpoint.steps_in(run / "checkpoints")[0]

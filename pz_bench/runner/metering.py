@@ -29,12 +29,12 @@ import numpy as np
 
 from pz_agents.errors import ModelError
 from pz_agents.models.chat.message import ToolCall
-from pz_agents.models.metering import Answered, Meter, Spending
+from pz_agents.models.metering import METER_VARIABLE, Answered, Meter, Spending
 from pz_agents.models.protocol import Completion, GenerateRequest, Usage
 from pz_bench.cell import CellSpec
 from pz_bench.prices import Price, price_of
 from pz_bench.store.spending import read_spending, write_spending
-from pz_envs.files import write_atomic
+from pz_envs.files import locked, write_atomic
 
 UNITS = ("usd", "tokens")
 """The limits that are checked before every request."""
@@ -53,8 +53,9 @@ T = TypeVar("T")
 
 def other_api_models(spec: CellSpec) -> list[str]:
     """Return the API models that a cell's program asks beside the policy, such as a judge."""
-    models = {**spec.agent_kwargs, **spec.train.get("agent_kwargs", {})}.get("models")
-    specs = map(str, models.values()) if isinstance(models, Mapping) else ()
+    options = (spec.agent_kwargs, spec.train.get("agent_kwargs", {}))
+    named = (kwargs.get("models") for kwargs in options)
+    specs = (str(m) for models in named if isinstance(models, Mapping) for m in models.values())
     return [model for model in dict.fromkeys(specs) if model.startswith("openai:")]
 
 
@@ -231,6 +232,34 @@ class CellMeter(Meter):
             time.sleep(_POLL_SECONDS)
         if self._open:
             _logger.warning("%d requests had no answer yet, and are not counted", self._open)
+
+
+class TrainingMeter(CellMeter):
+    """Meters a second model in one of a training's processes, which share the cell's file."""
+
+    def __init__(self, folder: str, other_model: str) -> None:
+        super().__init__(Path(folder), other_model)
+
+    def add(self, spending: Spending) -> None:
+        """Add to what all processes have counted."""
+        with self._lock, locked(self._folder / ".spending.lock"):
+            self.total = read_spending(self._folder, self._other_model) or Spending()
+            super().add(spending)
+
+    def _replay(self, key: str, ask: Callable[[], T], as_json: Callable[[T], object]) -> T:
+        """Log nothing: a training resumes from its checkpoint."""
+        return ask()
+
+
+@contextlib.contextmanager
+def meter_training(folder: Path) -> Iterator[None]:
+    """Meter the second models that this process and its workers load in the block."""
+    factory = f"{__name__}:{TrainingMeter.__name__}"
+    os.environ[METER_VARIABLE] = json.dumps([factory, str(folder.absolute())])
+    try:
+        yield
+    finally:
+        del os.environ[METER_VARIABLE]
 
 
 @contextlib.contextmanager

@@ -25,7 +25,7 @@ from typing import Any
 
 from pz_bench import store
 from pz_bench.store.files import VERSIONED
-from pz_bench.store.spending import SPENDING
+from pz_bench.store.spending import SPENDING_FILES
 from pz_envs.errors import ConfigError, DataError
 
 TRANSCRIPTS = 4
@@ -137,8 +137,8 @@ def _cell_files(
     yield store.CELL, _json_bytes(values | VERSIONED)
     if (folder / store.EPISODES).exists():
         yield store.EPISODES, lines.encode()
-    if (folder / SPENDING).is_file():
-        yield SPENDING, (folder / SPENDING).read_bytes()
+    for path in sorted(folder.glob(SPENDING_FILES)):
+        yield path.name, path.read_bytes()
     for name in (*_CURVES, _ROLLOUTS) if transcripts != 0 else _CURVES:
         if (path := folder / store.TRAIN / name).is_file():
             yield f"{store.TRAIN}/{name}", path.read_bytes()

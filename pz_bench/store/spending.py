@@ -13,6 +13,7 @@ from pathlib import Path
 from pz_agents.models.metering import Spending
 
 SPENDING = "spending.json"
+SPENDING_FILES = "spending*.json"
 
 
 def _file_name(other_model: str) -> str:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.config import parse_settings
+from pz_agents.models.metering import Spending, sum_spending
 from pz_bench.cell import CellSpec
 from pz_bench.cell.places import is_replaced_by, with_paths_of
 from pz_bench.claims import Claim
@@ -40,7 +41,8 @@ class SuiteCell:
     ``added`` marks one that was run by hand beside the suite's matrix. ``reason`` and ``command``
     are set when it could not be run. The labels are the matrix's names for its row and its column;
     empty where it gives none. ``price`` is that of its API model. ``superseded``: its settings
-    would give another cell today, which has not been run.
+    would give another cell today, which has not been run. ``other_prices`` has each second API model
+    of its program, with its price.
     """
 
     id: str
@@ -52,6 +54,7 @@ class SuiteCell:
     column_label: str = ""
     price: Price | None = None
     superseded: bool = False
+    other_prices: tuple[tuple[str, Price | None], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +103,10 @@ def read_suite(runs: Path, name: str) -> Suite:
             cell["spec"] = parse_settings(CellSpec, cell["spec"], str(path))
             if "price" in cell:
                 cell["price"] = parse_settings(Price, cell["price"], str(path))
+            cell["other_prices"] = tuple(
+                (str(model), None if price is None else parse_settings(Price, price, str(path)))
+                for model, price in cell.get("other_prices", ())
+            )
         cells = tuple(SuiteCell(**cell) for cell in values["cells"])
         unselected = (
             parse_settings(CellSpec, spec, str(path)) for spec in values.get("unselected", ())
@@ -148,7 +155,9 @@ def write_suite(runs: Path, suite: Suite) -> None:
 def _cell_values(cell: SuiteCell) -> dict[str, Any]:
     """Return a cell's entry in the file; a price and the mark stand only where there are any."""
     values = {item.name: getattr(cell, item.name) for item in fields(cell)}
-    del values["price"], values["superseded"]
+    del values["price"], values["superseded"], values["other_prices"]
+    others = [(model, price and price.model_dump()) for model, price in cell.other_prices]
+    values |= {"other_prices": others} if others else {}
     values |= {"price": cell.price.model_dump()} if cell.price else {}
     values |= {"superseded": True} if cell.superseded else {}
     return values | {"spec": cell.spec.model_dump(mode="json")}
@@ -200,17 +209,28 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
     if (folder / CELL).exists():
         result = read_result(folder)
         if result.status == "done" or cell.reason is None:
-            spending = read_spending(folder)
+            spending, usd = _bill(folder, cell)
             return replace(
                 result,
                 spec=with_paths_of(result.spec, cell.spec),
                 episodes=tuple(map(without_transcript, result.episodes)),
                 spending=spending,
-                usd=cell.price.usd(spending) if cell.price and spending else None,
+                usd=usd,
                 superseded=cell.superseded,
             )
     status: Status = "partial" if cell.reason is None else "not_run"
     return CellResult(cell.spec, cell.id, status=status, reason=cell.reason, command=cell.command)
+
+
+def _bill(folder: Path, cell: SuiteCell) -> tuple[Spending | None, float | None]:
+    """Return what all API models of a cell have billed, and its dollars if each has a price."""
+    prices = (("", cell.price), *cell.other_prices)
+    billed = [(spent, price) for model, price in prices if (spent := read_spending(folder, model))]
+    if not billed:
+        return None, None
+    dollars = [price.usd(spent) for spent, price in billed if price]
+    total = sum_spending(spent for spent, _ in billed)
+    return total, sum(dollars) if len(dollars) == len(billed) else None
 
 
 def suite_path(runs: Path, name: str) -> Path:

@@ -12,14 +12,17 @@ import pytest
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
+from pz_agents.models import load_model
 from pz_agents.models.metering import Answered, Spending
+from pz_agents.sdk.proxy import RecordingProxy
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, cell_id, identity, located
 from pz_bench.cell.programs import note_outputs
 from pz_bench.cli import main
 from pz_bench.prices import Price, find_unused, override_prices, parse_price, price_of
-from pz_bench.runner.metering import CellMeter
+from pz_bench.runner.metering import CellMeter, meter_training
 from pz_bench.runner.play_settings import agent_kwargs_of
+from pz_bench.store.spending import read_spending
 from tests.support.strict_server import StrictServer
 
 
@@ -145,8 +148,19 @@ def test_a_table_states_the_sampling_that_was_sent_and_bills_the_judge(capsys):
         assert main([*command, "--price", "big=0,100"]) == 0
     assert "API total: $0.1020 for 3 requests" in "".join(capsys.readouterr())
     rows = csv.DictReader(Path("leaderboards/t.csv").read_text().splitlines())
-    stated = {(float(r["temperature"]), r["max_new_tokens"]) for r in rows if r["temperature"]}
-    assert stated == {(0, "20"), (0.3, "30")}
+    stated = {
+        (float(r["temperature"]), r["max_new_tokens"], r["usd"]) for r in rows if r["temperature"]
+    }
+    assert stated == {(0, "20", "0.101"), (0.3, "30", "0.001")}
+
+
+def test_all_players_of_a_training_add_to_the_judges_bill(tmp_path):
+    with StrictServer() as api, meter_training(tmp_path):
+        proxies = [RecordingProxy(load_model("scripted:+"), models={"j": api.spec}) for _ in "ab"]
+        for proxy in proxies:
+            with proxy:
+                proxy.other_models[api.spec].relay({"messages": [{"role": "user", "content": "?"}]})
+        assert read_spending(tmp_path, api.spec).requests == 2
 
 
 SCRIPT = """
