@@ -4,8 +4,8 @@ A program's calls pass the proxy, and ``tools`` records its own. Every other age
 records, and is asked about one turn at a time, each in a thread of its own. Only one of these
 threads runs at any moment, and they change over only where one waits for the model. So the agent
 needs no locks, and the requests of all turns still make one batch, in the order of the turns.
-A call from a thread that the agent has started belongs to the turn that is running. After the first
-such call, each turn runs to its end before the next one goes on.
+A call from a thread that the agent has started belongs to the turn that is running. So a turn
+runs alone once it starts such a thread, and after the first such call all turns do.
 """
 
 from __future__ import annotations
@@ -83,9 +83,15 @@ def load_trainee(
         return load_agent(spec, model=model, kwargs={**taken, **kwargs})
     taken.pop("temperature", None)  # the model sets it; best-of-n would refuse a greedy one
     recorder: Any = _RecordingModel(model, sampling)
-    return RecordedAgent(
-        load_agent(spec, model=recorder, kwargs={**taken, **kwargs}), model, recorder.scheduler
-    )
+    before = _foreign_threads()
+    agent = load_agent(spec, model=recorder, kwargs={**taken, **kwargs})
+    recorder.scheduler.has_threads = bool(_foreign_threads() - before)
+    return RecordedAgent(agent, model, recorder.scheduler)
+
+
+def _foreign_threads() -> set[threading.Thread]:
+    """Return the live threads but those of pz's episode loops."""
+    return {thread for thread in threading.enumerate() if not thread.name.startswith("pz-")}
 
 
 def _parameters(spec: str) -> Mapping[str, inspect.Parameter]:
@@ -232,7 +238,7 @@ class _Strand:
         self._answer: list[Completion] | BaseException = []
         self._resumed, self._paused = threading.Semaphore(0), threading.Semaphore(0)
         self._asking = threading.Lock()  # the agent may call its model from further threads
-        threading.Thread(target=self._run, args=(function,), daemon=True).start()
+        threading.Thread(target=self._run, args=(function,), name="pz-strand", daemon=True).start()
 
     def advance(self, answer: list[Completion] | BaseException) -> None:
         """Give the strand its ``answer``, and wait until it asks again or ends."""
@@ -272,7 +278,7 @@ class _Scheduler:
     Attributes:
         batcher: lets the agent's threads share the model.
         running: the strand that was advanced last; None outside ``run``.
-        has_threads: the agent has called its model from a thread of its own.
+        has_threads: the agent was made with a thread of its own, or has called its model from one.
     """
 
     def __init__(self, model: LanguageModel) -> None:
@@ -297,8 +303,10 @@ class _Scheduler:
 
     def _advance(self, strand: _Strand, answer: list[Completion] | Exception) -> None:
         self.running = strand
+        before = _foreign_threads()
         strand.advance(answer)
-        while self.has_threads and strand.requests is not None:
+        has_started = bool(_foreign_threads() - before)
+        while (self.has_threads or has_started) and strand.requests is not None:
             strand.advance(self.batcher.generate_each([strand.requests])[0])
         if isinstance(strand.outcome, InfraError | KeyboardInterrupt | SystemExit):
             raise strand.outcome

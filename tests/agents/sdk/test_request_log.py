@@ -197,9 +197,30 @@ class Pooled:
         return ["7"]
 
 
-def test_calls_from_an_agents_own_threads_belong_to_their_episode(questions):
+class Overlapping(Pooled):
+    """Its thread calls the model when the next turn begins, or else after its own turn's call."""
+
+    def release(self):
+        if pending := vars(self).pop("pending", None):
+            pending[0].set()
+            pending[1].join()
+
+    def act(self, turns):
+        self.release()
+        prompt = self.model.render([{"role": "user", "content": turns[0].observation}])
+        requests, may_call = [GenerateRequest(prompt, 4, 0)], threading.Event()
+        thread = threading.Thread(target=lambda: may_call.wait() and self.model.generate(requests))
+        thread.start()
+        self.pending = may_call, thread
+        self.model.generate(requests * 2)
+        self.release()
+        return ["7"]
+
+
+@pytest.mark.parametrize("name", ["Pooled", "Overlapping"])
+def test_calls_from_an_agents_own_threads_belong_to_their_episode(questions, name):
     model = ScriptedModel(["7"])
-    for episode in ask(load_trainee(f"{__file__}:Pooled", model, {}, {}), questions, 3):
+    for episode in ask(load_trainee(f"{__file__}:{name}", model, {}, {}), questions, 3):
         (step,) = episode.steps
         assert [model.decode(s.prompt_ids) for s in step.samples] == [step.observation] * 3
 
