@@ -83,8 +83,11 @@ def policy_requests(notes: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any
 
 
 def is_unanswered(error: str | None) -> bool:
-    """Return whether an episode's error is a request without a reply, which is no score."""
-    return (error or "").startswith(_UNANSWERED)
+    """Return whether an episode's error is a request without a reply, which is no score.
+
+    A full context is the model's own limit, so that episode counts.
+    """
+    return error is not None and error.startswith(_UNANSWERED) and "context" not in error
 
 
 def count_without_call(episodes: Sequence[Trajectory]) -> dict[str, float]:

@@ -11,6 +11,7 @@ from difflib import SequenceMatcher
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pz_agents.rollout.request_log import is_unanswered
 from pz_agents.training.verdict.measures import is_clipped
 from pz_agents.types import Ids, Step, Trajectory
 from pz_bench.cell import canonical
@@ -321,10 +322,10 @@ def _add_episodes(folder: Path, size: int) -> Totals:
 
 
 def mean_over_tasks(episodes: Sequence[EpisodeRecord], metric: str) -> float:
-    """Return the mean of a field as a table has it: each task counts once, a failure as 0."""
+    """Return the mean of a field as a table has it: each task counts once, a crash as 0."""
     is_one_game = len({episode.task_id for episode in episodes} - {""}) < 2
     values: dict[object, list[float]] = {}
-    for episode in episodes:
+    for episode in (e for e in episodes if not is_unanswered(e.error)):
         task = episode.env_seed if is_one_game or not episode.task_id else episode.task_id
         values.setdefault(task, []).append(getattr(episode, metric) * (episode.status == "ok"))
     return sum(sum(own) / len(own) for own in values.values()) / max(len(values), 1)

@@ -41,8 +41,8 @@ class SuiteCell:
     ``added`` marks one that was run by hand beside the suite's matrix. ``reason`` and ``command``
     are set when it could not be run. The labels are the matrix's names for its row and its column;
     empty where it gives none. ``price`` is that of its API model. ``superseded``: its settings
-    would give another cell today, which has not been run. ``other_prices`` has each second API model
-    of its program, with its price.
+    would give another cell today, which has not been run. ``other_prices`` has each second API
+    model of its program, with its price.
     """
 
     id: str

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from pz_agents.sdk.object_names import name_object
+from pz_agents.sdk.object_names import name_of
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, identity
 from pz_bench.commands.notes import list_stale
@@ -163,5 +163,5 @@ class Door(gym.Env):
 def test_a_notebooks_game_that_was_sent_numbers_loses_its_rank(tmp_path, monkeypatch):
     monkeypatch.setitem(linecache.cache, "<cell>", (0, None, NOTEBOOK.splitlines(True), "<cell>"))
     exec(compile(NOTEBOOK, "<cell>", "exec"), scope := {"__name__": "__main__"})
-    spec = CellSpec(algorithm="random", env=name_object(scope["Door"], folder=tmp_path / "code"))
+    spec = CellSpec(algorithm="random", env=name_of(scope["Door"], folder=tmp_path / "code"))
     assert "sent numbers" in store_old(tmp_path / "runs", spec).misplayed
