@@ -28,7 +28,7 @@ from pz_envs.files import write_atomic
 
 LEADERBOARDS = Path(__file__).resolve().parents[1] / "leaderboards"
 
-_PAGE = ("question", "answer", "tables", "published", "controls")
+_PAGE = ("question", "answer", "tables", "published", "controls", "claims")
 
 _FIRST = ("quickstart", "priorzero", "reflection", "study", "public-games", "untuned-games")
 _INTRODUCTION = """# Leaderboards

@@ -35,9 +35,6 @@ tables:
       with its student takes about 57, 144 and 14 CPU-seconds, and GRPO about 63, 96 and 18. The
       note below on gains over the start counts only GRPO's rows. The games were chosen after trials,
       and GRPO's settings were not tuned for them.
-published:
-  - {system: DRRN, source: &wang "Wang et al. 2023 (arXiv 2210.07382), table 2, with 50 turns", scores: {"TWC, one object": 57}}
-  - {system: "T5-base, 100 demonstrations", source: *wang, scores: {"TWC, one object": 90}}
 rows:
   - &pretrained
     label: pretrained prior

@@ -35,14 +35,6 @@ tables:
     note: >-
       Training has 128 episodes in 2048, which is won at the tile 64, and 512 in GuessTheNumber. In
       2048 the world model is too poor to be searched, and the planner forfeits by invalid moves.
-      Both rates in 2048 are upper bounds: these cells also counted full partial credit as a win.
-published:
-  - system: DRRN
-    source: Wang et al. 2023 (arXiv:2210.07382, table 2), on the same 100 test games, in 50 turns.
-    scores: {TWX-TWC1: 57, TWX-Arithmetic: 17, TWX-MapReader: 2, TWX-Sorting: 3}
-  - system: T5-base with demonstrations
-    source: the same table, where T5 imitates 100 gold games and writes its commands freely
-    scores: {TWX-TWC1: 90, TWX-Arithmetic: 56, TWX-MapReader: 71, TWX-Sorting: 72}
 seeds: [0, 1, 2]
 defaults: {episodes: 100, max_repeats: 100, max_invalid_streak: 100}
 controls: [planner without search, breadth-first search]

@@ -194,26 +194,25 @@ rows:
       - {label: "blind search, 20 tries", algorithms: [blind-search], agent_kwargs: {tries: 20}}
       - *random
       - *countdown
-# The published gaps are ALFWorld's success rates at 1.5B weights.
+# The papers' gaps are not shown: they have other turn limits, and models that write their commands.
 claims:
   - &gigpo
     row: gigpo
     against: grpo
     columns: [ALFWorld seen, ALFWorld unseen]
-    published: 13.9
     source: arXiv 2505.10978, second-hand
-  - {<<: *gigpo, against: rloo, published: 17.0}
-  - {<<: *gigpo, against: ppo, published: 32.3}
-  - {<<: *gigpo, row: rloo, relation: near, published: -3.1}
-  - {<<: *gigpo, row: graphgpo, relation: at least, against: gigpo, published: 6.0,
+  - {<<: *gigpo, against: rloo}
+  - {<<: *gigpo, against: ppo}
+  - {<<: *gigpo, row: rloo, relation: near}
+  - {<<: *gigpo, row: graphgpo, relation: at least, against: gigpo,
      source: "arXiv 2605.26684, second-hand"}
-  - {<<: *gigpo, row: dapo, published: 15.2, source: "arXiv 2509.09265, second-hand"}
-  - &r3l {<<: *gigpo, row: r3l, against: opmd, published: 9.3, source: arXiv 2601.03715}
-  - {<<: *r3l, against: raft, published: 10.2}
-  - {<<: *r3l, against: r3l without advice, published: null, source: ""}
-  - {<<: *r3l, row: opmd-reweight, published: 5.9}
+  - {<<: *gigpo, row: dapo, source: "arXiv 2509.09265, second-hand"}
+  - &r3l {<<: *gigpo, row: r3l, against: opmd, source: arXiv 2601.03715}
+  - {<<: *r3l, against: raft}
+  - {<<: *r3l, against: r3l without advice, source: ""}
+  - {<<: *r3l, row: opmd-reweight}
   - {<<: *gigpo, row: "grpo, 4 updates", relation: differs from,
-     against: "grpo, 4 updates, no clip", published: null, source: ""}
+     against: "grpo, 4 updates, no clip", source: ""}
 adjust:
   # DAPO replaces tasks whose rollouts all earn the same; two rounds of 3 come to about 5 tasks.
   - {algorithm: dapo, env: pz/ALFWorld-v0, train: {groups_per_step: 3, options: {max_rounds: 2}}}

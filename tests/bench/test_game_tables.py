@@ -196,6 +196,9 @@ def test_published_scores_have_their_budgets_and_handicaps(play):
     table = game_tables.game_sections(board)[0].table
     rows = {row[0].text: shown(table, index) for index, row in enumerate(table.rows)}
     assert rows["This table: frontier with prior"]["Detective"] == "300.0"
+    assert {row["Turns"] for row in rows.values()} == {"100"}
+    table = game_tables.other_methods_table(board)
+    rows |= {row[0].text: shown(table, index) for index, row in enumerate(table.rows)}
     xtx = [rows["XTX"][head] for head in ("Steps", "Zork1", "Detective", "Handicaps", "Read")]
     assert xtx == ["800,000", "103.4", "–", "lists*, look, seed", "second-hand"]
     assert rows["MC-DML (GPT-3.5)"]["Handicaps"].endswith("snapshots")

@@ -24,7 +24,8 @@ _PUBLISHED_NOTE = (
     "Game points, in many papers the mean of the last 100 training episodes. Conditions differ, so "
     "nothing here is ranked. Handicaps: lists of valid commands; look and inventory in the state; "
     "a fixed seed of the game; snapshots to search or return. *: in part; ?: not known. "
-    "Second-hand: from someone else's copy of the paper's table."
+    "Second-hand: from someone else's copy of the paper's table. Methods with other turn limits, "
+    "some with higher scores, are under More published scores."
 )
 
 
@@ -109,12 +110,14 @@ def _difference_cell(comparison: Comparison | None, most: float) -> Cell:
 
 def _main_methods(board: Leaderboard) -> Table:
     """Return the main published methods, below the first trained row of this table."""
-    table = _methods_table(board, [method for method in board.published_methods if method.main])
+    methods = [method for method in board.published_methods if method.main]
+    table = _methods_table(board, methods)
     row = next((row for row in board.rows if row.rank is not None and row.trained), None)
     if row is None or not table.rows:
         return table
     steps = [curve.env_steps[-1] for curve in board.held_out_curves if curve.row == row.label]
-    points = {name: score.score for name, score in finished(row).items()}
+    limits = {str(method.turns) for method in methods}
+    points = {name: s.score for name, s in finished(row).items() if {str(s.max_turns)} == limits}
     handicaps = "lists from the walkthrough" if row.walkthrough_lists else "lists"
     ours = (
         label(f"This table: {row.label}"),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import fnmatch
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -82,12 +82,14 @@ def published_figures(environments: Iterable[str]) -> tuple[Published, ...]:
     )
 
 
-def published_methods(games: Sequence[Environment]) -> Iterator[PublishedMethod]:
+def published_methods(
+    games: Sequence[Environment], turn_limits: Set[int]
+) -> Iterator[PublishedMethod]:
     """Yield the methods that have a score in any of these Jericho games.
 
     Only a game with a fixed seed has any, as they were measured so; a stand-in has none.
-    The main ones stand beside pz's mean scores. They include the best method of each game, and
-    none that reports the best score of a run.
+    The main ones stand beside pz's mean scores. They are means too, have one of ``turn_limits``,
+    and include the best such method of each game.
     """
     names = {
         game.name: catalog.find(game.id).kwargs.get("game")
@@ -96,6 +98,7 @@ def published_methods(games: Sequence[Environment]) -> Iterator[PublishedMethod]
     }
     methods = json.loads((Path(__file__).parents[2] / "published_jericho.json").read_bytes())
     means = [method for method in methods if not method["metric"].startswith("best")]
+    means = [method for method in means if str(method["turns"]) in map(str, turn_limits)]
     best = {
         game: max((method["points"].get(game, 0.0) for method in means), default=0.0)
         for game in names.values()

@@ -201,12 +201,12 @@ def replication_section(board: Leaderboard) -> Section:
     )
     lines = []
     for test in board.replications:
-        published = ABSENT if test.published is None else signed(test.published)
-        published += f" ({sources.index(test.source) + 1})" if test.source else ""
+        cited = f" ({sources.index(test.source) + 1})" if test.source else ""
+        published = ABSENT if test.published is None else signed(test.published) + cited
         untested = (_MISSING, _MISSING, Cell(f"cannot tell: {test.reason}", test.reason))
         lines.append(
             (
-                label(_claim_text(test, board.row_names)),
+                label(_claim_text(test, board.row_names) + cited * (test.published is None)),
                 Cell(board.short_names.get(test.environment, ABSENT), test.environment),
                 *(_gap_cells(test.final) if test.final else untested),
                 number(published, test.published),
