@@ -42,7 +42,7 @@ _NOTE = (
     "Gaps are the first row minus the second, in percentage points, with uncorrected 95 % "
     "intervals. A claim holds if the whole interval bears it out, and does not hold if the whole "
     "interval contradicts it. A verdict needs three training seeds, and a difference needs a "
-    "corrected p below 0.05. Published gaps come from other models and protocols."
+    "corrected p below 0.05."
 )
 
 
@@ -225,6 +225,8 @@ def _note(board: Leaderboard, sources: Sequence[str]) -> str:
         if test.curve:
             kinds.setdefault(test.curve_of, []).append(f"{test.row} against {test.against}")
     sentences = [summary(board), _NOTE]
+    if any(test.published is not None for test in board.replications):
+        sentences.append("Published gaps come from other models and protocols.")
     if kinds:
         usual, *others = sorted(kinds, key=lambda kind: -len(kinds[kind]))
         but = "".join(f"; {kind} for {', '.join(dict.fromkeys(kinds[kind]))}" for kind in others)
