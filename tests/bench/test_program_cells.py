@@ -5,6 +5,7 @@ import json
 import os
 import sys
 import time
+import urllib.request
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,7 +13,7 @@ import pytest
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
-from pz_agents.models import load_model
+from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.metering import Answered, Spending
 from pz_agents.sdk.proxy import RecordingProxy
 from pz_bench import report, runner, store
@@ -250,3 +251,17 @@ def test_a_request_without_a_reply_is_no_score(error, failed, value, make_cell):
     (score,) = next(row.scores for row in board.rows if not row.anchor)
     assert (score.value, score.failures) == (value, failed)
     assert "failed" in report.to_markdown(board)
+
+
+def test_a_program_gets_the_reply_that_0_5_logged_under_its_token_ids(tmp_path):
+    body = {"messages": [{"role": "user", "content": "?"}], "seed": 7}
+    with StrictServer() as api:
+        model = load_model(api.spec)
+        model.meter = CellMeter(tmp_path)
+        model.generate([GenerateRequest(model.render(body["messages"]), 30_000, 7, goes_on=True)])
+        model.meter = CellMeter(tmp_path)
+        with RecordingProxy(model) as proxy:
+            url = f"{proxy.open().url}/chat/completions"
+            for paid in (1, 2):
+                answer = json.load(urllib.request.urlopen(url, json.dumps(body).encode()))
+                assert (answer["choices"][0]["message"]["content"], len(api.seen)) == ("look", paid)

@@ -149,7 +149,8 @@ class Connection:
                 continue
             problem = self._describe_refusal(status, refusal)
             _raise_if_final(problem, status, refusal)
-            if not self._learn(habits, habits.after(refusal, adaptable, sent)):
+            change = habits.after(refusal, adaptable, sent.get("messages", ()), sent)
+            if not self._learn(habits, change):
                 raise RefusedError(problem, status, refusal.body)
 
     def _learn(self, habits: Habits, change: tuple[Habits, str] | None) -> bool:

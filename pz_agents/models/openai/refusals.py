@@ -138,13 +138,18 @@ class Habits:
         return said
 
     def after(
-        self, refusal: Refusal, asked: Mapping[str, Any], sent: Mapping[str, Any]
+        self,
+        refusal: Refusal,
+        asked: Mapping[str, Any],
+        messages: Sequence[Message] = (),
+        sent: Mapping[str, Any] = {},
     ) -> tuple[Habits, str] | None:
         """Return the habits that the refusal asks for, and in words what changes.
 
         Args:
             refusal: of a request with these habits.
             asked: the fields that may be changed, by their own names.
+            messages: those that were sent.
             sent: the whole body that was refused.
 
         Returns:
@@ -159,7 +164,7 @@ class Habits:
         left = {name: value for name, value in asked.items() if name not in self.left_out}
         name = _refused_field(refusal, left, self.names)
         if name is None:
-            return self._other_messages(sent.get("messages", ()), refusal.text)
+            return self._other_messages(messages, refusal.text)
         other = self._otherwise(name, left[name], refusal.text)
         if other is not None:
             return other
