@@ -75,5 +75,6 @@ def test_an_agent_with_structured_output_is_trained(framework, questions, tmp_pa
         out=tmp_path / "run",
     )
     step = json.loads((tmp_path / "run/metrics.jsonl").read_text().splitlines()[0])
-    assert (step["failed"], step["rows"]) == (0, 2)
+    # DSPy asks for its own text format first, and for JSON when it cannot parse the reply.
+    assert (step["failed"], step["rows"]) == (0, 4 if framework == "dspy" else 2)
     assert step["grad_norm"] > 0
