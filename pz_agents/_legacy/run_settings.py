@@ -108,3 +108,15 @@ def keep_trained_prior(saved: Mapping[str, Any], settings: Any) -> Any:
     if "search_prior" in saved or not hasattr(settings, "search_prior"):
         return settings
     return settings.model_copy(update={"search_prior": "trained"})
+
+
+def keep_partial_credit(saved: Mapping[str, Any], settings: Any) -> Any:
+    """Return ``settings`` for a planner that is older than `tuning.drop_partial_credit`."""
+    name, tuning = "drop_partial_credit", getattr(settings, "tuning", None)
+    if tuning is None or not hasattr(tuning, name):
+        return settings
+    if name in saved.get("tuning", {}) and (
+        saved["tuning"][name] or name in tuning.model_fields_set
+    ):
+        return settings
+    return settings.model_copy(update={"tuning": tuning.model_copy(update={name: False})})

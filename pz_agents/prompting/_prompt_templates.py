@@ -122,9 +122,9 @@ class Source(Settings):
         assert path is not None
         try:
             text = path.read_text("utf-8-sig")
-            if path.suffix == ".py":
+            if path.suffix.lower() == ".py":
                 return _read_constants(text)
-            return json.loads(text) if path.suffix == ".json" else text
+            return json.loads(text) if path.suffix.lower() == ".json" else text
         except (ValueError, SyntaxError, RecursionError) as error:
             raise DataError(f"{path}, from {self.url}, cannot be read: {error}") from None
 

@@ -653,6 +653,8 @@ def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str
         then = parse_settings(kind, values | same, folder).resolved()
     free = {*settings.free, "max_tokens_per_microbatch", "max_env_steps"}  # cell ids have these
     free.add("language_learner.max_tokens_per_microbatch")
+    if "drop_partial_credit" not in saved.get("tuning", {}):  # see `keep_partial_credit`
+        free.add("tuning.drop_partial_credit")
     if now.get("schedule") not in ("linear", "cosine") and settings.steps >= then.get("steps", 0):
         free.add("steps")
     for path, old, new in _changes(then, now):

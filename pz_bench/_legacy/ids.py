@@ -27,6 +27,8 @@ def drop_new_defaults(values: dict[str, Any], settings: Any) -> None:
     """
     if (known := _known_settings().get(settings.own_algorithm)) is not None:
         _drop(values, settings, frozenset(known), "")
+    if values.get("tuning", {}).get("drop_partial_credit") is False:  # as planners were up to 0.5.0
+        del values["tuning"]["drop_partial_credit"]
 
 
 def _drop(values: Any, section: Any, known: frozenset[str], prefix: str) -> None:

@@ -74,8 +74,9 @@ def _compare_play(spec: CellSpec, release: tuple[int, ...]) -> str:
             return "action wrappers got whole replies" if differs else ""
         took_text = takes_text(env) and not (is_stored_object(spec.env) and _lacked_source(env))
         observation, info = env.reset(seed=0)
-        # Without a maximum, tables show no success rate.
-        if info.get("max_score") and any(map(_tells_is_success, [*wrappers, env.unwrapped])):
+        # Without a maximum, tables show no success rate. A training may still use wins.
+        counts_wins = info.get("max_score") or spec.is_trained
+        if counts_wins and any(map(_tells_is_success, [*wrappers, env.unwrapped])):
             return "`is_success` was not read"
         if release < (0, 5):
             return ""

@@ -6,9 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from pz_agents._legacy.resuming import keep_earlier_defaults
 from pz_agents.sdk.object_names import name_of
 from pz_bench import runner, store
-from pz_bench.cell import CellSpec, identity
+from pz_bench.cell import CellSpec, cell_id, identity, training_settings
 from pz_bench.commands.notes import list_stale
 from pz_bench.matrix import Matrix, changes
 from pz_bench.matrix.suites import update_suite
@@ -165,3 +166,17 @@ def test_a_notebooks_game_that_was_sent_numbers_loses_its_rank(tmp_path, monkeyp
     exec(compile(NOTEBOOK, "<cell>", "exec"), scope := {"__name__": "__main__"})
     spec = CellSpec(algorithm="random", env=name_of(scope["Door"], folder=tmp_path / "code"))
     assert "sent numbers" in store_old(tmp_path / "runs", spec).misplayed
+
+
+def test_a_planner_of_0_5_is_found_and_resumed_with_its_partial_credit():
+    spec = CellSpec(algorithm="planner", env="pz/Sokoban-v0")
+    old, settings = identity(spec), training_settings(spec)
+    saved = settings.model_dump(mode="json")
+    assert keep_earlier_defaults(saved, settings).tuning.drop_partial_credit
+    for values in (old["spec"]["train"], saved):
+        del values["tuning"]["drop_partial_credit"]
+    for _ in range(2):
+        saved = keep_earlier_defaults(saved, settings).model_dump(mode="json")
+        assert not saved["tuning"]["drop_partial_credit"]
+    kept = spec.model_copy(update={"train": {"tuning": {"drop_partial_credit": False}}})
+    assert kept.id == cell_id(old) != spec.id
