@@ -17,8 +17,8 @@ def subclass(name):
     return Options
 
 
-def digest(value):
-    fingerprint = Fingerprint(Path("/project"))
+def digest(value, **options):
+    fingerprint = Fingerprint(Path("/project"), **options)
     fingerprint.add(value)
     return fingerprint.hexdigest()[:12]
 
@@ -58,3 +58,10 @@ def test_stored_options_and_their_class_gain_the_new_fields():
     assert not hasattr(kind(), "kl_correction")
     add_new_options(kind)
     assert kind(bonus=1).kl_correction is False
+
+
+def test_distill_is_hashed_with_the_loss_that_it_had_in_0_4():
+    today = load_algorithm("distill")
+    before = today._replace(loss=load_algorithm("grpo").loss)
+    assert digest(today) != digest(before)
+    assert digest(today, as_of_0_4=True) == digest(before, as_of_0_4=True)
