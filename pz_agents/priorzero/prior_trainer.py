@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
-import torch
 
 from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.errors import ModelError
@@ -40,6 +39,7 @@ class PriorTrainer:
         model: what scores and samples: the ``engines``, or else ``source`` in this process.
         prior: scores commands with the current weights.
         asked: whether the search uses the prior (mode ``off`` does not).
+        is_last_step: whether the next checkpoint becomes the run's policy.
     """
 
     rate_setting = LanguageLearner.rate_setting
@@ -51,13 +51,12 @@ class PriorTrainer:
     def __init__(self, settings: GuidedSettings, source: str, engines: PooledModel | None) -> None:
         self.settings, self.source, self.engines = settings, source, engines
         self.model: LanguageModel = engines or load_model(source)
-        precision = settings.training().precision
-        may_cast = torch.cuda.is_available() or precision == "bfloat16"
-        if may_cast and isinstance(self.model, TransformersModel):
-            network = self.model.network  # on a CPU this makes float32 weights
+        if isinstance(self.model, TransformersModel) and not self.model.is_mapped:
+            network, precision = self.model.network, settings.training().precision
             self.model.autocast = autocast_type(precision, network.device, network)
         self.prior = settings.prior(self.model)
         self.asked = settings.root.mode != "off"
+        self.is_last_step = True
 
     def draw_examples(
         self,
@@ -80,10 +79,10 @@ class PriorTrainer:
         """Give the engines the learner's weights."""
 
     def save(self, folder: Path) -> None:
-        """Write the model into a checkpoint's folder, where an agent may look for it."""
+        """Write a frozen model into the last checkpoint; the others load `language.model`."""
         target, settings = folder / FOLDER / "model", self.settings
         keeps_copy = getattr(settings, "language_learner", True) is not None
-        if keeps_copy and isinstance(self.model, TransformersModel):
+        if keeps_copy and self.is_last_step and isinstance(self.model, TransformersModel):
             self.model.save(target)
         elif self.source != settings.guide.model:  # the one of `start_from`
             clone_tree(Path(self.source), target)

@@ -121,7 +121,9 @@ class PriorZeroTrainer(LatentTrainer):
             metrics = self._update(step) | self._store(step) | self.counters
             self._remember_order()
         if self.prior_trainer is not None:
-            self._check_language(step)
+            is_last = step == self.settings.steps or self.has_converged()
+            self.prior_trainer.is_last_step = is_last
+            self._check_language(is_last=is_last)
         return metrics
 
     def undo_step(self) -> bool:
@@ -187,10 +189,9 @@ class PriorZeroTrainer(LatentTrainer):
         self._has_taught = learns
         return metrics
 
-    def _check_language(self, step: int) -> None:
+    def _check_language(self, *, is_last: bool) -> None:
         """Warn where training has harmed the language model, or has never reached it."""
         settings = self.settings
-        is_last = step == settings.steps or self.has_converged()
         self._ruin_check.after_step(learned=self._has_taught, is_last=is_last)
         if is_last and settings.trains_language and not self._ruin_check.has_begun:
             waits = " It waits until the search plays clearly better." if settings.tasks else ""

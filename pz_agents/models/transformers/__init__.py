@@ -163,6 +163,11 @@ class TransformersModel(ConstrainingModel):
         network, self._mapped = self._mapped.to_float32(), None
         return network
 
+    @property
+    def is_mapped(self) -> bool:
+        """Whether it plays from its 16-bit files; reading ``network`` would make them float32."""
+        return self._mapped is not None
+
     @torch.no_grad()
     def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
         """Sample one completion a request, in order; see ``LanguageModel``."""

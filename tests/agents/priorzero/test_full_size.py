@@ -19,6 +19,8 @@ from pz_agents.errors import ModelError
 from pz_agents.learner import memory
 from pz_agents.models import load_model
 from pz_agents.models.scripted import ScriptedModel
+from pz_agents.models.weights import mapped
+from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.phases import Phases, forecast_updates
 from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.runtime import open_runtime
@@ -160,6 +162,20 @@ def test_a_frozen_prior_needs_no_weights_and_ends_the_run_if_it_keeps_failing(
         train(paper("tiny", steps=9, wm_llm_ratio=1, language={"kind": "generate"}), tmp_path)
     assert (tmp_path / "checkpoints").is_dir()
     assert len(lines(tmp_path)) == 2
+
+
+def test_a_frozen_prior_stays_mapped_and_only_the_last_checkpoint_holds_it(tmp_path, monkeypatch):
+    half, model = tmp_path / "half", load_model("mini")
+    model.save(half)
+    model.network.bfloat16().save_pretrained(half)
+    monkeypatch.setattr(mapped, "LEAST_BYTES", 0)
+    monkeypatch.setattr(mapped.MappedNetwork, "to_float32", None)
+    assert load_model(str(half)).is_mapped
+    frozen = {"wm_llm_ratio": 1, "language_learner": {"precision": "bfloat16"}}
+    policy = train(paper(half, steps=2, save_every=1, **frozen), tmp_path / "run")
+    first, last = sorted(tmp_path.glob("run/checkpoints/step_*"))
+    assert [(x / "language").is_dir() for x in (first, last, policy)] == [False, True, True]
+    PriorZeroAgent(folder=str(first / "policy"), mode="llm")  # raises without a language model
 
 
 def test_max_env_steps_ends_a_run_and_may_be_raised(micro, tmp_path, caplog):
