@@ -10,7 +10,7 @@ Reanalyze: a reward that was found once reaches every state that is known to lea
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -60,6 +60,19 @@ class Backups:
             state: np.array([float(command == target) for command in state.commands])
             for state, target in imitated.items()
         }
+
+    def defer_to(self, imitated: Sequence[Segment]) -> None:
+        """Let no target contradict these episodes; a state with several commands there has none."""
+        targets: dict[State, Floats] = {}
+        for segment in imitated:
+            for text, shares in zip(segment.observations, segment.visits, strict=False):
+                state = self._by_text[text]
+                targets[state] = shares * targets.get(state, shares)
+        self._policies |= targets
+
+    def has_reward_ahead(self, state: State) -> bool:
+        """Return whether a recorded state has a positive value."""
+        return bool(self._values[self._numbers[state]] > _NEGLIGIBLE)
 
     def with_values(self, segment: Segment) -> Segment:
         """Return a recorded episode with the values of its states as targets."""

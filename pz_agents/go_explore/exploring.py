@@ -8,16 +8,20 @@ evaluation, the search in the learned model chooses every command.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import Played
 from pz_agents.go_explore.backups import Backups
 from pz_agents.go_explore.exploring_actors import ExploringActor, LoopAvoidingActor
+from pz_agents.go_explore.fitting import ImitationErrors
 from pz_agents.go_explore.imitation import best_commands, best_segments
 from pz_agents.go_explore.method import GraphMethod
+from pz_agents.go_explore.safe_loops import SafeLoops
 from pz_agents.go_explore.states import State
+from pz_agents.go_explore.visits import Visit
 from pz_agents.latent.method import LatentMethod, SearchActor
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.network import WorldModel
@@ -25,6 +29,10 @@ from pz_agents.worldmodel.replay import Replay, Segment
 from pz_agents.worldmodel.texts import Texts
 
 _MANY_STARTS = 32
+_CHECK_EVERY = 5
+"""Updates between two measurements of the errors on the best episodes."""
+_LEAST_PRIORITY = 0.5
+"""Added to a turn's error, so that the learned turns are still rehearsed."""
 
 _logger = logging.getLogger(__name__)
 
@@ -38,6 +46,7 @@ class Exploring(GraphMethod):
         super().__init__(search)
         self._backups: dict[str, Backups] = {}
         self._best: dict[str, dict[State, str]] = {}
+        self._imitated: list[Segment] = []
         self._has_new_best = False
         self._warned: set[str] = set()
 
@@ -78,23 +87,46 @@ class Exploring(GraphMethod):
                 )
         return super().after_collection(episodes, learner)
 
-    def count_updates(self, due: int) -> int:
-        """Return more updates than are due where a best episode has changed."""
-        wanted = due + self._has_new_best * self._exploring.new_best_updates
-        return min(wanted, self.settings.max_updates * self.settings.wm_every or wanted)
-
     def before_updates(self, replay: Replay, texts: Texts) -> None:
         """Renew the targets of all stored turns, and favour the best episodes."""
-        share, favoured = self._exploring.best_share, []
+        section, self._imitated = self._exploring, []
         for env, graph in self.graphs.items():
-            best = best_segments(graph, texts) if share else []
-            if self._exploring.backups:
-                self._backups[env].update(self._best[env] if share else {})
-                best = list(map(self._backups[env].with_values, best))
-            favoured += best
-        replay.favour(favoured, share)
-        if self._exploring.backups:
+            backups = self._backups[env]
+            if section.backups:
+                backups.update(self._best[env] if section.best_share else {})
+            ending = partial(self._safe_ending, env) if section.safe_ending else None
+            best = best_segments(graph, texts, ending) if section.best_share else []
+            if section.backups and (section.fit_updates or section.safe_ending):
+                backups.defer_to(best)
+            self._imitated += map(backups.with_values, best) if section.backups else best
+        replay.favour(self._imitated, section.best_share)
+        if section.backups:
             replay.renew_targets(self._with_targets)
+
+    def plan_updates(self, due: int, model: WorldModel, replay: Replay) -> Iterator[int]:
+        """Add updates where a best episode has changed, and until the network plays it."""
+        settings, section = self.settings, self._exploring
+        fewest = due + self._has_new_best * section.new_best_updates
+        most, fit = fewest, None
+        if section.fit_updates and self._imitated:
+            most += section.fit_updates
+            fit = ImitationErrors(model, replay, self._imitated, settings.search.value_floor)
+        for done in range(min(most, settings.max_updates * settings.wm_every or most)):
+            if fit and (done - fewest) % _CHECK_EVERY == 0:
+                errors = fit.measure()
+                if done >= fewest and all(row.max() < 1 for row in errors):
+                    return
+                replay.prioritise_favoured([row + _LEAST_PRIORITY for row in errors])
+            yield done
+
+    def _safe_ending(self, env: str, end: Visit) -> list[Visit]:
+        """Return the turns after a best episode, if it has points to lose and none to gain."""
+        graph = self.graphs[env]
+        if end.ending or not graph.death_cost:
+            return []
+        if self._exploring.backups and self._backups[env].has_reward_ahead(end.state):
+            return []
+        return SafeLoops(graph, end.state.score).ending(end.state)
 
     def _with_targets(self, segment: Segment) -> Segment:
         backups = self._backups[segment.origin.env]

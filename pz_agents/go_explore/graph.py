@@ -43,6 +43,7 @@ class StateGraph:
         replays: whether the game has been deterministic so far.
         best_scores: of each best path that does not finish the game, by its first place, as of the
             last whole step.
+        death_cost: the most points that a death has lost.
     """
 
     def __init__(self, prior_power: float = 0.0) -> None:
@@ -53,6 +54,7 @@ class StateGraph:
         self.edits: Counter[str] = Counter()
         self.replays = Replays()
         self.best_scores: dict[str, float] = {}
+        self.death_cost = 0.0
         self._visits: list[Visit] = []
         self._committed = 0
         self._edges: dict[tuple[State, str, State], Edge] = {}
@@ -61,7 +63,6 @@ class StateGraph:
         self._admitting: dict[State, dict[Outcomes, Visit]] = defaultdict(dict)
         # Advice with the number of visits before it, since a try counts the advice that it had.
         self._advice: list[tuple[int, int, list[float]]] = []
-        self._death_cost = 0.0
 
     @property
     def visits(self) -> Sequence[Visit]:
@@ -171,7 +172,7 @@ class StateGraph:
             paid = self.rewards[visit.start]
             paid[visit.reward] = min(paid.get(visit.reward, visit), visit, key=lambda v: v.depth)
         if visit.ending == "death":
-            self._death_cost = max(self._death_cost, origin.score - state.score)
+            self.death_cost = max(self.death_cost, origin.score - state.score)
         is_end = state.score > origin.score or visit.ending == "end"
         if is_end and state.score > visit.start.score:
             self._keep_if_best(visit)
@@ -200,7 +201,7 @@ class StateGraph:
         return max(ranked, key=lambda ends: self._rank(ends[0]))
 
     def _rank(self, end: Visit) -> tuple[float, bool, int]:
-        return end.expected_score(self._death_cost), end.ending == "end", -end.depth
+        return end.expected_score(self.death_cost), end.ending == "end", -end.depth
 
 
 def _progress(visit: Visit) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import numpy as np
 
@@ -18,10 +18,13 @@ from pz_agents.worldmodel.texts import Texts
 _MOST_STARTS = 64
 
 
-def best_segments(graph: StateGraph, texts: Texts) -> list[Segment]:
+def best_segments(
+    graph: StateGraph, texts: Texts, ending: Callable[[Visit], list[Visit]] | None = None
+) -> list[Segment]:
     """Return the best episodes of each start, for the starts with the highest scores.
 
     Episodes of one start agree: in a state that a better one passes, its command is the target.
+    ``ending`` returns the turns to add after an episode's last visit.
     """
     starts = sorted(reversed(graph.best_ends()), key=lambda ends: -ends[0].state.score)
     segments = []
@@ -29,7 +32,7 @@ def best_segments(graph: StateGraph, texts: Texts) -> list[Segment]:
         targets: dict[State, str] = {}
         # In a deterministic game the best path is sure, and others would only blur it.
         for end in ends[:1] if graph.replays.is_deterministic else ends:
-            visits = shown_path(graph, end)
+            visits = shown_path(graph, end) + (ending(end) if ending else [])
             segments.append(_segment(visits, targets, texts))
             targets = _commands(visits) | targets
     return segments

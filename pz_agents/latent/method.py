@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
@@ -79,12 +79,12 @@ class LatentMethod:
         """Take note of a step's episodes, and return the method's own metrics."""
         return {}
 
-    def count_updates(self, due: int) -> int:
-        """Return how many updates the world model takes, where the schedule has ``due``."""
-        return due
-
     def before_updates(self, replay: Replay, texts: Texts) -> None:
         """Prepare the replay for a step's updates."""
+
+    def plan_updates(self, due: int, model: WorldModel, replay: Replay) -> Iterable[int]:
+        """Yield once before each update of ``model``, where the schedule has ``due`` of them."""
+        return range(due)
 
     def after_updates(self) -> None:
         """Drop what the collecting actors have cached of the earlier weights."""

@@ -55,6 +55,14 @@ class ExploringSettings(ExploreSettings):
     new_best_updates: int = Field(default=45, ge=0)
     """Further updates in a step that has changed a best episode, so that the policy learns it."""
 
+    fit_updates: int = Field(default=0, ge=0)
+    """Most further updates in a step, taken until the network plays every turn of the best
+    episodes. Their turns are then drawn by their errors. 0: none, and they are drawn uniformly."""
+
+    safe_ending: bool = False
+    """Where a death costs points, the imitated episodes go on after their last reward, into a
+    recorded loop that has lost none."""
+
     prior_power: float = Field(default=1.0, ge=0, le=8)
     """A command's novelty is multiplied by its probability under the language model to this
     power."""

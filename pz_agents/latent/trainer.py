@@ -195,12 +195,13 @@ class LatentTrainer(CollectingTrainer):
     def _learn_world(self, step: int, count: int) -> dict[str, float]:
         if not count:
             return {}
-        seed, count = self.settings.seed, self.method.count_updates(count)
+        seed = self.settings.seed
         random = generator(seed, "learn", step)
         self.method.before_updates(self.replay, self.texts)
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(derive_seed(seed, "dropout", step))
-            rows = [self.learner.learn(self.replay, random) for _ in range(count)]
+            updates = self.method.plan_updates(count, self.learner.model, self.replay)
+            rows = [self.learner.learn(self.replay, random) for _ in updates]
         self.method.after_updates()
         metrics = {"train/updates": float(self.learner.updates)}
         for name in rows[0]:

@@ -115,7 +115,8 @@ def forecast_updates(settings: GuidedSettings) -> str:
             break
     world, language = map(sum, zip(*updates, strict=True))
     if settings.exploring:
-        world += settings.exploring.new_best_updates * sum(due.world > 0 for due in updates)
+        further = settings.exploring.new_best_updates + settings.exploring.fit_updates
+        world += further * sum(due.world > 0 for due in updates)
     text = f"in {len(updates):,} steps the world model takes up to {world:,} updates, and the "
     if not settings.trains_language:
         return f"{text}language model is frozen"

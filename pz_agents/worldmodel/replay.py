@@ -128,6 +128,7 @@ class Replay:
         self._forgotten = 0
         self._favoured: Sequence[Segment] = ()
         self._favoured_share = 0.0
+        self._favoured_priorities: Sequence[NDArray[np.float64]] = ()
 
     def __len__(self) -> int:
         """Return how many steps are remembered."""
@@ -164,6 +165,16 @@ class Replay:
     def favour(self, segments: Sequence[Segment], share: float) -> None:
         """Draw ``share`` of every batch from these episodes. They are not saved with the rest."""
         self._favoured, self._favoured_share = segments, share if segments else 0.0
+        self._favoured_priorities = ()
+
+    def prioritise_favoured(self, priorities: Sequence[NDArray[np.float64]]) -> None:
+        """Draw the favoured episodes' steps by these priorities, each as the last of its window."""
+        self._favoured_priorities = priorities
+
+    def whole_episodes(self, segments: Sequence[Segment]) -> Batch:
+        """Return a batch with one window for each episode, from its first step to its last."""
+        longest = max(len(segment.actions) for segment in segments)
+        return self._batch([(x, 0) for x in segments], 0, np.ones(len(segments)), longest)
 
     def renew_targets(self, renew: Callable[[Segment], Segment]) -> None:
         """Replace each episode by what ``renew`` makes of it: the same turns with new targets."""
@@ -276,7 +287,11 @@ class Replay:
                 self._priorities[owner - self._forgotten][start] = priority
 
     def _draw_favoured(self, count: int, random: np.random.Generator) -> list[tuple[Segment, int]]:
-        """Return windows in which every step of an episode, also its first, is equally often."""
+        """Return windows; without priorities, each step of an episode is in equally many."""
+        if self._favoured_priorities:
+            reach, chances = self.settings.horizon - 1, np.concatenate(self._favoured_priorities)
+            every = [(x, max(n - reach, 0)) for x in self._favoured for n in range(len(x.actions))]
+            return [every[n] for n in random.choice(len(every), count, p=chances / chances.sum())]
         windows = []
         for _ in range(count):
             segment = self._favoured[int(random.integers(len(self._favoured)))]
@@ -285,9 +300,13 @@ class Replay:
         return windows
 
     def _batch(
-        self, places: Sequence[tuple[Segment, int]], td_steps: int, weights: NDArray[np.float64]
+        self,
+        places: Sequence[tuple[Segment, int]],
+        td_steps: int,
+        weights: NDArray[np.float64],
+        horizon: int = 0,
     ) -> Batch:
-        horizon = self.settings.horizon
+        horizon = horizon or self.settings.horizon
         length = horizon + td_steps
         shape = (len(places), length)
         # Distinct texts and their places, in the order in which they come.

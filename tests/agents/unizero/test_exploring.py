@@ -13,7 +13,9 @@ from pz_agents.acting.root_prior import ActionScores
 from pz_agents.algorithms import load_trainer
 from pz_agents.go_explore.backups import Backups
 from pz_agents.go_explore.exploring_actors import LoopAvoidingActor
+from pz_agents.go_explore.fitting import ImitationErrors
 from pz_agents.go_explore.graph import StateGraph
+from pz_agents.go_explore.safe_loops import SafeLoops
 from pz_agents.go_explore.states import State
 from pz_agents.go_explore.visits import Visit
 from pz_agents.latent.method import Root
@@ -31,6 +33,7 @@ from pz_envs.textenv import Outcome, TextEnv
 from tests.support.house import HOUSE, OTHER_HOUSE, House
 
 LOCK, NUMBERED = f"{__name__}:Lock", f"{__name__}:NumberedHouse"
+LAIR = f"{__name__}:Lair"
 KEYS, CODE = ("red", "blue", "green", "white"), (2, 0, 3, 1, 1, 3)
 
 
@@ -48,6 +51,24 @@ class Lock(TextEnv):
         won = self._pins == len(CODE)
         text = f"{self._pins} pins are set."
         return Outcome(text, 10.0 * won, 10.0 * won, won, won, admissible_commands=KEYS)
+
+
+class Lair(TextEnv):
+    """Entering the lair pays 10 points. Its owner kills whoever stays four turns, which costs 5."""
+
+    def _start(self, seed, options):
+        self._task_id, self._max_score = "lair", 20.0
+        self._room, self._stayed, self._gold = 1, 0, 0.0
+        return self._advance("")
+
+    def _advance(self, command):
+        self._room += (command == "east") - (command == "west")
+        self._stayed += self._room == 2
+        before, is_dead = self._gold, self._stayed == 4
+        self._gold = 10.0 * bool(self._stayed) - 5 * is_dead
+        listed = [("east",), ("east", "west"), ("sing", "west")][self._room]
+        text = "You die." if is_dead else ("Field", "Path", "Lair")[self._room]
+        return Outcome(text, self._gold, self._gold - before, is_dead, admissible_commands=listed)
 
 
 class NumberedHouse(House):
@@ -119,6 +140,56 @@ def test_self_imitation_fills_its_share_of_a_batch_with_the_best_episode(tmp_pat
     trainer, _ = collect(tmp_path, best_share=share)
     drawn = trainer.replay.draw(200, 6, np.random.default_rng(0))
     assert bool((drawn.batch.rewards[100:].sum(1) == 10).all()) == bool(share)
+
+
+@pytest.mark.parametrize("most", [120, 0])
+def test_updates_go_on_until_the_best_episode_is_played_and_no_longer(tmp_path, most):
+    chosen = settings(exploring={"new_best_updates": 0, "fit_updates": most})
+    with closing(LatentTrainer(chosen, tmp_path, None)) as trainer:
+        trainer.collect(1)
+        assert trainer.learn(1)["train/updates"] < 100
+        assert trainer.play_held_out([0])[0].score == (10 if most else 0)
+
+
+def test_a_turn_is_drawn_by_its_error_unless_its_context_has_two_targets(tmp_path):
+    trainer, _ = collect(tmp_path)
+    replay, played = trainer.replay, (0, 0, 0, 1, 0)
+    lists, targets = ((0, 1),) * 5, tuple(np.eye(2)[list(played)])
+    segment = Segment((2,) * 6, played, (1, 2, 3, 4, 5), lists, targets, False)
+    [errors] = ImitationErrors(trainer.learner.model, replay, [segment], 2.0).measure()
+    assert (errors > 1).tolist() == [True, True, False, False, True]
+    replay.favour([segment], 0.5)
+    replay.prioritise_favoured([np.eye(5)[3]])
+    assert replay.draw(8, 0, np.random.default_rng(0)).batch.rewards[4:].tolist() == [[2, 3, 4]] * 4
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+def test_a_safe_ending_keeps_the_last_reward(tmp_path, is_on):
+    chosen = settings(env=LAIR, exploring={"safe_ending": is_on, "new_best_updates": 20})
+    with closing(LatentTrainer(chosen, tmp_path, None)) as trainer:
+        trainer.collect(1)
+        trainer.learn(1)
+        assert trainer.play_held_out([0])[0].score == (10 if is_on else 5)
+
+
+def test_a_safe_loop_avoids_places_of_deaths_and_may_be_unknown():
+    graph, rooms = StateGraph(), {x: State(x, 9, tuple("abcx")) for x in "abcx"}
+
+    def ending_after(walk):
+        graph.add(visit := Visit(None, "", rooms["a"], 0))
+        for room in walk:
+            graph.add(visit := Visit(visit, room, rooms[room], 0, "death" if room == "x" else ""))
+        return "".join(visit.command for visit in SafeLoops(graph, 9).ending(rooms["a"]))
+
+    assert [ending_after(walk) for walk in ("bc", "bcba", "x")] == ["", "bababa", "bcbcbcb"]
+
+
+def test_a_safe_loop_may_take_an_exit_that_is_known_from_a_lower_score():
+    graph, visit = StateGraph(), None
+    for command, room, score in [("", "a", 0), ("b", "b", 0), ("dig", "b", 9), ("a", "a", 9)]:
+        graph.add(visit := Visit(visit, command, State(room, score, ("a", "b", "dig")), 0))
+    ending = SafeLoops(graph, 9).ending(visit.before.state)
+    assert [(x.command, x.state.score) for x in ending] == [("a", 9), ("b", 9)] * 3
 
 
 def test_backups_average_luck_join_episodes_and_prefer_the_shorter_way():
@@ -196,7 +267,8 @@ def test_evaluation_leaves_a_loop_while_it_expects_a_reward(value, leaves):
     ],
 )
 def test_a_run_stopped_while_it_collects_ends_with_the_same_bytes(tmp_path, monkeypatch, changes):
-    sizes = {"steps": 3, "turns_per_step": 30, "exploring": {"new_best_updates": 2}}
+    updates = {"new_best_updates": 1, "fit_updates": 2}
+    sizes = {"steps": 3, "turns_per_step": 30, "exploring": updates}
     chosen = settings(env=OTHER_HOUSE, **sizes, **changes)
     train(chosen, tmp_path / "whole")
     turns = iter(range(75 * len(chosen.games)))
