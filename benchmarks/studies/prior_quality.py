@@ -2,7 +2,8 @@
 
 The synthetic priors know a walkthrough of the first 49 points. They rank its command first in a
 given share of the states, and a wrong one in the others. A language model's accuracy is measured
-along the same walkthrough. The preset is `exploring`, and the game's seed is fixed.
+along the same walkthrough. The preset is `exploring`, and the game's seed is fixed. The model
+learns and is evaluated every 250 steps, twice as often as in the preset.
 
 Each run adds a line to prior_quality.jsonl, and is not repeated. The script prints a table of all
 lines, and draws docs/images/prior-quality.svg. It needs the story file (``PZ_DATA``).
@@ -42,6 +43,7 @@ PLOT = Path(__file__).parents[2] / "docs/images/prior-quality.svg"
 ENV, TARGET, MOST_STEPS = "pz/Zork1-v0", 44, 2500
 ENV_KWARGS = {"admissible_mode": "fast", "fixed_seed": True, "isolated": False}
 SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
+PRIORS = ("none", "0.0", "0.3", "0.6", "0.9", "mini-prior")
 WALKTHROUGH = (
     "north,north,up,take egg,down,south,east,open window,west,west,take lantern,take sword,"
     "push carpet,open trap door,down,light lantern,south,east,take painting,west,north,north,"
@@ -135,7 +137,7 @@ def count_steps(prior: str, seed: int) -> dict[str, int]:
                 self.counters["failed_priors"] = 0
 
     model = None if prior == "none" or is_synthetic(prior) else prior
-    settings, found = make_settings(model, seed=seed), MOST_STEPS
+    settings, found = make_settings(model, seed=seed, turns_per_step=250), MOST_STEPS
     with tempfile.TemporaryDirectory() as out, closing(Trainer(settings, Path(out), None)) as run:
         for step in range(1, MOST_STEPS // settings.turns_per_step + 1):
             run.collect(step)
@@ -170,9 +172,9 @@ def report(rows: Sequence[dict[str, Any]], marked: Sequence[str]) -> None:
         cells = ["{:,.0f} [{:,.0f}, {:,.0f}]".format(*steps) for steps in (found, learned)]
         name = "synthetic" if is_synthetic(prior) else prior
         print(f"| {name} | {accuracy:.0f} % | {len(runs)} | {' | '.join(cells)} |")
-        mean, low, high = found
+        mean, low, high = learned
         if is_synthetic(prior):
-            curve.append((accuracy, *found))
+            curve.append((accuracy, *learned))
         else:
             axes.errorbar(accuracy, mean, [[mean - low], [high - mean]], fmt="s", label=prior)
     for model in marked:
@@ -183,7 +185,7 @@ def report(rows: Sequence[dict[str, Any]], marked: Sequence[str]) -> None:
         accuracies, means, lows, highs = zip(*curve, strict=True)
         axes.plot(accuracies, means, "ko-", label="synthetic (knows the walkthrough)")
         axes.fill_between(accuracies, lows, highs, color="k", alpha=0.1, linewidth=0)
-    axes.set(xlabel="Top-1 accuracy of the prior, %", ylabel=f"Steps to find {TARGET} points")
+    axes.set(xlabel="Top-1 accuracy of the prior, %", ylabel=f"Steps to score {TARGET} points")
     axes.set_ylim(bottom=0)
     axes.legend()
     figure.savefig(PLOT, metadata={"Date": None})
@@ -192,8 +194,8 @@ def report(rows: Sequence[dict[str, Any]], marked: Sequence[str]) -> None:
 def main() -> None:
     """Make the runs that are missing, and report all."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--priors", nargs="*", default=["none", "0.3", "0.6", "0.9", "mini-prior"])
-    parser.add_argument("--seeds", type=int, default=5)
+    parser.add_argument("--priors", nargs="*", default=PRIORS)
+    parser.add_argument("--seeds", type=int, default=8)
     parser.add_argument("--mark", nargs="*", default=[SMOLLM2], help="models without runs")
     options = parser.parse_args()
     rows = list(map(json.loads, RESULTS.read_text().splitlines())) if RESULTS.exists() else []

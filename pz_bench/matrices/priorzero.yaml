@@ -20,7 +20,8 @@ published:
 tables:
   - title: PriorZero after 10,000 steps
     columns: [Zork1, Detective]
-    rows: [priorzero exploring, its policy head alone, its prior alone, go-explore, random]
+    rows: [priorzero exploring, its policy head alone, no fitting or safe ending, its prior alone,
+           go-explore, random]
     note: >-
       Unlike in the paper, training episodes return to recorded states (these steps count), novelty
       shapes the root, and the policy learns from graph backups and the best episodes, not from
@@ -41,10 +42,10 @@ tables:
       its prior" updates the language model in every step, and searches with the new weights.
   - title: Each part switched off, after 2,500 steps
     columns: [Zork1]
-    rows: [no prior, no returns, no novelty, no graph backups, no self-imitation]
+    rows: [all four parts, no returns, no novelty, no graph backups, no self-imitation]
     note: >-
-      All rows are unizero with the preset exploring; "no prior" has all four parts. It has the
-      highest mean, but three seeds tell no row apart from it.
+      All rows are unizero with the preset exploring, without its fitting and its safe ending. Three
+      seeds tell no row apart from "all four parts".
   - title: The papers' MCTS
     columns: [Detective]
     rows: [unizero, priorzero, "unizero, no search", mini-prior alone, "unizero (quick), 2,000 steps",
@@ -164,7 +165,16 @@ rows:
   - {<<: *control, algorithms: [graph], label: "go-explore, 2,500 steps",
      train: {steps: 5, eval_episodes: 0, verdict_episodes: 0}}
   - &no_prior {<<: *control, algorithms: [unizero], label: no prior, train: *short}
-  - {<<: *no_prior, label: no returns, train: {<<: *short, exploring: {returns: false}}}
-  - {<<: *no_prior, label: no novelty, train: {<<: *short, exploring: {novelty: false}}}
-  - {<<: *no_prior, label: no graph backups, train: {<<: *short, exploring: {backups: false}}}
-  - {<<: *no_prior, label: no self-imitation, train: {<<: *short, exploring: {best_share: 0}}}
+  - <<: *control
+    label: no fitting or safe ending
+    seeds: *five
+    train: {<<: *long, exploring: &plain {fit_updates: 0, safe_ending: false}}
+  - {<<: *no_prior, label: all four parts, train: {<<: *short, exploring: *plain}}
+  - {<<: *no_prior, label: no returns,
+     train: {<<: *short, exploring: {<<: *plain, returns: false}}}
+  - {<<: *no_prior, label: no novelty,
+     train: {<<: *short, exploring: {<<: *plain, novelty: false}}}
+  - {<<: *no_prior, label: no graph backups,
+     train: {<<: *short, exploring: {<<: *plain, backups: false}}}
+  - {<<: *no_prior, label: no self-imitation,
+     train: {<<: *short, exploring: {<<: *plain, best_share: 0}}}

@@ -17,8 +17,8 @@ tables:
     columns: ["Zork1*"]
     note: >-
       The preset exploring trains for 1,500 environment steps, and is scored in the same fixed game.
-      Its prior is mini-prior, which never saw Zork. The maximum is 350 points, and published UniZero
-      has 44 (12.6 %). The table priorzero has longer runs.
+      Its prior is mini-prior, which never saw Zork. The maximum is 350 points. The table priorzero
+      has longer runs, and published scores.
   - title: Planning in a learned model
     columns: [Sokoban 6×6]
     note: >-
