@@ -2,8 +2,8 @@
 
     python examples/priorzero_in_zork.py
 
-It takes about three CPU-minutes, and scores about 55 points with new game seeds (47, 59 and 59 in
-three runs, in release 88 of the story). Random play and the prior alone score 0.
+It takes about three CPU-minutes, and scores about 50 points with new game seeds (62, 44 and 47 in
+three runs, in the free release 119 of the story). Random play scores about 1.
 For the same search without a prior, take algorithm="unizero" and leave out the model.
 """
 
@@ -16,7 +16,7 @@ if __name__ == "__main__":
         model="mini-prior",  # taught on other Jericho games; any language model can take its place
         env="pz/Zork1-v0",
         env_kwargs={"admissible_mode": "fast"},
-        steps=12,  # of 500 environment steps each
+        steps=8,  # of 500 environment steps each
         out="runs/zork",
     )
     print(policy.verdict)

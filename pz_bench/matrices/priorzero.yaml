@@ -8,15 +8,16 @@ title: PriorZero, UniZero and Go-Explore in Jericho games
 question: Does MCTS in a learned model learn a text adventure, and does a prior help?
 answer: >-
   With the preset exploring, PriorZero scores {priorzero exploring @ Zork1} points in Zork I after
-  10,000 steps, where published UniZero has 44, and {priorzero exploring @ Detective} in Detective.
+  10,000 steps, and {priorzero exploring @ Detective} in Detective.
   The gain comes from exploration: neither the search nor the small prior adds anything clear, and
   Go-Explore without a network has {go-explore @ Zork1} in Zork I.
 published:
   - system: UniZero
     source: >-
       second-hand, with an unknown number of steps. LightZero's settings have Jericho's valid actions,
-      the fixed seed, and 500 turns in Zork I, 50 in Acorncourt and 100 in the others
-    scores: {Zork1: 44, Detective: 295, Acorncourt: 10, Omniquest: 10}
+      the fixed seed and 100 turns. With other turn limits, UniZero has 44 in Zork I (500 turns) and
+      10 in Acorncourt (50 turns)
+    scores: {Detective: 295, Omniquest: 10}
 tables:
   - title: PriorZero after 10,000 steps
     columns: [Zork1, Detective]
@@ -26,7 +27,8 @@ tables:
       Unlike in the paper, training episodes return to recorded states (these steps count), novelty
       shapes the root, and the policy learns from graph backups and the best episodes, not from
       visits. The search chooses every scored command, without a graph or a stored route. go-explore
-      replays its best route and stops there. The prior is mini-prior, frozen.
+      replays its best route and stops there. The prior is mini-prior, frozen. Fitting takes updates
+      until the policy plays the best episode; a safe ending teaches it to survive after that.
   - title: PriorZero after 2,500 steps
     columns: [Zork1, Acorncourt, Omniquest, Pentari, Ludicorp]
     rows: ["priorzero exploring, 2,500 steps", random]
