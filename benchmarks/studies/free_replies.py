@@ -105,6 +105,7 @@ def tokens(model: Any, arguments: argparse.Namespace) -> None:
         print(
             f"{env} {way}: rehearsed {planned:.0f}, real {real:.0f} ({planned / real - 1:+.0%}); "
             f"{rehearsal.tokens} and {measure_prompts(episodes)[0]}",
+            *rehearsal.notes,
             flush=True,
         )
 
