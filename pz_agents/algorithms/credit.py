@@ -91,7 +91,7 @@ def group_advantages(
 
 def reaches(rewards: NDArray[np.float64], threshold: float) -> NDArray[np.bool_]:
     """Return where R >= threshold, up to rounding: ten rewards of 0.1 add up to less than 1."""
-    return rewards >= threshold * (1 - np.sign(threshold) * 1e-12)
+    return rewards >= threshold * (1 - float(np.sign(threshold)) * 1e-12)
 
 
 def reweight(

@@ -151,7 +151,8 @@ class CuedAgent:
         is_expert = self.roles[key] in ("expert", "lapse")
         command = env.expert_action() if is_expert and env is not None else None
         if command is None:
-            command = self._random.act([turn])[0].text
+            (move,) = self._random.act([turn])
+            command = move if isinstance(move, str) else move.text
         commands = turn.info.get("admissible_commands") or ()
         return write_command(self._template, command, reply_tag(turn), commands)
 

@@ -50,6 +50,7 @@ class PriorZeroTrainer(LatentTrainer):
 
     settings: GuidedSettings
     prior_trainer: PriorTrainer | None = None
+    _background: BackgroundCollection | None = None
 
     def __init__(
         self,
@@ -67,7 +68,6 @@ class PriorZeroTrainer(LatentTrainer):
                     stack.callback(runtime.close)
                 reserve_resources(settings.training(), runtime)  # before CUDA starts here
             self._runtime, self._failures = runtime, PriorFailures(settings)
-            self._background: BackgroundCollection | None = None
             super().__init__(settings, folder, resumed, **parts)
             stack.enter_context(self._opened)
             if self._background is not None:

@@ -617,7 +617,7 @@ def test_an_engine_and_a_rank_share_each_gpu_and_the_driver_has_the_first(micro,
         engines=2,
         learner_ranks=0,
         colocate_all=True,
-        resources={"engine": {"cpus": 0.5}, "rank": {"cpus": 0.5}},
+        resources={"engine": {"cpus": 0.5}, "rank": {"cpus": 0.5}, "worker": {"cpus": 0}},
     )
     with contextlib.closing(open_runtime("ray")) as runtime:
         reserve_resources(chosen, runtime)
@@ -631,7 +631,9 @@ def test_an_engine_and_a_rank_share_each_gpu_and_the_driver_has_the_first(micro,
 
 def test_places_that_a_cluster_has_no_room_for_are_refused(micro, toy, cluster, monkeypatch):
     monkeypatch.setattr("pz_agents.runtime.ray._PLACE_SECONDS", 1.0)
-    chosen = settings_of(micro, toy, runtime="ray", engines=2, learner_ranks=2, colocate_all=True)
+    resources = {"engine": {"cpus": 0, "absent": 1}, "rank": {"cpus": 0}}
+    shared = {"engines": 2, "learner_ranks": 2, "colocate_all": True, "resources": resources}
+    chosen = settings_of(micro, toy, runtime="ray", **shared)
     with (
         contextlib.closing(open_runtime("ray")) as runtime,
         pytest.raises(ConfigError, match=r"no room for 2 places .* has 2 CPUs and 2 GPUs"),

@@ -133,12 +133,8 @@ def test_there_is_no_other_runtime():
         open_runtime("dask")
 
 
-def test_only_one_file_names_ray():
+def test_only_the_runtime_imports_ray():
     root = Path(run.__file__).parents[2]
-
-    def text(path):
-        return path.read_text("utf-8")
-
     users = {
         path.relative_to(root).as_posix()
         for floor in ("pz_envs", "pz_agents", "pz_bench")
@@ -149,7 +145,7 @@ def test_only_one_file_names_ray():
             for line in path.read_text().splitlines()
         )
     }
-    assert users == {"pz_agents/runtime/ray.py"}
+    assert users == {"pz_agents/runtime/ray.py", "pz_agents/runtime/_ray_start.py"}
 
 
 # What needs no process.
