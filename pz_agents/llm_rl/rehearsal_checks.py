@@ -82,8 +82,8 @@ def _describe_spread(episodes: Sequence[Trajectory]) -> Iterator[str]:
     means = sorted(statistics.fmean(counts) for counts in later.values() if counts)
     if means and means[-1] > _WIDE_SPREAD * means[0]:
         yield (
-            f"A later turn adds {means[0]:,.0f} to {means[-1]:,.0f} prompt tokens, depending on the "
-            "player. The hours are planned with the mean, and the memory with the most"
+            f"A later turn adds {means[0]:,.0f} to {means[-1]:,.0f} prompt tokens, depending on "
+            "the player. The hours are planned with the mean, and the memory with the most"
         )
 
 
