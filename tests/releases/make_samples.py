@@ -111,6 +111,8 @@ def write_runs(release):
     if FORMAT_VERSION >= 3:
         runs["grpo"] |= {"envs": ["pz/Sokoban-v0"]}
         runs["tasks"] = FRONTIER | {"preset": "tasks", "eval_episodes": 0}
+    if FORMAT_VERSION >= 6:
+        runs["exploring"] = FRONTIER | {"preset": "exploring", "max_updates": 2}
     for name, values in runs.items():
         shutil.rmtree(name, ignore_errors=True)
         train(settings_of(values, name), Path(name))

@@ -35,6 +35,7 @@ STORED = [
     *itertools.product(("85e0d64", "bd5dc47"), RUNS),
     *itertools.product(("707f390", "0f67a45", *FORMATS), LATER_RUNS),
     *itertools.product(("0f67a45", *FORMATS), ["tasks"]),
+    ("format-6", "exploring"),
 ]
 LAST = Path("checkpoints/step_000002")
 
