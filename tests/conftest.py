@@ -32,6 +32,8 @@ os.environ["PZ_OFFLINE"] = "1"
 # interrupt a child need it to be as a terminal would have it.
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:  # as under nohup
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # The same examples on every run, and no deadline on a shared machine: a red run is a change of
 # ours. To explore afresh: pytest --hypothesis-profile=default.
@@ -110,6 +112,7 @@ _FORKING_FILES = {
     "agents/cluster/test_faults.py",
     "agents/cluster/test_faults_ray.py",
     "agents/llm_rl/test_modes.py",
+    "agents/priorzero/test_full_size.py",
     "agents/priorzero/test_places.py",
     "agents/priorzero/test_priorzero_ppo_runs.py",
     "agents/learner/test_ranks.py",

@@ -30,7 +30,7 @@ from pathlib import Path
 
 from pz_bench import store
 from pz_bench.matrix import expand, load_matrix, select
-from pz_bench.protocol.env import make_cell_env
+from pz_bench.runner.protocol_env import make_cell_env
 from pz_envs import catalog, datasets
 from pz_envs.alfworld.games import published
 

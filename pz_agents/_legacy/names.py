@@ -74,6 +74,7 @@ MOVED = {
     "pz_agents.training.mixture:env_row": "pz_agents.data.env:env_row",
     "pz_agents.training.mixture:read_rows": "pz_agents.data.table:read_rows",
     "pz_agents.priorzero.agent:UniZeroAgent": "pz_agents.unizero.agent:UniZeroAgent",
+    "pz_agents.priorzero.language:normalised": "pz_agents.priorzero.advantages:normalised",
     "pz_agents.priorzero.ppo:PpoTrainer": "pz_agents.priorzero.ppo_trainer:PpoTrainer",
     "pz_agents.priorzero.prior:Moment": "pz_agents.acting.root_prior:PriorInput",
     "pz_agents.priorzero.prior:Opinion": "pz_agents.acting.root_prior:ActionScores",

@@ -41,17 +41,14 @@ def fill_legacy_defaults(algorithm: str, options: Mapping[str, Any]) -> dict[str
 def keep_stored_defaults(saved: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
     """Return ``options`` with the defaults that a run began with; ``saved`` is its config.json."""
     stored = saved.get("options") or {}
-    if (
-        "teacher_model" in stored
-        and "divergence" not in stored
-        and _has_option(saved, "divergence")
-    ):
+    if "teacher_model" in stored and "divergence" not in stored and _default(saved, "divergence"):
         return {"divergence": "sampled", **options}
     is_legacy = saved.get("algorithm") in _LEGACY and stored.get("defaults", "legacy") == "legacy"
     if is_legacy:
         return {"defaults": "legacy", **options}
     believed = "reflection_tokens" in stored and stored.get("outcome", "report") == "report"
-    return {**_OUTCOME, **options} if believed and _has_option(saved, "outcome") else dict(options)
+    has_changed = believed and _default(saved, "outcome") == "game"
+    return {**_OUTCOME, **options} if has_changed else dict(options)
 
 
 def keep_sampled_divergence(defaults: Any) -> Any:
@@ -68,13 +65,13 @@ def keep_sampled_divergence(defaults: Any) -> Any:
     return defaults.model_copy(update={"divergence": "sampled"})
 
 
-def _has_option(saved: Mapping[str, Any], name: str) -> bool:
-    """Return whether a stored run's algorithm, which may be a user's, has this option today."""
+def _default(saved: Mapping[str, Any], name: str) -> Any:
+    """Return today's default of an option of a stored run's algorithm; None if it has none."""
     from pz_agents.algorithms import load_algorithm
 
     with suppress(PzError):
-        return hasattr(load_algorithm(str(saved.get("algorithm"))).defaults, name)
-    return False
+        return getattr(load_algorithm(str(saved.get("algorithm"))).defaults, name, None)
+    return None
 
 
 def options_for_id(algorithm: str, options: Mapping[str, Any], max_turns: int) -> dict[str, Any]:

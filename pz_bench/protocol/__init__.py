@@ -1,1 +1,1 @@
-"""Evaluation protocols as data: their keys in a matrix, and how a cell is played by them."""
+"""Evaluation protocols as data: their keys in a matrix. ``runner/protocol_env.py`` plays them."""

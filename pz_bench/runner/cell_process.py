@@ -35,7 +35,6 @@ from pz_bench._legacy.misplayed import explain_misplay
 from pz_bench.cell import CellSpec, canonical, identity, training_settings
 from pz_bench.cell.contents import is_pz_code, named_in_code, note_writes, texts_in
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
-from pz_bench.protocol.env import make_cell_env
 from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.runner.cell_notes import collect_warnings, store_findings
 from pz_bench.runner.metering import meter_cell, meter_training
@@ -47,6 +46,7 @@ from pz_bench.runner.play_settings import (
     env_kwargs_of,
     find_outdated,
 )
+from pz_bench.runner.protocol_env import make_cell_env
 from pz_envs.errors import ConfigError, DataError, PzError
 from pz_envs.files import Locked, write_atomic
 from pz_envs.imports import collect_rarely

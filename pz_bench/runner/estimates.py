@@ -35,11 +35,11 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, short_model, training_settings
 from pz_bench.cell.contents import texts_in
 from pz_bench.prices import Price, price_of, without_address
-from pz_bench.protocol.tokens import PROTOCOL_ASSUMPTIONS, estimate_tokens
 from pz_bench.runner.cell_process import keeps_checkpoints
 from pz_bench.runner.job import Job, Need
 from pz_bench.runner.metering import UNITS, api_models, bill_others, describe_stop
 from pz_bench.runner.node import Node, Schedule, model_of, need_of, parameters
+from pz_bench.runner.protocol_tokens import PROTOCOL_ASSUMPTIONS, estimate_tokens
 from pz_bench.runner.training_time import (
     DECODE_FLOPS,
     LEARN_FLOPS,

@@ -22,10 +22,10 @@ from pz_bench.cli import main
 from pz_bench.layout import PublishedRow
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.protocols import check_same_prompts, describe_leaderboard, fetch_prompts
-from pz_bench.protocol.env import ProtocolRules, make_cell_env
 from pz_bench.protocol.schema import Protocol
-from pz_bench.protocol.tokens import estimate_tokens
 from pz_bench.report.prose.protocol import paragraph
+from pz_bench.runner.protocol_env import ProtocolRules, make_cell_env
+from pz_bench.runner.protocol_tokens import estimate_tokens
 from pz_envs import catalog
 from pz_envs.datasets import find_story
 from pz_envs.errors import ConfigError, DataError
