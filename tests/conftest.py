@@ -33,7 +33,7 @@ os.environ["PZ_OFFLINE"] = "1"
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:  # as under nohup
-    signal.signal(signal.SIGHUP, lambda *_: None)
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 # The same examples on every run, and no deadline on a shared machine: a red run is a change of
 # ours. To explore afresh: pytest --hypothesis-profile=default.

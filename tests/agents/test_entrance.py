@@ -30,6 +30,7 @@ PRIORZERO = {
     "env": "pz/FrozenLake-v0",
     "preset": "smoke",
     "steps": 1,
+    "max_turns": 4,
     "verdict_episodes": 0,
 }
 

@@ -23,7 +23,7 @@ def run(*words: object, cwd: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=cwd, env=ours, capture_output=True, text=True, timeout=240)
 
 
-@pytest.mark.parametrize("with_model", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("with_model", [False, pytest.param(True, marks=pytest.mark.sweep)])
 def test_an_agent_unchanged_passes_its_own_test_and_appears_in_a_table(
     tmp_path, with_model, capsys
 ):

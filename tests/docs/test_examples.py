@@ -1,11 +1,15 @@
 """The examples that use the entrances run as they are, with fewer steps and episodes."""
 
 import runpy
+import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from tool_chats import PlannedModel, ask, calling, write_rows
 
 import pz_agents
+from pz_agents.sdk import load_agent
 from pz_envs import datasets
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
@@ -43,6 +47,19 @@ def test_two_workers_play_on_ray(run_example):
     policy = run_example("workers_on_ray.py", groups_per_step=2)["policy"]
     assert policy.verdict.step == 1
     assert len(list((policy.parent / "logs").glob("*orker*"))) == 2
+
+
+def test_the_tool_agent_calls_both_tools_and_answers(tmp_path):
+    example = runpy.run_path(str(EXAMPLES / "tool_agent.py"))
+    city = example["city"]("Ada")
+    answer = str(example["temperature"](city))
+    calls = [calling(("city", {"person": "Ada"})), calling(("temperature", {"city": city}))]
+    command = f"program:{sys.executable} {EXAMPLES / 'tool_agent.py'}"
+    row = {"question": "How warm is it where Ada lives?", "answer": answer}
+    with closing(load_agent(command, model=PlannedModel([*calls, answer]))) as agent:
+        (episode,) = ask(agent, write_rows(tmp_path / "rows.jsonl", [row]))
+    assert episode.success
+    assert len(episode.steps[0].samples) == 3
 
 
 def test_the_own_agent_wins_every_episode(run_example):

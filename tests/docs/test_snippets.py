@@ -35,11 +35,9 @@ DOCS = [str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md")]
 PAGES = ["README.md", "README.zh.md", *DOCS]
 QUICK = {
     "README.md",
-    "docs/bench.md",
     "docs/index.md",
     "docs/environments.md",
     "docs/guides/agent.md",
-    "docs/guides/new-algorithm.md",
     "docs/guides/new-environment.md",
     "docs/guides/other-trainers.md",
 }

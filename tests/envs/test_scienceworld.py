@@ -562,7 +562,7 @@ def test_best_scoring_pays_a_win_whole_and_keeps_progress(house: ScienceWorldEnv
         env.reset(options={"index": index})
         rewards = [env.step(command)[1] for command in iter(env.expert_action, None)]
         assert sum(rewards) == pytest.approx(1)
-    env.reset(options={"index": 94})
+    env.reset(options={"index": 130})  # its first points come before any focus
     while not (gain := env.step(env.expert_action())[1]):
         pass
     assert "focus on air" in env.list_commands()

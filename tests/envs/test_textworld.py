@@ -131,6 +131,7 @@ def test_every_answer_is_textworlds_own(story: Path, listing: bool) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("challenge", ["cooking", "treasure", "coin"])
+@pytest.mark.sweep
 def test_every_answer_is_textworlds_own_in_larger_games(challenge: str, tmp_path: Path) -> None:
     packed = prepare(_options(challenge, split="valid", recipe=(1, 3), rooms=6).spec(0))
     assert _play_beside(_unpacked(tmp_path, packed), 1, 120, listing=True) >= 1

@@ -527,7 +527,11 @@ def _representatives() -> list[Any]:
     with pytest.MonkeyPatch.context() as patch:
         patch.delenv("PZ_DATA", raising=False)
         return [
-            pytest.param(row.id, marks=[pytest.mark.data] if pz_envs.missing(row) else [])
+            pytest.param(
+                row.id,
+                marks=[pytest.mark.data] * bool(pz_envs.missing(row))
+                + [pytest.mark.sweep] * (row.family == "textworld"),  # it compiles each game
+            )
             for row in rows.values()
         ]
 

@@ -9,6 +9,7 @@ from functools import partial
 import numpy as np
 import pytest
 import torch
+from sweeps import sweep_all_but
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -135,7 +136,7 @@ def quick(name: str) -> Algorithm:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", sweep_all_but(["grpo", "gigpo", "opmd", "raft", "r3l"], NAMES))
 def test_a_bandit_is_solved(tmp_path, name, seed):
     algorithm = quick(name)
     success = learn(Bandit, tmp_path, steps=60, algorithm=algorithm, seed=seed)
@@ -149,13 +150,7 @@ def test_three_turns_are_learned_from_the_return_of_the_episode(tmp_path):
     assert np.mean(success[-10:]) >= 0.9
 
 
-ONE_OF_EACH_KIND = ("grpo", "opmd", "raft", "r3l")
-
-
-@pytest.mark.parametrize(
-    "name",
-    [n if n in ONE_OF_EACH_KIND else pytest.param(n, marks=pytest.mark.sweep) for n in NAMES],
-)
+@pytest.mark.parametrize("name", sweep_all_but(["grpo"], NAMES))
 def test_shuffled_rewards_do_not_learn(tmp_path, name):
     algorithm = quick(name)
     success = learn(Bandit, tmp_path, steps=60, algorithm=algorithm, change=with_shuffled_rewards)
@@ -201,9 +196,8 @@ def test_r3l_with_a_scripted_reflector_learns_three_turns(tmp_path, seed):
     assert np.mean(success[-10:]) >= 0.9
 
 
-@pytest.mark.parametrize(
-    "change", [with_shuffled_rewards, pytest.param(with_inverted_masks, marks=pytest.mark.sweep)]
-)
+@pytest.mark.sweep
+@pytest.mark.parametrize("change", [with_shuffled_rewards, with_inverted_masks])
 def test_r3l_with_a_scripted_reflector_learns_nothing_from_what_says_nothing(tmp_path, change):
     # Which retries are imitated is decided while they are played, before anything is shuffled.
     algorithm = scripted_r3l(meta_weight=0.0)

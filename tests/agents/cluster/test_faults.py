@@ -309,7 +309,7 @@ class Replies(http.server.BaseHTTPRequestHandler):
         pass
 
 
-@pytest.mark.parametrize("seconds", [4.0, pytest.param(30.0, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seconds", [4.0, pytest.param(30.0, marks=pytest.mark.sweep)])
 def test_episodes_survive_a_network_that_is_away_for_seconds(monkeypatch, seconds):
     pytest.importorskip("openai", reason="needs pz-agents[openai]")
     for name in VARIABLES:

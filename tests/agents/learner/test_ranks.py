@@ -486,6 +486,7 @@ def test_a_rank_holds_its_part_and_no_more(team, model, toy):
     assert shares == pytest.approx([1] * team.size, abs=0.1)
 
 
+@pytest.mark.sweep
 def test_four_ranks_learn_the_same_and_hold_a_quarter_each(model, toy, tmp_path):
     with open_team(4, tmp_path) as four:
         test_a_rank_holds_its_part_and_no_more(four, model, toy)

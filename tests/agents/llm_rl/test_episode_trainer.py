@@ -206,5 +206,6 @@ def test_a_loaded_model_is_trained_with_the_adapter_that_was_asked_for(micro, tm
 
 
 @pytest.mark.slow
+@pytest.mark.sweep
 def test_the_oldest_trl_that_is_allowed_passes_the_tests_above(tmp_path):
     run_tests(install_partner(tmp_path, "trl==1.16.0", ours=HEAVY), Path(__file__), "trl")

@@ -366,6 +366,7 @@ def test_engines_play_what_the_learner_would_have_played(tmp_path, formed):
 
 
 @pytest.mark.slow
+@pytest.mark.sweep
 def test_a_true_game_on_ray_betters_both_halves(tmp_path, formed):
     pytest.importorskip("ray")
     engine = {"runtime": "ray", "vllm_num_engines": 1, "total_num_nodes": 1, "colocate_all": True}

@@ -131,9 +131,8 @@ def test_a_model_with_a_prompt_of_its_own_is_not_asked_with_another_in_silence(c
     assert "Set language.kind=own" in caplog.text
 
 
-@pytest.mark.parametrize(
-    "algorithm", ["priorzero", pytest.param("priorzero-ppo", marks=pytest.mark.sweep)]
-)
+@pytest.mark.sweep
+@pytest.mark.parametrize("algorithm", ["priorzero", "priorzero-ppo"])
 def test_a_stopped_run_that_trains_its_language_model_resumes_to_the_same_bytes(
     tmp_path, brief, algorithm
 ):

@@ -219,6 +219,7 @@ def test_a_run_killed_with_sigkill_at_any_point_resumes_to_the_same_bytes(micro,
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.sweep
 def test_a_driver_of_ray_workers_killed_three_times_resumes_to_the_bytes_of_one_process(
     micro, tmp_path, monkeypatch
 ):

@@ -405,6 +405,7 @@ def run_until_killed(model: str, folder: Path, point: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sweep
 def test_a_run_killed_with_sigkill_again_and_again_ends_with_the_same_bytes(
     straight, micro, tmp_path
 ):
