@@ -94,9 +94,8 @@ def reflections(model: Any, arguments: argparse.Namespace) -> None:
 def tokens(model: Any, arguments: argparse.Namespace) -> None:
     """Print the new prompt tokens of a turn, in three rehearsed and three real turns."""
     for env, way in itertools.product(arguments.envs, arguments.ways or ["coached"]):
-        settings = study(
-            env, arguments, groups_per_step=2, max_turns=3, max_new_tokens=64, **WAYS[way]
-        )
+        sizes = {"groups_per_step": 2, "max_turns": 3, "max_new_tokens": arguments.reply_tokens}
+        settings = study(env, arguments, **sizes, **WAYS[way])
         rehearsal = Rehearser().play(settings)
         first, later = rehearsal.tokens
         planned = later + (first - later) * rehearsal.games / rehearsal.turns
@@ -119,6 +118,7 @@ def main() -> None:
     parser.add_argument("--envs", nargs="+", choices=ENVS, default=ENVS)
     parser.add_argument("--ways", nargs="+", choices=WAYS)
     parser.add_argument("--outcome", choices=("game", "report"), default="game")
+    parser.add_argument("--reply-tokens", type=int, default=64, help="for `tokens`")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--show", action="store_true")
     arguments = parser.parse_args()
