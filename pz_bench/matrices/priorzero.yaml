@@ -21,14 +21,15 @@ published:
 tables:
   - title: PriorZero after 10,000 steps
     columns: [Zork1, Detective]
-    rows: [priorzero exploring, its policy head alone, no fitting or safe ending, its prior alone,
-           go-explore, random]
+    rows: [priorzero exploring, its policy head alone, unizero exploring, no fitting or safe ending,
+           its prior alone, go-explore, random]
     note: >-
       Unlike in the paper, training episodes return to recorded states (these steps count), novelty
       shapes the root, and the policy learns from graph backups and the best episodes, not from
       visits. The search chooses every scored command, without a graph or a stored route. go-explore
-      replays its best route and stops there. The prior is mini-prior, frozen. Fitting takes updates
-      until the policy plays the best episode; a safe ending teaches it to survive after that.
+      replays its best route and stops there. The prior is mini-prior, frozen; unizero has none.
+      Fitting takes updates until the policy plays the best episode. A safe ending teaches it to
+      survive after that.
   - title: PriorZero after 2,500 steps
     columns: [Zork1, Acorncourt, Omniquest, Pentari, Ludicorp]
     rows: ["priorzero exploring, 2,500 steps", random]
@@ -150,6 +151,8 @@ rows:
       - {agent_kwargs: {simulations: 1, mode: wm}, label: its policy head alone}
       - {agent_kwargs: {mode: llm}, label: its prior alone}
   - {<<: *exploring, environments: [pz/Detective-v0], seeds: [0, 1, 2]}
+  - {<<: *exploring, algorithms: [unizero], label: unizero exploring, players: [],
+     train: {<<: *long, eval_episodes: 0}}
   # Short runs: four games whose lists of commands are slow, and the controls.
   - algorithms: [priorzero]
     environments: [pz/Zork1-v0, pz/Acorncourt-v0, pz/Omniquest-v0, pz/Pentari-v0, pz/Ludicorp-v0]
