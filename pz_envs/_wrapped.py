@@ -15,7 +15,12 @@ import numpy as np
 from gymnasium.wrappers import OrderEnforcing, PassiveEnvChecker, TimeLimit
 
 from pz_envs._rendering import as_text, warn_of_lost_observation
-from pz_envs._wrapper_actions import WholeReply, list_command_mappers, map_command
+from pz_envs._wrapper_actions import (
+    WholeReply,
+    list_command_mappers,
+    map_command,
+    register_with_yaml,
+)
 from pz_envs.replies import Reply
 from pz_envs.textenv import AdaptedEnv, Info, Outcome, Snapshot, TextEnv, World, text_env
 
@@ -64,6 +69,7 @@ class WrappedEnv(TextEnv):
         self._bare_start = ""  # the snapshot without wrappers that the episode began at, in hex
         for wrapper in list_command_mappers(env):
             wrapper.action = partial(map_command, wrapper, partial(_add_command, inner))
+        register_with_yaml()
         self._inner = inner
 
     def __getattr__(self, name: str) -> Any:

@@ -7,12 +7,15 @@ apart was written for whole replies, and gets those.
 
 from __future__ import annotations
 
+import contextlib
 import dis
+import functools
 import inspect
 import itertools
 import re
+import sys
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection
 from types import CodeType
 from typing import Any
 
@@ -26,7 +29,7 @@ _PARSING = frozenset(
     | {"startswith", "endswith", "removeprefix", "removesuffix", "loads", "parse_reply"}
     | {"search", "match", "fullmatch", "findall", "finditer", "sub", "len"}
 )
-_CALL_DEPTH = 3
+_CALL_DEPTH = 4
 _MOST_PLACES = 8
 
 
@@ -46,13 +49,22 @@ class WholeReply(str):
         return str.__eq__(self, other)
 
 
+def register_with_yaml() -> None:
+    """Let a wrapper log a ``WholeReply`` as a plain text; PyYAML looks types up exactly."""
+    with contextlib.suppress(ImportError):
+        import yaml
+
+        for dumper in (yaml.SafeDumper, yaml.Dumper):
+            dumper.add_representer(WholeReply, lambda self, text: self.represent_str(str(text)))
+
+
 def list_command_mappers(env: object) -> list[Any]:
     """Return the action wrappers that are given commands."""
     return [
         wrapper
         for wrapper in list_wrappers(env)
         if isinstance(wrapper, gymnasium.ActionWrapper)
-        and not _parses(type(wrapper).action, {**vars(type(wrapper)), **vars(wrapper)}, _CALL_DEPTH)
+        and not _parses(type(wrapper).action, wrapper, _CALL_DEPTH)
     ]
 
 
@@ -71,17 +83,43 @@ def map_command(wrapper: Any, read: Callable[[str], WholeReply], reply: Any) -> 
     return next((edit for edit in edits if edit.command == mapped), read(mapped))
 
 
-def _parses(value: Any, attributes: Mapping[str, Any], depth: int) -> bool:
-    """Return whether a function, or one that it names, searches or cuts a text."""
+def _parses(value: Any, owner: Any, depth: int) -> bool:
+    """Return whether a function of ``owner``, or one that it names, searches or cuts a text."""
     if isinstance(value, str):
         return bool(_TAG.search(value))
-    function = getattr(value, "__func__", getattr(value, "func", value))
-    if not (depth and inspect.isfunction(function)):
+    if isinstance(value, functools.partial | staticmethod | classmethod):
+        value = value.func if isinstance(value, functools.partial) else value.__func__
+    if inspect.ismethod(value):
+        value, owner = value.__func__, value.__self__
+    if not (depth and inspect.isfunction(value)):
         return False
-    code, scope = function.__code__, {**function.__globals__, **attributes}
-    used = [constant for constant in code.co_consts if constant != function.__doc__]
-    used += map(scope.get, code.co_names)
-    return _cuts_text(code) or any(_parses(part, attributes, depth - 1) for part in used)
+    code = value.__code__
+    used = [constant for constant in code.co_consts if constant != value.__doc__]
+    used += [*map(value.__globals__.get, code.co_names), *_members(owner, code.co_names)]
+    with contextlib.suppress(ValueError):  # a variable that is not bound yet
+        used += [cell.cell_contents for cell in value.__closure__ or ()]
+    parts = [(part, owner) for part in used]
+    names = (*code.co_names, "__call__", "__wrapped__")
+    helpers = (part for part in used if not isinstance(part, gymnasium.Env))
+    parts += [(member, helper) for helper in helpers for member in _members(helper, names)]
+    return _cuts_text(code) or any(_parses(*part, depth - 1) for part in parts)
+
+
+def _members(owner: Any, names: Collection[str]) -> list[Any]:
+    """Return what an object and each of its classes define under these names.
+
+    The standard library is left out: ``random.choice`` takes a length, but parses nothing.
+    """
+    holders = owner.__mro__ if isinstance(owner, type) else (owner, *type(owner).__mro__)
+    scopes = (getattr(holder, "__dict__", {}) for holder in holders)
+    found = (scope[name] for scope in scopes for name in names if name in scope)
+    return [member for member in found if not _is_library_code(member)]
+
+
+def _is_library_code(member: Any) -> bool:
+    function = member.func if isinstance(member, functools.partial) else member
+    module = getattr(function, "__module__", None) if inspect.isroutine(function) else None
+    return function is map_command or str(module).partition(".")[0] in sys.stdlib_module_names
 
 
 def _cuts_text(code: CodeType) -> bool:

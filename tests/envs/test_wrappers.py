@@ -4,6 +4,7 @@ from contextlib import closing
 
 import gymnasium
 import pytest
+import yaml
 from gymnasium import spaces, wrappers
 
 from pz_envs import EnvError, make_env
@@ -127,6 +128,7 @@ def test_a_wrappers_step_gets_the_whole_reply():
         return begin(Paid(make_env(LAKE), pay))[0].step(REPLY)[1]
 
     assert reward(len) == len(REPLY)
+    assert reward(lambda action: yaml.safe_load(yaml.safe_dump(action)) == REPLY) == 1
     assert reward(lambda action: action.command == "up") == 1
     with pytest.warns(UserWarning, match=r"action\.command"):
         assert reward(lambda action: action == "up") == 0
@@ -147,6 +149,38 @@ def test_an_action_wrapper_maps_the_command_unless_it_parses_the_reply(change, p
     inner = Paid(make_env(LAKE), lambda action: seen.append(str(action)) or 0)
     env = begin(Paid(wrappers.TransformAction(inner, change, None), len))[0]
     assert (env.step(REPLY)[1], seen) == (len(REPLY), [passed])
+
+
+class Parser:
+    def parse(self, text):
+        return text.splitlines()[0]
+
+
+class Inherited(Parser, gymnasium.ActionWrapper):
+    def action(self, action):
+        return self.parse(action)
+
+
+class Extended(Inherited):
+    def action(self, action):
+        return super().action(action).lower()
+
+
+class Delegating(gymnasium.ActionWrapper):
+    parser = Parser()
+
+    def action(self, action):
+        return self.parser.parse(action)
+
+
+def enclosed(env):
+    parse = Parser().parse
+    return wrappers.TransformAction(env, lambda text: parse(text).lower(), None)
+
+
+@pytest.mark.parametrize("wrap", [Inherited, Extended, Delegating, enclosed])
+def test_an_action_wrapper_may_parse_the_reply_through_other_code(wrap):
+    assert begin(wrap(make_env(LAKE)))[0].step("up\nThat is safer.")[4]["valid"]
 
 
 def test_a_history_of_observations_is_shown_as_one_text():
