@@ -16,6 +16,7 @@ from pz_bench.cell.contents import is_pz_code
 from pz_bench.cell.corrections import CORRECTIONS
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner import Job, unavailable
+from pz_bench.runner.stored_ids import find_stored_identity
 from pz_bench.store.task_sets import describe_task_set, task_set
 from pz_envs._formats import NewerFormatError
 from pz_envs._version import VERSION
@@ -90,10 +91,8 @@ def find_superseded(
         if explain_misplay(listed.spec, cell, store.cell_folder(runs, cell.id)):
             superseded.add(cell.id)
         with contextlib.suppress(PzError):  # what it names is not on this machine
-            old, new = (
-                dict(flatten_settings(cell.identity)),
-                dict(flatten_settings(identify(listed.spec))),
-            )
+            today = find_stored_identity(runs, listed.spec, identify(listed.spec))
+            old, new = dict(flatten_settings(cell.identity)), dict(flatten_settings(today))
             counted = ("spec.", "corrections", *(("agent", "model") if in_matrix else ()))
             keys = {key for key in (*old, *new) if key.startswith(counted)} - _PARENTS
             keys -= {"agent"} if is_pz_code(listed.spec.algorithm) else set()

@@ -14,7 +14,10 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, cell_id
 from pz_bench.cell.contents import PZ_CODE, is_pz_code
 from pz_bench.cell.programs import PROGRAM_FILES, list_inputs
-from pz_envs.errors import DataError
+from pz_envs.errors import DataError, PzError
+from pz_envs.files import write_atomic
+
+_ALIAS = "alias.txt"
 
 
 def find_stored_identity(runs: Path, spec: CellSpec, parts: dict[str, Any]) -> dict[str, Any]:
@@ -27,13 +30,20 @@ def find_stored_identity(runs: Path, spec: CellSpec, parts: dict[str, Any]) -> d
 
 
 def _find_command(runs: Path, spec: CellSpec, parts: dict[str, Any]) -> dict[str, Any]:
-    """A command's old cell holds if none of its files has changed since the cell began."""
+    """A command's old cell holds if none of its files has changed since the cell began.
+
+    Times tell that once. From then on the files' contents decide, through today's id.
+    """
     old = {name: part for name, part in parts.items() if name != PROGRAM_FILES}
     folder = store.cell_folder(runs, cell_id(old))
     with contextlib.suppress(OSError, DataError):
+        if (alias := folder / _ALIAS).is_file():
+            return old if alias.read_text("utf-8") == cell_id(parts) else parts
         ended, cell = (folder / store.CELL).stat().st_mtime, store.read_cell(folder)
         changed = max(file.stat().st_ctime for file in list_inputs(spec.algorithm))
         if cell.spec.algorithm == spec.algorithm and changed < ended - cell.seconds:
+            with contextlib.suppress(OSError, PzError):  # the store may be read-only
+                write_atomic(alias, cell_id(parts).encode())
             return old
     return parts
 

@@ -114,6 +114,10 @@ def test_a_commands_old_cell_is_kept_if_its_files_are_older(tmp_path, age, is_ke
     store.write_cell(folder, store.CellResult(spec, cell_id(old), old))
     os.utime(folder / store.CELL, (time.time() - age,) * 2)
     assert (runner.plan(tmp_path, [spec])[0].id == cell_id(old)) == is_kept
+    os.utime(folder / store.CELL, (0, 0))  # as if the files had been restored since
+    assert (runner.plan(tmp_path, [spec])[0].id == cell_id(old)) == is_kept
+    write({"p.txt": "Think."})
+    assert runner.plan(tmp_path, [spec])[0].id != cell_id(old)
 
 
 AGENTS = """
