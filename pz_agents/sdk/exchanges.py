@@ -47,9 +47,8 @@ def find_failure(exchanges: Sequence[Exchange], *, was_stopped: bool) -> Request
         if error and not is_full:
             later = [other for other in later if _asks_again(exchange, other)]
         if not later:
-            return RequestFailedError(
-                f"a request to {exchange.route} got no reply: {error or UNREAD}"
-            )
+            cause = f"the context is full ({error})" if is_full else error or UNREAD
+            return RequestFailedError(f"a request to {exchange.route} got no reply: {cause}")
     return None
 
 

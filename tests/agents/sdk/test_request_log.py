@@ -12,9 +12,10 @@ from tool_chats import PlannedModel, ask, calling, write_rows
 from pz_agents.errors import AgentError, FailureBudgetError, NoAccessError
 from pz_agents.llm_rl.reward_signs import check_first_step
 from pz_agents.models import GenerateRequest, load_model
+from pz_agents.models.openai.connection import TooLongError
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.rollout.evaluate import summarize
-from pz_agents.rollout.request_log import EpisodeLog, floor_stopped, list_findings
+from pz_agents.rollout.request_log import EpisodeLog, floor_stopped, is_unanswered, list_findings
 from pz_agents.sdk.program import ProgramAgent
 from pz_agents.sdk.tool_agent import ToolAgent
 from pz_agents.sdk.trainee import load_trainee
@@ -98,6 +99,16 @@ def test_a_wrong_key_ends_the_run(play):
         pytest.raises(NoAccessError),
     ):
         play(lambda task, base_url: say(base_url, task), load_model(server.spec))
+
+
+def test_a_full_context_counts_in_any_vendors_words(play):
+    class Full(ScriptedModel):
+        def generate(self, requests):
+            raise TooLongError("prompt is too long")
+
+    (episode,) = play(lambda task, base_url: say(base_url, task), Full(["7"]))
+    assert "prompt is too long" in episode.error
+    assert not is_unanswered(episode.error)
 
 
 def test_a_withheld_reply_is_no_score(play):
