@@ -39,7 +39,6 @@ class PriorTrainer:
         model: what scores and samples: the ``engines``, or else ``source`` in this process.
         prior: scores commands with the current weights.
         asked: whether the search uses the prior (mode ``off`` does not).
-        is_last_step: whether the next checkpoint becomes the run's policy.
     """
 
     rate_setting = LanguageLearner.rate_setting
@@ -56,7 +55,6 @@ class PriorTrainer:
             self.model.autocast = autocast_type(precision, network.device, network)
         self.prior = settings.prior(self.model)
         self.asked = settings.root.mode != "off"
-        self.is_last_step = True
 
     def draw_examples(
         self,
@@ -79,10 +77,10 @@ class PriorTrainer:
         """Give the engines the learner's weights."""
 
     def save(self, folder: Path) -> None:
-        """Write a frozen model into the last checkpoint; the others load `language.model`."""
+        """Write the model into a checkpoint's folder: any checkpoint may become the policy."""
         target, settings = folder / FOLDER / "model", self.settings
         keeps_copy = getattr(settings, "language_learner", True) is not None
-        if keeps_copy and self.is_last_step and isinstance(self.model, TransformersModel):
+        if keeps_copy and isinstance(self.model, TransformersModel):
             self.model.save(target)
         elif self.source != settings.guide.model:  # the one of `start_from`
             clone_tree(Path(self.source), target)

@@ -121,9 +121,7 @@ class PriorZeroTrainer(LatentTrainer):
             metrics = self._update(step) | self._store(step) | self.counters
             self._remember_order()
         if self.prior_trainer is not None:
-            is_last = step == self.settings.steps or self.has_converged()
-            self.prior_trainer.is_last_step = is_last
-            self._check_language(is_last=is_last)
+            self._check_language(is_last=step == self.settings.steps or self.has_converged())
         return metrics
 
     def undo_step(self) -> bool:

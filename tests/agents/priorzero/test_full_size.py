@@ -164,7 +164,7 @@ def test_a_frozen_prior_needs_no_weights_and_ends_the_run_if_it_keeps_failing(
     assert len(lines(tmp_path)) == 2
 
 
-def test_a_frozen_prior_stays_mapped_and_only_the_last_checkpoint_holds_it(tmp_path, monkeypatch):
+def test_a_frozen_prior_stays_mapped_and_every_checkpoint_holds_it(tmp_path, monkeypatch):
     half, model = tmp_path / "half", load_model("mini")
     model.save(half)
     model.network.bfloat16().save_pretrained(half)
@@ -174,7 +174,7 @@ def test_a_frozen_prior_stays_mapped_and_only_the_last_checkpoint_holds_it(tmp_p
     frozen = {"wm_llm_ratio": 1, "language_learner": {"precision": "bfloat16"}}
     policy = train(paper(half, steps=2, save_every=1, **frozen), tmp_path / "run")
     first, last = sorted(tmp_path.glob("run/checkpoints/step_*"))
-    assert [(x / "language").is_dir() for x in (first, last, policy)] == [False, True, True]
+    assert all((folder / "language").is_dir() for folder in (first, last, policy))
     PriorZeroAgent(folder=str(first / "policy"), mode="llm")  # raises without a language model
 
 
