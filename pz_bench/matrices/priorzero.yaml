@@ -27,7 +27,8 @@ tables:
       Unlike in the paper, training episodes return to recorded states (these steps count), novelty
       shapes the root, and the policy learns from graph backups and the best episodes, not from
       visits. The search chooses every scored command, without a graph or a stored route. go-explore
-      replays its best route and stops there. The prior is mini-prior, frozen; unizero has none.
+      replays its best route and stops there. The prior is mini-prior, frozen.
+      unizero has none, and four seeds in Zork I where the other trained rows have five.
       Fitting takes updates until the policy plays the best episode. A safe ending teaches it to
       survive after that.
   - title: PriorZero after 2,500 steps
@@ -151,7 +152,7 @@ rows:
       - {agent_kwargs: {simulations: 1, mode: wm}, label: its policy head alone}
       - {agent_kwargs: {mode: llm}, label: its prior alone}
   - {<<: *exploring, environments: [pz/Detective-v0], seeds: [0, 1, 2]}
-  - {<<: *exploring, algorithms: [unizero], label: unizero exploring, players: [],
+  - {<<: *exploring, algorithms: [unizero], label: unizero exploring, players: [], seeds: [0, 1, 2, 3],
      train: {<<: *long, eval_episodes: 0}}
   # Short runs: four games whose lists of commands are slow, and the controls.
   - algorithms: [priorzero]
