@@ -34,7 +34,11 @@ _LINE_BREAK = re.compile(r"\s*\n\s*")
 
 _SPACES = re.compile(r" {2,}")
 
-_SENTENCE_END = re.compile(r"(?<=[.!?])(?<!\.\.\.)(?<!e\.g\.)(?= )|(?=\n)")
+_SENTENCE_END = re.compile(r"(?<=[.!?])(?<!\.\.\.)(?<!e\.g\.)(?= )|(?=\n)|(?<=[。\uff01\uff1f])")
+
+_CLAUSES = re.compile(r".+(?=[,;\uff0c\uff1b]| and )", re.DOTALL)
+
+_ABOUT_FORMAT = re.compile(r"\s*(put|use|reply|respond|answer|write|give|wrap)\b", re.IGNORECASE)
 
 _RULES = "You are playing a text adventure, one command a turn."
 
@@ -53,10 +57,20 @@ _RANK = (
 
 
 def drop_reply_format(moment: PriorInput) -> str:
-    """Return the game's instruction without the sentences that ask for its own reply tags."""
-    tags = {f"<{tag}>" for tag in (moment.game.reply_tag, "action", "answer", "think")}
-    sentences = _SENTENCE_END.split(moment.instruction)
-    return "".join(text for text in sentences if not any(tag in text for tag in tags)).strip()
+    """Return the game's instruction without the clauses that ask for its own reply tags.
+
+    What may be part of the goal stays: losing that is worse than naming two formats.
+    """
+    tag = re.compile(f"<({re.escape(moment.game.reply_tag)}|action|answer|think)>")
+
+    def trim(sentence: str) -> str:
+        if not (found := tag.search(sentence)):
+            return sentence
+        if before := _CLAUSES.match(sentence[: found.start()]):
+            return before[0].rstrip(",;") + "."
+        return "" if _ABOUT_FORMAT.match(sentence) else sentence
+
+    return "".join(map(trim, _SENTENCE_END.split(moment.instruction))).strip()
 
 
 def recent_turns(moment: PriorInput, most: int, jump: int) -> PriorInput:

@@ -12,6 +12,7 @@ from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.models.transformers import TransformersModel
+from pz_agents.priorzero._prompts import drop_reply_format
 from pz_agents.priorzero.prior import (
     LanguagePrior,
     LanguageSettings,
@@ -212,6 +213,19 @@ def test_a_prompt_asks_for_one_format_and_may_leave_out_the_commands(gap):
     prompt = model.decode(prior.prefix(PriorInput("A hall.", rules, COMMANDS)))
     assert f"Find the lamp.{gap}Be quick." in prompt
     assert not any(text in prompt.lower() for text in ("<action>", "valid actions", "take lamp"))
+
+
+@pytest.mark.parametrize(
+    ("goal", "format_"),
+    [
+        ("Open the red door", ", and give your move as <action>...</action>."),
+        ("Put the key into the box", " and reply in <action> tags."),
+        ("Find the lamp", " by writing <action>go</action>."),
+        ("打开红门。", "把命令写在<action>里。"),
+    ],
+)
+def test_a_goal_beside_the_games_format_stays_in_the_prompt(goal, format_):
+    assert goal in drop_reply_format(PriorInput("A hall.", goal + format_, COMMANDS))
 
 
 @pytest.mark.parametrize(
