@@ -245,7 +245,8 @@ class ModelServer:
 def _read_address(request: Request) -> tuple[str, str]:
     """Return a request's API key, and its path without the key and the version."""
     bearer = request.headers.get("Authorization", "").removeprefix("Bearer ")
-    key, path = request.headers.get("x-api-key") or bearer, request.scope["path"].rstrip("/")
+    other, path = request.headers.get("x-api-key", ""), request.scope["path"].rstrip("/")
+    key = (other or bearer) if "anthropic-version" in request.headers else (bearer or other)
     if path.startswith("/s/"):
         key, _, path = path.removeprefix("/s/").partition("/")
         path = f"/{path}"

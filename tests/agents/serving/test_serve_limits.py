@@ -87,6 +87,12 @@ def test_a_page_in_a_browser_is_served_only_with_a_key():
         assert send(server, CHAT, chat("?"), **page, Authorization="Bearer secret")[0] == 200
 
 
+def test_a_gateways_key_does_not_hide_the_bearer_token():
+    keys = {"Authorization": "Bearer secret", "x-api-key": "of a gateway"}
+    with ModelServer(ScriptedModel(["north"]), key="secret") as server:
+        assert send(server, CHAT, chat("?"), **keys)[0] == 200
+
+
 @pytest.mark.parametrize(("key", "warns"), [(None, True), ("secret", False)])
 def test_beyond_loopback_a_server_without_a_key_warns(key, warns, caplog, monkeypatch):
     from pz_envs.web import WebServer
