@@ -225,6 +225,8 @@ class TransformersModel(ConstrainingModel):
         if not any((Path(source) / name).is_file() for name in ("config.json", ADAPTER_CONFIG)):
             raise ModelError(f"No weights in {source}: save_pretrained writes config.json there")
         network = read_network(Path(source), self._dtype)
+        if self._mapped is not None:
+            self._mapped.ignore_changes()
         carries = has_adapter(self.network)
         return self.load_state(network.state_dict() if carries else merged_state(network))
 
@@ -271,8 +273,9 @@ class TransformersModel(ConstrainingModel):
         if self._mapped is not None and "network" not in vars(self) and self._may_compile:
             from pz_agents.models._cpu.sampler import Sampler
 
+            network = self._mapped.network  # checks its files, which the sampler still reads
             if self._sampler is None:
-                self._sampler = Sampler(self._mapped.network, self.version, self._mapped.release)
+                self._sampler = Sampler(network, self.version, self._mapped.release)
         elif not (self._may_compile and _cpu.is_supported(self.network)):
             self._sampler = None
         elif self._sampler is None or not self._sampler.is_current(self.network, self.version):

@@ -7,6 +7,7 @@ safetensors, because pages that were read count as the process's memory until it
 
 from __future__ import annotations
 
+import contextlib
 import json
 import mmap
 from pathlib import Path
@@ -14,6 +15,7 @@ from typing import Any
 
 import torch
 
+from pz_agents.errors import ModelError
 from pz_agents.models._cpu import FAMILIES
 from pz_agents.models.files.folders import is_adapter, read_config
 from pz_agents.models.network.architecture import FAILURES
@@ -28,8 +30,23 @@ _TYPES = {"BF16": torch.bfloat16, "F16": torch.float16, "F32": torch.float32}
 class MappedNetwork:
     """A network whose weights are views of its files. Nobody may write to them."""
 
-    def __init__(self, network: Any, maps: list[mmap.mmap]) -> None:
-        self.network, self._maps = network, maps
+    def __init__(self, network: Any, maps: list[mmap.mmap], files: list[Path]) -> None:
+        self._network, self._maps = network, maps
+        self._stats = {file.absolute(): file.stat() for file in files}
+
+    @property
+    def network(self) -> Any:
+        """The network, if no file was overwritten in place. To replace or delete one is safe."""
+        for file, before in self._stats.items():
+            with contextlib.suppress(OSError):
+                now = file.stat()
+                if now.st_ino == before.st_ino and now.st_mtime_ns != before.st_mtime_ns:
+                    raise ModelError(f"{file} changed while its model was in use. Load it again")
+        return self._network
+
+    def ignore_changes(self) -> None:
+        """Stop checking the files, because all weights are about to be replaced."""
+        self._stats.clear()
 
     def release(self) -> None:
         """Give back the pages that were read; they are read again when they are needed."""
@@ -73,7 +90,7 @@ def map_network(folder: Path) -> MappedNetwork | None:
         if name not in tensors or tensors[name].shape != weight.shape:
             return None
         weight.data = tensors[name]
-    return MappedNetwork(network, maps)
+    return MappedNetwork(network, maps, files)
 
 
 def _map_file(path: Path) -> mmap.mmap:

@@ -96,3 +96,14 @@ def test_weights_that_are_joined_again_give_the_same_gradient(integers, monkeypa
     expected = gradients()
     monkeypatch.setattr("pz_agents.models._cpu.learning.REJOINED_WIDTH", 0)
     torch.testing.assert_close(gradients(), expected, atol=0, rtol=0)
+
+
+def test_weights_that_are_overwritten_in_place_are_not_played_unasked(tmp_path, monkeypatch):
+    folder = save(tmp_path / "model")
+    monkeypatch.setattr(mapped, "LEAST_BYTES", 0)
+    model = TransformersModel(folder, device="cpu")
+    shutil.copy(save(tmp_path / "other") / "model.safetensors", folder)
+    with pytest.raises(ModelError, match="changed while its model was in use"):
+        play(model)
+    model.load_weights(folder)
+    assert play(model) == play(TransformersModel(tmp_path / "other", device="cpu"))
