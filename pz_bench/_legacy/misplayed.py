@@ -18,6 +18,7 @@ from pz_bench._legacy.misanswered import explain_misanswer
 from pz_bench.cell import CellSpec
 from pz_bench.store import CellResult
 from pz_envs import catalog
+from pz_envs._actions import name_toy_game
 from pz_envs._inspection import open_game
 from pz_envs._layers import list_wrappers, overrides
 from pz_envs._legacy.text_actions import takes_text
@@ -25,6 +26,8 @@ from pz_envs._wrapper_actions import list_command_mappers
 from pz_envs.families import EnvRow
 from pz_envs.foreign import PARTNERS
 from pz_envs.textenv import TextEnv
+
+_GAMES_WITH_GOALS = ("FrozenLakeEnv", "CliffWalkingEnv", "TaxiEnv")
 
 
 def explain_misplay(spec: CellSpec, cell: CellResult, folder: Path) -> str:
@@ -78,6 +81,8 @@ def _compare_play(spec: CellSpec, release: tuple[int, ...]) -> str:
         counts_wins = info.get("max_score") or spec.is_trained
         if counts_wins and any(map(_tells_is_success, [*wrappers, env.unwrapped])):
             return "`is_success` was not read"
+        if counts_wins and name_toy_game(env.unwrapped) in _GAMES_WITH_GOALS:
+            return "reaching the goal was no win"
         if release < (0, 5):
             return ""
         shows_text = isinstance(observation, str)

@@ -25,6 +25,7 @@ CORRECTIONS = {
     "prior-prompts": "PriorZero's prompts now ask for one format, and its replies are read better",
     "rounded-wins": "a win whose rewards add up to 0.9999999999999999 now counts as a success",
     "r3l-outcome": "R3L now takes an attempt's outcome from the game, and constrains its reports",
+    "taught-lessons": "a taught model now gets the lessons of the planner's policy head",
 }
 """What each correction changed, by its name in ids. Never rename one."""
 
@@ -47,6 +48,7 @@ def find_corrections(settings: Any) -> list[str]:
         "prior-prompts": _has_corrected_prior(settings),
         "rounded-wins": _has_rounded_wins(settings),
         "r3l-outcome": base_name(name) == "r3l" and _corrects_reports(settings),
+        "taught-lessons": name == "priorzero-planner" and settings.language_learner is not None,
     }
     return [correction for correction in CORRECTIONS if applies.get(correction)]
 
