@@ -2,6 +2,8 @@
 
 Play with it:
     pz-bench run -a "external:python examples/openai_agent.py" -e pz/Countdown-v0 --model tiny
+
+That takes 15 seconds and scores 0: `tiny` only checks the machinery.
 """
 
 import json
