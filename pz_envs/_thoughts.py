@@ -40,6 +40,7 @@ _HEADER = re.compile(
     r"|<\|message\|>))"
 )
 _THINK = re.compile(r"<(/?)think\s{0,8}>", re.IGNORECASE)
+_ANY_MARK = re.compile(rf"(?P<tag>(?i:{_THINK.pattern})|{_OTHER_TAG.pattern})|{_HEADER.pattern}")
 
 
 class Visible(NamedTuple):
@@ -62,16 +63,36 @@ def unify_thoughts(text: str) -> str:
 
     def replace_header(header: re.Match[str]) -> str:
         nonlocal thinking
-        channel, _, target = (header["channel"] or "").partition(" to=")
-        recipient = header["recipient"] or target.partition(" ")[0]
         was_thinking = thinking
-        thinking = (
-            header["content"] == "thinking" or recipient == "self" or channel.strip() == "analysis"
-        )
+        thinking, recipient = _read_header(header)
         tag = "" if thinking == was_thinking else "<think>" if thinking else "</think>"
         return tag if recipient in ("", "self", "user") else f"{tag}to={recipient} "
 
     return _HEADER.sub(replace_header, text)
+
+
+def _read_header(header: re.Match[str]) -> tuple[bool, str]:
+    """Return whether a channel's header begins a thought, and whom it addresses."""
+    channel, _, target = (header["channel"] or "").partition(" to=")
+    recipient = header["recipient"] or target.partition(" ")[0]
+    is_named = header["content"] == "thinking" or channel.strip() == "analysis"
+    return is_named or recipient == "self", recipient
+
+
+def find_answer_spans(text: str) -> list[tuple[int, int]]:
+    """Return the start and the end of each part of ``text`` that is no thought and no mark.
+
+    If the first mark is a closing tag, the prompt has opened that thought.
+    """
+    spans: list[tuple[int, int]] = []
+    start, thinking = 0, False
+    for mark in _ANY_MARK.finditer(text):
+        tag = _OTHER_TAGS.get(mark["tag"], mark["tag"])
+        opens = "/" not in tag if tag else _read_header(mark)[0]
+        if not thinking and (start or opens or not tag):
+            spans.append((start, mark.start()))
+        start, thinking = mark.end(), opens
+    return spans if thinking else [*spans, (start, len(text))]
 
 
 def drop_thoughts(text: str) -> Visible:

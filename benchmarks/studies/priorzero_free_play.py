@@ -118,7 +118,8 @@ def make_request(prior: Any, observation: str) -> GenerateRequest:
     """Return the request for a whole reply, behind the prompt that training uses."""
     moment = PriorInput(observation, RULES, COMMANDS)
     if isinstance(prior, AnswerPrior):
-        return GenerateRequest(prior.prompt(moment)[1], REPLY_TOKENS, 0, stops=prior.stops)
+        ids = prior.prompt(moment)[1]
+        return GenerateRequest(ids, REPLY_TOKENS, 0, stops=prior.stops, stops_anywhere=True)
     return GenerateRequest(prior._ask(moment), REPLY_TOKENS, 0)
 
 

@@ -6,7 +6,6 @@ file of its own, and a row in ``KINDS`` (``pz_agents/models/_specs.py``).
 
 from __future__ import annotations
 
-import bisect
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -21,6 +20,7 @@ from pz_agents.models.chat.message import Message as Message
 from pz_agents.models.chat.message import ParsedReply, Tools
 from pz_agents.models.chat.message import ToolCall as ToolCall
 from pz_agents.models.grammar import Grammar, check_grammar
+from pz_agents.models.stop_texts import StopRule
 from pz_agents.types import Finish, Ids, LogProbs, Sample
 from pz_envs._legacy.added_fields import added_from
 
@@ -41,7 +41,7 @@ class GenerateRequest:
     seed: decides the sample alone; the other requests of the batch do not matter.
     stop_ids: generation ends after any of these (the end-of-turn token is always among them).
     stops: texts, of any number of tokens; generation ends with the token in which the first of them
-        is complete.
+        is complete. They hold for the answer: not for a thought, nor for white space before it.
     goes_on: the conversation's next prompt begins with this one and its reply, so that it pays to
         keep what was computed for them.
     choices: the reply is one of these token sequences, each with the end-of-turn token at its end.
@@ -49,6 +49,7 @@ class GenerateRequest:
         continue a choice. Empty: the reply is free. Only models with ``can_choose`` take them.
     grammar: the reply follows it, and log-probs are renormalised over the tokens that it allows.
         Only models with ``can_constrain`` take one.
+    stops_anywhere: ``stops`` end a thought too, and a reply that is only white space so far.
     """
 
     prompt_ids: Ids
@@ -62,6 +63,7 @@ class GenerateRequest:
     goes_on: bool = False
     choices: tuple[tuple[int, ...], ...] = ()
     grammar: Grammar | None = None
+    stops_anywhere: bool = False
 
 
 class Usage(NamedTuple):
@@ -120,19 +122,6 @@ def counted(notes: Mapping[str, Any], prompt_ids: Ids, *completions: Completion)
         "other_cut": sum(completion.finish == "length" for completion in completions),
     }
     return {**notes, **{name: notes.get(name, 0) + number for name, number in added.items()}}
-
-
-def tokens_to_stop(decode: Callable[[Ids], str], ids: Ids, stops: Sequence[str]) -> int | None:
-    """Return how many of ``ids`` it takes until a stop text is complete; None: there is none."""
-    if not stops:
-        return None
-
-    def stopped(count: int) -> bool:
-        text = decode(ids[:count])
-        return any(stop in text for stop in stops)
-
-    count = bisect.bisect_left(range(len(ids) + 1), True, key=stopped)
-    return count if count <= len(ids) else None
 
 
 def is_trainable(completion: Completion) -> bool:
@@ -325,6 +314,11 @@ class ChatModel:
         opens_thought = getattr(self.chat, "opens_thought", None)
         is_open = opens_thought is not None and opens_thought(prompt_ids)
         return f"<think>{text}" if is_open and not text.startswith("<think>") else text
+
+    def _stop_rule(self, request: GenerateRequest) -> StopRule:
+        """Return where the stop texts of ``request`` end one reply."""
+        opening = self.reply_text(request.prompt_ids, "") if request.stops else ""
+        return StopRule(request.stops, request.stops_anywhere, self.decode, opening)
 
     def render(
         self, messages: Sequence[Message], *, continuation: bool = False, tools: Tools = None

@@ -712,16 +712,17 @@ def _write_request(request: GenerateRequest) -> list[Any]:
     stop_ids = [int(token) for token in request.stop_ids]
     prompt = _to_bytes(request.prompt_ids)
     ends = [stop_ids, list(request.stops), request.goes_on]
-    grammar = request.grammar and request.grammar.source
-    return [prompt, request.max_new_tokens, *sampling, *ends, request.choices, grammar]
+    added = (request.grammar and request.grammar.source, request.stops_anywhere)
+    return [prompt, request.max_new_tokens, *sampling, *ends, request.choices, *added]
 
 
 def _read_request(fields: list[Any]) -> GenerateRequest:
-    prompt, new, seed, temperature, top_p, top_k, stop_ids, stops, goes_on, choices, source = fields
+    prompt, new, seed, temperature, top_p, top_k, stop_ids, stops, goes_on, choices, *added = fields
+    source, anywhere = added
     sampling = (new, seed, temperature, top_p, top_k)
     ends = (tuple(stop_ids), tuple(stops), goes_on)
-    grammar = Grammar(source) if source else None
-    return GenerateRequest(_to_ids(prompt), *sampling, *ends, tuple(map(tuple, choices)), grammar)
+    limits = (tuple(map(tuple, choices)), Grammar(source) if source else None)
+    return GenerateRequest(_to_ids(prompt), *sampling, *ends, *limits, anywhere)
 
 
 def _write_completion(done: Completion) -> list[Any]:

@@ -285,6 +285,7 @@ class LanguagePrior:
                     self.settings.max_new_tokens,
                     seed=derive_seed(moments[number].seed, "prior", attempt) % 2**31,
                     stops=_THOUGHT_ENDS if self.settings.reasoning else (),
+                    stops_anywhere=True,
                 )
                 for number, ids in prompts.items()
             ]

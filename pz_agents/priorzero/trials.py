@@ -392,6 +392,7 @@ class Trials:
                 seed,
                 temperature=self._settings.llm_temperature,
                 stops=self.prior.stops,
+                stops_anywhere=True,
                 choices=self._choices(state),
             )
             for state in states

@@ -19,6 +19,7 @@ import pydantic
 
 from pz_agents.config import Settings
 from pz_agents.models.chat.message import Message
+from pz_agents.models.stop_texts import cut_at_stop
 from pz_envs import datasets
 from pz_envs._fetching import fetch_at_first_use
 from pz_envs._thoughts import drop_thoughts
@@ -168,7 +169,7 @@ class PromptTemplates(Settings):
     """Send the past turns as messages; otherwise `user` alone shows what it needs of `history`."""
 
     stop: tuple[Annotated[str, pydantic.Field(min_length=1)], ...] = ()
-    """Texts that end a reply."""
+    """Texts that end a reply's answer; they do not end a thought."""
 
     drop_thoughts: bool = True
     """Remove a reasoning model's thoughts from the reply."""
@@ -199,8 +200,7 @@ class PromptTemplates(Settings):
     def read(self, values: Mapping[str, Any], question: Message, reply: str) -> Exchange:
         """Return the turn in which the message ``question`` got ``reply``."""
         reply = drop_thoughts(reply).text if self.drop_thoughts else reply
-        for stop in self.stop:
-            reply = reply.partition(stop)[0]
+        reply = cut_at_stop(reply, self.stop)
         command = render(self.command, {**values, "reply": reply}).strip()
         said = render(self.assistant, {**values, "reply": reply, "command": command})
         answer: Message = {"role": "assistant", "content": said}

@@ -28,6 +28,7 @@ from pz_agents.models.protocol import (
     LanguageModel,
     find_tool_calls,
 )
+from pz_agents.models.stop_texts import cut_at_stop, find_stop
 from pz_agents.serving.conversations import Call as Call
 from pz_agents.serving.conversations import Kind as Kind
 from pz_agents.serving.conversations import Memory as Memory
@@ -224,6 +225,7 @@ def parse(
             stop_ids=tuple(dict.fromkeys(fields.stop_token_ids)),
             stops=tuple(filter(None, fields.stop)),
             grammar=grammar,
+            stops_anywhere=kind == "text",  # who writes the prompt may want a thought's next line
         )
         for prompt in prompts
         for choice in range(fields.n)
@@ -256,13 +258,13 @@ def read_calls(asked: Asked, completions: Sequence[Completion], model: LanguageM
     return calls
 
 
-def cut(completion: Completion, stops: Sequence[str]) -> Completion:
-    """Return ``completion`` with its text up to the first of the ``stops``.
+def cut(completion: Completion, request: GenerateRequest) -> Completion:
+    """Return ``completion`` with its text up to the stop text of ``request`` that ended it.
 
     The ids end with the token that completed the stop text: the model ended there.
     """
-    ends = [end for stop in stops if (end := completion.text.find(stop)) >= 0]
-    return replace(completion, text=completion.text[: min(ends)]) if ends else completion
+    text = cut_at_stop(completion.text, request.stops, request.stops_anywhere)
+    return replace(completion, text=text)
 
 
 def answer(
@@ -288,8 +290,8 @@ def answer(
             choice["text"] = _continuation(completion, model)
         if request.stops and completion.finish == "stop":
             text = model.decode(completion.token_ids)
-            found = (stop for stop in request.stops if stop in text)
-            choice["stop_reason"] = min(found, key=text.find, default=None)
+            stop = find_stop(text, request.stops, request.stops_anywhere)
+            choice["stop_reason"] = stop and stop.text
         choice["logprobs"] = _log_probs(asked, completion, model) if asked.fields.logprobs else None
         if asked.fields.return_token_ids:
             choice["token_ids"] = completion.token_ids.tolist()

@@ -92,7 +92,7 @@ class Backend:
         sampled: Sequence[Completion],
     ) -> dict[str, Any]:
         model = self.model
-        completions = [api.cut(completion, asked.requests[0].stops) for completion in sampled]
+        completions = list(map(api.cut, sampled, asked.requests))
         scored = (
             await run_in_thread(self._score_prompts, asked) if asked.fields.prompt_logprobs else []
         )

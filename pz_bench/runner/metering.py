@@ -299,7 +299,8 @@ def _key_of(request: GenerateRequest) -> str:
 
 def _keys_of(request: GenerateRequest, limits: Iterable[int]) -> Iterator[str]:
     """Yield the hash of a request's fields as a JSON list, with each limit in place of its own."""
-    values = (getattr(request, item.name) for item in fields(request) if item.name != "grammar")
+    later = ("grammar", "stops_anywhere")  # the logs of earlier releases have keys without them
+    values = (getattr(request, item.name) for item in fields(request) if item.name not in later)
     prompt, _, *others = (json.dumps(value, default=lambda v: v.tolist()) for value in values)
     start, end = hashlib.sha256(f"[{prompt}, ".encode()), ", ".join(others)
     for limit in limits:

@@ -51,6 +51,7 @@ from pz_agents.models.openai.replies import (
     write_as_command,
 )
 from pz_agents.models.openai.responses import STATELESS, TOKEN_LIMITS, read_response, write_request
+from pz_agents.models.openai.stopping import StopSender
 from pz_agents.models.protocol import (
     ChatModel,
     Completion,
@@ -58,8 +59,8 @@ from pz_agents.models.protocol import (
     Message,
     Usage,
     check_request,
-    tokens_to_stop,
 )
+from pz_agents.models.stop_texts import has_answer
 from pz_agents.types import Ids, LogProbs
 
 _NO_LOG_PROBS = np.empty(0, np.float32)
@@ -188,6 +189,7 @@ class OpenAIModel(ChatModel):
         self._extra_fields = settings.model_dump(include={"reasoning_effort"}, exclude_none=True)
         self._extra_fields |= settings.extra_body or {}
         self._warned: set[str] = set()
+        self._stops = StopSender()
         self.meter = Meter()
 
     @property
@@ -256,7 +258,7 @@ class OpenAIModel(ChatModel):
             if native:
                 answered = self._send("/responses", fixed, adaptable, size, _nest_effort)
             else:
-                answered = self._send_chat(fixed, adaptable, size)
+                answered = self._stops.ask(adaptable, lambda now: self._send_chat(fixed, now, size))
             answer = read_response(answered.answer) if native else answered.answer
             message = self._choice(answer, "message")["message"]
             self._bill(answer, size, len(self.encode(_sampled_text(message))))
@@ -332,26 +334,29 @@ class OpenAIModel(ChatModel):
         ids = np.asarray(choice.get("token_ids") or (), np.int32)
         log_probs = _NO_LOG_PROBS
         told = (choice.get("logprobs") or {}).get("token_logprobs")
+        usage = self._count(answer, request, len(ids) or len(self.encode(choice["text"])))
+        if count := self._stop_rule(request).count_tokens(ids):
+            ids, told, finish = ids[:count], told and told[:count], "stop"
         by_id = len(ids) > 0 and int(ids[-1]) in stops
-        by_text = tokens_to_stop(self.decode, ids, request.stops) == len(ids)
-        ended = finish == "length" or by_id or by_text
+        ended = finish == "length" or by_id or bool(count)
         # Those that the contract asks for include the temperature.
         processed = self._settings.log_probs == "processed"
         comparable = request.temperature > 0 if processed else request.temperature in (0.0, 1.0)
         if told and len(told) == len(ids) and ended and comparable:
             log_probs = np.asarray(told, np.float32)
         shown = ids[:-1] if finish == "stop" and by_id else ids
-        text = (
-            self.decode(shown) if len(ids) else restore_stop(choice, choice["text"], request.stops)
-        )
-        usage = self._count(answer, request, len(ids) or len(self.encode(text)))
+        text = self.decode(shown) if len(ids) else restore_stop(choice, choice["text"], request)
         text = self.reply_text(request.prompt_ids, text)
+        may_be_early = "stop" in sampling and finish == "stop" and not (by_id or count)
+        if may_be_early and not request.stops_anywhere and not has_answer(text):
+            return self._by_ids(request, {k: v for k, v in sampling.items() if k != "stop"})
         return Completion(ids, log_probs, text, finish, self.version, usage)
 
     def _by_chat(self, request: GenerateRequest, sampling: Mapping[str, Any]) -> Completion:
         messages = self._pieces.messages(request.prompt_ids)
         tools = self._pieces.tools(request.prompt_ids)
-        answer = self._ask_within_context(messages, tools, request, sampling)
+        ask = functools.partial(self._ask_within_context, messages, tools, request)
+        answer, _ = ask(sampling) if request.stops_anywhere else self._stops.ask(sampling, ask)
         choice = self._choice(answer, "message")
         message, finish = choice["message"], read_finish(choice)
         usage = self._count(answer, request, len(self.encode(_sampled_text(message))))
@@ -363,7 +368,7 @@ class OpenAIModel(ChatModel):
         is_empty = finish == "stop" and not text.strip() and not calls
         if is_empty and self._settings.enable_thinking is False:
             text, thought = thought, ""
-        text = restore_stop(choice, text, request.stops)
+        text = restore_stop(choice, text, request)
         if calls and not tools:
             self._warn_once(
                 "the model `%s` calls tools, though none was offered. A call is read as its move"
@@ -379,7 +384,7 @@ class OpenAIModel(ChatModel):
         tools: Tools,
         request: GenerateRequest,
         sampling: Mapping[str, Any],
-    ) -> Any:
+    ) -> Answered:
         """Return the server's answer; the oldest exchanges are dropped until it has room."""
         size, reserved = len(request.prompt_ids), request.max_new_tokens
         is_too_long = size + reserved > self.max_context and self._context is not None
@@ -390,7 +395,7 @@ class OpenAIModel(ChatModel):
         while True:
             try:
                 fixed = {"messages": fill_empty(messages), **offered}
-                return self._send_chat(fixed, sampling, size).answer
+                return self._send_chat(fixed, sampling, size)
             except TooLongError as error:
                 self._learn_context(error.context, len(self.render(messages)), reserved)
                 if not (messages := self._drop_oldest(messages, reserved)):

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -53,7 +53,7 @@ from pz_agents.models.protocol import (
     check_request,
 )
 from pz_agents.models.transformers.rounds import sample_in_rounds
-from pz_agents.models.transformers.sampling import STOP_MARGIN, SeededChoice, StopRule
+from pz_agents.models.transformers.sampling import RowEnds, SeededChoice
 from pz_agents.models.transformers.sampling import gumbel_noise as gumbel_noise
 from pz_agents.models.transformers.sampling import mask_top_k as mask_top_k
 from pz_agents.models.transformers.sampling import mask_top_p as mask_top_p
@@ -177,10 +177,7 @@ class TransformersModel(ConstrainingModel):
             if request.choices:
                 self._check_ids(np.fromiter(chain.from_iterable(request.choices), np.int64))
         if sampler := self._cpu_sampler():
-            replies = sampler.generate(
-                requests, self._has_ended, self._batch_tokens, self._constraint
-            )
-            return [self._complete_reply(reply) for reply in replies]
+            return self._generate_on_cpu(sampler, requests)
         if self._device.type != "cpu":  # on a CPU other batches would change the last bits
             return sample_in_rounds(self._generate_batches, requests, self._batch_tokens)
         return self._generate_batches(requests)
@@ -291,24 +288,28 @@ class TransformersModel(ConstrainingModel):
             return self.chat.grammars.compile(request.grammar).matcher().allowed_next
         return partial(allowed_next, request.choices) if request.choices else None
 
-    def _has_ended(self, reply: Reply) -> bool:
-        request, last = reply.request, reply.tokens[-1]
-        if last in self._ends or last in request.stop_ids:
-            return True
-        return len(reply.tokens) >= request.max_new_tokens or self._ends_in_stop_text(reply)
+    def _generate_on_cpu(
+        self, sampler: Sampler, requests: Sequence[GenerateRequest]
+    ) -> list[Completion]:
+        stop_rule = cache(lambda reply: self._stop_rule(reply.request))
+        told: dict[Reply, int] = {}
 
-    def _ends_in_stop_text(self, reply: Reply) -> bool:
-        stops = reply.request.stops
-        if not stops:
-            return False
-        tail = max(len(stop.encode()) for stop in stops) + STOP_MARGIN
-        text = self.decode(np.array(reply.tokens[-tail:], np.int32))
-        return any(stop in text for stop in stops)
+        def has_ended(reply: Reply) -> bool:
+            request, tokens = reply.request, reply.tokens
+            if stop_rule(reply).ends(tokens):
+                told[reply] = len(tokens)
+            is_last = tokens[-1] in self._ends or tokens[-1] in request.stop_ids
+            return is_last or reply in told or len(tokens) >= request.max_new_tokens
 
-    def _complete_reply(self, reply: Reply) -> Completion:
-        tokens, log_probs = np.array(reply.tokens, np.int32), np.array(reply.log_probs, np.float32)
-        stopped = len(tokens) if self._ends_in_stop_text(reply) else None
-        return self._completion(reply.request, tokens, log_probs, stopped)
+        return [
+            self._completion(
+                reply.request,
+                np.array(reply.tokens, np.int32),
+                np.array(reply.log_probs, np.float32),
+                told.get(reply),
+            )
+            for reply in sampler.generate(requests, has_ended, self._batch_tokens, self._constraint)
+        ]
 
     def _products(self) -> torch.autocast:
         return torch.autocast(self._device.type, self.autocast, enabled=self.autocast is not None)
@@ -387,7 +388,7 @@ class TransformersModel(ConstrainingModel):
         batch = join(prompts, kept, self.end_of_turn_id)
         width = batch.ids.shape[1]
         sampler = SeededChoice(requests, self._device, map(self._constraint, requests))
-        stop = StopRule(requests, self._ends, width, self._device, self.decode)
+        stop = RowEnds(requests, self._ends, width, self._device, self._stop_rule)
         sequences, mask = batch.ids.to(self._device), batch.mask.to(self._device)
         ends = [width + max(request.max_new_tokens for request in requests)]
         switch = position_switch(self.network)
@@ -421,7 +422,7 @@ class TransformersModel(ConstrainingModel):
         kept = [self._conversations.find(ids, self.version) for ids in prompts]
         batch = Packed(self.network, prompts, kept)
         sampler = SeededChoice(requests, self._device, map(self._constraint, requests))
-        stop = StopRule(requests, self._ends, 0, self._device, self.decode)
+        stop = RowEnds(requests, self._ends, 0, self._device, self._stop_rule)
         tokens = torch.empty(len(requests), 0, dtype=torch.int64)
         live = list(range(len(requests)))
         while live:
@@ -480,7 +481,7 @@ class TransformersModel(ConstrainingModel):
         requests: Sequence[GenerateRequest],
         sampled: torch.Tensor,
         sampler: SeededChoice,
-        stop: StopRule,
+        stop: RowEnds,
     ) -> list[Completion]:
         """Return what each row of ``sampled`` [B, N] says."""
         tokens = sampled.cpu().numpy().astype(np.int32)

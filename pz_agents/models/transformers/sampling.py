@@ -12,10 +12,7 @@ from transformers import LogitsProcessor, StoppingCriteria
 
 from pz_agents.models._choices import Constraint
 from pz_agents.models.protocol import GenerateRequest
-from pz_agents.types import Ids
-
-STOP_MARGIN = 8
-"""Tokens without text of their own that may be among those of a stop text."""
+from pz_agents.models.stop_texts import StopRule
 
 _CACHED = 2**16
 """Logits that a CPU samples from at once; the noise of more would not fit into its cache."""
@@ -92,7 +89,7 @@ class SeededChoice(LogitsProcessor):  # type: ignore[misc]  # transformers is un
         return scores.masked_fill(torch.from_numpy(banned).to(scores.device), -torch.inf)
 
 
-class StopRule(StoppingCriteria):  # type: ignore[misc]  # transformers is untyped
+class RowEnds(StoppingCriteria):  # type: ignore[misc]  # transformers is untyped
     """Each row ends at its own stop ids, its own stop texts and its own length.
 
     Attributes:
@@ -106,7 +103,7 @@ class StopRule(StoppingCriteria):  # type: ignore[misc]  # transformers is untyp
         ends: set[int],
         width: int,
         device: torch.device,
-        decode: Callable[[Ids], str],
+        rule: Callable[[GenerateRequest], StopRule],
     ) -> None:
         stops = [sorted(ends.union(request.stop_ids)) for request in requests]
         most = max(len(row) for row in stops)
@@ -115,12 +112,9 @@ class StopRule(StoppingCriteria):  # type: ignore[misc]  # transformers is untyp
         new = [request.max_new_tokens for request in requests]
         self._lengths = torch.tensor(new, device=device) + width
         self.eos_token_id = self._stops  # tells `generate` to pad rows that have ended
-        self._width, self._decode = width, decode
+        self._width = width
         # Rows that have not ended yet and have stop texts.
-        self._texts = {row: each.stops for row, each in enumerate(requests) if each.stops}
-        # A token has a byte of text or more, but for marks and parts of characters.
-        sizes = [len(stop.encode()) for stops in self._texts.values() for stop in stops]
-        self._tail = max(sizes, default=0) + STOP_MARGIN
+        self._texts = {row: rule(each) for row, each in enumerate(requests) if each.stops}
         self.told: dict[int, int] = {}
         self.ended = torch.zeros(len(requests), dtype=torch.bool, device=device)
 
@@ -132,15 +126,14 @@ class StopRule(StoppingCriteria):  # type: ignore[misc]  # transformers is untyp
         ended |= input_ids.shape[1] >= self._lengths
         if self._texts:
             over = ended.tolist()
-            self._texts = {row: stops for row, stops in self._texts.items() if not over[row]}
+            self._texts = {row: rule for row, rule in self._texts.items() if not over[row]}
         return ended
 
     def _read(self, replies: torch.Tensor, ended: torch.Tensor) -> None:
         """Note, in ``ended`` too, the rows whose last token completes a stop text."""
-        tails = replies[:, -self._tail :].cpu().numpy()
-        for row, stops in self._texts.items():
-            text = self._decode(tails[row])
-            if any(stop in text for stop in stops):
+        tokens = replies.cpu().numpy()
+        for row, rule in self._texts.items():
+            if rule.ends(tokens[row]):
                 self.told[row] = replies.shape[1]
                 ended[row] = True
 

@@ -23,6 +23,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, Literal
@@ -380,14 +381,22 @@ class VllmModel(ConstrainingModel):
         if answer.finish_reason == "error":
             raise ModelError(f"vLLM ended a request to {self.name} with an error; see its log")
         ids = np.asarray(answer.token_ids, np.int32)
-        stopped = answer.finish_reason == "stop"
+        by_text = isinstance(answer.stop_reason, str)
+        told = self._stop_rule(request).count_tokens(ids)
+        if by_text and told is None and not request.stops_anywhere:
+            # vLLM has stopped before the answer. The same seed samples the same, and then goes on.
+            unstopped = self._sampling(replace(request, stops=()))
+            [output] = await self._answer([(request.prompt_ids, unstopped)])
+            return await self._completion(request, output)
+        if told is not None:
+            ids, by_text = ids[:told], True
+        stopped = by_text or answer.finish_reason == "stop"
         if request.temperature > 0 and (request.top_p < 1 or request.top_k > 0):
             # vLLM's are renormalised over the tokens that were kept; the contract's are not.
             log_probs = await self._score_reply(request, ids)
         else:
-            rows = zip(answer.logprobs, ids.tolist(), strict=True)
+            rows = zip(answer.logprobs[: len(ids)], ids.tolist(), strict=True)
             log_probs = np.array([row[token].logprob for row, token in rows], np.float32)
-        by_text = isinstance(answer.stop_reason, str)
         text = self.decode(ids[:-1] if stopped and not by_text else ids)
         text = self.reply_text(request.prompt_ids, text)
         finish: Finish = "stop" if stopped else "length"

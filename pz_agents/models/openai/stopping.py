@@ -1,0 +1,83 @@
+"""Applies stop texts to the answers of a chat server, which would apply them to thoughts too.
+
+Where the chat template opens the thought, a thought that a server has stopped looks like an answer.
+So ``stop`` is sent only to a model whose replies have shown that it answers at once. All others
+write their whole reply, and it is cut here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from pz_agents.models.metering import Answered
+from pz_agents.models.openai.replies import (
+    Choice,
+    describe_withheld,
+    objects_in,
+    read_finish,
+    read_reply,
+    read_tool_calls,
+)
+from pz_agents.models.stop_texts import cut_at_stop, find_stop, has_answer
+from pz_envs._thoughts import drop_thoughts
+
+
+class StopSender:
+    """Learns whether one model may be sent stop texts. Several threads may use it."""
+
+    def __init__(self) -> None:
+        self._has_answered = self._has_preamble = False
+
+    def ask(
+        self, fields: Mapping[str, Any], send: Callable[[Mapping[str, Any]], Answered]
+    ) -> Answered:
+        """Return what ``send`` gets for ``fields``, with each reply ended by their ``stop``."""
+        stops = fields.get("stop")
+        stops = [stops] if isinstance(stops, str) else stops
+        if not (isinstance(stops, list) and stops and all(isinstance(s, str) for s in stops)):
+            return send(fields)  # the server says what is wrong with it
+        stops = list(filter(None, stops))
+        answered = send(fields) if self._has_answered and not self._has_preamble else None
+        if answered is None or ("stop" in answered.sent and _has_lost_answer(answered.answer)):
+            answered = send({name: value for name, value in fields.items() if name != "stop"})
+        if not (choices := _read_choices(answered.answer)):
+            return answered
+        for choice in choices:
+            text, thought = read_reply(choice["message"])
+            is_spared = find_stop(text, stops) != find_stop(text, stops, anywhere=True)
+            if thought or is_spared or drop_thoughts(text).text != text:
+                self._has_preamble = True
+            elif text:
+                self._has_answered = True
+        cut = [_cut_choice(choice, stops) for choice in choices]
+        return answered._replace(answer={**answered.answer, "choices": cut})
+
+
+def _read_choices(answer: Any) -> list[Choice]:
+    choices = objects_in(answer.get("choices")) if isinstance(answer, Mapping) else []
+    return [choice for choice in choices if isinstance(choice.get("message"), Mapping)]
+
+
+def _has_lost_answer(answer: Any) -> bool:
+    """Return whether a stop text may have ended a reply before its answer began."""
+    return any(
+        read_finish(choice) == "stop"
+        and not (describe_withheld(choice) or choice["message"].get("refusal"))
+        and not (read_tool_calls(choice["message"]) or has_answer(read_reply(choice["message"])[0]))
+        for choice in _read_choices(answer)
+    )
+
+
+def _cut_choice(choice: Choice, stops: list[str]) -> Choice:
+    """Return a choice as a server would that has stopped at the right place."""
+    message = choice["message"]
+    text, thought = read_reply(message)
+    kept = cut_at_stop(text, stops)
+    if kept == text or read_tool_calls(message) or describe_withheld(choice):
+        return choice
+    if thought and not isinstance(message["content"], str):  # the thought was one of its parts
+        message = {**message, "reasoning_content": thought}
+    stop = find_stop(text, stops)
+    ending = {"finish_reason": "stop", "stop_reason": stop.text} if stop else {}
+    return {**choice, "message": {**message, "content": kept}, **ending}
