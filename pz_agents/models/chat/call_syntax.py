@@ -61,11 +61,9 @@ class CallSyntax:
 
     def _json_call(self, rules: Rules, name: str, schema: Schema) -> str:
         before, after = (text.replace(_NAME, name) for text in _AS_JSON.split(self._call, 1))
-        if {key for key in schema if schema[key]} <= {"type", "title", "description"}:
-            schema = {"additionalProperties": False}  # a tool without parameters
         # A call that is bare JSON needs JSON's lexemes, or the lexer would rule out a JSON answer.
         lexemes = _JSON_LEXEME.findall(before) if before.startswith("{") else [before]
-        arguments = rules.json({**schema, "type": "object"})
+        arguments = rules.json(schema)
         return " ".join([*map(rules.sequence, lexemes), arguments, rules.sequence(after)])
 
     def _pairs_call(self, rules: Rules, name: str, schema: Schema) -> str:

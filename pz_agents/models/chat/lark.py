@@ -11,7 +11,6 @@ import json
 import re
 from collections.abc import Mapping
 from itertools import groupby
-from typing import Any
 
 from llguidance import regex_to_lark
 
@@ -24,9 +23,6 @@ _FIRST_FOLDED = 0xF0000
 _TAG = re.compile(r"\s*[<\[][ -;=?-Z^-~]+[>\]]")
 _JSON_STYLE = {"whitespace_flexible": False, "item_separator": ", ", "key_separator": ": "}
 """As ``json.dumps`` writes. With free whitespace, small models write it until they are cut."""
-_LARGEST_INTEGER = 10**18
-_PLAIN_INTEGER = {"type", "title", "description", "default"}
-_PLAIN_OBJECT = {"type", "properties", "required", "title", "description", "$defs", "$schema"}
 
 
 class SpecialTokens:
@@ -64,8 +60,8 @@ class Rules:
         return self._define("rule", " | ".join(expressions))
 
     def json(self, schema: Schema) -> str:
-        """Return the expression for a JSON value of ``schema``."""
-        styled = {**_bound_integers(_close_object(schema)), "x-guidance": _JSON_STYLE}
+        """Return the expression for a JSON value of ``schema``, which is normalized."""
+        styled = {**schema, "x-guidance": _JSON_STYLE}
         return self._define("rule", f"%json {json.dumps(styled)}")
 
     def sequence(self, *parts: Part) -> str:
@@ -125,29 +121,3 @@ def _write_regular(part: str | OneOf | Regex) -> str:
 
 def _quote(text: str) -> str:
     return json.dumps(text)
-
-
-def _bound_integers(schema: Any) -> Any:
-    """Return ``schema`` with bounds on its plain integers, whose digits might never end."""
-    if isinstance(schema, list):
-        return [*map(_bound_integers, schema)]
-    if not isinstance(schema, dict):
-        return schema
-    if schema.get("type") == "integer" and schema.keys() <= _PLAIN_INTEGER:
-        return {**schema, "minimum": -_LARGEST_INTEGER, "maximum": _LARGEST_INTEGER}
-    bounded = dict(schema)
-    for key, inner in schema.items():
-        if key in ("items", "prefixItems", "anyOf", "additionalProperties"):
-            bounded[key] = _bound_integers(inner)
-        elif key in ("properties", "$defs", "definitions") and isinstance(inner, dict):
-            bounded[key] = dict(zip(inner, map(_bound_integers, inner.values()), strict=True))
-    return bounded
-
-
-def _close_object(schema: Schema) -> Schema:
-    """Return a plain object's schema without further properties, which no caller would read."""
-    properties, required = schema.get("properties"), schema.get("required", [])
-    if not (properties and isinstance(properties, dict) and isinstance(required, list)):
-        return schema
-    is_plain = schema.keys() <= _PLAIN_OBJECT and all(str(key) in properties for key in required)
-    return {"type": "object", **schema, "additionalProperties": False} if is_plain else schema

@@ -17,6 +17,7 @@ from llguidance.hf import from_tokenizer
 
 from pz_agents.models._token_masks import compress_mask
 from pz_agents.models.chat.call_syntax import CallSyntax
+from pz_agents.models.chat.json_schemas import normalize_parameters, normalize_schema
 from pz_agents.models.chat.lark import ANY_TEXT, Rules, SpecialTokens
 from pz_agents.models.chat.reply_writer import ReplyWriter, read_prompt_end
 from pz_agents.models.chat.tool_calls import ToolFormat
@@ -132,15 +133,16 @@ class GrammarCompiler:
         options = []
         if fields.schema is not None:
             opening = rules.sequence(*self._allow_thought(self._replies.opening))
-            options.append(f"{opening} {rules.json(fields.schema)}")
+            options.append(f"{opening} {rules.json(normalize_schema(fields.schema))}")
         if fields.tools is not None:
-            for name, schema in fields.tools.items():
+            tools = {name: normalize_parameters(schema) for name, schema in fields.tools.items()}
+            for name, schema in tools.items():
                 source = json.dumps({"grammars": [{"json_schema": schema}]})
                 self._start(source, f"The JSON schema of the tool `{name:.80}`")
             syntax = self._call_syntax
             opening = rules.sequence(*self._allow_thought(syntax.opening))
             closing = rules.sequence(syntax.closing).removesuffix(f"<[{self._end}]>")
-            calls = syntax.calls(rules, fields.tools, fields.parallel)
+            calls = syntax.calls(rules, tools, fields.parallel)
             options.append(f"{opening} {calls} {closing}")
         return rules.either(*options)
 

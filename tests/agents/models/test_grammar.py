@@ -223,7 +223,7 @@ def nested(depth):
     ("schema", "reason"),
     [
         ({"enum": [f"value {number}" for number in range(50_000)]}, "too large"),
-        ({"type": "array", "uniqueItems": True}, "uniqueItems"),
+        ({"type": "array", "contains": {"const": 1}}, "contains"),
         ({"type": "integer", "minimum": 2, "maximum": 1}, "minimum"),
         ({"type": "string", "pattern": "(?=a)b"}, "look-around"),
         ({"$ref": "#/$defs/Missing"}, "Missing"),
