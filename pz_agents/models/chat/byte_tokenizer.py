@@ -73,18 +73,18 @@ class ByteTokenizer:
         return tools
 
     def _read(self, ids: Ids) -> Iterator[Mapping[str, Any]]:
-        rest = np.asarray(ids)
-        while len(rest):
-            ends = np.flatnonzero(rest[1:] == END) + 1
-            end = int(ends[0]) if len(ends) else len(rest)
-            role, text = int(rest[0]) - 257, self.decode(rest[1:end])
-            if rest[0] == END and text.startswith("{"):
+        ids, start = np.asarray(ids), 0
+        for end in [*np.flatnonzero(ids == END).tolist(), len(ids)]:
+            if end <= start:  # the mark that begins a record, or the end of all
+                continue
+            first, text = int(ids[start]), self.decode(ids[start + 1 : end])
+            if first == END and text.startswith("{"):
                 yield json.loads(text)
-            elif not 0 <= role < len(_ROLES):
+            elif not 0 <= first - 257 < len(_ROLES):
                 raise ModelError(
-                    f"A prompt must be made by this model's own render(); it has the id {rest[0]} "
+                    f"A prompt must be made by this model's own render(); it has the id {first} "
                     "where a role mark should be"
                 )
-            elif len(ends) or end > 1:
-                yield {"role": _ROLES[role], "content": text}
-            rest = rest[end + 1 :]
+            elif end < len(ids) or end > start + 1:
+                yield {"role": _ROLES[first - 257], "content": text}
+            start = end + 1

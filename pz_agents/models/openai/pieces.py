@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import functools
 import re
+import sys
+import threading
+from collections.abc import Callable
+from typing import TypeVar
 
 import numpy as np
 
@@ -11,6 +15,12 @@ from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
 from pz_agents.models.chat.message import Message
 from pz_agents.models.openai.replies import vendor_fields
 from pz_agents.types import Ids
+
+CACHE_BYTES = 32 << 20
+"""Memory for encoded texts, and as much for decoded ones: every turn reads all earlier messages."""
+
+_Key = TypeVar("_Key", str, bytes)
+_Value = TypeVar("_Value", str, bytes)
 
 _PIECE = re.compile(r"[\x00-\x7f]{1,4}|[^\x00-\x7f]")
 _BASE = 129
@@ -32,16 +42,48 @@ class PieceTokenizer(ByteTokenizer):
 
     def encode(self, text: str, *, marks: bool = False) -> Ids:
         """Return one id a piece; lone surrogates become question marks."""
-        text = text.encode("utf-8", "replace").decode()
-        return np.fromiter(map(_id, _PIECE.findall(text)), np.int32)
+        return np.frombuffer(_encode(text), np.int32).copy()
 
     def decode(self, ids: Ids) -> str:
         """Return the text of the ids; marks are left out."""
-        return "".join(_text(int(number)) for number in ids if number >= _FIRST)
+        return _decode(np.asarray(ids, np.int32).tobytes())
 
     def _needs_record(self, message: Message) -> bool:
         has_more = message["role"] == "assistant" and bool(vendor_fields(message))
         return has_more or super()._needs_record(message)
+
+
+def _cache_by_size(function: Callable[[_Key], _Value]) -> Callable[[_Key], _Value]:
+    """Keep the results of ``function``; all are dropped when they pass ``CACHE_BYTES``."""
+    kept: dict[_Key, _Value] = {}
+    lock, total = threading.Lock(), 0
+
+    def call(key: _Key) -> _Value:
+        nonlocal total
+        if (value := kept.get(key)) is None:
+            value = function(key)
+            size = sys.getsizeof(key) + sys.getsizeof(value)
+            with lock:
+                if total + size > CACHE_BYTES:
+                    kept.clear()
+                    total = 0
+                if size <= CACHE_BYTES:
+                    kept[key], total = value, total + size
+        return value
+
+    return call
+
+
+@_cache_by_size
+def _encode(text: str) -> bytes:
+    text = text.encode("utf-8", "replace").decode()
+    return np.fromiter(map(_id, _PIECE.findall(text)), np.int32).tobytes()
+
+
+@_cache_by_size
+def _decode(ids: bytes) -> str:
+    numbers = np.frombuffer(ids, np.int32)
+    return "".join(map(_text, numbers[numbers >= _FIRST].tolist()))
 
 
 @functools.lru_cache(maxsize=2**16)
