@@ -8,9 +8,11 @@ a thought is shown: whether a model thinks is its own setting.
 from __future__ import annotations
 
 import json
+import logging
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import cache
 from typing import Any
 
 from pz_agents.models.chat.message import ToolCall, dump_arguments
@@ -29,10 +31,16 @@ from pz_agents.serving.translation import (
     without_nulls,
 )
 
-_DROPPED = (
-    *("stream", "metadata", "thinking", "cache_control", "context_management", "diagnostics"),
-    *("service_tier", "speed", "inference_geo", "thread"),
-)
+_LOST = {
+    "thinking": "To set it, add ?reasoning_effort=LEVEL or ?extra_body=JSON to the model",
+    "cache_control": "Only what the server caches by itself is cached",
+    **dict.fromkeys(
+        ("context_management", "service_tier", "speed", "inference_geo"),
+        "If its server has a field for that, add ?extra_body=JSON to the model",
+    ),
+}
+"""Fields whose loss changes an API model's reply or its price, each with what to tell the user."""
+_DROPPED = (*_LOST, "stream", "metadata", "diagnostics", "thread")
 _REFUSED = ("container", "mcp_servers")
 _THREAD_CHARS = 64 << 20
 """Most characters of the stored threads of one session."""
@@ -48,6 +56,8 @@ _ERRORS = {
 }
 _SIGNATURE = "unsigned"
 """Clients drop a thinking block whose signature is empty."""
+
+_logger = logging.getLogger(__name__)
 
 
 def to_chat(body: Mapping[str, Any]) -> Json:
@@ -79,6 +89,30 @@ def to_chat(body: Mapping[str, Any]) -> Json:
     )
 
 
+def warn_of_losses(body: Mapping[str, Any], model: str) -> None:
+    """Warn once of each field of ``body`` that the API model ``model`` does not get."""
+    lost = {name for name in _LOST if body.get(name)}
+    parts = [body.get("system"), body.get("tools"), body.get("messages")]
+    while parts:
+        if isinstance(part := parts.pop(), list):
+            parts += part
+        elif isinstance(part, dict):
+            lost.update(["cache_control"] if part.get("cache_control") else ())
+            parts.append(part.get("content"))
+    for name in sorted(lost):
+        _warn_of_loss(name, model)
+
+
+@cache
+def _warn_of_loss(name: str, model: str) -> None:
+    _logger.warning(
+        "`%s` of a Messages request does not reach %s, as OpenAI's APIs have no such field. %s",
+        name,
+        model,
+        _LOST[name],
+    )
+
+
 def _read_message(message: Any, where: str) -> list[Json]:
     """Return the chat messages of one message; each tool result is one of its own."""
     match message:
@@ -95,6 +129,7 @@ def _read_blocks(role: str, blocks: list[Any], where: str) -> list[Json]:
         match block:
             case {"type": "tool_result", "tool_use_id": str(id_)} if role == "user":
                 result = chat_content(block.get("content") or "", f"{place}.content", _read_part)
+                result = _mark_error(result) if block.get("is_error") else result
                 results.append({"role": "tool", "tool_call_id": id_, "content": result})
             case {"type": "tool_use", "id": str(id_), "name": str(name), "input": dict(arguments)}:
                 calls.append(ToolCall(id_, name, dump_arguments(arguments)).to_json())
@@ -109,6 +144,13 @@ def _read_blocks(role: str, blocks: list[Any], where: str) -> list[Json]:
     content = None if calls and not parts else chat_content(parts, where, lambda part, _: part)
     rest = without_nulls(tool_calls=calls or None, reasoning_content="\n".join(thoughts) or None)
     return [*results, {"role": role, "content": content, **rest}]
+
+
+def _mark_error(result: Any) -> Any:
+    """Return the result of a failed call, which Chat Completions can mark only in its text."""
+    if isinstance(result, list):
+        return [{"type": "text", "text": "Error:"}, *result]
+    return result if result.lower().startswith("error") else f"Error: {result}"
 
 
 def _read_part(block: Any, where: str) -> Json:

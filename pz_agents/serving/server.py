@@ -178,6 +178,8 @@ class ModelServer:
         if route == "/messages":
             expanded = session.threads.expand(body)
             exchange.body = messages.to_chat(expanded)
+            if hasattr(backend.model, "relay"):
+                messages.warn_of_losses(expanded, backend.model.name)
             whole = messages.from_chat(await answer(), expanded)
             session.threads.add(expanded, whole)
             return whole

@@ -18,6 +18,7 @@ from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk import load_agent
 from pz_agents.serving import ModelServer
+from pz_agents.serving.messages import _warn_of_loss
 from tests.support.strict_server import Refused, StrictServer, error
 
 QUESTION = [{"role": "user", "content": "Go."}]
@@ -175,6 +176,20 @@ def test_responses_reach_such_a_model_without_a_translation():
         *_, last = client.responses.create(**body, stream=True)
     assert api.seen == [body, body]
     assert last.response.output[0].encrypted_content == "secret"
+
+
+def test_what_messages_cannot_pass_on_is_named_once_and_a_failed_call_says_so(caplog):
+    _warn_of_loss.cache_clear()
+    hint = {"cache_control": {"type": "ephemeral"}}
+    result = {"type": "tool_result", "tool_use_id": "1", "content": "no door", "is_error": True}
+    call = {"type": "tool_use", "id": "1", "name": "act", "input": {}}
+    said = [{"role": "assistant", "content": [call]}, {"role": "user", "content": [result | hint]}]
+    body = {"model": "default", "max_tokens": 9, "messages": [*QUESTION, *said]}
+    with StrictServer() as api, client_of(api.spec) as client:
+        for _ in range(2):
+            client.post("/messages", body=body | {"thinking": {"type": "adaptive"}}, cast_to=object)
+    assert api.seen[0]["messages"][-1]["content"] == "Error: no door"
+    assert [text.split()[0] for text in caplog.messages] == ["`cache_control`", "`thinking`"]
 
 
 def test_a_stop_text_ends_a_response_and_its_tokens_are_metered():
