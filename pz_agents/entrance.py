@@ -9,6 +9,7 @@ from typing import Any
 
 from pz_agents.algorithms import Algorithm
 from pz_agents.commands.train_start import check_memory, choose_run
+from pz_agents.data.live_rows import list_data_files
 from pz_agents.llm_rl.default_engine import add_default_engine
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.training.configure.loading import name_objects
@@ -27,7 +28,7 @@ def train(
     env: _Code | Sequence[_Code] | None = None,
     model: _Path | None = None,
     agent: _Code | None = None,
-    data: _Path | Sequence[_Path] | None = None,
+    data: Any = None,
     preset: str | None = None,
     config: _Path | None = None,
     from_run: _Path | None = None,
@@ -48,7 +49,8 @@ def train(
         env: an environment's id, class or factory, or a list of them.
         model: the language model: a bundled name, a folder, or a name on the Hugging Face hub.
         agent: the agent or program whose model calls are trained.
-        data: files of questions or chats to train on, in place of an environment.
+        data: files of questions or chats to train on, in place of an environment. A list of
+            dictionaries, a ``Dataset`` or a ``DataFrame`` is written to a file in pz's cache.
         preset: names of presets, separated by commas. All other arguments override them.
         config: a TOML, YAML or JSON file of settings. Keyword arguments override it.
         from_run: the folder of a finished run, whose policy this run starts from.
@@ -76,7 +78,7 @@ def train(
         **name_objects({"algorithm": algorithm, "agent": agent}),
         "env": [name_objects({"env": game})["env"] for game in _as_list(env)],
         "model": model,
-        "data": _as_list(data),
+        "data": list_data_files(data),
         "preset": preset,
         "config": config,
         "from_run": from_run,

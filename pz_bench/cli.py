@@ -194,7 +194,7 @@ def plan(
     from pz_agents.learner.memory import Machine
     from pz_agents.llm_rl.rehearsal_report import check_rehearsals
     from pz_bench import store
-    from pz_bench.commands import notes
+    from pz_bench.commands import api_notes, notes
     from pz_bench.matrix.protocols import fetch_prompts
     from pz_bench.matrix.selection import read_options
     from pz_bench.runner import estimates as planning
@@ -209,8 +209,9 @@ def plan(
     _warn(fetch_prompts(chosen))
     _warn(notes.list_left_out(chosen, has_fetched=False))
     _warn(notes.list_added(selection.added, chosen))
-    specs = selection.split_cells()[0]
+    specs, others = selection.split_cells()
     _warn(selection.list_unused(specs))
+    _warn(api_notes.list_prices(chosen, [*specs, *others]))
     cells = selection.plan_jobs(runs, specs, retry_failed, fresh or ())
     found = Node.of(Machine.parse(gpus)) if gpus else find_node(cells)
     node = found if found.devices else Node.of(USUAL)

@@ -41,6 +41,17 @@ class Price(Settings):
         prompts = (spending.prompt_tokens - hits - writes) * self.read + hits * cached
         return (prompts + writes * written + spending.sampled_tokens * self.write) / 1e6
 
+    def describe(self) -> str:
+        """Return each price with its name."""
+        names = {
+            "read": "prompt",
+            "write": "reply",
+            "cached": "cache read",
+            "cache_write": "cache write",
+        }
+        given = self.model_dump(exclude_none=True)
+        return ", ".join(f"{names[name]} ${dollars:g}" for name, dollars in given.items())
+
 
 def price_of(model: str | None, prices: Mapping[str, Price]) -> Price | None:
     """Return the price of the most specific glob that names ``model``, None without one.

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
+import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from importlib.metadata import EntryPoint, entry_points
@@ -23,6 +24,7 @@ from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.protocols import Agent, AgentFunction
 from pz_agents.sdk._external import PREFIX as PREFIX
 from pz_agents.sdk._external import PROGRAM, command_prefix
+from pz_agents.sdk.arguments import convert_arguments
 from pz_agents.sdk.commands import reads_commands
 from pz_agents.types import Action, Turn
 from pz_envs import catalog
@@ -64,6 +66,8 @@ _VERBS = ("look", "inventory", "wait", "north", "south", "east", "west", "up", "
 
 
 ENTRY_POINT_GROUP = "pz_agents.agents"
+
+_logger = logging.getLogger(__name__)
 
 
 def agent_names() -> tuple[str, ...]:
@@ -373,13 +377,17 @@ def _construct(
             f"agent {spec} is a {kind} that also needs {_listed(missing)}; give them as agent "
             "arguments (a function that is the agent itself takes (observation, info))"
         )
+    arguments, problems = convert_arguments(parameters, arguments)
     try:
-        return target(**arguments)
+        agent = target(**arguments)
     except AgentError:
         raise
     except Exception as error:  # foreign code: whatever it raises, there is no agent
-        message = f"agent {spec} could not be made: {describe_error(error)}"
-        raise AgentError(message) from error
+        message = f"agent {spec} could not be made: {'. '.join([*problems, describe_error(error)])}"
+        raise (WrongAgentError if problems else AgentError)(message) from error
+    for problem in problems:
+        _logger.warning("agent %s: %s", spec, problem)
+    return agent
 
 
 def _check_act(spec: str, agent: Any) -> None:

@@ -23,9 +23,14 @@ def uses_api(job: Job) -> bool:
     return bool(api_models(job.spec))
 
 
-def list_price_warnings(matrix: Matrix, specs: Sequence[CellSpec]) -> Iterator[str]:
-    """Yield a line for prices that apply to no model."""
+def list_prices(matrix: Matrix, specs: Sequence[CellSpec]) -> Iterator[str]:
+    """Yield each API model's price as it was read, and a line for those that apply to no model."""
     models = {model for spec in specs for model in (spec.model, *api_models(spec)) if model}
+    for model in sorted({without_address(model) for spec in specs for model in api_models(spec)}):
+        if price := price_of(model, matrix.prices):
+            is_odd = (price.cached or 0) > price.read or price.read == 0 < price.write
+            hint = ". If that is wrong, write decimals with a point: 0.4,1.6" * is_odd
+            yield f"price of {model} for a million tokens: {price.describe()}{hint}"
     if unused := [glob for glob in find_unused(matrix.prices, models) if glob != "*"]:
         names = ", ".join(sorted(set(map(without_address, models)))) or "none"
         yield f"no model is billed at the price of {', '.join(unused)}. The models are: {names}"

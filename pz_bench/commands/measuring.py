@@ -52,7 +52,7 @@ def measure_selection(
     specs, others = selection.split_cells()
     warn(notes.list_added(selection.added, matrix))
     warn(selection.list_unused(specs))
-    warn(api_notes.list_price_warnings(matrix, [*specs, *others]))
+    warn(api_notes.list_prices(matrix, [*specs, *others]))
     cells = selection.plan_jobs(runs, specs, retry_failed, fresh)
     # Limits are those of the whole matrix, whichever part of it runs.
     limited = matrix.limits.model_dump(exclude_none=True)

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import fnmatch
 import json
+import os
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.methods import list_spellings
+from pz_agents.models import NAMED
 from pz_agents.sdk._external import command_prefix
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
@@ -137,7 +141,8 @@ def read_options(
     Raises:
         ConfigError: they do not say what to run, or a value is wrong.
     """
-    agents, envs, models = map(_split_names, (agents, envs, models))
+    agents, envs = map(_split_names, (agents, envs))
+    models = [spec for text in models or () for spec in _split_models(text)]
     agents, models = move_runs(agents, models)
     changes = list(spell_overrides(overrides or ()))
     changes += [f"episodes={episodes}"] if episodes is not None else []
@@ -206,3 +211,19 @@ def _split_names(options: Sequence[str] | None) -> list[str]:
     """Return the names in options like ``a,b``; a program's command line stays whole."""
     parts = ([text] if command_prefix(text) else text.split(",") for text in options or ())
     return [name for names in parts for name in names]
+
+
+def _split_models(text: str) -> list[str]:
+    """Return the models in ``a,b``. After a model's options, a comma must precede another model."""
+    specs: list[str] = []
+    for part in text.split(","):
+        options = specs[-1].partition("?")[2] if specs else ""
+        bare = re.sub(r'"(?:\\.|[^"\\])*"', "", unquote(options))
+        is_open = '"' in bare or sum(map(bare.count, "[{")) > sum(map(bare.count, "]}"))
+        name = re.split("[?&]", part)[0]
+        is_model = name in NAMED or re.search("[:/*]", name) or os.path.exists(name)
+        if "=" in options and (is_open or not is_model):
+            specs[-1] += f",{part}"
+        else:
+            specs.append(part)
+    return specs

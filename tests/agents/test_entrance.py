@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 
 import pz_agents
 from pz_agents.cli import app
+from pz_agents.data.live_rows import list_data_files
 from pz_agents.training.run import settings_of, train
 from pz_envs.errors import ConfigError
 
@@ -69,6 +70,36 @@ def test_a_run_on_a_file_gets_a_folder_and_goes_on_by_it(tmp_path, monkeypatch):
     pz_agents.train(out=run, steps=2, on_progress=lambda step, *rest: steps.append(step))
     assert steps == [2]
     assert json.loads((run / "config.json").read_text())["datasets"][0]["output"] == "right"
+
+
+def test_rows_in_memory_become_one_file_whatever_holds_them():
+    datasets, pandas = map(pytest.importorskip, ("datasets", "pandas"))
+    rows = [
+        {"question": "1+1", "answer": 2, "hint": None},
+        {"question": "é", "answer": 3, "hint": "a"},
+    ]
+    tables = (rows, datasets.Dataset.from_list(rows), pandas.DataFrame(rows))
+    (path,) = {path for table in tables for path in list_data_files(table)}
+    assert [*map(json.loads, path.read_text().splitlines())] == rows
+    assert list_data_files(["a.csv", rows]) == ["a.csv", path]
+    with pytest.raises(ConfigError, match="splits"):
+        list_data_files({"train": rows})
+    with pytest.raises(ConfigError, match="holds a bytes"):
+        list_data_files([{"image": b""}])
+
+
+def test_a_run_takes_rows_and_a_list_of_one_reward_function(tmp_path):
+    rows = [{"question": f"{n}+1", "answer": n + 1} for n in range(30)]
+    given = {name: value for name, value in GRPO.items() if name != "env"}
+    given["reward_function"] = [given["reward_function"]]
+    assert weights(pz_agents.train(data=rows, out=tmp_path, **given))
+    with pytest.raises(ConfigError, match="Add them up in one"):
+        pz_agents.train(data=rows, reward_function=[len, max], out=tmp_path / "other")
+
+
+def test_a_preset_of_another_algorithm_is_refused_with_its_owners(tmp_path):
+    with pytest.raises(ConfigError, match="have it are unizero and priorzero"):
+        pz_agents.train(env="pz/Countdown-v0", preset="exploring", out=tmp_path)
 
 
 def test_a_misspelled_setting_is_named_before_anything_is_written(tmp_path):

@@ -22,6 +22,7 @@ from pz_bench.cli import main
 from pz_bench.layout import PublishedRow
 from pz_bench.matrix import expand, load_matrix
 from pz_bench.matrix.protocols import check_same_prompts, describe_leaderboard, fetch_prompts
+from pz_bench.matrix.selection import _split_models
 from pz_bench.protocol.schema import Protocol
 from pz_bench.report.prose.protocol import paragraph
 from pz_bench.runner.protocol_env import ProtocolRules, make_cell_env
@@ -251,6 +252,46 @@ def test_published_rows_are_averaged_over_the_games_that_were_played(place, tale
     values = values_of(place(scores, tales.model_copy(update={"mean": "groups"}), [whole_only]))
     assert values["m"] == pytest.approx(65)
     assert "whole" not in values
+
+
+def test_a_published_row_that_is_left_out_or_not_in_percent_is_named(place, tales):
+    given = {"share": {"ALFWorld": 0.784}, "typo": {"ALFWorld": 784}, "part": {"Jericho": 5}}
+    given["sound"] = {"ALFWorld": 78.4, "Jericho": 0.5}
+    rows = [PublishedRow(system=name, source="s", scores=given[name]) for name in given]
+    scores = {game.name: 1 for game in tales.games if game.group == "ALFWorld"}
+    share, typo, part = place(scores, published=rows).standings.notes
+    assert "share: the published score 0.784 is read as 0.784 percent" in share
+    assert "784 percent" in typo
+    assert "part is left out: it has published scores only for Jericho" in part
+
+
+@pytest.mark.parametrize(
+    "models",
+    [
+        ["tiny", "mini"],
+        ["openai:m@http://127.0.0.1:1/v1?leave_out=seed,top_p&timeout=9", "tiny"],
+        ['openai:m@http://127.0.0.1:1/v1?extra_body={"a":[1,2],"b":"},tiny,\\"/"}', "scripted:+"],
+        ["openai:m@http://127.0.0.1:1/v1?extra_body=%7B%22a%22:1,%22b%22:2%7D", "org/model"],
+        ["tiny?enable_thinking=false", "mini?enable_thinking=false"],
+    ],
+)
+def test_a_comma_inside_a_models_options_stays_there(models):
+    assert _split_models(",".join(models)) == models
+
+
+@pytest.mark.parametrize(
+    ("price", "told"),
+    [
+        ("m=0.4,1.6", "price of openai:m for a million tokens: prompt $0.4, reply $1.6\n"),
+        ("m=0,4,1,6", "prompt $0, reply $4, cache read $1, cache write $6. If that is wrong"),
+    ],
+)
+def test_prices_are_printed_as_they_were_read(price, told, tmp_path, capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "300")
+    model = "openai:m@http://127.0.0.1:1/v1?leave_out=seed,top_p"
+    words = ["-a", "zeroshot", "-e", LINE, "--model", model, "--runs", str(tmp_path)]
+    main(["plan", *words, "--price", price])
+    assert told in capsys.readouterr().err
 
 
 def test_another_measure_is_not_placed_and_another_player_is_marked(place):

@@ -233,6 +233,13 @@ def name_objects(values: Mapping[str, Any]) -> dict[str, Any]:
             return {**value, "env": name(value["env"])}
         return name_of(value) if callable(value) else value
 
+    if isinstance(functions := values.get("reward_function"), list | tuple):
+        if len(functions) > 1:
+            raise ConfigError(
+                f"`reward_function` is one function; got {len(functions)}. Add them up in one: "
+                "def reward(**given): return [sum(row) for row in zip(f(**given), g(**given))]"
+            )
+        values = {**values, "reward_function": functions[0] if functions else ""}
     named = {key: name(value) if key in _CODE else value for key, value in values.items()}
     if isinstance(named.get("envs"), list | tuple):
         named["envs"] = [name(share) for share in named["envs"]]

@@ -262,15 +262,21 @@ def _group(algorithm: str) -> Mapping[str, Any]:
     return group
 
 
+def _list_names(algorithm: str) -> list[str]:
+    tables = (_group(algorithm).get("together", ()), *layers(algorithm).values())
+    return [name for table in tables for name in table]
+
+
 def _layer_of(name: str, algorithm: str = "") -> str:
     for layer, presets in layers(algorithm).items():
         if name in presets:
             return layer
-    known = [*_group(algorithm).get("together", ())]
-    known += [name for presets in layers(algorithm).values() for name in presets]
-    known += [AUTO] * (algorithm in _WITH_AUTO)
+    known = _list_names(algorithm) + [AUTO] * (algorithm in _WITH_AUTO)
     owner = f" of {algorithm}" if algorithm else ""
     hint = did_you_mean(name, known)
+    if owners := [key for key in _table() if name in _list_names(key)]:
+        named = " and ".join(owners).replace("common", "those that train a language model alone")
+        hint = f" The algorithms that have it are {named}; choose one with --algorithm."
     if name == AUTO:
         hint = f" It is for {PLANNER}, and for algorithms that train a language model alone."
     raise ConfigError(f"No preset `{name}`{owner}.{hint} Known: {', '.join(known)}")

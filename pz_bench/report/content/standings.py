@@ -64,15 +64,35 @@ def add_standings(
         if games:
             tables.setdefault(tuple(game.name for game in games), []).append(played)
     fullest_first = sorted(tables, key=lambda names: (-len(names), names))
+    placed = tuple(_place(names, tables[names], others, reference) for names in fullest_first)
     standings = Standings(
         source=reference.source,
         measure=reference.measure,
         mean=reference.mean,
         departures=reference.departures,
-        tables=tuple(_place(names, tables[names], others, reference) for names in fullest_first),
-        notes=tuple(notes),
+        tables=placed,
+        notes=(*notes, *_check_published(published, placed)),
     )
     return replace(board, standings=standings)
+
+
+def _check_published(
+    published: Sequence[PublishedRow], tables: Sequence[StandingTable]
+) -> Iterator[str]:
+    """Yield a note on each published row that seems not to be in percent, or is in no table."""
+    shown = {row.system for table in tables for row in table.placings if row.source}
+    for row in published:
+        largest = max(row.scores.values(), key=abs)
+        if abs(largest) > 100 or 0 < largest <= 1:
+            yield (
+                f"{row.system}: the published score {largest:g} is read as {largest:g} percent. "
+                "Published scores go from 0 to 100."
+            )
+        if tables and row.system not in shown:
+            yield (
+                f"{row.system} is left out: it has published scores only for "
+                f"{listed(list(row.scores), 'parts', 3)}, which give no mean over the games played."
+            )
 
 
 def _list_anchors(pattern: str) -> Iterator[PublishedRow]:
