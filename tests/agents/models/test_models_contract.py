@@ -273,8 +273,8 @@ def test_log_probs_under_a_grammar_are_over_its_masks(models, name, options) -> 
 
 
 def test_a_grammar_that_cannot_be_kept_is_refused(model: LanguageModel) -> None:
-    grammar = Grammar.json({"type": "array", "uniqueItems": True})
-    reason = "uniqueItems" if can_constrain(model) else "no constrained decoding"
+    grammar = Grammar.json({"type": "array", "contains": {"const": 1}})
+    reason = "contains" if can_constrain(model) else "no constrained decoding"
     with pytest.raises(GrammarError, match=reason):
         check_grammar(model, grammar)
     with pytest.raises(ModelError, match=reason):

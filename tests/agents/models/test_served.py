@@ -26,6 +26,7 @@ SEED = 2**60 + 5
 
 def ask(model: Any, messages: Any = USER, new: int = 4096, **options: Any) -> GenerateRequest:
     values = {"temperature": 0.7, "top_k": 5, "stops": ("</action>",), **options}
+    values.setdefault("stops_anywhere", "stops" not in options)  # then the first request has `stop`
     return GenerateRequest(model.render(messages), new, SEED, **values)
 
 

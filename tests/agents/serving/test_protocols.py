@@ -166,9 +166,9 @@ def test_a_forced_tool_is_called(mini):
 
 
 def test_refusals_are_each_vendors_errors(mini):
-    unique = {"type": "json_schema", "schema": {"type": "array", "uniqueItems": True}}
+    unkept = {"type": "json_schema", "schema": {"type": "array", "contains": {"const": 1}}}
     for asked, reason in [
-        ({"text": {"format": {**unique, "name": "list"}}}, "uniqueItems"),
+        ({"text": {"format": {**unkept, "name": "list"}}}, "contains"),
         ({"tools": [{"type": "web_search"}]}, r"tools\[0\].*web_search"),
         ({"previous_response_id": "resp_1"}, "whole conversation"),
         ({"background": True}, "background"),
@@ -176,7 +176,7 @@ def test_refusals_are_each_vendors_errors(mini):
         with pytest.raises(openai.BadRequestError, match=reason):
             mini.responses.create(model="default", input="Hello", **asked)
     for asked, reason in [
-        ({"output_config": {"format": unique}}, "uniqueItems"),
+        ({"output_config": {"format": unkept}}, "contains"),
         ({"messages": [QUESTION, {"role": "assistant", "content": "In"}]}, "prefilled"),
         ({"system": "x y " * 20_000}, "prompt is too long"),
     ]:
