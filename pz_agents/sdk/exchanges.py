@@ -33,9 +33,13 @@ def find_failure(exchanges: Sequence[Exchange], *, was_stopped: bool) -> Request
     """Return the error of the first request that the program had to do without, if there is one.
 
     A refusal is harmless if the same question was answered later: clients retry, and fall back to
-    simpler fields. After a full context or a disconnect, any later reply will do.
+    simpler fields. After a full context or a disconnect, any later reply will do. A program may
+    do without a route that pz lacks, such as embeddings, if it got any reply.
     """
+    has_reply = any(exchange.calls for exchange in exchanges)
     for exchange in exchanges:
+        if has_reply and not exchange.has_route:
+            continue
         error = exchange.error
         if exchange.calls or isinstance(error, OutOfTokensError) or (was_stopped and not error):
             continue

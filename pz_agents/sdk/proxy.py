@@ -10,6 +10,7 @@ of the episodes. Batches are then as large as they can be, and the same in every
 
 from __future__ import annotations
 
+import logging
 import os
 import secrets
 import shutil
@@ -49,6 +50,8 @@ _POLL_SECONDS = 0.25
 
 _Held = tuple[Sequence[GenerateRequest], "Future[list[Completion]]"]
 
+_logger = logging.getLogger(__name__)
+
 
 class RecordingProxy(ModelServer):
     """Serves ``model`` to the sessions that are open; it begins at once and ends with ``close``.
@@ -81,6 +84,7 @@ class RecordingProxy(ModelServer):
     ) -> None:
         self._specs = _check_models(models or {})
         self._leaves_anthropic = not models and has_own_judge(command)
+        self._warns_of_key = bool(os.environ.get("ANTHROPIC_API_KEY"))
         specs = dict.fromkeys(spec for spec in self._specs.values() if spec != POLICY)
         self.other_models = {spec: load_model(spec) for spec in specs}
         for spec, other in self.other_models.items():
@@ -135,6 +139,14 @@ class RecordingProxy(ModelServer):
     def _choose_backend(self, session: Session, exchange: Exchange) -> tuple[Backend, Session]:
         """Give another model its own session, in which the client's sampling holds."""
         spec = self._find_spec(exchange.name)
+        if spec is None and exchange.route == "/messages" and self._warns_of_key:
+            self._warns_of_key = False
+            _logger.warning(
+                "%s answers the program's requests to Anthropic: pz has replaced your "
+                "ANTHROPIC_API_KEY and the address. To say who answers, set the agent's option "
+                'models={"%s": "MODEL"}; MODEL may be `policy`',
+                *(self._model.name, exchange.name or "*"),
+            )
         if spec is None or spec == POLICY or not isinstance(session, Recording):
             return self._backend, session
         exchange.other_model, other = spec, session.others[spec]

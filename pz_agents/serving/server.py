@@ -127,7 +127,7 @@ class ModelServer:
                 status=404,
             )
             if request.method == "POST" and (session := (self._sessions or {}).get(key)):
-                session.receive(Exchange(route[:200], error=error))
+                session.receive(Exchange(route[:200], error=error, has_route=False))
             raise error
         allowed = ("POST",) if route in _ROUTES else ("GET", "HEAD")
         if request.method not in allowed:

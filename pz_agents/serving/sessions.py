@@ -27,6 +27,7 @@ class Exchange:
     calls: the choices that the client was given.
     error: why the request was refused, or its reply withheld.
     began, ended: times of the monotonic clock.
+    has_route: the server has such a route.
     """
 
     route: str
@@ -37,6 +38,7 @@ class Exchange:
     error: Exception | None = None
     began: float = field(default_factory=time.monotonic)
     ended: float = math.inf
+    has_route: bool = True
 
 
 class Session:

@@ -2,7 +2,9 @@
 
 import contextlib
 import functools
+import json
 import threading
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import openai
@@ -60,7 +62,6 @@ def embed(url):
     [
         (lambda url: say(url, "plan", presence_penalty=1), "presence_penalty"),
         (lambda url: say(url, "plan " * 500_000), "context"),
-        (embed, "/embeddings"),
     ],
 )
 def test_a_refusal_that_the_program_hides_fails_its_episode(play, request_, cause):
@@ -79,6 +80,19 @@ def test_a_refusal_that_the_program_hides_fails_its_episode(play, request_, caus
     (_, answered), (_, refused) = describe_requests(stored.error_notes)
     assert answered.endswith("reply: 7")
     assert cause in refused.partition("refused: ")[2]
+
+
+@pytest.mark.parametrize(("asks", "status"), [(True, "ok"), (False, "failed")])
+def test_a_program_may_do_without_a_route_that_pz_lacks(play, asks, status):
+    def solve(task, base_url):
+        answer = say(base_url, task) if asks else "7"
+        with contextlib.suppress(openai.APIError):
+            embed(base_url)
+        return answer
+
+    played = play(solve)
+    assert played[0].status == status
+    assert "/embeddings" in findings(played)
 
 
 @pytest.mark.parametrize(("refused", "status"), [("{}", "ok"), ("another question", "failed")])
@@ -286,3 +300,19 @@ def test_the_policy_does_not_answer_unasked_for_a_second_vendor(play):
 
     assert 'models={"claude": "MODEL"}' in play(solve)[0].error
     assert play(solve, models={"*": "policy"})[0].success
+
+
+@pytest.mark.parametrize(
+    ("key", "models", "count"), [("mine", None, 1), ("mine", {"*": "policy"}, 0), ("", None, 0)]
+)
+def test_a_replaced_key_for_anthropic_is_warned_of_once(
+    play, key, models, count, monkeypatch, caplog
+):
+    def solve(task, base_url):
+        body = {"model": "theirs", "max_tokens": 8, "messages": [{"role": "user", "content": task}]}
+        with urllib.request.urlopen(f"{base_url}/messages", json.dumps(body).encode()) as answer:
+            return json.load(answer)["content"][0]["text"]
+
+    monkeypatch.setenv("ANTHROPIC_API_KEY", key)
+    assert all(episode.success for episode in play(solve, count=2, models=models))
+    assert caplog.text.count("replaced your ANTHROPIC_API_KEY") == count
