@@ -61,8 +61,6 @@ def list_reasons(
         reasons.append("measured with other defaults or files than the row has today; run it again")
     if any(map(_hides_refusals, cells)):
         reasons.append("0.5.0 scored turns without a reply of the model; run it with --fresh")
-    elif any(map(never_asks_model, cells)):
-        reasons.append(f"the program {NO_CALL}")
     other_data = _other_data(cells, played)
     return [*reasons, other_data] if other_data else reasons
 
