@@ -1,4 +1,4 @@
-"""Ends a run whose prior keeps failing, which would otherwise be UniZero under another name."""
+"""Warns of a prior that keeps failing, which makes a run UniZero under another name."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from collections.abc import Sequence
 from pz_agents.acting.collector import Played
 from pz_agents.errors import ModelError
 from pz_agents.priorzero.settings import GuidedSettings
-
-MAX_FAILED_COLLECTIONS = 3
 
 _WARNING_SHARE, _FAILED_SHARE = 0.5, 0.9
 
@@ -26,7 +24,7 @@ class PriorFailures:
         """Warn once where half of a collection's priors failed.
 
         Raises:
-            ModelError: too many collections in a row failed, and no SFT teaches the format.
+            ModelError: `max_failed_collections` in a row failed.
         """
         asked = sum("llm_success" in turn.statistics for one in episodes for turn in one.choices)
         failed = sum(episode.failed_priors for episode in episodes)
@@ -38,10 +36,11 @@ class PriorFailures:
         advice = "The first warning about the prior names the cause"
         if ranks:
             advice = "If it writes no ranked list, take a larger model or language.kind=score"
-        has_sft = getattr(getattr(settings, "language_learner", None), "sft_weight", 0)
-        learns_format = ranks and has_sft and not settings.has_frozen_engines
-        if self._streak >= MAX_FAILED_COLLECTIONS and not learns_format:
+        limit = settings.max_failed_collections
+        if limit is not None and self._streak >= limit:
             raise ModelError(f"{text}, in {self._streak} collections in a row. {advice}")
+        if limit is None:
+            advice += ". To end such a run, set max_failed_collections=3"
         if not self._has_warned:
             self._has_warned = True
             _logger.warning("%s, where the world model searched alone. %s", text, advice)

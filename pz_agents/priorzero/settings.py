@@ -26,7 +26,7 @@ _UPDATER_SETTINGS = {*WeightSettings.model_fields, "max_tokens_per_microbatch", 
 class GuidedSettings(FleetSettings, RankSettings, LatentSettings):
     """UniZero's settings, a language model that guides the search, and when which half learns."""
 
-    free: ClassVar[frozenset[str]] = LatentSettings.free | {"overlap"}
+    free: ClassVar[frozenset[str]] = LatentSettings.free | {"overlap", "max_failed_collections"}
 
     learner_names: ClassVar[dict[str, str]]
     """The names here of those settings of ``training()`` that have other ones."""
@@ -61,6 +61,10 @@ class GuidedSettings(FleetSettings, RankSettings, LatentSettings):
     overlap: bool = False
     """Collect a step's episodes while the models learn from earlier ones. It raises `off_policy` to
     at least 1, and changes no result beyond that."""
+
+    max_failed_collections: int | None = pydantic.Field(default=None, ge=1)
+    """End the run if the prior fails in nine of ten turns, in so many collections in a row. None:
+    warn, and search by the world model alone in those turns."""
 
     @classmethod
     def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:

@@ -153,15 +153,18 @@ def test_two_ranks_on_two_ray_nodes_give_the_update_of_one(micro, tmp_path):
     assert list(tmp_path.glob("two/checkpoints/*/language/shards/*/rank-00001"))
 
 
-def test_a_frozen_prior_needs_no_weights_and_ends_the_run_if_it_keeps_failing(
-    tmp_path, monkeypatch
+def test_a_frozen_prior_that_keeps_failing_ends_the_run_only_on_request(
+    tmp_path, monkeypatch, caplog
 ):
     mute = ScriptedModel(["no list"])
     monkeypatch.setattr("pz_agents.priorzero.prior_trainer.load_model", lambda spec: mute)
-    with pytest.raises(ModelError, match="in 3 collections in a row"):
-        train(paper("tiny", steps=9, wm_llm_ratio=1, language={"kind": "generate"}), tmp_path)
+    settings = paper("tiny", steps=3, wm_llm_ratio=1, language={"kind": "generate"})
+    train(settings, tmp_path)
+    assert "set max_failed_collections" in caplog.text
+    with pytest.raises(ModelError, match="in 2 collections in a row"):
+        train(settings.model_copy(update={"steps": 9, "max_failed_collections": 2}), tmp_path)
     assert (tmp_path / "checkpoints").is_dir()
-    assert len(lines(tmp_path)) == 2
+    assert len(lines(tmp_path)) == 4
 
 
 def test_a_frozen_prior_stays_mapped_and_every_checkpoint_holds_it(tmp_path, monkeypatch):
