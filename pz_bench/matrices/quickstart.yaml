@@ -28,8 +28,8 @@ tables:
     columns: [Generated households]
     note: >-
       mini is a language model of 1 M parameters that has imitated an expert in other households.
-      GRPO trains it for 384 episodes. UniZero and PriorZero gained nothing here in short trials, and
-      were left out.
+      GRPO trains it for 384 episodes. PriorZero keeps it frozen, as the prior of its search, for
+      1,200 environment steps. UniZero gained nothing here in a short trial, and was left out.
   - title: The smallest game
     columns: [NumberLine]
     note: >-
@@ -57,8 +57,8 @@ rows:
             verdict_episodes: 0}
   - algorithms: [unizero]
     environments: [pz/NumberLine-v0]
-    train: {preset: cpu, steps: 4, turns_per_step: 300, slots: 20, replay_ratio: 0.2,
-            read_room: false, read_instruction: true, eval_episodes: 0, save_every: 100}
+    train: &mcts {preset: cpu, steps: 4, turns_per_step: 300, slots: 20, replay_ratio: 0.2,
+                  read_room: false, read_instruction: true, eval_episodes: 0, save_every: 100}
   - {<<: *grpo, algorithms: [grpo-shuffled], environments: [pz/NumberLine-v0]}
   - {algorithms: [random, expert], environments: [pz/Sokoban-v0, pz/ALFWorld-v0, pz/NumberLine-v0]}
   - algorithms: [priorzero]
@@ -70,6 +70,11 @@ rows:
     env_kwargs: {admissible_mode: fast, isolated: false, fixed_seed: true}
     train: {preset: exploring, steps: 3, eval_episodes: 0, verdict_episodes: 0}
     players: [{agent_kwargs: {mode: llm}, label: mini-prior alone}]
+  - algorithms: [priorzero]
+    models: [mini]
+    environments: [pz/ALFWorld-v0]
+    label: priorzero with frozen mini
+    train: *mcts
 adjust:
   - env: pz/Sokoban-v0
     env_kwargs: {size: 6, boxes: 1, split_by: room}

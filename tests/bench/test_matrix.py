@@ -203,6 +203,7 @@ def test_the_quickstart_needs_no_data_and_its_rows_are_the_methods_that_they_nam
     assert {cell.model or "mini" for cell in found} == {"mini"}
     households = [cell for cell in found if cell.env == "pz/ALFWorld-v0"]
     assert {cell.env_kwargs["source"] for cell in households} == {"generated"}
+    assert {"grpo", "priorzero"} <= {cell.method for cell in households}
 
 
 def test_the_starter_plays_four_games_that_need_no_data():
