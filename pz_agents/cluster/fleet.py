@@ -19,6 +19,7 @@ from typing import Any
 
 from pz_agents.cluster.engine_pool import CHECK_SECONDS, POLL_SECONDS, Engines
 from pz_agents.cluster.placement import reserve_resources, resources_of, worker_count
+from pz_agents.cluster.registrations import name_registrations
 from pz_agents.cluster.weights import Sender, Weights
 from pz_agents.rollout.store import decode
 from pz_agents.runtime import Call, Handle, LostError, Runtime
@@ -102,6 +103,8 @@ class Fleet:
             "settings": settings.model_dump(mode="json") | {"preset": ""},
             "engines": [handle.address for handle in self._engines.handles],
         }
+        if registered := name_registrations(settings):
+            given["registered"] = registered
         resources = resources_of(settings, "worker", runtime)
         spawned = runtime.spawn(WORKER, worker_count(settings), resources, given)
         self._workers = [_Worker(handle) for handle in spawned]

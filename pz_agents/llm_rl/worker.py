@@ -7,6 +7,7 @@ from typing import Any
 
 from pz_agents.cluster.fleet import HELD_OUT
 from pz_agents.cluster.placement import worker_count
+from pz_agents.cluster.registrations import register_games
 from pz_agents.cluster.worker import Worker
 from pz_agents.llm_rl.collector import Player
 from pz_agents.training.settings import TrainSettings
@@ -16,7 +17,14 @@ from pz_agents.types import Trajectory
 class RolloutWorker(Worker):
     """Plays a training run's tasks, which are their places in the batch."""
 
-    def __init__(self, settings: dict[str, Any], engines: list[str], number: int) -> None:
+    def __init__(
+        self,
+        settings: dict[str, Any],
+        engines: list[str],
+        number: int,
+        registered: Sequence[str] = (),
+    ) -> None:
+        register_games(registered)
         chosen = TrainSettings(**settings)
         super().__init__(
             chosen.model, chosen.threads, engines, number, workers=worker_count(chosen)
