@@ -16,6 +16,9 @@ from gymnasium.wrappers import TimeLimit
 from pz_envs import catalog
 from pz_envs._layers import list_wrappers
 from pz_envs._purpose import Request
+from pz_envs._wrapped import as_text_env
+from pz_envs.families import EnvRow
+from pz_envs.textenv import TextEnv
 
 
 @contextlib.contextmanager
@@ -66,8 +69,42 @@ def _read_limit(env_id: str, kwargs: str, edited: int) -> int:
     with contextlib.suppress(Exception):  # foreign code: playing the game reports its fault
         if catalog._may_wrap(row):
             with open_game(env_id, json.loads(kwargs)) as (env, request):
-                clocks = [layer for layer in list_wrappers(env) if isinstance(layer, TimeLimit)]
-                if clocks:
-                    return max(row.max_turns, min(clock._max_episode_steps for clock in clocks))
-                return request.made.get(id(env.unwrapped), row).max_turns
+                return _limit_of(row, env, request)
     return row.max_turns
+
+
+class GameMaker:
+    """Makes games as ``make_env`` does, and reads their turn limit from them.
+
+    ``find_turn_limit`` may close a game, and with it a connection that the played ones share.
+
+    Attributes:
+        needs_game: only a game that was made shows the limit.
+        turn_limit: as ``find_turn_limit`` has it; with ``needs_game``, once a game is made.
+    """
+
+    def __init__(
+        self, env_id: str, purpose: Literal["train", "eval"], kwargs: Mapping[str, Any]
+    ) -> None:
+        self._purpose, self._kwargs = purpose, dict(kwargs)
+        self._commands = self._kwargs.pop("admissible_commands", None)
+        row = catalog.find(env_id)
+        self.needs_game = False
+        with contextlib.suppress(Exception):  # foreign code: making the game reports its fault
+            self.needs_game = catalog._may_wrap(row)
+        self.turn_limit = row.max_turns if self.needs_game else find_turn_limit(env_id, kwargs)
+
+    def __call__(self, env_id: str) -> TextEnv:
+        """Make a game."""
+        row = catalog.find(env_id)
+        env, request = catalog._make_game(row, self._purpose, self._commands, self._kwargs)
+        if self.needs_game:
+            self.turn_limit = _limit_of(row, env, request)
+        return as_text_env(env)
+
+
+def _limit_of(row: EnvRow, env: gymnasium.Env[Any, Any], request: Request) -> int:
+    clocks = [layer for layer in list_wrappers(env) if isinstance(layer, TimeLimit)]
+    if clocks:
+        return max(row.max_turns, min(clock._max_episode_steps for clock in clocks))
+    return request.made.get(id(env.unwrapped), row).max_turns

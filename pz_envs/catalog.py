@@ -209,10 +209,7 @@ def make_env(
         DataError: a data file that the environment needs is not here.
         EnvError: what is named makes no ``gymnasium.Env``.
     """
-    row = find(env_id)
-    if purpose not in ("train", "eval", None):
-        raise ConfigError(f"make_env(purpose={purpose!r}): allowed are 'train', 'eval' and None")
-    return as_text_env(_make_game(row, purpose, admissible_commands, kwargs)[0])
+    return as_text_env(_make_game(find(env_id), purpose, admissible_commands, kwargs)[0])
 
 
 def _make_game(
@@ -222,6 +219,8 @@ def _make_game(
     kwargs: Mapping[str, Any],
 ) -> tuple[gymnasium.Env[Any, Any], Request]:
     """Return what a row's entry point makes, and which of pz's environments that has made."""
+    if purpose not in ("train", "eval", None):
+        raise ConfigError(f"make_env(purpose={purpose!r}): allowed are 'train', 'eval' and None")
     defaults = {**row.kwargs, **split_kwargs(row, purpose)} if purpose else default_kwargs(row)
     chosen = {**defaults, **kwargs}
     make = _factory(row)

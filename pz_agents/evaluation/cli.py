@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
@@ -118,7 +119,6 @@ def evaluate(
     if agent == "tools" and (names := getattr(player, "tool_names", ())):
         say(f"tools: {', '.join(names)}", err=True)
     played = _play(player, env, count, plan, seed=seed, concurrency=concurrency)
-    _say_turn_limit(played, plan.max_turns)
     _report(played, policy, as_json)
 
 
@@ -186,31 +186,43 @@ def _load_player(
 
 
 def _play(
-    player: Agent, env: str, count: int | None, plan: PlayPlan, **options: Any
+    player: Agent, env: str, count: int | None, plan: PlayPlan, *, seed: int, concurrency: int
 ) -> list[Trajectory]:
+    from pz_agents.evaluation.plan import MAX_TURNS
     from pz_agents.evaluation.progress import Progress
     from pz_agents.prompting.agents import ZeroShot
     from pz_agents.rollout import Limits
-    from pz_agents.rollout.evaluate import play_held_out
+    from pz_agents.rollout.episode import KeptSlots
+    from pz_agents.rollout.evaluate import held_out_kwargs, play_held_out
+    from pz_envs._inspection import GameMaker
     from pz_envs.catalog import count_tasks
 
     count = count or count_tasks(env, **plan.env_kwargs)
     progress, played = Progress(count), []
     if isinstance(player, ZeroShot):
         player._on_action = progress.add_action
-    turns = plan.max_turns
-    # A trained folder plays as in its run, where only the turns end an episode.
-    streaks = {"invalid_streak": turns, "repeats": turns} if "folder" in plan.agent_kwargs else {}
-    limits = Limits(turns=turns, **streaks)
-    try:
-        with interruptible():
+    make = GameMaker(env, "eval", held_out_kwargs(player, env, plan.env_kwargs, concurrency))
+    with interruptible(), contextlib.closing(KeptSlots()) as kept:
+        if make.needs_game and not plan.max_turns:
+            kept.open(make, env)
+        turns = plan.max_turns or max(MAX_TURNS, make.turn_limit)
+        # A trained folder plays as in its run, where only the turns end an episode.
+        is_trained = "folder" in plan.agent_kwargs
+        streaks = {"invalid_streak": turns, "repeats": turns} if is_trained else {}
+        options: dict[str, Any] = {
+            "limits": Limits(turns=turns, **streaks),
+            "seed": seed,
+            "kept": kept,
+        }
+        try:
             for episode in play_held_out(
-                player, env, count, env_kwargs=plan.env_kwargs, limits=limits, **options
+                player, env, count, make=make, concurrency=concurrency, **options
             ):
                 played.append(episode)
                 progress.add_episode()
-    finally:
-        progress.clear()
+        finally:
+            progress.clear()
+    _say_turn_limit(played, turns)
     return played
 
 

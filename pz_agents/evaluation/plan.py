@@ -24,7 +24,6 @@ from pz_agents.policy_records.play import (
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.sdk.loading import is_program, load_object, needs_model
 from pz_agents.training.inputs import find_working_folder
-from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import ConfigError
 
 MAX_TURNS = 100
@@ -33,11 +32,14 @@ MAX_TURNS = 100
 
 @dataclass(frozen=True, slots=True)
 class PlayPlan:
-    """How an evaluation is played, and ``lines`` that tell the user what a record has decided."""
+    """How an evaluation is played, and ``lines`` that tell the user what a record has decided.
+
+    ``max_turns`` is None where the game decides it.
+    """
 
     agent_kwargs: dict[str, Any]
     env_kwargs: dict[str, Any]
-    max_turns: int
+    max_turns: int | None
     lines: list[str]
 
 
@@ -142,9 +144,7 @@ def plan_play(
     return PlayPlan(
         {**for_agent, **agent_kwargs},
         {**for_env, **env_kwargs},
-        max_turns
-        or play.max_turns
-        or max(MAX_TURNS, find_turn_limit(env, {**for_env, **env_kwargs})),
+        max_turns or play.max_turns,
         lines,
     )
 

@@ -287,13 +287,17 @@ class EnvSlot:
                 self._outbox.put(Finished(self, time.perf_counter() - started, value))
         self._close_env()
 
-    def _begin(
-        self, env_id: str, env_seed: int, options: dict[str, Any] | None, resume: Resume | None
-    ) -> Any:
+    def _open(self, env_id: str) -> None:
         if self.env is None or self.env_id != env_id:
             self._close_env()
             self.env = self._make_env(env_id)
             self.env_id = env_id
+
+    def _begin(
+        self, env_id: str, env_seed: int, options: dict[str, Any] | None, resume: Resume | None
+    ) -> Any:
+        self._open(env_id)
+        assert self.env is not None
         observation, info = self.env.reset(seed=env_seed, options=options)
         if resume is None:
             return observation, info, False
@@ -327,6 +331,12 @@ class KeptSlots:
     def __init__(self) -> None:
         self.outbox: SimpleQueue[Finished] = SimpleQueue()
         self.idle: list[EnvSlot] = []
+
+    def open(self, make_env: MakeEnv, env_id: str) -> None:
+        """Make an environment now, in the thread that will play it; an episode reports a fault."""
+        self.idle.append(slot := EnvSlot(make_env, self.outbox))
+        slot._inbox.put(partial(slot._open, env_id))
+        self.outbox.get()
 
     def close(self) -> None:
         """Close the environments."""

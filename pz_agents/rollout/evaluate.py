@@ -59,9 +59,7 @@ def play_held_out(
     """
     kwargs = env_kwargs or {}
     if make is None:
-        commands = True if getattr(agent, "needs_admissible_commands", False) else None
-        sized = capacity_kwargs(catalog.find(env_id), options.get("concurrency", 1))
-        settings = {"admissible_commands": commands, **sized, **kwargs}
+        settings = held_out_kwargs(agent, env_id, kwargs, options.get("concurrency", 1))
         make = partial(catalog.make_env, purpose="eval", **settings)
     if episodes == "all":
         episodes = catalog.count_tasks(env_id, **kwargs)
@@ -69,6 +67,15 @@ def play_held_out(
     numbers = range(episodes) if isinstance(episodes, int) else episodes
     specs = list_held_out(env_id, numbers, first_seed)
     return run_episodes(agent, specs, make_env=make, **{"limits": Limits(), "seed": 0, **options})
+
+
+def held_out_kwargs(
+    agent: Agent, env_id: str, env_kwargs: Mapping[str, Any], concurrency: int
+) -> dict[str, Any]:
+    """Return the arguments of the games in which ``agent`` plays so many episodes at once."""
+    commands = True if getattr(agent, "needs_admissible_commands", False) else None
+    sized = capacity_kwargs(catalog.find(env_id), concurrency)
+    return {"admissible_commands": commands, **sized, **env_kwargs}
 
 
 def check_episodes(count: int) -> None:

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
-from pz_envs._inspection import find_turn_limit
-from pz_envs.catalog import find_family, make_env
+from pz_envs._inspection import GameMaker
+from pz_envs.catalog import find_family
 from pz_envs.errors import ConfigError, require
 from pz_envs.textenv import pay_at_cut
 
@@ -45,10 +45,11 @@ class Game:
         reminds: bool = False,
         **kwargs: Any,
     ) -> None:
-        self._env = make_env(env, purpose=purpose, **kwargs)
+        make = GameMaker(env, purpose, kwargs)
+        self._env = make(env)
+        self._max_turns = make.turn_limit
         self._prompt = find_family(self._env.family).prompt
         self._reminder = self._prompt.reminder if reminds else ""
-        self._max_turns = find_turn_limit(env, kwargs)
         self.over = True
         self.info: dict[str, Any] = {}
 
