@@ -162,6 +162,7 @@ CALLS = {
 }
 
 HASHED_MODULES = {
+    "pz_bench.cell.spec": "pz_bench.cell",
     "pz_agents.search.mcts": "pz_agents.search.planner",
     "pz_agents.acting.root_prior": "pz_agents.unizero.root_prior",
     "pz_agents.training.configure.loading": "pz_agents.training.loading",

@@ -1,0 +1,105 @@
+"""A trained cell's training settings: the row's `train`, with what the cell itself decides."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from typing import Any, get_args
+
+import pydantic
+
+from pz_agents import algorithms
+from pz_agents.policy_records.play import EnvPlay, PlayRecord, read_play_record, record_of_settings
+from pz_agents.policy_records.runs import read_run_settings
+from pz_agents.sdk.loading import is_program
+from pz_agents.training.configure.loading import build_settings
+from pz_bench.cell.contents import map_texts
+from pz_bench.cell.spec import Spec, uses_model
+from pz_envs.errors import ConfigError
+from pz_envs.seeding import derive_seed
+
+
+def training_settings(spec: Spec) -> Any:
+    """Return how a trained cell is trained: ``spec.train`` over what the cell itself decides.
+
+    Raises:
+        ConfigError: ``spec.train`` has an unknown or wrong setting, one that the cell decides, or
+            one that would put processes outside the cell's own GPUs.
+    """
+    spec = spec.source
+    decided = decided_settings(spec)
+    for key in decided.keys() & spec.train.keys():
+        raise ConfigError(f"{spec.title}: `train.{key}` is the cell's own; set it in the row")
+    given = {"env_kwargs": spec.env_kwargs, **spec.train, **decided}
+    settings = build_settings(given, f"{spec.title}: train", record=_starting_record(spec))
+    for key in ("runtime", "resources"):
+        if (value := getattr(settings, key, None)) and value != "local":
+            raise ConfigError(
+                f"{spec.title}: `train.{key}` is {value}, and pz-bench places a cell's processes "
+                "itself, on one machine. Leave it out, and any preset that sets it. `engines` and "
+                "`learner_ranks` ask for GPUs; for a cluster: pz-bench run --ray ADDRESS"
+            )
+    return settings
+
+
+def _starting_record(spec: Spec) -> PlayRecord:
+    """Return how the model that a cell's training starts from plays.
+
+    The arguments of its environments are left out: the matrix decides the tasks.
+    """
+    if spec.sft:
+        record = record_of_settings(training_settings(spec.start).resolved())
+    else:
+        record = read_play_record(spec.model)
+    limits = {env: EnvPlay(max_turns=play.max_turns) for env, play in record.environments.items()}
+    return record.model_copy(update={"environments": limits})
+
+
+def decided_settings(spec: Spec) -> dict[str, Any]:
+    """Return the training settings that the cell itself decides."""
+    # With the seed of its sft, a run would be given the very tasks whose solutions it was shown.
+    seed = derive_seed(spec.seed, "after sft") % 2**31 if spec.sft else spec.seed
+    decided: dict[str, Any] = {"algorithm": spec.algorithm, "env": spec.env, "seed": seed}
+    return decided | ({"model": spec.model} if uses_model(spec.algorithm) else {})
+
+
+def plays_trained_in_program(spec: Spec) -> bool:
+    """Return whether a program takes its sampling from the run that trained its model."""
+    if spec.is_trained or spec.model is None or ":" not in spec.algorithm:
+        return False
+    if {"temperature", "max_new_tokens"} <= spec.agent_kwargs.keys():
+        return False
+    return read_run_settings(spec.model) is not None and is_program(spec.algorithm)
+
+
+def map_settings(spec: Spec, train: Mapping[str, Any], change: Callable[[str], str]) -> Any:
+    """Apply ``change`` to the texts in training settings, but not to words such as ``cosine``.
+
+    A folder may have the name of a preset or of a setting's value by chance.
+    """
+
+    def change_unless_word(text: str) -> str:
+        is_word = os.path.isdir(text) and spec.is_trained and text in _setting_words(spec)
+        return text if is_word else change(text)
+
+    return {
+        key: value if key == "preset" else map_texts(value, change_unless_word)
+        for key, value in train.items()
+    }
+
+
+def _setting_words(spec: Spec) -> set[str]:
+    """Return the fixed words among which the training settings and options of a cell choose."""
+    kinds: list[Any] = [algorithms.load_trainer(spec.algorithm).Settings]
+    if uses_model(spec.algorithm):
+        kinds.append(type(algorithms.load_algorithm(spec.algorithm).defaults))
+    words: set[str] = set()
+    for kind in kinds:
+        if isinstance(kind, str):
+            words.add(kind)
+        elif get_args(kind):
+            kinds += get_args(kind)
+        elif isinstance(kind, type) and issubclass(kind, pydantic.BaseModel):
+            annotations = (field.annotation for field in kind.model_fields.values())
+            kinds += [annotation for annotation in annotations if annotation not in kinds]
+    return words
