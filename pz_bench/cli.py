@@ -36,7 +36,7 @@ app = typer.Typer(
     name="pz-bench",
     help="Measure agents on text environments and write leaderboards. A cell is one agent on one "
     "environment with one seed. Results are kept: a finished cell is measured again only if "
-    "something that decides its score has changed.",
+    "you change its settings or files, or if pz has corrected its result.",
     epilog=examples("run --matrix"),
     no_args_is_help=True,
     add_completion=False,
@@ -194,6 +194,7 @@ def plan(
     from pz_agents.learner.memory import Machine
     from pz_agents.llm_rl.rehearsal_report import check_rehearsals
     from pz_bench import store
+    from pz_bench.cell.outputs import restore_notes
     from pz_bench.commands import api_notes, notes
     from pz_bench.matrix.protocols import fetch_prompts
     from pz_bench.matrix.selection import read_options
@@ -206,6 +207,7 @@ def plan(
     )  # fmt: skip
     chosen = selection.matrix
     store._refuse_newer_files(runs)
+    restore_notes(runs)
     _warn(fetch_prompts(chosen))
     _warn(notes.list_left_out(chosen, has_fetched=False))
     _warn(notes.list_added(selection.added, chosen))

@@ -10,6 +10,7 @@ A page marks such a place with a comment. This script writes the text between th
     <!-- transcript pz/Countdown-v0 seed=0 -->    an episode of the expert; also turns=8 to show
                                                   so many, player=random, and arguments of the
                                                   environment as name=JSON
+    <!-- changes cells -->                        the table of changes for stored cells
 
 Run ``python tools/pages.py`` after a change; ``--check`` writes nothing and fails if a page is old.
 An environment that cannot be played here (no story file, no Java) keeps its transcript.
@@ -33,7 +34,7 @@ from pz_envs.textenv import TextEnv
 DOCS = Path(__file__).resolve().parents[1] / "docs"
 
 _PLACE = re.compile(
-    r"(<!-- (family|arguments|transcript) ([^>]*?) -->\n)(.*?)(<!-- end -->)", re.DOTALL
+    r"(<!-- (family|arguments|transcript|changes) ([^>]*?) -->\n)(.*?)(<!-- end -->)", re.DOTALL
 )
 _LONGEST_OBSERVATION = 200
 _COMMON_ARGUMENTS = ("admissible_commands", "reply_format", "render_mode")
@@ -45,10 +46,24 @@ def filled(text: str) -> str:
 
     def write(match: re.Match[str]) -> str:
         head, kind, words, old, end = match.groups()
-        new = {"family": family, "arguments": arguments, "transcript": transcript}[kind](words)
+        writers = {"family": family, "arguments": arguments, "transcript": transcript}
+        new = changes() if kind == "changes" else writers[kind](words)
         return f"{head}{old if new is None else new}{end}"
 
     return _PLACE.sub(write, text)
+
+
+def changes() -> str:
+    """Return the table of changes for stored cells, a line for each release and effect."""
+    from pz_bench.cell.changes import CHANGES, Effect
+
+    lines = ["", "| Cells before | Change | What becomes of them |", "|---|---|---|"]
+    for release in dict.fromkeys(change.release for change in reversed(CHANGES)):
+        for effect in Effect:
+            alike = (c.sentence for c in CHANGES if (c.release, c.effect) == (release, effect))
+            if text := "; ".join(alike):
+                lines.append(f"| {release} | {text[0].upper()}{text[1:]} | {effect.value} |")
+    return "\n".join([*lines, "", ""])
 
 
 def family(name: str) -> str:

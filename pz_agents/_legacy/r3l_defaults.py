@@ -77,7 +77,7 @@ def _default(saved: Mapping[str, Any], name: str) -> Any:
 def options_for_id(algorithm: str, options: Mapping[str, Any], max_turns: int) -> dict[str, Any]:
     """Return a user's options as a cell's id has them: as changes to the earlier defaults."""
     if algorithm == "distill" and options.get("divergence") != "reverse":
-        # The exact loss is marked as a correction; see ``pz_bench.cell.corrections``.
+        # The exact loss is marked as a correction; see ``pz_bench.cell.changes``.
         return {name: value for name, value in options.items() if name != "divergence"}
     if algorithm not in _LEGACY:
         return dict(options)

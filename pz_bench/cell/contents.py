@@ -8,7 +8,7 @@ A built-in name (``grpo``, ``mini``) is always that name; the folder is ``./grpo
 
 An agent's arguments may also say where it writes, a log for example. What lies there says nothing
 about how it plays. An argument does not show which of the two it is; the process that plays a cell
-sees it (``note_writes``), and leaves a note in pz's cache.
+sees it (``note_writes``), and leaves a note (``outputs``).
 
 A family of environments says which of its data files its arguments mean (``Family.files``). Where
 nothing is named and nothing is published, the program makes the tasks and there is no file. Of a
@@ -18,7 +18,6 @@ an environment that does not come with pz, its code counts as well.
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 import sys
@@ -33,9 +32,10 @@ from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import NAMED, change_folder, is_hub_id, model_identity
 from pz_agents.sdk.loading import agent_names
 from pz_agents.sdk.sources import named_paths, source_hash
+from pz_bench.cell.outputs import note_output, note_path
 from pz_envs._records.splits import SPLIT_RULE
 from pz_envs.catalog import find, find_family
-from pz_envs.datasets import cache_dir, files_of, hash_content
+from pz_envs.datasets import files_of, hash_content
 from pz_envs.errors import ConfigError
 from pz_envs.families import EnvRow, Kwargs
 
@@ -158,10 +158,11 @@ def _holds_model(folder: Path) -> bool:
     return any(os.path.exists(folder / name) for name in _MODEL_FILES)
 
 
-def note_writes(agent: str, texts: Iterable[str]) -> None:
+def note_writes(agent: str, texts: Iterable[str], cell: Path | None = None) -> None:
     """Note from now on which of the files, folders and globs in ``texts`` this process writes."""
     named = {_real_path(text) for text in texts if text}
     patterns = [text for text in named if "*" in text]
+    noted: set[str] = set()
 
     def notice(event: str, arguments: tuple[Any, ...]) -> None:
         if event != "open" or not named or not isinstance(arguments[0], str):
@@ -169,13 +170,12 @@ def note_writes(agent: str, texts: Iterable[str]) -> None:
         if not (arguments[2] or 0) & _WRITING:
             return
         path = Path(_real_path(arguments[0]))
-        if any(map(path.match, patterns)):
+        if str(path) not in noted and any(map(path.match, patterns)):
             named.add(str(path))
         for written in named.intersection(map(str, (path, *path.parents))):
             named.discard(written)
-            note = note_path(agent, written)
-            note.parent.mkdir(parents=True, exist_ok=True)
-            note.touch()
+            noted.add(written)
+            note_output(agent, written, cell)
 
     sys.addaudithook(notice)
 
@@ -183,11 +183,6 @@ def note_writes(agent: str, texts: Iterable[str]) -> None:
 def is_written(agent: str, text: str) -> bool:
     """Return whether ``agent`` was ever seen writing what ``text`` names."""
     return os.path.exists(text) and note_path(agent, _real_path(text)).exists()
-
-
-def note_path(agent: str, path: str) -> Path:
-    """Return the file in pz's cache that says that ``agent`` writes ``path``."""
-    return cache_dir() / "written" / hashlib.sha256(f"{agent}\n{path}".encode()).hexdigest()
 
 
 def _real_path(text: str) -> str:
@@ -246,6 +241,23 @@ def data_contents(env_id: str, env_kwargs: Kwargs) -> dict[str, Any]:
         else map_texts(value, content)
         for key, value in locate_data(env_id, env_kwargs).items()
     }
+
+
+def find_own_file(env_id: str, env_kwargs: Kwargs) -> str | None:
+    """Return the user's file of questions or puzzles that is played, if there is one."""
+    path, source = env_kwargs.get("path"), env_kwargs.get("source")
+    if path is not None and (env_id == QUESTIONS_ENV or _family(env_id) == "math"):
+        return str(path)
+    if source not in (None, "generated", "tasks") and _family(env_id) == "countdown":
+        return str(source)
+    return None
+
+
+def _family(env_id: str) -> str | None:
+    try:
+        return find(env_id).family
+    except ConfigError:  # a stored cell of a package that is not installed here
+        return None
 
 
 def _files(row: EnvRow, env_kwargs: Kwargs) -> Mapping[str, Path | str]:

@@ -3,6 +3,7 @@
 That is the settings with all defaults, the weights' and the data's identity, the libraries'
 versions, and the source of a user's agent or algorithm. Labels, job counts, folders and pz's own
 version are not in it. Two machines that would measure the same number give the cell the same id.
+An id only names a new cell: ``record`` has what a stored one is found by.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from pz_agents.sdk._external import command_prefix
 from pz_agents.sdk.loading import installed_agent
 from pz_agents.training import checkpoint
 from pz_bench._legacy.ids import ID_VERSION, drop_new_defaults
+from pz_bench.cell.changes import find_corrections
 from pz_bench.cell.contents import (
     PZ_CODE,
     content,
@@ -35,13 +37,11 @@ from pz_bench.cell.contents import (
     map_texts,
     texts_in,
 )
-from pz_bench.cell.corrections import find_corrections
 from pz_bench.cell.programs import PROGRAM_FILES, command_content, command_of, hash_inputs
 from pz_bench.cell.spec import Spec, mark_own_algorithm
 from pz_bench.cell.training import (
     decided_settings,
     map_settings,
-    plays_trained_in_program,
     training_settings,
 )
 from pz_envs._version import PACKAGES
@@ -106,8 +106,7 @@ def identity(spec: Spec) -> dict[str, Any]:
     versions = dict(_versions(spec.env, spec.model is not None, trained))
     if installed is not None and installed.dist is not None:
         versions[installed.dist.name] = installed.dist.version
-    corrections = find_corrections(training_settings(spec)) if spec.trains else []
-    corrections += ["program-plays-as-trained"] if plays_trained_in_program(spec) else []
+    corrections = find_corrections(spec, training_settings(spec) if spec.trains else None)
     command = "" if spec.trained_on else command_of(spec.algorithm, spec.train)
     optional = {"corrections": corrections, PROGRAM_FILES: command and hash_inputs(command)}
     return {name: part for name, part in optional.items() if part} | {

@@ -19,14 +19,14 @@ from typing import Any
 from pz_agents.sdk._external import command_prefix, command_words
 from pz_agents.sdk.command_files import given_files, reached_paths
 from pz_agents.sdk.sources import source_hash
-from pz_bench.cell.contents import content, locate, note_path
+from pz_bench.cell.contents import content, locate
+from pz_bench.cell.outputs import COMMAND, OUTPUT, note_output, note_path
 from pz_envs.datasets import hash_content
 from pz_envs.files import write_atomic
 
 PROGRAM_FILES = "agent_files"
 """The part of a cell's identity that ``hash_inputs`` makes."""
 
-_ALWAYS = "output"
 _SCRIPTS = (".py", ".sh", ".js", ".mjs", ".ts", ".rb")
 
 
@@ -90,7 +90,7 @@ def hash_inputs(agent: str) -> list[str]:
 
 
 @contextlib.contextmanager
-def note_outputs(agent: str) -> Iterator[None]:
+def note_outputs(agent: str, cell: Path | None = None) -> Iterator[None]:
     """Note which of the files that a command names are written inside this block."""
     words = _words_of(agent) if agent else []
     paths = [*map(str, reached_paths(words)), *(word.rpartition("=")[2] for word in words)]
@@ -100,10 +100,11 @@ def note_outputs(agent: str) -> Iterator[None]:
     finally:
         for path, stamp in _stamp(paths).items():
             if stamp != before.get(path) and not (path in before and path.endswith(_SCRIPTS)):
-                note = _note(words, path)
-                is_again = note.exists() and note.read_text() != stamp
-                note.parent.mkdir(parents=True, exist_ok=True)
-                write_atomic(note, _ALWAYS if is_again or path not in before else stamp)
+                note = note_path(writer := _writer(words), path)
+                if path not in before or (note.exists() and note.read_text() != stamp):
+                    note_output(writer, path, cell)
+                else:
+                    write_atomic(note, stamp)
 
 
 def _stamp(paths: Sequence[str]) -> dict[str, str]:
@@ -114,11 +115,11 @@ def _stamp(paths: Sequence[str]) -> dict[str, str]:
 
 
 def _is_output(words: Sequence[str], path: str) -> bool:
-    note = _note(words, path)
-    return note.exists() and note.read_text() in (_ALWAYS, *_stamp([path]).values())
+    note = note_path(_writer(words), os.path.realpath(path))
+    return note.exists() and note.read_text() in (OUTPUT, *_stamp([path]).values())
 
 
-def _note(words: Sequence[str], path: str) -> Path:
-    """Return the note on a file. It is the script's own: another program may read that file."""
+def _writer(words: Sequence[str]) -> str:
+    """Return whose notes a command has: its script's, since another program may read that file."""
     scripts = (os.path.realpath(file) for file in given_files(words) if file.suffix in _SCRIPTS)
-    return note_path(f"command {next(scripts, os.path.basename(words[0]))}", os.path.realpath(path))
+    return COMMAND + next(scripts, os.path.basename(words[0]))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -101,6 +102,25 @@ class Tasks(Settings):
         return {key: value for key, value in dump(self).items() if value is not None}
 
 
+@dataclass(frozen=True, slots=True)
+class Filled:
+    """The values in a cell that pz has filled in, and the user did not write.
+
+    Cells that differ only in this are equal.
+
+    Attributes:
+        limits: of the evaluation, such as ``max_turns``.
+        train: training settings, from a row's `presets`, from `auto` or from a built-in matrix.
+        presets: the row's `presets`.
+        built_in: the built-in matrix and the number of its row, if all of `train` is that row's.
+    """
+
+    limits: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    train: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    presets: str = field(default="", compare=False)
+    built_in: str = field(default="", compare=False)
+
+
 class Spec(CellSettings):
     """A ``CellSpec`` without its ``id``, which is made of all that is here."""
 
@@ -133,6 +153,8 @@ class Spec(CellSettings):
     run_method: str = ""
     """Where `algorithm` is the folder of a trained run, its method. Planning sets this, so that
     reports need not read the folder."""
+
+    _filled: Filled = pydantic.PrivateAttr(default_factory=Filled)
 
     @pydantic.model_serializer(mode="wrap")
     def _leave_out_source(self, dump: pydantic.SerializerFunctionWrapHandler) -> Any:
@@ -168,7 +190,14 @@ class Spec(CellSettings):
     def start(self) -> Self:
         """The cell that trains first: that of ``sft`` where there is one, else the source."""
         changes = {"algorithm": "sft", "train": self.sft, "sft": None, "own_algorithm": False}
-        return self.source.model_copy(update=changes if self.sft else {})
+        if not self.sft:
+            return self.source
+        return self.source.model_copy(update=changes)._with_filled(Filled(self._filled.limits))
+
+    def _with_filled(self, filled: Filled) -> Self:
+        spec = self.model_copy()
+        spec._filled = filled
+        return spec
 
     @property
     def plays_otherwise(self) -> bool:

@@ -11,6 +11,7 @@ from rich.console import Console
 from pz_agents.learner.memory import Machine
 from pz_agents.runtime import open_runtime, ray_runtime
 from pz_bench import runner, store
+from pz_bench.cell.outputs import restore_notes
 from pz_bench.commands import api_notes, notes, status
 from pz_bench.commands.options import GPU_PRICE, OUT
 from pz_bench.matrix import Matrix
@@ -46,6 +47,7 @@ def measure_selection(
     """
     matrix = selection.matrix
     store._refuse_newer_files(runs)
+    restore_notes(runs)
     selection.fetch_data()
     warn(list(fetch_prompts(matrix)))
     warn(notes.list_left_out(matrix, has_fetched=True))

@@ -7,12 +7,13 @@ import shlex
 import shutil
 import sys
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from pz_agents.training.configure.loading import list_remarks
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
+from pz_bench.cell.changes import CHANGES, Effect
 from pz_bench.cell.programs import command_of
 from pz_bench.commands.options import RUNS
 from pz_bench.matrix import Matrix
@@ -109,7 +110,7 @@ def list_reused_programs(jobs: Sequence[Job]) -> Iterator[str]:
 
 
 def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
-    """Yield a line for finished cells that today's code of pz might measure differently."""
+    """Yield a line for finished cells that would be measured differently today."""
     done = [job for job in jobs if job.state == "done"]
     if stale := [job for job in done if job.stale]:
         yield (
@@ -117,17 +118,24 @@ def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
             "that affects them, measure them again: the same command with --fresh all, or with "
             f"an algorithm or a cell, e.g. --fresh {shlex.quote(stale[-1].spec.player)}"
         )
-    if players := dict.fromkeys(job.spec.player for job in done if job.old_lists):
-        flags = " ".join(f"--fresh {shlex.quote(player)}" for player in players)
+    for change in CHANGES:
+        ids = [job.id for job in done if change.name in job.changes]
+        if ids and change.effect is not Effect.EVALUATE:
+            state = "not ranked" if change.effect is Effect.UNRANK else "kept with a warning"
+            yield (
+                f"{len(ids)} of {len(jobs)} cells are {state}: in their release, "
+                f"{change.sentence}. {_advise_fresh(ids)}"
+            )
+    if kept := [job for job in jobs if job.other_defaults]:
+        players = dict.fromkeys(shlex.quote(job.spec.source.player) for job in kept)
         yield (
-            "some cells played with Jericho's `fast` lists from before 0.3.0, and do not compare "
-            f"with later ones. To measure them again: the same command with {flags}"
+            f"{len(kept)} of {len(jobs)} cells keep the defaults that they began with, such as "
+            f"{kept[0].title}: {kept[0].other_defaults}. {_advise_fresh(players)}"
         )
-    for cause in dict.fromkeys(job.misplayed for job in done if job.misplayed):
-        ids = [job.id for job in done if job.misplayed == cause]
+    if kept := [job for job in jobs if job.other_versions]:
         yield (
-            f"{len(ids)} of {len(jobs)} cells are not ranked: in their release, {cause}. To "
-            f"measure them again: the same command with --fresh {' --fresh '.join(ids)}"
+            f"{len(kept)} of {len(jobs)} cells are kept, though libraries have changed: "
+            f"{kept[0].other_versions}. --fresh measures a cell again"
         )
     if outdated := [job for job in done if job.outdated]:
         more = f" and {len(outdated) - 1} more" if outdated[1:] else ""
@@ -136,6 +144,10 @@ def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
             f"{outdated[0].outdated} of its training. To evaluate again and keep the training: "
             "the same command with --fresh outdated"
         )
+
+
+def _advise_fresh(names: Iterable[str]) -> str:
+    return f"To measure them again: the same command with --fresh {' --fresh '.join(names)}"
 
 
 def list_problems(runs: Path, jobs: Sequence[Job]) -> Iterator[str]:

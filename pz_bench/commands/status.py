@@ -29,8 +29,8 @@ from rich.style import Style
 from rich.text import Text
 
 from pz_bench import store
+from pz_bench.cell.changes import task_set
 from pz_bench.store.progress import phase_seconds_left
-from pz_bench.store.task_sets import task_set
 from pz_bench.texttable import Fitted
 from pz_envs._formats import NewerFormatError
 from pz_envs._terminal import printable

@@ -1,38 +1,29 @@
-"""Says why a finished cell is measured again: what differs between its id and the new one."""
+"""Says why a finished cell is measured again, and marks those that a run does not select."""
 
 from __future__ import annotations
 
 import contextlib
-import json
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from pz_bench import store
-from pz_bench._legacy.misplayed import explain_misplay
-from pz_bench.cell import CellSpec, flatten_settings, short_model
-from pz_bench.cell import identity as identify
-from pz_bench.cell.contents import is_pz_code
-from pz_bench.cell.corrections import CORRECTIONS
+from pz_bench.cell import CellSpec, identity, short_model
+from pz_bench.cell.changes import Effect, find_change, list_changes, task_set
+from pz_bench.cell.ids import Identity
 from pz_bench.cell.programs import PROGRAM_FILES
+from pz_bench.cell.record import (
+    PARENTS,
+    join_differences,
+    list_differences,
+    list_inputs,
+    list_libraries,
+)
 from pz_bench.runner import Job, unavailable
-from pz_bench.runner.stored_ids import find_stored_identity
-from pz_bench.store.task_sets import describe_task_set, task_set
-from pz_envs._formats import NewerFormatError
+from pz_bench.runner.lookup import compare_with_today, examine, read_cells
 from pz_envs._version import VERSION
-from pz_envs.errors import DataError, PzError
+from pz_envs.errors import PzError
 from pz_envs.families import short_name
-
-_SHOWN_CHANGES = 4
-_PARENTS = {"spec.sft", "spec.trained_on"}
-_HASHES = {
-    "agent": "the agent's code, or a file that it reads, changed",
-    PROGRAM_FILES: "a file that the program reads or starts changed, or was not yet tracked",
-    "model": "the model's files changed",
-    "first_env_seed": "the evaluation tasks changed",
-    "spec.sft": "the cell of `sft` that it starts from changed",
-    "spec.trained_on": "the cell whose weights it evaluates changed",
-}
 
 
 def table_key(spec: CellSpec) -> tuple[str, str, str, int]:
@@ -56,88 +47,85 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
     if not pending:
         return
     finished: dict[tuple[str, str, str, int], list[store.CellResult]] = {}
-    for cell in _finished_cells(runs, {job.id for job in jobs}):
-        finished.setdefault(table_key(cell.spec), []).append(cell)
+    for cell in read_cells(runs, skipped={job.id for job in jobs}):
+        if cell.status == "done":
+            finished.setdefault(table_key(cell.spec), []).append(cell)
     for job in pending:
         candidates = [
-            (bool(task_set(cell)), cell.id not in listed, list_changes(cell, job.parts))
+            (bool(task_set(cell)), cell.id not in listed, _list_causes(cell, job.parts))
             for cell in finished.get(table_key(job.spec), ())
             if cell.id in listed or cell.spec.slot[-1] == job.spec.slot[-1]
         ]
         if candidates:
             changes = min(candidates, key=lambda item: (*item[:2], len(item[2])))[2]
-            more = len(changes) - _SHOWN_CHANGES
-            job.changed = "; ".join(changes[:_SHOWN_CHANGES] + [f"{more} more"] * (more > 0))
+            job.changed = join_differences(changes)
 
 
-def find_superseded(
-    runs: Path, cells: Iterable[store.SuiteCell], others: Iterable[CellSpec]
-) -> set[str]:
-    """Return the ids of the finished ``cells`` whose settings would be measured otherwise today.
-
-    Cells of earlier releases are looked at, and those of ``others``, the unselected part of the
-    matrix. Libraries' versions and data files do not count: cells may come from other machines.
-    """
-    unselected = {spec.model_dump_json() for spec in others}
-    superseded, parents = set(), {}
-    for listed in cells:
-        if store.peek_status(runs, listed.id) != "done":
-            continue
-        cell = store.read_cell(store.cell_folder(runs, listed.id))
-        in_matrix = listed.spec.model_dump_json() in unselected
-        if task_set(cell) or not (in_matrix or cell.release != VERSION):
-            continue
-        parents[cell.id] = {cell.identity["spec"].get(key) for key in ("sft", "trained_on")}
-        if explain_misplay(listed.spec, cell, store.cell_folder(runs, cell.id)):
-            superseded.add(cell.id)
-        with contextlib.suppress(PzError):  # what it names is not on this machine
-            today = find_stored_identity(runs, listed.spec, identify(listed.spec))
-            old, new = dict(flatten_settings(cell.identity)), dict(flatten_settings(today))
-            counted = ("spec.", "corrections", *(("agent", "model") if in_matrix else ()))
-            keys = {key for key in (*old, *new) if key.startswith(counted)} - _PARENTS
-            keys -= {"agent"} if is_pz_code(listed.spec.algorithm) else set()
-            if any(old.get(key) != new.get(key) for key in keys) and not unavailable(listed.spec):
-                superseded.add(cell.id)
-    while later := {key for key, ids in parents.items() if ids & superseded} - superseded:
-        superseded |= later
-    return superseded
-
-
-def list_changes(cell: store.CellResult, identity: Mapping[str, Any]) -> list[str]:
-    """Return a phrase for each difference between a stored cell and the ``identity`` of another."""
+def _list_causes(cell: store.CellResult, parts: Identity) -> list[str]:
+    """Return why a stored cell is not the one with the identity ``parts``."""
     if tasks := task_set(cell):
-        return [f"the stored result was {describe_task_set(tasks)}; it stays in the table, marked"]
-    old, new = dict(flatten_settings(cell.identity)), dict(flatten_settings(identity))
-    changed = (key for key in sorted(old.keys() | new.keys()) if old.get(key) != new.get(key))
-    phrases = (_describe(key, old.get(key), new.get(key)) for key in changed)
+        sentence = find_change(tasks).sentence
+        return [f"the stored result was {sentence}; it stays in the table, marked"]
+    versions = {**parts["versions"], **list_libraries(cell.spec, cell.identity)}
+    phrases = list_differences(cell.identity, {**parts, "versions": versions})
     kind = "algorithm's" if cell.spec.own_algorithm else "agent's"
     return [phrase.replace("agent's", kind) for phrase in phrases]
 
 
-def _finished_cells(runs: Path, skipped: Collection[str]) -> Iterator[store.CellResult]:
-    for folder in store.cell_folders(runs):
-        if folder.name in skipped:
-            continue
-        try:
-            cell = store.read_cell(folder)
-        except NewerFormatError:
-            raise
-        except DataError:
-            continue  # `store.verify` reports it before any table is written
-        if cell.status == "done":
-            yield cell
+def mark_cells(
+    runs: Path, cells: Iterable[store.SuiteCell], jobs: Iterable[Job], others: Iterable[CellSpec]
+) -> list[store.SuiteCell]:
+    """Return a suite's cells, each with the marks that it has today.
+
+    Args:
+        runs: the store.
+        cells: of the suite.
+        jobs: the cells of this run, which planning has examined.
+        others: the part of the matrix that the run does not select.
+    """
+    planned = {job.id: job for job in jobs}
+    unselected = {spec.model_dump_json() for spec in others}
+    marked, parents = [], {}
+    for listed in cells:
+        listed = replace(listed, superseded=False, findings=(), other_defaults="")
+        if job := planned.get(listed.id):
+            listed = replace(listed, other_defaults=job.other_defaults)
+            if job.state == "done":
+                listed = replace(listed, findings=job.changes, superseded=bool(job.misplayed))
+        elif store.peek_status(runs, listed.id) == "done":
+            cell = store.read_cell(store.cell_folder(runs, listed.id))
+            in_matrix = listed.spec.model_dump_json() in unselected
+            if not task_set(cell) and (in_matrix or cell.release != VERSION):
+                parents[cell.id] = {cell.identity["spec"].get(key) for key in PARENTS}
+                listed = _mark(runs, listed, cell, in_matrix=in_matrix)
+        marked.append(listed)
+    superseded = {listed.id for listed in marked if listed.superseded}
+    while later := {key for key, ids in parents.items() if ids & superseded} - superseded:
+        superseded |= later
+    return [replace(listed, superseded=listed.id in superseded) for listed in marked]
 
 
-def _describe(key: str, old: str | None, new: str | None) -> str:
-    if key in _HASHES:
-        return _HASHES[key]
-    if key == "corrections":
-        names = sorted({*json.loads(new or "[]")} ^ {*json.loads(old or "[]")})
-        return "; ".join(CORRECTIONS.get(name, f"the correction {name}") for name in names)
-    section, _, name = key.partition(".")
-    if section == "data":
-        verb = "is new" if old is None else "is gone" if new is None else "changed"
-        return f"the file `{name}` {verb}"
-    before, now = ((text or "not set").strip('"')[:40] for text in (old, new))
-    subject = name if section == "versions" else f"`{name or section}`"
-    return f"{subject} was {before} and is {now}"
+def _mark(
+    runs: Path, listed: store.SuiteCell, cell: store.CellResult, *, in_matrix: bool
+) -> store.SuiteCell:
+    """Mark a finished cell that is not selected; it is superseded if it would be measured again.
+
+    Data files do not count, since cells may come from other machines. Neither do the agent and the
+    model of a cell that the matrix does not have.
+    """
+    cell = examine(store.cell_folder(runs, cell.id), cell, listed.spec)[0]
+    is_wrong = bool(list_changes(cell, Effect.UNRANK))
+    listed = replace(listed, findings=cell.findings, superseded=is_wrong)
+    with contextlib.suppress(PzError):  # what it names is not on this machine
+        if unavailable(listed.spec):
+            return listed
+        parts = identity(listed.spec)
+        inputs = list_inputs(listed.spec, parts)
+        counted = ("spec.", *(("agent", "model") if in_matrix else ()))
+        keys = {key for key in (*inputs, *cell.inputs) if key.startswith(counted)}
+        keys -= {f"spec.{name}" for name in PARENTS} | ({PROGRAM_FILES} - cell.inputs.keys())
+        is_corrected = {*parts.get("corrections", ())} - {*cell.identity.get("corrections", ())}
+        if is_corrected or any(inputs.get(key) != cell.inputs.get(key) for key in keys):
+            return replace(listed, superseded=True)
+        return replace(listed, other_defaults=compare_with_today(cell, parts).other_defaults)
+    return listed

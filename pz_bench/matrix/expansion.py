@@ -28,6 +28,7 @@ from pz_bench.cell import (
     uses_model,
 )
 from pz_bench.cell.contents import full_path, locate
+from pz_bench.cell.spec import Filled
 from pz_bench.matrix.labels import Labels, fill_label, settle_labels
 from pz_bench.matrix.names import covers, covers_env, match_environments
 from pz_bench.matrix.presets import write_out_presets
@@ -49,6 +50,8 @@ from pz_envs.errors import ConfigError, did_you_mean
 _MAX_CELLS = 100_000
 """The most cells of one matrix, counted before `exclude` takes any away."""
 
+_LIMITS = ("episodes", *(name for name in CellSettings.model_fields if name.startswith("max_")))
+
 
 def expand(matrix: Matrix) -> list[CellSpec]:
     """Return the matrix's cells in reading order, each once.
@@ -57,7 +60,12 @@ def expand(matrix: Matrix) -> list[CellSpec]:
         ConfigError: an algorithm, environment or model is wrong, nothing is left, or the matrix has
             too many cells.
     """
-    cells = {spec.model_dump_json(): spec for spec, _ in _labelled_cells(matrix)}
+    return _expand(matrix, "")
+
+
+def _expand(matrix: Matrix, built_in: str) -> list[CellSpec]:
+    """Do what ``expand`` does; ``built_in`` names the matrix of pz whose trainings these are."""
+    cells = {spec.model_dump_json(): spec for spec, _ in _labelled_cells(matrix, built_in)}
     if not cells and (absent := _absent_environments(matrix)):
         raise ConfigError(f"{matrix.name}: no cell can be run. {next(iter(absent.values()))}")
     for row in () if cells else matrix.rows:
@@ -84,11 +92,12 @@ def label_cells(matrix: Matrix) -> dict[str, Labels]:
     return {}
 
 
-def _labelled_cells(matrix: Matrix) -> Iterator[tuple[CellSpec, Labels]]:
+def _labelled_cells(matrix: Matrix, built_in: str = "") -> Iterator[tuple[CellSpec, Labels]]:
     """Yield the cells that are not excluded, with full paths, so that any folder resumes them."""
     _check_size(matrix)
     for number, row in enumerate(matrix.rows):
-        for spec, labels in _expand_row(matrix, row, f"{matrix.name}: rows.{number}"):
+        where, origin = f"{matrix.name}: rows.{number}", built_in and f"{built_in}.{number}"
+        for spec, labels in _expand_row(matrix, row, where, origin):
             pairs = itertools.product(matrix.exclude, {spec.env, spec.source.env})
             if not any(covers(exclude, spec.algorithm, env, spec.model) for exclude, env in pairs):
                 if spec.sft:
@@ -232,7 +241,9 @@ def _match(option: str, patterns: Sequence[str], known: set[str]) -> set[str]:
     return match_names(patterns, known, environments=environments)
 
 
-def _expand_row(matrix: Matrix, row: Row, where: str) -> Iterator[tuple[CellSpec, Labels]]:
+def _expand_row(
+    matrix: Matrix, row: Row, where: str, built_in: str
+) -> Iterator[tuple[CellSpec, Labels]]:
     if (files := find_files(row)) is None:
         return
     environments = [
@@ -249,9 +260,9 @@ def _expand_row(matrix: Matrix, row: Row, where: str) -> Iterator[tuple[CellSpec
             adjust = [part for part in matrix.adjust if covers(part, algorithm, env, model)]
             values: dict[str, Any] = {"seeds": matrix.seeds}
             presets = write_out_presets(row.presets, algorithm, env)
-            given = _merge_levels(
-                algorithm, presets, matrix.defaults, row, *map(_place_label, adjust)
-            )
+            levels = (matrix.defaults, row, *map(_place_label, adjust))
+            given = _merge_levels(algorithm, presets, *levels)
+            written = _merge_levels(algorithm, *levels) if row.presets else given
             values |= given
             if "max_turns" not in given:
                 values["max_turns"] = find_turn_limit(env, given.get("env_kwargs"))
@@ -282,11 +293,26 @@ def _expand_row(matrix: Matrix, row: Row, where: str) -> Iterator[tuple[CellSpec
                     spec = _train_with_turn_limit(spec)
                 if trained:
                     spec = _write_out_auto(spec)
+                spec = _note_filled(spec, written, row.presets, built_in, has_model=bool(model))
                 labels = Labels(label and fill_label(label, spec), column)
                 yield spec, labels
                 if trained:
                     training_settings(spec)  # what is wrong in them is found before anything runs
                     yield from _evaluations(located(spec), labels, where, **further)
+
+
+def _note_filled(
+    spec: CellSpec, written: Mapping[str, Any], presets: str, built_in: str, *, has_model: bool
+) -> CellSpec:
+    """Return ``spec`` with a note of what is not among the settings ``written`` in the matrix."""
+    limits = {name: getattr(spec, name) for name in _LIMITS if name not in written}
+    if not spec.is_trained:
+        return spec._with_filled(Filled(limits, presets=presets))
+    given = {*(() if built_in else written.get("train", ())), *["language"] * has_model}
+    if spec.algorithm == "sft":
+        given.update(written.get("sft") or ())
+    train = {name: value for name, value in spec.train.items() if name not in given}
+    return spec._with_filled(Filled(limits, train, presets, built_in))
 
 
 def find_files(row: Row) -> dict[str, str] | None:
@@ -360,7 +386,8 @@ def _evaluations(
             if arguments:
                 values["agent_kwargs"] = {**values["agent_kwargs"], **arguments}
                 values["trained_on"] = source
-            yield parse_settings(CellSpec, values, where), Labels(row, column)
+            further = parse_settings(CellSpec, values, where)._with_filled(spec._filled)
+            yield further, Labels(row, column)
 
 
 def _merge_levels(algorithm: str, *levels: CellSettings) -> dict[str, Any]:

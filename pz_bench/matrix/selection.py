@@ -21,7 +21,6 @@ from pz_bench import runner, store
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import (
     Matrix,
-    expand,
     label_cells,
     load_matrix,
     matrix_names,
@@ -32,7 +31,7 @@ from pz_bench.matrix import (
 )
 from pz_bench.matrix.additions import add_cells
 from pz_bench.matrix.changes import explain_changes
-from pz_bench.matrix.expansion import _needed_environments, has_models
+from pz_bench.matrix.expansion import _expand, _needed_environments, has_models
 from pz_bench.matrix.loading import Overrides, spell_overrides
 from pz_bench.matrix.names import match_environments
 from pz_bench.matrix.suites import find_suite
@@ -61,11 +60,13 @@ class Selection:
     """The matrix comes with pz. Its entries for other models than its own are no mistake."""
     reference: Reference | None = None
     """The matrix's leaderboard, with the settings that it has without the overrides."""
+    trainings_of: str = ""
+    """The name of the built-in matrix, unless an override may change how it trains."""
 
     @cached_property
     def cells(self) -> list[CellSpec]:
         """The cells of the matrix itself."""
-        return expand(self.matrix)
+        return _expand(self.matrix, self.trainings_of)
 
     @cached_property
     def added(self) -> list[CellSpec]:
@@ -164,9 +165,11 @@ def read_options(
         if loaded.leaderboard:
             page = {"leaderboard": loaded.leaderboard, "published": loaded.published}
             reference = protocols.describe_leaderboard(load_matrix(matrix).model_copy(update=page))
+        is_plain = all(text.startswith(("seeds=", "models=", "episodes=")) for text in changes)
         return Selection(
-            loaded, agents, envs, models, overrides=changes, built_in=built_in, reference=reference
-        )
+            loaded, agents, envs, models, overrides=changes, built_in=built_in, reference=reference,
+            trainings_of=str(matrix) if built_in and is_plain else "",
+        )  # fmt: skip
     tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
     tasks = [*tasks, *map(_tasks_of_file, data or ())] or tasks_of_runs(agents)
     if not agents or not tasks:

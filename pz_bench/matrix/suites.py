@@ -8,14 +8,14 @@ from pathlib import Path
 
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical
+from pz_bench.cell.changes import task_set
 from pz_bench.matrix import Matrix, label_cells
-from pz_bench.matrix.changes import find_superseded, table_key
+from pz_bench.matrix.changes import mark_cells, table_key
 from pz_bench.matrix.labels import Labels, tasks_of
 from pz_bench.prices import price_of
 from pz_bench.protocol.schema import Reference
 from pz_bench.runner import Job
 from pz_bench.runner.metering import other_api_models
-from pz_bench.store.task_sets import CURRENT_TASKS, task_set
 
 
 def find_suite(runs: Path, name: str) -> store.Suite | None:
@@ -35,7 +35,7 @@ def update_suite(
     """Write which cells the suite's table has.
 
     A finished cell that played other tasks is not replaced by its successor. It stays beside it.
-    One that this run does not select is marked if its settings would give another cell today.
+    One that this run does not select is not ranked if it would be measured again.
 
     Args:
         runs: the store.
@@ -66,11 +66,7 @@ def update_suite(
         else cell
         for cell in suite.cells
     )
-    planned = {job.id for job in jobs}
-    superseded = find_superseded(runs, (c for c in suite.cells if c.id not in planned), others)
-    superseded |= {job.id for job in jobs if job.misplayed and job.state == "done"}
-    marked = (replace(cell, superseded=cell.id in superseded) for cell in labelled)
-    suite = replace(suite, cells=_share_column_labels(tuple(marked)))
+    suite = replace(suite, cells=_share_column_labels(mark_cells(runs, labelled, jobs, others)))
     ids, keys = {cell.id for cell in suite.cells}, {table_key(cell.spec) for cell in suite.cells}
     earlier = (
         cell
@@ -111,4 +107,4 @@ def _share_column_labels(cells: Sequence[store.SuiteCell]) -> tuple[store.SuiteC
 def _played_other_tasks(runs: Path, cell: store.SuiteCell) -> bool:
     if store.peek_status(runs, cell.id) != "done":
         return False
-    return task_set(store.read_cell(store.cell_folder(runs, cell.id))) != CURRENT_TASKS
+    return task_set(store.read_cell(store.cell_folder(runs, cell.id))) != ""

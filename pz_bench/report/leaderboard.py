@@ -17,6 +17,7 @@ import numpy as np
 
 from pz_bench import scores, stats
 from pz_bench.cell import CellSpec, canonical
+from pz_bench.cell.changes import task_set
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.protocol.schema import Reference
@@ -78,7 +79,6 @@ from pz_bench.scores.instances import find_env_row
 from pz_bench.scores.returns import ReturnRange, scale_returns
 from pz_bench.stats import Aggregate
 from pz_bench.store import CellResult
-from pz_bench.store.task_sets import task_set
 from pz_envs import catalog
 
 __all__ = [
@@ -258,6 +258,7 @@ def _with_ranks(
         held_out_curves=tuple(sorted(board.held_out_curves, key=lambda c: order.index(c.row))),
         warnings=(
             *cell_warnings.collect_warnings(rows, lines, columns),
+            *cell_warnings.find_mixed_libraries(lines),
             *pairs.find_unequal_starts(rows, lines, columns),
         ),
         same_weights=tuple(cell_warnings.find_same_weights(rows, lines, columns)),

@@ -33,20 +33,19 @@ from pz_agents.methods import list_spellings
 from pz_agents.models import is_hub_id, model_folder
 from pz_agents.runtime import LostError, Resources, Runtime
 from pz_bench import store
-from pz_bench._legacy.misplayed import explain_misplay
 from pz_bench.cell import CellSpec, cell_id, code_version, identity, mark_own_algorithm
+from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.contents import locate
-from pz_bench.cell.corrections import has_old_lists
+from pz_bench.cell.record import PARENTS
 from pz_bench.runner.cell_process import DONE, FAILED, LOCKED, TRAINED
 from pz_bench.runner.estimates import disk_use
 from pz_bench.runner.job import Job as Job
 from pz_bench.runner.job import State as State
 from pz_bench.runner.launcher import Launcher, visible_gpus
 from pz_bench.runner.launcher import start_cell as start_cell
+from pz_bench.runner.lookup import Lookup, examine
 from pz_bench.runner.metering import Allowance, api_models, revoke_allowance
 from pz_bench.runner.node import Node, Schedule, need_of
-from pz_bench.runner.play_settings import find_outdated
-from pz_bench.runner.stored_ids import find_stored_identity
 from pz_envs._version import VERSION
 from pz_envs.catalog import find, missing
 from pz_envs.errors import ConfigError, did_you_mean
@@ -65,7 +64,7 @@ _FOREVER = 1e9
 
 def _ancestors(parts: Mapping[str, Any]) -> set[str]:
     """Return the ids of all cells whose weights the cell with this identity depends on."""
-    return {parts["spec"][key] for key in ("trained_on", "sft") if key in parts["spec"]}
+    return {parts["spec"][key] for key in PARENTS if key in parts["spec"]}
 
 
 @dataclass(slots=True)
@@ -97,7 +96,8 @@ def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -
         DataError: a file of the store is broken.
     """
     reasons: dict[tuple[str, str, str | None], tuple[str, str | None] | None] = {}
-    jobs = [_job(runs, spec, retry_failed) for spec in specs]
+    lookup = Lookup(runs)
+    jobs = [_job(runs, lookup, spec, retry_failed) for spec in specs]
     for job in jobs:
         if job.state != "owed":
             continue
@@ -109,10 +109,11 @@ def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -
     return jobs
 
 
-def _job(runs: Path, spec: CellSpec, retry_failed: bool) -> Job:
+def _job(runs: Path, lookup: Lookup, spec: CellSpec, retry_failed: bool) -> Job:
     spec = mark_own_algorithm(spec)
-    parts = find_stored_identity(runs, spec, identity(spec))
-    job = Job(spec, cell_id(parts), parts, "owed", need=need_of(spec))
+    found = lookup.find(spec)
+    job = Job(spec, cell_id(found.parts), found.parts, "owed", need=need_of(spec))
+    job.other_defaults, job.other_versions = found.other_defaults, found.other_versions
     folder = store.cell_folder(runs, job.id)
     job.trains = spec.trains and not store.has_trained(folder)
     if (folder / store.CELL).exists():
@@ -121,10 +122,7 @@ def _job(runs: Path, spec: CellSpec, retry_failed: bool) -> Job:
             job.state, job.reason = ("done" if cell.status == "done" else "failed"), cell.reason
             job.measured_seconds = cell.seconds if cell.status == "done" else 0.0
             if cell.status == "done":
-                job.outdated = ", ".join(find_outdated(folder, spec))
-                job.stale = is_stale(cell)
-                job.old_lists = has_old_lists(cell.release, spec.env_kwargs)
-                job.misplayed = explain_misplay(spec, cell, folder)
+                _note_changes(job, folder, cell)
             if retry_failed and (
                 cell.status == "failed"
                 or any(episode.status == "failed" for episode in store.read_episodes(folder))
@@ -132,6 +130,15 @@ def _job(runs: Path, spec: CellSpec, retry_failed: bool) -> Job:
                 job.state, job.reason = "owed", None
                 job.changed = "--retry-failed plays the failed episodes again"
     return job
+
+
+def _note_changes(job: Job, folder: Path, cell: store.CellResult) -> None:
+    """Note in a finished job what has changed in pz since ``cell`` was measured."""
+    cell, job.outdated = examine(folder, cell, job.spec)
+    changes = list_changes(cell, Effect.MARK, Effect.EVALUATE, Effect.UNRANK)
+    job.changes, job.stale = tuple(change.name for change in changes), is_stale(cell)
+    job.old_lists = "fast-lists" in job.changes
+    job.misplayed = next((c.sentence for c in changes if c.effect is Effect.UNRANK), "")
 
 
 def is_stale(cell: store.CellResult) -> bool:
@@ -144,7 +151,8 @@ def is_stale(cell: store.CellResult) -> bool:
 def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
     """Make the named jobs pending again. Their results stay until each is started.
 
-    Cells that evaluate what they train, or train on from it, are pending again with them.
+    Cells that evaluate what they train, or train on from it, are pending again with them. Each
+    gets today's defaults and libraries, and so perhaps another id.
 
     Args:
         jobs: the plan.
@@ -178,6 +186,21 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
         elif job.id in names:
             command = f" Get it: {why[1]}" if why[1] else ""
             raise ConfigError(f"--fresh {job.id}: it cannot be run here. {why[0]}{command}")
+    _give_new_ids([job for job in jobs if job.fresh])
+
+
+def _give_new_ids(jobs: Sequence[Job]) -> None:
+    """Give jobs the identities of today; each keeps its parents, under their new ids."""
+    renamed: dict[str, str] = {}
+    for job in sorted(jobs, key=lambda job: len(_ancestors(job.parts))):
+        parts = identity(job.spec)
+        for key in parts["spec"].keys() & PARENTS:
+            parent = job.parts["spec"][key]
+            parts["spec"][key] = renamed.get(parent, parent)
+        if _ancestors(job.parts) <= renamed.keys():
+            job.other_defaults = ""
+        renamed[job.id] = cell_id(parts)
+        job.id, job.parts, job.other_versions = cell_id(parts), parts, ""
 
 
 def first_owed(jobs: Sequence[Job], limit: int | None) -> list[Job]:
@@ -511,7 +534,8 @@ class _Pool:
                 job.state, job.reason = "locked", "another process is measuring it"
                 self.view(self.board, job)
                 return
-        job.misplayed = "" if job.fresh else job.misplayed
+        if job.fresh:
+            job.misplayed, job.changes = "", ()
         job.fresh, job.stale, job.old_lists, job.outdated = False, False, False, ""
         store.create_cell(self.runs, job.spec, job.parts)
         if store.read_cell(folder).status != "partial":

@@ -56,7 +56,7 @@ def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | N
     model, start = spec.model or "", ""
     trained = None
     if spec.is_trained:
-        source = store.cell_folder(folder.parent, cell.identity["spec"].get("trained_on", cell.id))
+        source = store.parent_folder(folder, "trained_on")
         model, start = str(store.policy_folder(source, best=spec.best)), _start_of(spec, folder)
         warnings = [*read_warnings(source / store.TRAIN), *warnings]
         # A checkpoint has seen fewer tasks than the whole run, if it knows its own.
@@ -85,7 +85,7 @@ def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | N
 def _start_of(spec: CellSpec, folder: Path) -> str:
     """Return the language model that a cell's training began with; empty without one."""
     if spec.sft:
-        return str(store.policy_folder(store.cell_folder(folder.parent, spec.start.id)))
+        return str(store.policy_folder(store.parent_folder(folder, "sft")))
     return spec.model or ""
 
 

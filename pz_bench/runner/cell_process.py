@@ -31,12 +31,14 @@ from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
 from pz_agents.training.metrics import read_metrics
 from pz_bench import store
-from pz_bench._legacy.misplayed import explain_misplay
-from pz_bench.cell import CellSpec, canonical, identity, training_settings
-from pz_bench.cell.contents import is_pz_code, named_in_code, note_writes, texts_in
+from pz_bench.cell import CellSpec, identity, training_settings
+from pz_bench.cell.changes import Effect, list_changes
+from pz_bench.cell.contents import named_in_code, note_writes, texts_in
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
+from pz_bench.cell.record import PARENTS, list_inputs
 from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.runner.cell_notes import collect_warnings, store_findings
+from pz_bench.runner.lookup import compare_with_today, examine
 from pz_bench.runner.metering import meter_cell, meter_training
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
@@ -44,7 +46,6 @@ from pz_bench.runner.play_settings import (
     agent_kwargs_of,
     describe_play,
     env_kwargs_of,
-    find_outdated,
 )
 from pz_bench.runner.protocol_env import make_cell_env
 from pz_envs.errors import ConfigError, DataError, PzError
@@ -106,16 +107,16 @@ def measure(folder: Path) -> int:
     try:
         with (
             store.hold_cell(folder, wait_seconds=_LOCK_SECONDS),
-            note_outputs(command_of(spec.algorithm, spec.train)),
+            note_outputs(command_of(spec.algorithm, spec.train), folder),
         ):
             try:
-                _check_unchanged(cell)
+                remarks = _check_unchanged(cell)
                 began += _build_model(spec, progress)
-                _note_misplay(folder)
+                _carry_changes(folder)
                 store.begin_cell(folder)
                 code = texts_in([spec.algorithm, spec.env, dict(spec.train)])
                 named = (path for text in code for path in named_in_code(text))
-                note_writes(spec.player, [*texts_in(dict(spec.agent_kwargs)), *named])
+                note_writes(spec.player, [*texts_in(dict(spec.agent_kwargs)), *named], folder)
                 trains = spec.trains and not store.has_trained(folder)
                 if trains:
                     _train(spec, folder, progress)
@@ -126,7 +127,8 @@ def measure(folder: Path) -> int:
                     return TRAINED
                 with collect_warnings() as warnings:
                     agent, model = _player(spec, folder)
-                    _begin_evaluation(spec, agent, folder)
+                    play = describe_play(spec, agent, store.parent_folder(folder, "trained_on"))
+                    store.write_cell(folder, replace(store.read_cell(folder), play=play))
                     others = getattr(getattr(agent, "proxy", None), "other_models", {})
                     is_users = ":" in spec.algorithm and not spec.is_trained
                     with (
@@ -134,7 +136,7 @@ def measure(folder: Path) -> int:
                         watch_sampling(agent, model, is_users=is_users) as watched,
                     ):
                         _evaluate(spec, agent, model, folder, progress)
-                store_findings(folder, warnings, watched)
+                store_findings(folder, [*remarks, *warnings], watched)
             except (ConfigError, DataError, AgentError, ModelError) as error:
                 _seal(folder, "failed", str(error), began)
                 raise
@@ -147,26 +149,38 @@ def measure(folder: Path) -> int:
         (folder / store.PROGRESS).unlink(missing_ok=True)
 
 
-def _check_unchanged(cell: store.CellResult) -> None:
-    """Raise ConfigError when the number would no longer be the one that the cell's id names."""
-    now = identity(cell.spec)
-    now.pop(PROGRAM_FILES, None)  # a cell beside this one may be writing the program's log
-    if is_pz_code(cell.spec.algorithm):
-        del now["agent"]  # earlier releases hashed it
-    changed = [name for name in now if canonical(now[name]) != canonical(cell.identity.get(name))]
+def _check_unchanged(cell: store.CellResult) -> list[str]:
+    """Return a warning if the cell goes on with other libraries than it began with.
+
+    Raises:
+        ConfigError: its inputs, or before its first start its settings, have changed.
+    """
+    parts = identity(cell.spec)
+    found, inputs = compare_with_today(cell, parts), list_inputs(cell.spec, parts)
+    # A cell beside this one may be writing the program's log.
+    keys = {*inputs, *cell.inputs} - {PROGRAM_FILES, *(f"spec.{name}" for name in PARENTS)}
+    changed = {key.partition(".")[0] for key in keys if inputs.get(key) != cell.inputs.get(key)}
+    changed |= {"spec"} if found.other_defaults and not cell.code else set()
     if changed:
         raise ConfigError(
-            f"{', '.join(changed)} of this cell changed since it was planned; run the same "
+            f"{', '.join(sorted(changed))} of this cell changed since it was planned; run the same "
             "command again, which measures it as a new cell"
         )
+    return [f"it went on with other libraries: {text}" for text in [found.other_versions] if text]
 
 
-def _note_misplay(folder: Path) -> None:
-    """Keep what an earlier release got wrong in the part that it measured."""
+def _carry_changes(folder: Path) -> None:
+    """Keep what is wrong with the part that an earlier release measured, or set that part aside."""
     cell = store.read_cell(folder)
-    has_begun = (folder / store.TRAIN).exists() or store.read_totals(folder).turns
-    if has_begun and (cause := explain_misplay(cell.spec, cell, folder)):
-        store.write_cell(folder, replace(cell, misplayed=cause))
+    if not ((folder / store.TRAIN).exists() or store.read_totals(folder).turns):
+        return
+    examined, outdated = examine(folder, cell, cell.spec)
+    if outdated:
+        (folder / store.EPISODES).replace(folder / f"outdated-{store.EPISODES}")
+    if changes := list_changes(examined, Effect.MARK, Effect.UNRANK):
+        misplayed = next((c.sentence for c in changes if c.effect is Effect.UNRANK), "")
+        names = tuple(change.name for change in changes)
+        store.write_cell(folder, replace(cell, changes=names, misplayed=misplayed))
 
 
 def _build_model(spec: CellSpec, progress: Progress) -> float:
@@ -191,7 +205,7 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
 
     settings, run = training_settings(spec), folder / store.TRAIN
     if spec.sft:
-        policy = _checked_policy(store.cell_folder(folder.parent, spec.start.id))
+        policy = _checked_policy(store.parent_folder(folder, "sft"))
         settings = settings.model_copy(update={"model": str(merge_adapter(policy.resolve()))})
     if settings.verdict_episodes is None:  # the cell has its own evaluation
         settings = settings.model_copy(update={"verdict_episodes": 0})
@@ -268,7 +282,8 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
     from pz_agents.models import load_model
     from pz_agents.sdk.loading import load_agent
 
-    kwargs = agent_kwargs_of(spec)
+    source = store.parent_folder(folder, "trained_on")
+    kwargs = agent_kwargs_of(spec, source)
     if spec.is_trained:
         import torch
 
@@ -277,7 +292,6 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
         from pz_agents.llm_rl.collector import load_run_agent, take_precision
         from pz_agents.runtime import Resources
 
-        source = folder if spec.trains else store.cell_folder(folder.parent, spec.source.id)
         policy = _checked_policy(source, best=spec.best)
         settings = training_settings(spec)
         torch.set_num_threads(1 if spec.model is None else settings.threads)
@@ -300,13 +314,6 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
     if spec.algorithm == TEMPLATED:
         kwargs = {"prompt": spec.protocol.get("prompt"), **kwargs}
     return load_agent(spec.algorithm, model=model, kwargs=kwargs), model
-
-
-def _begin_evaluation(spec: CellSpec, agent: Agent, folder: Path) -> None:
-    """Store how the cell is played; set aside what an earlier release played otherwise."""
-    if find_outdated(folder, spec):
-        (folder / store.EPISODES).replace(folder / f"outdated-{store.EPISODES}")
-    store.write_cell(folder, replace(store.read_cell(folder), play=describe_play(spec, agent)))
 
 
 def _evaluate(

@@ -50,6 +50,8 @@ class Job:
     and ``outdated`` names settings of its training that an earlier release did not evaluate with.
     ``old_lists``: it played with lists of commands that have changed since. ``misplayed`` says
     what its release got wrong in its game. ``rehearsal`` is what ``plan --rehearse`` found.
+    ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
+    ``other_versions`` say how the stored cell differs from one that would begin today.
     """
 
     spec: CellSpec
@@ -75,6 +77,9 @@ class Job:
     old_lists: bool = False
     misplayed: str = ""
     rehearsal: Rehearsal | None = None
+    changes: tuple[str, ...] = ()
+    other_defaults: str = ""
+    other_versions: str = ""
 
     @property
     def title(self) -> str:

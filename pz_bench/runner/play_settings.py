@@ -7,7 +7,7 @@ The tasks and the turn limit are the matrix's, because all rows of a column shar
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,7 @@ from pz_agents.policy_records.play import (
     record_of_settings,
     spell_setting,
 )
+from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.sdk.loading import load_object
 from pz_bench import store
 from pz_bench.cell import CellSpec, plays_trained_in_program, training_settings
@@ -32,19 +33,23 @@ _STORED = ("temperature", "max_new_tokens", "choose", "template")
 _SHOWN_DIFFERENCES = 4
 
 
-def record_of(spec: CellSpec) -> PlayRecord:
-    """Return how the model of a cell was trained to play; an empty record if pz does not know."""
+def record_of(spec: CellSpec, source: Path | None = None) -> PlayRecord:
+    """Return how the model of a cell was trained to play; an empty record if pz does not know.
+
+    ``source`` is the folder of the cell that has trained it, perhaps with earlier defaults.
+    """
     if spec.model is not None and spec.is_trained:
-        return record_of_settings(training_settings(spec).resolved())
+        stored = None if source is None else read_run_settings(source / store.TRAIN)
+        return record_of_settings(stored or training_settings(spec).resolved())
     if spec.run_method and spec.model is None:
         return PlayRecord(environments=read_run_record(spec.algorithm).environments)
     follows = spec.algorithm in _PROMPTED or spec.run_method or plays_trained_in_program(spec)
     return read_play_record(spec.model if follows else None)
 
 
-def agent_kwargs_of(spec: CellSpec) -> dict[str, Any]:
+def agent_kwargs_of(spec: CellSpec, source: Path | None = None) -> dict[str, Any]:
     """Return the arguments of a cell's agent: the matrix's, over those of the record."""
-    recorded = record_of(spec).agent_kwargs(on_file=spec.env == QUESTIONS_ENV)
+    recorded = record_of(spec, source).agent_kwargs(on_file=spec.env == QUESTIONS_ENV)
     if recorded and not spec.is_trained:
         agent = run_agent(spec.algorithm) if spec.run_method else spec.algorithm
         takes = inspect.signature(load_object(agent)).parameters
@@ -58,13 +63,13 @@ def env_kwargs_of(spec: CellSpec) -> dict[str, Any]:
     return {**({} if instruction is None else {"instruction": instruction}), **spec.env_kwargs}
 
 
-def describe_play(spec: CellSpec, agent: object) -> dict[str, Any]:
+def describe_play(spec: CellSpec, agent: object, source: Path | None = None) -> dict[str, Any]:
     """Return what is stored of how ``agent`` plays a cell; empty if it has no language model."""
     if spec.model is None:
         return {}
     from pz_agents.prompting.agents import ZeroShot
 
-    kwargs = agent_kwargs_of(spec)
+    kwargs = agent_kwargs_of(spec, source)
     play: dict[str, Any] = {"max_turns": spec.max_turns}
     if spec.algorithm in _PROMPTED or isinstance(agent, ZeroShot):
         play |= {"temperature": 1.0, "choose": False, "template": None}
@@ -114,32 +119,3 @@ def _differences(spec: CellSpec) -> Iterator[str]:
             trained = spell_setting(name, value).partition("=")[2]
             now = spell_setting(name, played[name]) if name in played else f"no {name}"
             yield f"{now} (training: {trained})"
-
-
-def find_outdated(folder: Path, spec: CellSpec) -> list[str]:
-    """Return the settings of the record that would change the episodes of an earlier release.
-
-    Those releases took ``choose`` from a cell's own training, and all else from ``agent_kwargs``.
-    """
-    if spec.model is None or store.read_cell(folder).play:
-        return []
-    kwargs = agent_kwargs_of(spec)
-    inherited = {name: value for name, value in kwargs.items() if name not in spec.agent_kwargs}
-    before = {"temperature": 1.0, "choose": spec.is_trained and kwargs.get("choose") is True}
-    if not inherited or not (episodes := store.read_episodes(folder)):
-        return []
-    limit = inherited.get("max_new_tokens")
-    if limit is not None and not _would_change(limit, episodes, kwargs):
-        del inherited["max_new_tokens"]
-    changed = {name: value for name, value in inherited.items() if before.get(name) != value}
-    return [spell_setting(name, value) for name, value in changed.items()]
-
-
-def _would_change(
-    limit: int, episodes: Sequence[store.EpisodeRecord], kwargs: Mapping[str, Any]
-) -> bool:
-    """Return whether a reply limit would cut a stored reply, or let a cut one go on."""
-    steps = [step for episode in episodes for step in episode.steps]
-    free = [step for step in steps if not (kwargs.get("choose") and step.get(store.COMMANDS))]
-    longest = max((step.get("tokens", 0) for step in free), default=limit)
-    return bool(longest > limit or (longest < limit and any(e.cut_replies for e in episodes)))

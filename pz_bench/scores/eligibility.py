@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from pz_agents.rollout.request_log import NO_CALL
 from pz_agents.sdk._external import PROGRAM
 from pz_bench.cell import canonical
+from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.scores.instances import (
     FILE_KEY,
     group_by_key,
@@ -55,12 +56,10 @@ def list_reasons(
     )
     if len({canonical(spec.model_dump(mode="json")) for spec in specs}) > 1:
         reasons.append("the seeds were run with different settings")
-    if misplayed := max(cell.misplayed for cell in cells):
-        reasons.append(f"begun by a release in which {misplayed}; run it with --fresh")
+    if wrong := [change for cell in cells for change in list_changes(cell, Effect.UNRANK)]:
+        reasons.append(f"begun by a release in which {wrong[0].sentence}; run it with --fresh")
     elif any(cell.superseded for cell in cells):
-        reasons.append("measured with other defaults or files than the row has today; run it again")
-    if any(map(_hides_refusals, cells)):
-        reasons.append("0.5.0 scored turns without a reply of the model; run it with --fresh")
+        reasons.append("measured with other code or files than the row has today; run it again")
     other_data = _other_data(cells, played)
     return [*reasons, other_data] if other_data else reasons
 
@@ -75,16 +74,6 @@ def never_asks_model(cell: CellResult) -> bool:
     played = [episode for episode in cell.episodes if episode.status == "ok"]
     is_program = cell.spec.algorithm.startswith(PROGRAM) or NO_CALL in " ".join(cell.warnings)
     return bool(is_program and played) and not any(episode.replies for episode in played)
-
-
-def _hides_refusals(cell: CellResult) -> bool:
-    """Return whether 0.5.0 refused a program's requests, or held `tools` to a guessed context."""
-    if cell.release != "0.5.0" or not cell.episodes:
-        return False
-    if cell.spec.algorithm == "tools" and (cell.spec.model or "").startswith("openai:"):
-        return any(e.truncated == "invalid" and e.replies < e.turns for e in cell.episodes)
-    is_program = cell.spec.algorithm.startswith(PROGRAM)
-    return is_program and not any(e.replies or e.score for e in cell.episodes)
 
 
 def is_open(cell: CellResult) -> bool:

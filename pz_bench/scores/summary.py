@@ -14,6 +14,7 @@ from pz_agents.models.metering import Spending, sum_spending
 from pz_agents.rollout.evaluate import wilson
 from pz_agents.rollout.request_log import is_unanswered
 from pz_bench import stats
+from pz_bench.cell.changes import task_set
 from pz_bench.scores.decoding import Choice, how_played
 from pz_bench.scores.eligibility import count_failures, first_reason, is_open, list_reasons
 from pz_bench.scores.instances import (
@@ -30,7 +31,6 @@ from pz_bench.scores.instances import (
 from pz_bench.scores.listing import Listing, how_listed
 from pz_bench.scores.returns import ReturnRange
 from pz_bench.store import CellResult, EpisodeRecord
-from pz_bench.store.task_sets import task_set
 from pz_envs.families import EnvRow
 from pz_envs.twx.repeats import first_equal_task
 

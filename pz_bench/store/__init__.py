@@ -23,6 +23,7 @@ from pz_bench.store.cells import finish_cell as finish_cell
 from pz_bench.store.cells import hold_cell as hold_cell
 from pz_bench.store.cells import is_held as is_held
 from pz_bench.store.cells import load as load
+from pz_bench.store.cells import parent_folder as parent_folder
 from pz_bench.store.cells import peek_status as peek_status
 from pz_bench.store.cells import read_cell as read_cell
 from pz_bench.store.cells import read_progress as read_progress

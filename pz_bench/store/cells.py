@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
@@ -12,7 +13,9 @@ from typing import Any, Literal
 
 from pz_agents.config import parse_settings
 from pz_agents.models.metering import Spending
+from pz_bench._legacy.cell_files import upgrade_cell
 from pz_bench.cell import CellSpec, cell_id, code_version
+from pz_bench.cell.record import list_given, list_inputs
 from pz_bench.store.episodes import (
     EpisodeRecord,
     read_episodes,
@@ -33,6 +36,11 @@ from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import is_taken, sha256_file, take_lock, write_atomic
 
 Status = Literal["done", "partial", "failed", "not_run"]
+
+_OF_SUITE = (
+    *("row_label", "column_label", "folders", "spending", "usd"),
+    *("superseded", "findings", "other_defaults"),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +64,12 @@ class CellResult:
     API model has billed, its ``usd`` at the suite's price, and the suite's mark ``superseded``.
     ``misplayed`` says what the release that began the cell got wrong in it. ``metric`` is that of
     the pz id inside a user's wrappers.
+
+    The cell is found by ``given``, what the user wrote, and by ``inputs``, the hashes of what it
+    read. ``created`` is in seconds since 1970, and 0 before 0.7.0. ``changes`` names the rows of
+    ``pz_bench.cell.changes`` that affect the part which an earlier release measured. The suite adds
+    ``findings``, the rows that planning has found to affect it, and ``other_defaults``, which says
+    how its defaults differ from today's.
     """
 
     spec: CellSpec
@@ -86,6 +100,12 @@ class CellResult:
     superseded: bool = False
     misplayed: str = ""
     metric: Literal["success", "score_norm", ""] = ""
+    given: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+    inputs: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+    created: float = field(default=0.0, compare=False)
+    changes: tuple[str, ...] = ()
+    findings: tuple[str, ...] = ()
+    other_defaults: str = ""
 
     @property
     def title(self) -> str:
@@ -136,23 +156,31 @@ def is_held(folder: Path) -> bool:
 def create_cell(runs: Path, spec: CellSpec, identity: Mapping[str, Any]) -> Path:
     """Make the cell's folder if it is not there yet, and return it.
 
-    A cell that is there takes on ``spec``: what its settings name may lie elsewhere by now.
+    A cell that is there takes on ``spec``: what its settings name may lie elsewhere by now. If the
+    user gave the same, it keeps the values that pz had filled in.
     """
-    identifier = cell_id(identity)
+    identifier, given = cell_id(identity), list_given(spec, identity)
     folder = cell_folder(runs, identifier)
     if not (folder / CELL).exists():
-        write_cell(folder, CellResult(spec, identifier, identity))
+        cell = CellResult(
+            spec, identifier, identity, release=VERSION, created=round(time.time(), 3)
+        )
+        write_cell(folder, replace(cell, given=given, inputs=list_inputs(spec, identity)))
     elif (cell := read_cell(folder)).spec != spec:
-        write_cell(folder, replace(cell, spec=spec))
+        if cell.given == given:
+            train = {**cell.spec.train, **{name: spec.train[name] for name in given["train"]}}
+            limits = {name: value for name, value in cell.spec if name in spec._filled.limits}
+            spec = spec.model_copy(update=limits | {"train": train})
+        write_cell(folder, replace(cell, spec=spec, given=given))
     return folder
 
 
 def write_cell(folder: Path, cell: CellResult) -> None:
     """Write ``cell.json`` at once or not at all; episodes have a file of their own."""
     values = {item.name: getattr(cell, item.name) for item in fields(cell)}
-    del values["episodes"], values["row_label"], values["column_label"], values["folders"]
-    del values["spending"], values["usd"], values["superseded"]
-    values = {k: value for k, value in values.items() if value or k not in ("misplayed", "metric")}
+    values = {name: values[name] for name in values.keys() - {"episodes", *_OF_SUITE}}
+    optional = ("misplayed", "metric", "changes")
+    values = {name: value for name, value in values.items() if value or name not in optional}
     values |= VERSIONED
     values |= {"spec": cell.spec.model_dump(mode="json"), "seconds": round(cell.seconds, 3)}
     write_atomic(folder / CELL, json.dumps(values, indent=2, sort_keys=True) + "\n")
@@ -168,12 +196,19 @@ def read_cell(folder: Path) -> CellResult:
     try:
         values = parse_versioned(path.read_bytes(), path)
         spec = parse_settings(CellSpec, values.pop("spec"), str(path))
-        tuples = {name: tuple(values.get(name, ())) for name in ("code", "warnings")}
+        values = upgrade_cell(spec, values)
+        tuples = {name: tuple(values.get(name, ())) for name in ("code", "warnings", "changes")}
         return CellResult(spec, **{**values, **tuples})
     except (OSError, ValueError, TypeError, KeyError, AttributeError, ConfigError) as error:
         raise DataError(
             f"{path} cannot be read ({error}). To measure it again: rm -r {folder}"
         ) from None
+
+
+def parent_folder(folder: Path, parent: Literal["sft", "trained_on"]) -> Path:
+    """Return the folder of a cell's start or source; its own if it has none."""
+    identifier = read_cell(folder).identity["spec"].get(parent)
+    return cell_folder(folder.parent, identifier) if identifier else folder
 
 
 def peek_status(runs: Path, identifier: str) -> Status | None:

@@ -42,7 +42,8 @@ class SuiteCell:
     are set when it could not be run. The labels are the matrix's names for its row and its column;
     empty where it gives none. ``price`` is that of its API model. ``superseded``: its settings
     would give another cell today, which has not been run. ``other_prices`` has each second API
-    model of its program, with its price.
+    model of its program, with its price. ``findings`` and ``other_defaults`` are as in
+    ``CellResult``.
     """
 
     id: str
@@ -55,6 +56,8 @@ class SuiteCell:
     price: Price | None = None
     superseded: bool = False
     other_prices: tuple[tuple[str, Price | None], ...] = ()
+    findings: tuple[str, ...] = ()
+    other_defaults: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +106,7 @@ def read_suite(runs: Path, name: str) -> Suite:
             cell["spec"] = parse_settings(CellSpec, cell["spec"], str(path))
             if "price" in cell:
                 cell["price"] = parse_settings(Price, cell["price"], str(path))
+            cell["findings"] = tuple(cell.get("findings", ()))
             cell["other_prices"] = tuple(
                 (str(model), None if price is None else parse_settings(Price, price, str(path)))
                 for model, price in cell.get("other_prices", ())
@@ -153,13 +157,14 @@ def write_suite(runs: Path, suite: Suite) -> None:
 
 
 def _cell_values(cell: SuiteCell) -> dict[str, Any]:
-    """Return a cell's entry in the file; a price and the mark stand only where there are any."""
+    """Return a cell's entry in the file; prices and marks stand only where there are any."""
     values = {item.name: getattr(cell, item.name) for item in fields(cell)}
-    del values["price"], values["superseded"], values["other_prices"]
+    del values["price"], values["other_prices"]
+    marks = ("superseded", "findings", "other_defaults")
+    values = {name: value for name, value in values.items() if value or name not in marks}
     others = [(model, price and price.model_dump()) for model, price in cell.other_prices]
     values |= {"other_prices": others} if others else {}
     values |= {"price": cell.price.model_dump()} if cell.price else {}
-    values |= {"superseded": True} if cell.superseded else {}
     return values | {"spec": cell.spec.model_dump(mode="json")}
 
 
@@ -217,6 +222,8 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
                 spending=spending,
                 usd=usd,
                 superseded=cell.superseded,
+                findings=cell.findings,
+                other_defaults=cell.other_defaults,
             )
     status: Status = "partial" if cell.reason is None else "not_run"
     return CellResult(cell.spec, cell.id, status=status, reason=cell.reason, command=cell.command)

@@ -1,19 +1,22 @@
 """A correction of an algorithm gives new ids to the cells that it changes, and to no others."""
 
+import itertools
 import linecache
 from dataclasses import replace
-from types import SimpleNamespace
+from pathlib import Path
 
 import pytest
 
 from pz_agents._legacy.resuming import keep_earlier_defaults
 from pz_agents.sdk.object_names import name_of
-from pz_bench import runner, store
+from pz_bench import report, runner, store
+from pz_bench._legacy import old_cells
 from pz_bench.cell import CellSpec, cell_id, identity, training_settings
+from pz_bench.cell.changes import CHANGES, Effect, is_before
 from pz_bench.commands.notes import list_stale
 from pz_bench.matrix import Matrix, changes
 from pz_bench.matrix.suites import update_suite
-from pz_bench.runner.cell_process import _note_misplay
+from pz_bench.runner.cell_process import _carry_changes
 from pz_bench.scores.eligibility import list_reasons
 from pz_bench.store.files import EPISODES
 
@@ -36,13 +39,24 @@ def test_only_corrected_trainings_have_a_correction_in_their_id(algorithm, choos
     assert parts_of(algorithm, choose=choose).get("corrections") == expected
 
 
-def test_a_cell_that_is_measured_again_names_the_correction(monkeypatch):
-    monkeypatch.setattr(changes, "task_set", lambda cell: "")
-    now = parts_of("graphgpo")
-    before = {key: value for key, value in now.items() if key != "corrections"}
-    stored = SimpleNamespace(identity=before, spec=SimpleNamespace(own_algorithm=False))
-    (phrase,) = changes.list_changes(stored, now)
-    assert "GraphGPO now adds" in phrase
+def test_a_cell_that_lacks_a_correction_is_measured_again_and_names_it(tmp_path):
+    spec = CellSpec(algorithm="graphgpo", env="pz/Sokoban-v0", model="tiny")
+    before = {key: value for key, value in identity(spec).items() if key != "corrections"}
+    store.finish_cell(store.create_cell(tmp_path, spec, before), "done")
+    (job,) = runner.plan(tmp_path, [spec])
+    changes.explain_changes(tmp_path, [job])
+    assert job.state == "owed"
+    assert "GraphGPO now adds" in job.changed
+
+
+def test_the_table_is_in_order_and_each_row_has_the_test_that_its_effect_needs():
+    assert len({change.name for change in CHANGES}) == len(CHANGES)
+    assert not any(is_before(b.release, a.release) for a, b in itertools.pairwise(CHANGES))
+    found_by_legacy = Path(old_cells.__file__).read_text()
+    for change in CHANGES:
+        assert bool(change.training or change.spec) == (change.effect is Effect.NEW_ID), change
+        is_tested = change.training or change.spec or change.stored
+        assert is_tested or f'"{change.name}"' in found_by_legacy, change
 
 
 @pytest.mark.parametrize(
@@ -58,7 +72,7 @@ def test_a_cell_with_jerichos_old_lists_is_kept_and_named(release, mode, warns, 
     store.write_cell(store.cell_folder(tmp_path, job.id), cell)
     (job,) = runner.plan(tmp_path, [spec])
     assert job.state == "done"
-    assert any("--fresh random" in line for line in list_stale([job])) == warns
+    assert any(f"--fresh {job.id}" in line for line in list_stale([job])) == warns
 
 
 GAMES = """
@@ -91,7 +105,9 @@ class Told(gym.Env):
         ("0.5.0", "textarena:TicTacToe-v0", {}, ""),
     ],
 )
-def test_a_misplayed_cell_is_kept_without_a_rank(release, game, kwargs, cause, tmp_path):
+def test_a_misplayed_cell_is_kept_without_a_rank_unless_that_is_a_guess(
+    release, game, kwargs, cause, tmp_path
+):
     (tmp_path / "games.py").write_text(GAMES)
     env = game if ":" in game else f"{tmp_path}/games.py:{game}"
     spec, runs = CellSpec(algorithm="random", env=env, env_kwargs=kwargs), tmp_path / "runs"
@@ -101,7 +117,7 @@ def test_a_misplayed_cell_is_kept_without_a_rank(release, game, kwargs, cause, t
     jobs = runner.plan(runs, [spec])
     matrix = Matrix(name="m", rows=[{"algorithms": ["random"], "environments": [env]}])
     update_suite(runs, matrix, jobs, [], by_hand=False)
-    assert store.read_suite(runs, "m").cells[0].superseded == bool(cause)
+    assert store.read_suite(runs, "m").cells[0].superseded == (cause not in ("", "is_success"))
     assert cause in "".join(list_stale(jobs))
 
 
@@ -131,25 +147,41 @@ def store_old(runs, spec, episodes=()):
         ("tools", API, f"import functools\n@functools.cache\n{TOOL}", "decorated"),
     ],
 )
-def test_only_an_agent_that_was_mishandled_loses_its_rank(agent, model, code, cause, tmp_path):
+def test_a_mishandled_agent_is_named_and_a_guess_costs_no_rank(agent, model, code, cause, tmp_path):
     (file := tmp_path / "mine.py").write_text(code)
     kwargs = {"tools": str(file)} if agent == "tools" else {}
     spec = CellSpec(
         algorithm=agent.format(file), env="pz/NumberLine-v0", model=model, agent_kwargs=kwargs
     )
-    said = store_old(tmp_path / "runs", spec).misplayed
+    job = store_old(tmp_path / "runs", spec)
+    said = "".join(list_stale([job]))
+    assert bool(job.misplayed) == (cause == "decorated")
     assert cause in said if cause else not said
 
 
 @pytest.mark.parametrize("is_cut", [False, True])
-def test_withheld_replies_unrank_a_cell_even_after_a_resume(is_cut, make_cell, tmp_path):
+def test_empty_replies_mark_a_cell_even_after_a_resume(is_cut, make_cell, tmp_path):
     spec = CellSpec(algorithm="zeroshot", env="pz/NumberLine-v0", model=API)
     step = {"action": "", "score": 0, "notes": {"other_replies": 1, "other_cut": int(is_cut)}}
     episode = replace(make_cell("random", spec.env, [0]).episodes[0], steps=(step,))
     folder = store.cell_folder(tmp_path, store_old(tmp_path, spec, [episode]).id)
-    _note_misplay(folder)
+    _carry_changes(folder)
     store.begin_cell(folder)
-    assert ("content filter" in str(list_reasons([store.read_cell(folder)], [0], {}))) != is_cut
+    cell = replace(store.read_result(folder), spec=spec.model_copy(update={"episodes": 1}))
+    assert not list_reasons([cell], [0], {})
+    assert ("content filter" in str(report.build([cell], "m").warnings)) != is_cut
+
+
+@pytest.mark.parametrize(
+    ("sentence", "is_ranked"),
+    [("decorated tools were not offered", False), ("a program's `logit_bias` did not", True)],
+)
+def test_what_0_6_noted_in_a_resumed_cell_still_holds(sentence, is_ranked, make_cell, tmp_path):
+    cell = replace(make_cell("first", "pz/NumberLine-v0", [1]), release="0.6.0", misplayed=sentence)
+    store.write_cell(tmp_path, cell)
+    read = replace(store.read_cell(tmp_path), episodes=cell.episodes)
+    assert read.changes
+    assert bool(list_reasons([read], [0], {})) != is_ranked
 
 
 NOTEBOOK = """

@@ -9,9 +9,9 @@ import pytest
 from pz_agents.data import QUESTIONS_ENV
 from pz_bench import cli, report, store
 from pz_bench.cell import CellSpec, identity
+from pz_bench.cell.changes import task_set
 from pz_bench.cli import main
 from pz_bench.store.own_files import is_scored_on_training_data
-from pz_bench.store.task_sets import CURRENT_TASKS, UNSPLIT_TASKS, task_set
 
 
 @pytest.fixture(autouse=True)
@@ -61,7 +61,7 @@ def test_a_score_on_training_rows_is_known_as_such(algorithm, rows, kwargs, seen
     assert is_scored_on_training_data(spec) == seen
 
 
-@pytest.mark.parametrize(("rows", "tasks"), [(100, UNSPLIT_TASKS), (2, CURRENT_TASKS)])
+@pytest.mark.parametrize(("rows", "tasks"), [(100, "bd5dc47"), (2, "")])
 def test_an_old_cell_on_a_file_that_is_split_now_played_other_tasks(rows, tasks):
     lines = (json.dumps({"nums": [n, 1], "target": n + 1}) for n in range(2, 2 + rows))
     Path("puzzles.jsonl").write_text("\n".join(lines))
@@ -69,7 +69,7 @@ def test_an_old_cell_on_a_file_that_is_split_now_played_other_tasks(rows, tasks)
         algorithm="random", env="pz/Countdown-v0", env_kwargs={"source": "puzzles.jsonl"}
     )
     new = store.CellResult(spec, identity=identity(spec))
-    assert task_set(new) == CURRENT_TASKS
+    assert task_set(new) == ""
     old_data = {"puzzles.jsonl": new.data["puzzles.jsonl"]}
     assert task_set(replace(new, identity={**new.identity, "data": old_data})) == tasks
 

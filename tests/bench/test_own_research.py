@@ -149,13 +149,13 @@ def test_an_earlier_release_that_played_otherwise_is_named_and_evaluated_again()
     assert "no update" in " ".join(cell.warnings)
     assert cell.weights == cell.start_weights
     folder = Path("runs", cell.id)
-    store.write_cell(folder, replace(cell, play={}))
+    store.write_cell(folder, replace(cell, play={}, release="0.2.0"))
     assert not plan("grpo", train=train)[0].outdated  # its replies are what they would be now
     longer = [replace(e, steps=({**e.steps[0], "tokens": 48},)) for e in cell.episodes]
     (folder / store.EPISODES).write_text("".join(map(store.to_line, longer)))
     jobs = plan("grpo", train=train)
     assert jobs[0].state == "done"
-    assert "without max_new_tokens=2 of its training" in next(notes.list_stale(jobs))
+    assert "without max_new_tokens=2 of its training" in "".join(notes.list_stale(jobs))
     runner.renew(jobs, ["outdated"])
     assert (jobs[0].state, jobs[0].trains) == ("owed", False)
     assert [e.steps for e in measure(jobs[0]).episodes] == [e.steps for e in cell.episodes]

@@ -2,9 +2,7 @@
 
 import csv
 import json
-import os
 import sys
-import time
 import urllib.request
 from dataclasses import replace
 from pathlib import Path
@@ -20,6 +18,7 @@ from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, cell_id, identity, located
 from pz_bench.cell.programs import note_outputs
 from pz_bench.cli import main
+from pz_bench.commands.notes import list_stale
 from pz_bench.prices import Price, find_unused, override_prices, parse_price, price_of
 from pz_bench.runner.metering import CellMeter, meter_training
 from pz_bench.runner.play_settings import agent_kwargs_of
@@ -30,7 +29,7 @@ from tests.support.strict_server import StrictServer
 @pytest.fixture(autouse=True)
 def home(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("pz_bench.cell.contents.cache_dir", lambda: tmp_path / "cache")
+    monkeypatch.setattr("pz_bench.cell.outputs.cache_dir", lambda: tmp_path / "cache")
 
 
 def write(files):
@@ -100,24 +99,27 @@ def test_a_class_of_pz_finds_the_cell_that_had_its_source_in_the_id(tmp_path):
     spec = CellSpec(algorithm=name, env="pz/NumberLine-v0", model="scripted:+")
     old = {**identity(spec), "agent": "0" * 64}
     (folder := store.cell_folder(tmp_path, cell_id(old))).mkdir()
-    store.write_cell(folder, store.CellResult(spec, cell_id(old), old))
+    store.write_cell(folder, store.CellResult(spec, cell_id(old), old, "done"))
     same, other = runner.plan(tmp_path, [spec, spec.model_copy(update={"seed": 1})])
     assert same.id == cell_id(old) != other.id
 
 
-@pytest.mark.parametrize(("age", "is_kept"), [(-60, True), (60, False)])
-def test_a_commands_old_cell_is_kept_if_its_files_are_older(tmp_path, age, is_kept):
+@pytest.mark.parametrize("is_trained", [False, True])
+def test_a_cell_whose_files_were_not_tracked_is_kept_until_one_is_edited(tmp_path, is_trained):
     write({"a.py": "open('p.txt')", "p.txt": "Guess."})
-    spec = CellSpec(algorithm="program:python a.py", env="pz/NumberLine-v0", model="scripted:+")
+    agent = "program:python a.py"
+    trained = {"algorithm": "grpo", "train": {"agent": agent}} if is_trained else {}
+    spec = CellSpec(**{"algorithm": agent, "env": "pz/NumberLine-v0", "model": "tiny"} | trained)
     old = {name: part for name, part in identity(spec).items() if name != "agent_files"}
-    (folder := store.cell_folder(tmp_path, cell_id(old))).mkdir()
-    store.write_cell(folder, store.CellResult(spec, cell_id(old), old))
-    os.utime(folder / store.CELL, (time.time() - age,) * 2)
-    assert (runner.plan(tmp_path, [spec])[0].id == cell_id(old)) == is_kept
-    os.utime(folder / store.CELL, (0, 0))  # as if the files had been restored since
-    assert (runner.plan(tmp_path, [spec])[0].id == cell_id(old)) == is_kept
+    cell = store.CellResult(spec, cell_id(old), old, "done", release="0.5.0")
+    store.write_cell(store.cell_folder(tmp_path, cell.id), cell)
+    (job,) = runner.plan(tmp_path, [spec])
+    assert (job.id, job.state, job.misplayed) == (cell.id, "done", "")
+    assert "were not tracked" in "".join(list_stale([job]))
     write({"p.txt": "Think."})
-    assert runner.plan(tmp_path, [spec])[0].id != cell_id(old)
+    assert runner.plan(tmp_path, [spec])[0].state == "owed"
+    write({"p.txt": "Guess."})
+    assert runner.plan(tmp_path, [spec])[0].id == cell.id
 
 
 AGENTS = """

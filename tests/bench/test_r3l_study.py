@@ -10,8 +10,8 @@ from pz_agents.cluster.placement import check_cpus
 from pz_agents.llm_rl.collector import env_factory
 from pz_agents.runtime import Resources
 from pz_agents.training.run import settings_of
-from pz_bench.cell import training_settings
-from pz_bench.cell.corrections import find_corrections
+from pz_bench.cell import CellSpec, training_settings
+from pz_bench.cell.changes import find_corrections
 from pz_bench.matrix import expand, load_matrix
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError
@@ -72,4 +72,6 @@ def test_too_few_cpus_stop_a_private_ray_and_warn_a_cluster(caplog):
     ],
 )
 def test_only_cells_whose_number_changed_get_new_ids(changes, corrections):
-    assert find_corrections(settings_of({"preset": SCIENCE, **changes})) == corrections
+    settings = settings_of({"preset": SCIENCE, **changes})
+    spec = CellSpec(algorithm=settings.algorithm, env=settings.env)
+    assert find_corrections(spec, settings) == corrections

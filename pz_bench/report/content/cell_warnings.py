@@ -6,10 +6,13 @@ import itertools
 from collections.abc import Iterator, Mapping, Sequence
 
 from pz_bench import scores
+from pz_bench.cell.changes import Effect, list_changes
+from pz_bench.cell.record import join_differences, list_differences, list_libraries
 from pz_bench.report.content.board import Environment, Line, Remark, Row, SameWeights
 from pz_bench.store import CellResult
 
 NO_UPDATE = "no update"
+OTHER_DEFAULTS = "measured with other defaults"
 
 
 def made_no_update(cell: CellResult) -> bool:
@@ -25,12 +28,39 @@ def collect_warnings(
     places: dict[tuple[str, tuple[int, ...]], list[tuple[str, str]]] = {}
     for row, column in itertools.product(rows, environments):
         seeds: dict[str, dict[int, None]] = {}
-        for cell in sorted(lines[row.label].get(column.name, []), key=lambda cell: cell.spec.seed):
-            for text in map(scores.portable, _warnings(cell)):
+        cells = sorted(lines[row.label].get(column.name, []), key=lambda cell: cell.spec.seed)
+        for cell in cells:
+            for text in map(scores.portable, (*_list_marks(cell, cells), *_warnings(cell))):
                 seeds.setdefault(text, {})[cell.spec.seed] = None
         for text, numbers in seeds.items():
             places.setdefault((text, tuple(numbers)), []).append((row.label, column.name))
     return (Remark(text, tuple(alike), seeds) for (text, seeds), alike in places.items())
+
+
+def _list_marks(cell: CellResult, seeds: Sequence[CellResult]) -> Iterator[str]:
+    """Yield what sets a cell apart from one of today, or from the first of its ``seeds``."""
+    for change in list_changes(cell, Effect.MARK, Effect.EVALUATE):
+        yield f"begun by a release in which {change.sentence}"
+    if cell.other_defaults:
+        yield f"{OTHER_DEFAULTS} than today's: {cell.other_defaults}"
+    # Seeds from merged stores have no mark of planning.
+    first = next((other for other in seeds if other.episodes), cell)
+    if cell.episodes and not any(other.other_defaults for other in seeds):
+        old, new = (each.identity.get("spec", {}).get("train", {}) for each in (first, cell))
+        if old != new:
+            differences = join_differences(list_differences(old, new))
+            yield f"{OTHER_DEFAULTS} than seed {first.spec.seed}: {differences}"
+
+
+def find_mixed_libraries(lines: Mapping[str, Line]) -> Iterator[Remark]:
+    """Yield a warning if the cells of a table were measured with several versions of a library."""
+    versions: dict[str, set[str]] = {}
+    for cell in (cell for line in lines.values() for cells in line.values() for cell in cells):
+        for name, version in list_libraries(cell.spec, cell.identity).items():
+            versions.setdefault(name, set()).update([version] if cell.episodes else [])
+    mixed = [f"{n} {', '.join(sorted(texts))}" for n, texts in versions.items() if len(texts) > 1]
+    if mixed:
+        yield Remark(f"The cells have different libraries: {'; '.join(sorted(mixed))}.", ())
 
 
 def _warnings(cell: CellResult) -> Sequence[str]:

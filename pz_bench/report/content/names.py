@@ -26,12 +26,12 @@ from pz_agents.models.files.folders import folder_label
 from pz_agents.sdk.object_names import is_stored_object
 from pz_bench import scores
 from pz_bench.cell import CellSpec, canonical, short_model
+from pz_bench.cell.changes import task_set
 from pz_bench.cell.contents import locate, map_texts, texts_in
 from pz_bench.cell.places import map_paths
 from pz_bench.report.content.namesakes import tell_apart, with_folders
 from pz_bench.scores.decoding import how_played
 from pz_bench.store import CellResult
-from pz_bench.store.task_sets import CURRENT_TASKS, task_set
 from pz_envs import catalog
 from pz_envs._editions import edition_of
 from pz_envs.families import _Edition
@@ -86,7 +86,7 @@ def task_set_namer(cells: Sequence[CellResult]) -> Callable[[CellResult], str]:
         if cell.identity:
             columns.setdefault(tasks_name(cell), set()).add(task_set(cell))
     mixed = {name for names in columns.values() if len(names) > 1 for name in names}
-    return lambda cell: name if (name := task_set(cell)) in mixed else CURRENT_TASKS
+    return lambda cell: name if (name := task_set(cell)) in mixed else ""
 
 
 def stand_in(cell: CellResult) -> _Edition | None:
@@ -213,7 +213,7 @@ def without_engine_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
 def label_rows(cells: Sequence[CellResult]) -> list[tuple[str, list[CellResult]]]:
     """Return the table's rows by label; rows of an earlier task set are marked."""
     sets = group_cells(cells, task_set_namer(cells))
-    rows = _label_rows(sets.pop(CURRENT_TASKS, []))
+    rows = _label_rows(sets.pop("", []))
     for name in sorted(sets):
         mark = EARLIER_MARK if len(sets) == 1 else f"[earlier tasks of {name}]"
         rows += [(f"{label} {mark}", row) for label, row in _label_rows(sets[name])]

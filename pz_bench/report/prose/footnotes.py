@@ -10,7 +10,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 
 from pz_bench import scores
+from pz_bench.cell.changes import find_change
 from pz_bench.report.content.board import Environment, Leaderboard, PartRow, Remark, Row
+from pz_bench.report.content.cell_warnings import OTHER_DEFAULTS
 from pz_bench.report.content.game_tables import points_notes
 from pz_bench.report.content.headline import (
     CONTROL,
@@ -33,7 +35,6 @@ from pz_bench.report.prose.protocol import how_played
 from pz_bench.report.prose.standings import describe_measure
 from pz_bench.scores import Score
 from pz_bench.scores.comparisons import OTHER_CODE_MARK
-from pz_bench.store.task_sets import describe_task_set
 from pz_bench.texttable import ABSENT, number_range, percent
 
 MANY_CUT = 0.05
@@ -77,9 +78,9 @@ def notes(
         )
     marked = {row.earlier_tasks for row in board.rows}
     sentences += [
-        f"{EARLIER_MARK}: {describe_task_set(name)}. Never ranked against the other rows."
+        f"{EARLIER_MARK}: {find_change(name).sentence}. Never ranked against the other rows."
         if name in marked
-        else f"This table has cells {describe_task_set(name)}. New cells are not comparable."
+        else f"This table has cells {find_change(name).sentence}. New cells are not comparable."
         for name in board.task_sets
     ]
     sentences += _training_data(board)
@@ -124,6 +125,8 @@ def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
     names = {column.name for column in columns}
     searched = {score.environment for score in shown if score.searched is not None}
     idle = searched - {s.environment for s in shown if (s.searched or 0.0) >= _HARDLY_SEARCHED}
+    remarks = (remark for remark in board.warnings if remark.text.startswith(OTHER_DEFAULTS))
+    other_defaults = [place for remark in remarks for place in remark.places if place[1] in names]
     texts = (
         (seeds_note(board), any(score.seeds_needed for score in shown)),
         (f"{TIE_MARK}: not clearly apart.", any(row.ties for row in _shown_rows(board))),
@@ -150,7 +153,10 @@ def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
             OTHER_CODE_MARK in " ".join(opening(board)),
         ),
     )
-    return [text for text, applies in texts if text and applies]
+    shown_marks = [text for text, applies in texts if text and applies]
+    if other_defaults:
+        shown_marks.append(f"{OTHER_DEFAULTS.capitalize()}: {name_places(board, other_defaults)}.")
+    return shown_marks
 
 
 def _return_ranges(columns: Sequence[Environment]) -> Iterator[str]:

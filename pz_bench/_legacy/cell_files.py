@@ -1,0 +1,29 @@
+"""Converts the ``cell.json`` of formats 0 to 6 when it is read. The file stays as it is."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pz_bench.cell import CellSpec
+from pz_bench.cell.changes import CHANGES
+from pz_bench.cell.contents import PZ_CODE, is_pz_code
+from pz_bench.cell.record import list_given, list_inputs
+
+
+def upgrade_cell(spec: CellSpec, values: dict[str, Any]) -> dict[str, Any]:
+    """Return the other values of a ``cell.json`` with ``given``, ``inputs`` and ``changes``.
+
+    Those formats do not say which settings pz had filled in, so all of ``spec`` counts as given.
+    Training settings that were left to their defaults are not in it.
+    """
+    if values.get("given"):
+        return values
+    parts = values.get("identity", {})
+    inputs = list_inputs(spec, parts)
+    if is_pz_code(spec.algorithm) and not spec.is_trained:  # up to 0.5.0, the hash of pz's file
+        inputs["agent"] = PZ_CODE
+    upgraded = values | {"given": list_given(spec, parts), "inputs": inputs}
+    if sentence := values.get("misplayed"):  # 0.6.0 named the one field that a program had
+        names = (change.name for change in CHANGES if change.sentence == sentence)
+        upgraded["changes"] = [next(names, "request-fields")]
+    return upgraded

@@ -1,0 +1,262 @@
+"""The table of what each release has changed for stored cells.
+
+pz's code is in no cell's id, so a change that moves a cell's number needs a row in ``CHANGES``. A
+row tests settings or recorded facts, and never a user's source. Choose the mildest ``Effect`` that
+is true: a guess only marks. A new default, a preset's value and a library need no row, since a
+stored cell records them. ``tools/pages.py`` writes the table into ``docs/upgrading.md``.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from enum import Enum
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+from pz_agents.algorithms import base_name, imitates
+from pz_agents.errors import ModelError
+from pz_agents.models import find_recipe_model, model_folder
+from pz_agents.models.files.folders import read_config
+from pz_agents.sdk._external import PROGRAM
+from pz_agents.training.settings import TrainSettings, algorithm_options
+from pz_bench.cell.contents import find_own_file
+from pz_bench.cell.spec import Spec
+from pz_bench.cell.training import plays_trained_in_program
+from pz_envs._records.splits import SPLIT_RULE
+from pz_envs.catalog import find, find_family
+
+
+class Effect(Enum):
+    """What a change means for the cells that were measured before it."""
+
+    MARK = "Ranked, with a warning"
+    EVALUATE = "Ranked, with a warning; `--fresh outdated` evaluates them again"
+    UNRANK = "Not ranked until `--fresh` measures them again"
+    NEW_ID = "Measured again"
+    OTHER_TASKS = "Measured again; they stay in the table, apart"
+
+
+class _Stored(Protocol):
+    """The facts in a ``pz_bench.store.CellResult``. A table's episodes lack their transcripts."""
+
+    @property
+    def spec(self) -> Spec: ...
+    @property
+    def identity(self) -> Mapping[str, Any]: ...
+    @property
+    def release(self) -> str: ...
+    @property
+    def episodes(self) -> Sequence[Any]: ...
+    @property
+    def changes(self) -> Sequence[str]: ...
+    @property
+    def findings(self) -> Sequence[str]: ...
+
+
+class Change(NamedTuple):
+    """One row of the table. Without a test, ``_legacy/old_cells.py`` finds its cells.
+
+    Attributes:
+        name: stands in ids and in stores, so it never changes.
+        release: that made the change.
+        effect: on the cells that it affects.
+        sentence: for ``NEW_ID``, what pz does now; else what was wrong in the old cell.
+        training: for ``NEW_ID``, whether it changes a training with these settings.
+        spec: for ``NEW_ID``, whether it changes this cell.
+        stored: for other effects, whether it affects this cell of an earlier release.
+    """
+
+    name: str
+    release: str
+    effect: Effect
+    sentence: str
+    training: Callable[[Any], bool] | None = None
+    spec: Callable[[Spec], bool] | None = None
+    stored: Callable[[_Stored], bool] | None = None
+
+
+def find_corrections(spec: Spec, training: Any) -> list[str]:
+    """Return the names that a cell's id gets; ``training`` is None if the cell trains nothing."""
+    return [
+        change.name
+        for change in CHANGES
+        if (change.spec and change.spec(spec))
+        or (change.training and training and change.training(training))
+    ]
+
+
+def list_changes(cell: _Stored, *effects: Effect) -> list[Change]:
+    """Return the changes with one of these effects that affect a stored cell."""
+    return [
+        change
+        for change in CHANGES
+        if change.effect in effects and (change.name in cell.changes or _affects(change, cell))
+    ]
+
+
+def task_set(cell: _Stored) -> str:
+    """Return the name of the change before which a cell played other tasks; empty: today's."""
+    return next((change.name for change in list_changes(cell, Effect.OTHER_TASKS)), "")
+
+
+def find_change(name: str) -> Change:
+    """Return the row of this name; one that only a later release knows is a mark."""
+    unknown = Change(name, "", Effect.MARK, f"the change `{name}` was missing")
+    return next((change for change in CHANGES if change.name == name), unknown)
+
+
+@functools.cache
+def is_before(release: str, other: str) -> bool:
+    """Return whether a cell's ``release``, which is empty before 0.2.0, precedes ``other``."""
+    first, second = (list(map(int, re.findall(r"\d+", text)[:3])) for text in (release, other))
+    return first < second
+
+
+def _affects(change: Change, cell: _Stored) -> bool:
+    if not is_before(cell.release, change.release):
+        return False
+    return change.stored(cell) if change.stored else change.name in cell.findings
+
+
+def _has_corrected_prior(settings: Any) -> bool:
+    """Return whether a prior writes, or reads an instruction that may ask for reply tags."""
+    kind = getattr(getattr(settings, "language", None), "kind", "")
+    if kind != "score" or settings.language.model == "tiny":  # which is shown no instruction
+        return kind in ("reason", "generate")
+    tagged = ("jericho", "textworld", "scienceworld")
+    rows = map(find, settings.games)
+    return any(row.family in tagged or not row.id.startswith("pz/") for row in rows)
+
+
+def _corrects_reports(settings: Any) -> bool:
+    """Return whether the model writes JSON reports, whose outcome is then taken from the game."""
+    options = dict(algorithm_options(settings))
+    if (options.get("outcome"), options.get("reflector")) != ("game", "model"):
+        return False
+    config: Mapping[str, Any] = {}
+    if find_recipe_model(settings.model):
+        config = {"pz_report": "short"}
+    else:
+        with suppress(ModelError, OSError):  # it may not be downloaded yet
+            config = read_config(model_folder(settings.model, weights=False) / "config.json")
+    form = config.get("pz_report", "json") if options["report"] == "auto" else options["report"]
+    return bool(form == "json" and (settings.template or config.get("pz_template")) != "compact")
+
+
+def _has_rounded_wins(settings: Any) -> bool:
+    """Return whether a threshold on the return decides which ScienceWorld episodes are wins."""
+    if not isinstance(settings, TrainSettings):
+        return False
+    games = (settings.env, *(share.env for share in settings.envs))
+    if not any("scienceworld" in game.lower() for game in games):
+        return False
+    options = dict(algorithm_options(settings))
+    reweights = options.get("success_by") == "reward" and options["success_advantage"] is not None
+    return reweights or isinstance(options.get("accept"), float)
+
+
+def _was_played_unsplit(cell: _Stored) -> bool:
+    """Return whether all rows of a user's file were played, of which a part is held out now."""
+    if "first_env_seed" not in cell.identity or SPLIT_RULE.keys() & cell.identity["data"].keys():
+        return False
+    if (path := find_own_file(cell.spec.env, cell.spec.env_kwargs)) is None:
+        return False
+    row = find(cell.spec.env)
+    played_files = find_family(row.family).files
+    if played_files is None or not Path(path).exists():
+        return True
+    # A file that is too small to split is still played whole.
+    files = played_files({**row.kwargs, **row.eval_kwargs, **cell.spec.env_kwargs})
+    return bool(SPLIT_RULE.keys() & files.keys())
+
+
+def _is_silent_program(cell: _Stored) -> bool:
+    """Return whether a program got no reply of a model that is no dummy."""
+    is_dummy = (cell.spec.model or "tiny").partition(":")[0] in ("tiny", "scripted")
+    is_program = cell.spec.algorithm.startswith(PROGRAM) and not is_dummy
+    return bool(is_program and cell.episodes) and not any(e.replies for e in cell.episodes)
+
+
+def _hides_refusals(cell: _Stored) -> bool:
+    """Return whether 0.5.0 refused a program's requests, or held `tools` to a guessed context."""
+    if cell.release != "0.5.0" or not cell.episodes:
+        return False
+    if cell.spec.algorithm == "tools" and (cell.spec.model or "").startswith("openai:"):
+        return any(e.truncated == "invalid" and e.replies < e.turns for e in cell.episodes)
+    is_program = cell.spec.algorithm.startswith(PROGRAM)
+    return is_program and not any(e.replies or e.score for e in cell.episodes)
+
+
+MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
+
+# Add rows at the end: ids hold the names in this order.
+# fmt: off
+CHANGES = (
+    Change("85e0d64", "0.1.0", OTHER_TASKS,
+           "measured by release 85e0d64, which evaluated on other tasks",
+           stored=lambda cell: "spec" in cell.identity and "first_env_seed" not in cell.identity),
+    Change("bd5dc47", "0.2.0", OTHER_TASKS,
+           "measured by release bd5dc47, which evaluated on the whole file",
+           stored=_was_played_unsplit),
+    Change("fast-lists", "0.3.0", MARK,
+           "Jericho's `fast` lists had other commands",
+           stored=lambda cell: "spec" in cell.identity
+           and cell.spec.env_kwargs.get("admissible_mode") == "fast"),
+    Change("play-as-trained", "0.3.0", EVALUATE,
+           "a trained model did not play with the settings of its training"),
+    Change("graphgpo-epsilon", "0.4.0", NEW_ID,
+           "GraphGPO now adds its authors' epsilon to the deviation, 1e-6",
+           training=lambda run: base_name(run.algorithm) == "graphgpo"),
+    Change("imitation-choices", "0.4.0", NEW_ID,
+           "imitation now learns the softmax over the admissible commands",
+           training=lambda run: imitates(run.algorithm) and run.choose and not run.datasets),
+    Change("distill-exact", "0.5.0", NEW_ID,
+           "distill now minimises the exact KL, since the sampled one could collapse",
+           training=lambda run: run.algorithm == "distill"
+           and run.options.get("divergence") != "sampled"),
+    Change("wrappers", "0.5.0", UNRANK, "the game was played without its wrappers"),
+    Change("program-plays-as-trained", "0.6.0", NEW_ID,
+           "a program now samples a run's model as the run did",
+           spec=plays_trained_in_program),
+    Change("prior-prompts", "0.6.0", NEW_ID,
+           "PriorZero's prompts now ask for one format, and its replies are read better",
+           training=_has_corrected_prior),
+    Change("rounded-wins", "0.6.0", NEW_ID,
+           "a win whose rewards add up to 0.9999999999999999 now counts as a success",
+           training=_has_rounded_wins),
+    Change("r3l-outcome", "0.6.0", NEW_ID,
+           "R3L now takes an attempt's outcome from the game, and constrains its reports",
+           training=lambda run: base_name(run.algorithm) == "r3l" and _corrects_reports(run)),
+    Change("taught-lessons", "0.6.0", NEW_ID,
+           "a taught model now gets the lessons of the planner's policy head",
+           training=lambda run: run.algorithm == "priorzero-planner"
+           and run.language_learner is not None),
+    Change("arena-rewards", "0.6.0", UNRANK, "TextArena's rewards and tasks were not corrected"),
+    Change("arena-cut", "0.6.0", UNRANK, "a game that the turn limit cut got no partial credit"),
+    Change("arena-last-line", "0.6.0", UNRANK,
+           "only the last line of an untagged reply was searched for a move"),
+    Change("wrapped-split", "0.6.0", UNRANK,
+           "the wrapped game played the same split in training and evaluation"),
+    Change("action-wrappers", "0.6.0", UNRANK, "action wrappers got whole replies"),
+    Change("wrapped-rendering", "0.6.0", UNRANK,
+           "the rendering or the names of the actions left out a wrapper"),
+    Change("toy-goal", "0.6.0", UNRANK, "reaching the goal was no win"),
+    Change("text-actions", "0.6.0", UNRANK, "the game takes text, and was sent numbers"),
+    Change("decorated-tools", "0.6.0", UNRANK, "decorated tools were not offered"),
+    Change("hidden-refusals", "0.6.0", UNRANK, "turns without a reply of the model were scored",
+           stored=_hides_refusals),
+    Change("is-success", "0.6.0", MARK, "`is_success` was not read"),
+    Change("empty-replies", "0.6.0", MARK,
+           "empty replies were scored, though a content filter may have withheld them"),
+    Change("request-fields", "0.6.0", MARK,
+           "a program's `tool_choice`, `response_format` and the like did not reach the model"),
+    Change("text-parts", "0.6.0", MARK, "the text parts of a program's message were run together"),
+    Change("no-call", "0.6.0", MARK, "nothing said that a program made no call to the model",
+           stored=_is_silent_program),
+    Change("untracked-files", "0.6.0", MARK,
+           "the files that a program reads were not tracked, so they may have changed since"),
+)
+# fmt: on

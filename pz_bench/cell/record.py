@@ -1,0 +1,118 @@
+"""What a stored cell is found by: what the user gave, and the inputs that it read.
+
+Neither holds a folder, a default or a library's version. A cell that differs from today's only in
+those is kept, and marked.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from pz_agents.models import change_folder
+from pz_bench.cell.changes import find_change
+from pz_bench.cell.contents import map_texts, texts_in
+from pz_bench.cell.ids import Identity, flatten_settings
+from pz_bench.cell.places import map_paths
+from pz_bench.cell.programs import PROGRAM_FILES
+from pz_bench.cell.spec import Spec
+from pz_envs._version import PACKAGES
+from pz_envs.catalog import engine_module, find
+from pz_envs.errors import ConfigError
+
+PARENTS = ("sft", "trained_on")
+"""The keys of an identity's ``spec`` that hold the id of a cell whose weights are used."""
+
+_HASH = re.compile(r"(?<![\w.])[0-9a-f]{16,}\b")
+_SHOWN_DIFFERENCES = 4
+_CHANGED_INPUTS = {
+    "agent": "the agent's code, or a file that it reads, changed",
+    PROGRAM_FILES: "a file that the program reads or starts changed",
+    "model": "the model's files changed",
+    "first_env_seed": "the evaluation tasks changed",
+    "spec.sft": "the cell of `sft` that it starts from changed",
+    "spec.trained_on": "the cell whose weights it evaluates changed",
+}
+
+
+def write_out(spec: Spec, parts: Identity) -> dict[str, Any]:
+    """Return a cell's settings, with each file that ``parts`` has a hash of by its bare name."""
+    unhashed = set(texts_in(parts.get("spec")))
+
+    def shorten(text: str) -> str:
+        return text if text in unhashed else map_paths(text, os.path.basename)
+
+    model = spec.model and change_folder(spec.model, os.path.basename)
+    return {**map_texts(spec.model_dump(mode="json"), shorten), "model": model}
+
+
+def list_given(spec: Spec, parts: Identity) -> dict[str, Any]:
+    """Return what the user gave of a cell: ``write_out`` without what pz has filled in."""
+    values, filled = write_out(spec, parts), spec._filled
+    train = {name: values["train"][name] for name in _given_names(spec.train, filled.train)}
+    sources = {"presets": filled.presets, "built_in": filled.built_in}
+    given = {name: values[name] for name in _given_names(values, filled.limits)}
+    return given | {"train": train} | {name: text for name, text in sources.items() if text}
+
+
+def _given_names(values: Mapping[str, Any], filled: Mapping[str, Any]) -> list[str]:
+    return [name for name in values if name not in filled or filled[name] != values[name]]
+
+
+def list_inputs(spec: Spec, parts: Identity) -> dict[str, Any]:
+    """Return the hashes of all that a cell reads, each by its dotted key in ``parts``.
+
+    An installed agent's version stands for the files of its package.
+    """
+    versions = parts.get("versions", {}).keys() - list_libraries(spec, parts).keys() - {*PACKAGES}
+    inputs = {f"versions.{name}": parts["versions"][name] for name in versions}
+    for key, text in flatten_settings(parts):
+        if key.startswith("spec."):
+            inputs[key] = " ".join(_HASH.findall(text))
+        elif not key.startswith(("versions.", "corrections")):
+            inputs[key] = json.loads(text)
+    return {key: value for key, value in inputs.items() if value}
+
+
+def list_libraries(spec: Spec, parts: Identity) -> dict[str, str]:
+    """Return the versions of torch, transformers, TRL and the game's engine in ``parts``."""
+    versions = parts.get("versions", {})
+    names = versions.keys() - {*PACKAGES}
+    if parts.get("agent") and ":" not in spec.algorithm:  # one may be the agent's own package
+        engine = None
+        with suppress(ConfigError):  # the game is of a package that is not installed here
+            engine = engine_module(find(spec.env))
+        names &= {"torch", "transformers", "trl", engine}
+    return {name: versions[name] for name in sorted(names)}
+
+
+def list_differences(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
+    """Return a phrase for each difference between two identities, or between parts of them."""
+    before, now = dict(flatten_settings(old)), dict(flatten_settings(new))
+    keys = (key for key in sorted(before.keys() | now.keys()) if before.get(key) != now.get(key))
+    return [_describe(key, before.get(key), now.get(key)) for key in keys]
+
+
+def join_differences(phrases: list[str]) -> str:
+    """Return the first few of ``list_differences`` in one line."""
+    more = len(phrases) - _SHOWN_DIFFERENCES
+    return "; ".join(phrases[:_SHOWN_DIFFERENCES] + [f"{more} more"] * (more > 0))
+
+
+def _describe(key: str, old: str | None, new: str | None) -> str:
+    if key in _CHANGED_INPUTS:
+        return _CHANGED_INPUTS[key]
+    if key == "corrections":
+        names = sorted({*json.loads(new or "[]")} ^ {*json.loads(old or "[]")})
+        return "; ".join(find_change(name).sentence for name in names)
+    section, _, name = key.partition(".")
+    if section == "data":
+        verb = "is new" if old is None else "is gone" if new is None else "changed"
+        return f"the file `{name}` {verb}"
+    before, now = ((text or "not set").strip('"')[:40] for text in (old, new))
+    subject = name if section == "versions" else f"`{name or section}`"
+    return f"{subject} was {before} and is {now}"

@@ -1,0 +1,180 @@
+"""Finds the stored cell that a planned one means, and says how it differs from today's.
+
+A stored cell is taken if its inputs are unchanged, no correction has made it wrong, and the user
+gave the same or its settings come to the same. Its defaults and its libraries may differ.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Container, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from pz_agents.training import checkpoint
+from pz_agents.training.configure.loading import read_settings
+from pz_bench import store
+from pz_bench._legacy.old_cells import adopt_files, inspect_cell
+from pz_bench.cell import CellSpec, canonical, cell_id, identity
+from pz_bench.cell.changes import CHANGES, find_corrections, is_before
+from pz_bench.cell.ids import Identity
+from pz_bench.cell.programs import PROGRAM_FILES
+from pz_bench.cell.record import (
+    PARENTS,
+    join_differences,
+    list_differences,
+    list_given,
+    list_inputs,
+    list_libraries,
+    write_out,
+)
+from pz_bench.runner.play_settings import agent_kwargs_of
+from pz_bench.store.spending import read_spending
+from pz_envs._formats import NewerFormatError
+from pz_envs._version import VERSION
+from pz_envs.errors import DataError, PzError
+
+
+class Found(NamedTuple):
+    """The identity of a cell, stored or new, and how its defaults and libraries differ now."""
+
+    parts: Identity
+    other_defaults: str = ""
+    other_versions: str = ""
+
+
+class Lookup:
+    """Finds cells in the store ``runs``, which it reads at most once."""
+
+    def __init__(self, runs: Path) -> None:
+        self._runs = runs
+        self._found: dict[str, Found] = {}
+
+    def find(self, spec: CellSpec) -> Found:
+        """Return the stored cell that ``spec`` means, else the one that it would begin.
+
+        Raises:
+            ConfigError: the environment, the algorithm or the model does not exist.
+            NewerFormatError: a cell is from a later release.
+        """
+        if (key := spec.model_dump_json()) not in self._found:
+            parts = identity(spec)
+            specs = {"sft": spec.start, "trained_on": spec.source}
+            parents = {name: self.find(specs[name]) for name in PARENTS if name in parts["spec"]}
+            parts["spec"] |= {name: cell_id(parent.parts) for name, parent in parents.items()}
+            is_begun = (store.cell_folder(self._runs, cell_id(parts)) / store.CELL).exists()
+            cell = None if is_begun else self._choose(spec, parts)
+            found = Found(parts) if cell is None else compare_with_today(cell, parts)
+            marks = filter(None, (each.other_defaults for each in (found, *parents.values())))
+            self._found[key] = found._replace(other_defaults=next(marks, ""))
+        return self._found[key]
+
+    @functools.cached_property
+    def _cells(self) -> dict[str, list[store.CellResult]]:
+        cells: dict[str, list[store.CellResult]] = {}
+        for cell in read_cells(self._runs):
+            cells.setdefault(_place(cell.spec, cell.inputs), []).append(cell)
+        return cells
+
+    def _choose(self, spec: CellSpec, parts: Identity) -> store.CellResult | None:
+        """Return the best of the cells that fit: finished, with today's settings, the newest."""
+        if not self._cells:
+            return None
+        inputs = list_inputs(spec, parts)
+        given, written = list_given(spec, parts), write_out(spec, parts)
+
+        def fits(cell: store.CellResult) -> bool:
+            if _has_settings(cell, parts):
+                return True
+            # Within one release, only the user changes a built-in matrix.
+            is_edited = "built_in" in given and cell.release == VERSION
+            is_given = cell.given == given and not is_edited
+            is_same = is_given or write_out(cell.spec, cell.identity) == written
+            return is_same and not self._lacks_correction(cell, parts)
+
+        alike = sorted(
+            filter(fits, self._cells.get(_place(spec, inputs), ())),
+            key=lambda c: (c.status == "done", _has_settings(c, parts), c.created, c.release),
+            reverse=True,
+        )
+        alike = [cell for cell in alike if self._has_work(cell)]
+        files = inputs.get(PROGRAM_FILES)
+        may_begin = not any(PROGRAM_FILES in cell.inputs for cell in alike)
+        for cell in alike:
+            is_unchanged = cell.inputs.get(PROGRAM_FILES) == files
+            if is_unchanged or adopt_files(self._folder(cell), cell, files, may_begin=may_begin):
+                return cell
+        return None
+
+    def _folder(self, cell: store.CellResult) -> Path:
+        return store.cell_folder(self._runs, cell.id)
+
+    def _lacks_correction(self, cell: store.CellResult, parts: Identity) -> bool:
+        """Return whether a correction came after the cell, of today's settings or of its own."""
+        needed = set(parts.get("corrections", ()))
+        if cell.spec.trains and cell.release != VERSION:
+            with contextlib.suppress(PzError):  # what its settings name may be gone
+                trained = read_settings(self._folder(cell) / store.TRAIN)
+                needed.update(find_corrections(cell.spec, trained))
+        return not needed.issubset(cell.identity.get("corrections", ()))
+
+    def _has_work(self, cell: store.CellResult) -> bool:
+        """Return whether to begin the cell anew would lose time or money."""
+        folder = self._folder(cell)
+        if cell.status == "done" or store.has_trained(folder) or read_spending(folder):
+            return True
+        has_episode = any(episode.status != "failed" for episode in store.read_episodes(folder))
+        return has_episode or checkpoint.last_step(folder / store.TRAIN) > 0
+
+
+def _place(spec: CellSpec, inputs: Mapping[str, Any]) -> str:
+    """Return a key that is the same for all cells that may stand for each other."""
+    return canonical([spec.seed, {key: inputs[key] for key in inputs if key != PROGRAM_FILES}])
+
+
+def _has_settings(cell: store.CellResult, parts: Identity) -> bool:
+    """Return whether a cell has the settings in ``parts``, however the user spelled them."""
+    old, new = ([each.get("spec"), each.get("corrections")] for each in (cell.identity, parts))
+    return canonical(old) == canonical(new)
+
+
+def compare_with_today(cell: store.CellResult, parts: Identity) -> Found:
+    """Return a stored cell with its differences from ``parts``, which its row gives today."""
+    old, new = (
+        {"spec": {name: each["spec"][name] for name in each["spec"] if name not in PARENTS}}
+        for each in (cell.identity, parts)
+    )
+    before, now = ({"versions": list_libraries(cell.spec, each)} for each in (cell.identity, parts))
+    differences = (list_differences(old, new), list_differences(before, now))
+    return Found(cell.identity, *map(join_differences, differences))
+
+
+def read_cells(runs: Path, skipped: Container[str] = ()) -> Iterator[store.CellResult]:
+    """Yield the store's cells without their episodes; ``store.verify`` reports the broken ones.
+
+    Raises:
+        NewerFormatError: a cell is from a later release.
+    """
+    for folder in store.cell_folders(runs):
+        try:
+            if folder.name not in skipped:
+                yield store.read_cell(folder)
+        except NewerFormatError:
+            raise
+        except DataError:
+            continue
+
+
+def examine(folder: Path, cell: store.CellResult, spec: CellSpec) -> tuple[store.CellResult, str]:
+    """Return a cell with all that ``list_changes`` asks, and the trained settings that it lacked.
+
+    ``spec`` is the cell as it is named today.
+    """
+    if not is_before(cell.release, CHANGES[-1].release):
+        return cell, ""
+    with contextlib.suppress(DataError):  # `store.verify` reports it
+        cell = replace(cell, episodes=store.read_episodes(folder))
+    findings, outdated = inspect_cell(spec, cell, agent_kwargs_of)
+    return replace(cell, findings=findings), outdated

@@ -1,0 +1,298 @@
+"""A stored cell is found by what the user gave and by its inputs, whatever else has changed."""
+
+import importlib.metadata
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from pz_agents.training.configure import presets
+from pz_agents.training.run import write_settings
+from pz_bench import report, runner, store
+from pz_bench.cell import CellSpec, ids, training_settings
+from pz_bench.cell.changes import CHANGES, Change, Effect
+from pz_bench.cli import main
+from pz_bench.matrix import expand, load_matrix, loading
+from pz_bench.matrix.selection import read_options
+from pz_bench.runner import cell_process
+from pz_bench.runner.play_settings import agent_kwargs_of
+from tests.support.strict_server import StrictServer
+
+LINE, RUNS = "pz/NumberLine-v0", Path("runs")
+TRAIN = {"steps": 1, "groups_per_step": 1, "group_size": 2, "max_new_tokens": 2}
+ROW = {"algorithms": ["grpo"], "environments": [LINE], "models": ["tiny"], "train": TRAIN}
+AGENT = """
+import json, urllib.request
+
+def solve(task, base_url):
+    print(task, file=open("log.txt", "a"), flush=True)
+    body = {"messages": [{"role": "user", "content": open("prompt.txt").read() + task}]}
+    urllib.request.urlopen(base_url + "/chat/completions", json.dumps(body).encode())
+    return "+"
+"""
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    monkeypatch.setattr(report, "write", lambda board, out: [])  # plots take seconds
+
+
+@pytest.fixture
+def upgrade(monkeypatch):
+    """Return a function that gives torch, transformers and TRL another version."""
+    real = importlib.metadata.version
+
+    def upgrade(version="99.0"):
+        names = ("torch", "transformers", "trl")
+        monkeypatch.setattr(
+            importlib.metadata, "version", lambda name: version if name in names else real(name)
+        )
+        ids._versions.cache_clear()
+
+    yield upgrade
+    ids._versions.cache_clear()
+
+
+@pytest.fixture
+def retune(monkeypatch):
+    """Return a function that halves the learning rate of every preset."""
+
+    def halve(values):
+        rate = values.get("learning_rate")
+        inner = {key: halve(value) for key, value in values.items() if isinstance(value, dict)}
+        return {**values, **inner, **({"learning_rate": rate / 2} if rate else {})}
+
+    def retune():
+        table = halve(presets._table())
+        monkeypatch.setattr(presets, "_table", lambda: table)
+
+    return retune
+
+
+def plan(fresh=(), **row):
+    jobs = runner.plan(RUNS, expand(load_matrix({"seeds": [0], "rows": [ROW | row]})))
+    runner.renew(jobs, fresh)
+    return jobs
+
+
+def finish(jobs, **values):
+    """Store the jobs as finished cells, without measuring them."""
+    for job in jobs:
+        folder = store.create_cell(RUNS, job.spec, job.parts)
+        store.write_cell(folder, replace(store.read_cell(folder), status="done", **values))
+    return [job.id for job in jobs]
+
+
+def states(jobs):
+    return [job.state for job in jobs]
+
+
+@pytest.mark.slow
+def test_a_finished_matrix_outlasts_new_libraries_a_move_and_a_new_default(
+    tmp_path, monkeypatch, capsys, upgrade, retune
+):
+    def run(command="run", *words):
+        assert main([command, "--matrix", "m.json", *words]) == 0
+        return "".join(capsys.readouterr())
+
+    def pending():
+        assert main(["plan", "--matrix", "m.json", "--json"]) == 0
+        cells = json.loads(capsys.readouterr().out)["cells"]
+        return [Path(cell["algorithm"]).name for cell in cells if cell["state"] == "owed"]
+
+    Path("mine.py").write_text(AGENT)
+    Path("prompt.txt").write_text("Be brief. ")
+    Path("reward.py").write_text("def reward(completions, **more): return [0.5] * len(completions)")
+    with StrictServer() as api:
+        trained = ROW | {"train": TRAIN | {"reward_function": "./reward.py:reward"}}
+        paid = {"algorithms": ["./mine.py:solve"], "environments": [LINE], "models": [api.spec]}
+        matrix = {"name": "m", "seeds": [0], "defaults": {"episodes": 2, "max_turns": 1}}
+        Path("m.json").write_text(json.dumps(matrix | {"rows": [trained, paid]}))
+        run()
+        assert len(api.seen) == 2
+
+        upgrade()
+        retune()
+        monkeypatch.chdir(shutil.move(tmp_path / "project", tmp_path / "moved"))
+        said = run()
+        assert "nothing to do: 2 of 2 cells are done" in said
+        assert (len(api.seen), len(store.cell_folders(RUNS))) == (2, 2)
+        assert "`train.learning_rate` was" in said
+        assert "and is 99.0" in said
+        board = report.load(RUNS, "m")
+        assert {score.status for row in board.rows for score in row.scores} == {"ranked"}
+        assert "Measured with other defaults: grpo" in report.to_markdown(board)
+
+        for name, row in (("prompt.txt", "mine.py:solve"), ("mine.py", "mine.py:solve")):
+            before = Path(name).read_text()
+            Path(name).write_text(before + "# edited\n")
+            assert pending() == [row]
+            Path(name).write_text(before)
+        assert pending() == []
+        Path("prompt.txt").write_text("Think. ")
+        assert "the agent's code, or a file that it reads, changed" in run()
+        assert len(api.seen) == 4
+    Path("reward.py").write_text("def reward(completions, **more): return [1] * len(completions)")
+    assert pending() == ["grpo"]
+
+
+def test_a_setting_of_the_user_makes_a_new_cell_and_another_spelling_does_not(upgrade, retune):
+    stored = finish(plan())
+    rate = store.read_cell(RUNS / stored[0]).identity["spec"]["train"]["learning_rate"]
+    upgrade()
+    retune()
+    assert states(plan()) == states(plan(train=TRAIN | {"learning_rate": rate})) == ["done"]
+    assert not plan(train=TRAIN | {"learning_rate": rate})[0].other_defaults
+    for change in ({"train": TRAIN | {"learning_rate": rate / 2}}, {"episodes": 6}, {"seeds": [1]}):
+        assert states(plan(**change)) == ["owed"]
+
+
+def test_texts_that_only_look_like_paths_are_told_apart(retune):
+    finish(plan(agent_kwargs={"suffix": "/a/think"}))
+    retune()
+    assert states(plan(agent_kwargs={"suffix": "/a/think"})) == ["done"]
+    assert states(plan(agent_kwargs={"suffix": "/b/think"})) == ["owed"]
+
+
+def test_a_rows_presets_and_a_games_turn_limit_are_defaults_too(retune, monkeypatch):
+    finish(plan(presets="tiny"))
+    retune()
+    monkeypatch.setattr("pz_bench.matrix.expansion.find_turn_limit", lambda *_: 77)
+    (job,) = plan(presets="tiny")
+    assert job.state == "done"
+    assert "`train.learning_rate` was" in job.other_defaults
+    assert "and is 77" in job.other_defaults
+    before = store.read_cell(RUNS / job.id).spec
+    assert store.read_cell(store.create_cell(RUNS, job.spec, job.parts)).spec == before
+    assert states(plan(presets="tiny", max_turns=77)) == ["owed"]
+
+
+@pytest.mark.parametrize(
+    ("release", "overrides", "state"),
+    [("0.6.9", [], "done"), (None, [], "owed"), ("0.6.9", ["train.steps=3"], "owed")],
+)
+def test_a_built_in_row_that_a_release_trains_otherwise_keeps_its_cell(
+    release, overrides, state, monkeypatch
+):
+    def plan_built_in(steps, overrides=()):
+        rows = [ROW | {"train": TRAIN | {"steps": steps}}]
+        monkeypatch.setattr(
+            "pz_bench.matrix.selection.load_matrix",
+            lambda name, changes: loading.load_matrix({"seeds": [0], "rows": rows}, changes),
+        )
+        names = ("agents", "envs", "data", "episodes", "models", "seeds", "suite", "prices")
+        selection = read_options(matrix="quickstart", overrides=overrides, **dict.fromkeys(names))
+        return runner.plan(RUNS, selection.cells)
+
+    finish(plan_built_in(1), **({"release": release} if release else {}))
+    assert states(plan_built_in(2, overrides)) == [state]
+
+
+def test_cells_of_format_6_are_found_with_other_libraries_and_defaults(upgrade, retune):
+    (stored,) = finish(plan(), release="0.6.0")
+    values = json.loads((file := RUNS / stored / store.CELL).read_text())
+    new = ("given", "inputs", "created")
+    file.write_text(text := json.dumps({k: values[k] for k in values if k not in new}))
+    upgrade()
+    retune()
+    (job,) = plan()
+    assert (job.id, job.state, file.read_text()) == (stored, "done", text)
+    assert store.read_cell(file.parent).inputs == values["inputs"]
+
+
+def test_further_evaluations_and_trainings_stay_with_the_cell_that_is_kept(upgrade, retune):
+    row = {"sft": {"steps": 1}, "best": True}
+    start, source = finish(plan(**row)[:2])
+    upgrade()
+    retune()
+    jobs = plan(**row)
+    assert [job.id for job in jobs[:2]] == [start, source]
+    assert (states(jobs), jobs[2].source) == (["done", "done", "owed"], source)
+    assert jobs[2].other_defaults
+    finish(jobs)
+
+    jobs = plan([source], **row)
+    assert [job.parent for job in jobs] == ["", start, jobs[1].id]
+    assert (states(jobs), jobs[1].id != source) == (["done", "owed", "owed"], True)
+    jobs = plan(["sft"], **row)
+    assert [job.id for job in jobs] == [job.spec.id for job in jobs]
+    assert not any(job.other_defaults for job in jobs)
+
+
+def test_the_cell_that_fresh_has_measured_is_the_one_that_is_kept(upgrade):
+    first = finish(plan(), created=1.0)
+    upgrade()
+    second = finish(plan(["all"]))
+    upgrade("100.0")
+    assert first != second == [job.id for job in plan()]
+
+
+def test_a_cell_that_lost_nothing_begins_anew_with_new_libraries(upgrade):
+    (job,) = plan()
+    store.finish_cell(store.create_cell(RUNS, job.spec, job.parts), "failed", reason="old torch")
+    assert states(plan()) == ["failed"]
+    upgrade()
+    assert states(plan()) == ["owed"]
+
+
+def test_a_correction_counts_though_only_the_stored_defaults_were_wrong(retune, monkeypatch):
+    (job,) = plan()
+    finish([job], release="0.6.0")
+    write_settings(RUNS / job.id / store.TRAIN, settings := training_settings(job.spec))
+    retune()
+    assert states(plan()) == ["done"]
+    row = Change(
+        "x", "0.7.0", Effect.NEW_ID, "", lambda s: s.learning_rate == settings.learning_rate
+    )
+    monkeypatch.setattr("pz_bench.cell.changes.CHANGES", (*CHANGES, row))
+    assert states(plan()) == ["owed"]
+
+
+@pytest.mark.slow
+def test_an_unfinished_cell_goes_on_with_its_own_defaults(upgrade, retune, monkeypatch):
+    def stop(self, phase, done, total):
+        if (phase, done) == ("train", 1):
+            raise KeyboardInterrupt
+
+    row = {"train": TRAIN | {"steps": 2, "save_every": 1}, "episodes": 1, "max_turns": 1}
+    (job,) = plan(**row)
+    folder = store.create_cell(RUNS, job.spec, job.parts)
+    with monkeypatch.context() as patch:
+        patch.setattr(cell_process.Progress, "__call__", stop)
+        with pytest.raises(KeyboardInterrupt):
+            cell_process.measure(folder)
+    upgrade()
+    retune()
+    (again,) = plan(**row)
+    assert (again.id, again.state) == (job.id, "owed")
+    cell_process.measure(store.create_cell(RUNS, again.spec, again.parts))
+    cell, stored = store.read_cell(folder), json.loads((folder / "train/config.json").read_text())
+    assert (cell.status, cell.train_metrics["steps"]) == ("done", 2)
+    assert stored["learning_rate"] == job.parts["spec"]["train"]["learning_rate"]
+    assert "other libraries" in cell.warnings[0]
+
+
+def test_a_kept_policy_plays_as_it_was_trained(tmp_path):
+    spec = CellSpec(algorithm="grpo", env=LINE, model="tiny")
+    (tmp_path / store.TRAIN).mkdir()
+    stored = {"algorithm": "grpo", "env": LINE, "max_new_tokens": 3}
+    (tmp_path / store.TRAIN / "config.json").write_text(json.dumps(stored))
+    assert agent_kwargs_of(spec, tmp_path)["max_new_tokens"] == 3
+
+
+def test_a_table_marks_seeds_with_different_defaults_or_libraries(make_cell):
+    cells = [
+        replace(
+            make_cell("grpo", LINE, [1, 0], seed=seed, model="mini"),
+            identity={"spec": {"train": {"rate": seed}}, "versions": {"torch": f"2.{seed}"}},
+        )
+        for seed in (0, 1)
+    ]
+    page = report.to_markdown(report.build(cells, "m"))
+    assert "Measured with other defaults" in page
+    assert "than seed 0" in page
+    assert "torch 2.0, 2.1" in page
