@@ -29,6 +29,8 @@ from pz_envs.textenv import Info, TextEnv, pay_at_cut
 MakeEnv = Callable[[str], TextEnv]
 """From an environment id to a fresh environment; called from several threads."""
 
+_THREAD_NAME = "pz-env"
+
 CLOSE_SECONDS = 5.0
 
 _logger = logging.getLogger(__name__)
@@ -245,7 +247,7 @@ class EnvSlot:
         self._make_env = make_env
         self._outbox = outbox
         self._inbox: SimpleQueue[Callable[[], Any] | None] = SimpleQueue()
-        self._thread = threading.Thread(target=self._work, name="pz-env", daemon=True)
+        self._thread = threading.Thread(target=self._work, name=_THREAD_NAME, daemon=True)
         self._thread.start()
 
     def begin(
@@ -342,6 +344,11 @@ class KeptSlots:
         """Close the environments."""
         close_slots(self.idle)
         self.idle.clear()
+
+
+def has_open_slots() -> bool:
+    """Return whether an environment of this process is still open, or hangs."""
+    return any(thread.name == _THREAD_NAME for thread in threading.enumerate())
 
 
 def close_slots(slots: Sequence[EnvSlot]) -> int:

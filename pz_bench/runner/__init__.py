@@ -55,6 +55,7 @@ ATTEMPTS = 2
 _GRACE_SECONDS = 30.0
 _GPU_GRACE_SECONDS = 900.0
 _POLL_SECONDS = 0.1
+_SHORTEST_POLL_SECONDS = 0.01
 _LIMITS_SECONDS = 1.0
 _LOG_LINES = 15
 _LOST = -9
@@ -80,7 +81,7 @@ class Board:
 
 
 View = Callable[[Board, Job | None], None]
-"""Called a few times a second with None, and with each job that has just ended."""
+"""Called many times a second with None, and with each job that has just ended."""
 
 
 def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -> list[Job]:
@@ -382,7 +383,7 @@ def run_jobs(
         runs: the store.
         jobs: of the run.
         workers: most processes at once.
-        view: called a few times a second with the board, and with each job that has just ended.
+        view: called many times a second with the board, and with each job that has just ended.
         launch: starts a process; None: on this machine.
         may_not: says why a job may not be started now, or not go on; it stays pending, with that
             reason.
@@ -453,8 +454,9 @@ class _Pool:
                 self._start_next()
             self._keep_limits()
             self.view(self.board, None)
-            if self.children:
-                time.sleep(_POLL_SECONDS)
+            if self.children:  # a cell may take less than the usual pause
+                age = time.monotonic() - self.children[-1].job.began
+                time.sleep(min(max(age / 4, _SHORTEST_POLL_SECONDS), _POLL_SECONDS))
 
     def stop(self) -> None:
         """End the children: first asked to save, then killed with whatever they started."""

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any
 
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.models import find_recipe_model, merge_adapter
+from pz_agents.rollout.episode import has_open_slots
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
 from pz_agents.training.metrics import read_metrics
@@ -427,7 +428,7 @@ def run(connection: object, folder: str, stays: bool = False) -> int:
     else:
         collect_rarely()
     try:
-        while (code := measure(Path(folder))) == DONE and stays:
+        while (code := measure(Path(folder))) == DONE and stays and not has_open_slots():
             folder, stays = _take_next_cell(connection)
         return code
     except KeyboardInterrupt:

@@ -1,8 +1,9 @@
 """Starts the processes of cells on this machine.
 
-Importing torch and transformers takes longer than a small cell. So a process on the CPU that has
+Importing pz, and torch even more, takes longer than a small cell. So a process on the CPU that has
 finished a cell goes on with a pending one. Cells that run only pz's own code share their processes.
-Any other cell shares one only with further evaluations of its weights.
+Any other cell shares one only with further evaluations of its weights. A process is given one cell
+at a time, and none after a cell that failed or left an environment hanging.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from pz_envs.errors import LostError
 from pz_envs.process import Child
 
 _MESSAGE_SECONDS = 30.0
-_OWN_CODE = "pz"
+_WITH_TORCH, _WITHOUT_TORCH = "pz with torch", "pz"
 _OWN_RECIPES = frozenset(PREFIX + name for name in BUILT_IN)
 _MOST_CELLS = 32
 """Cells that one process measures, which bounds what its caches hold."""
@@ -59,8 +60,9 @@ def _group_of(job: Job) -> str:
     is_plain = not any(":" in text for text in texts)
     is_own = spec.env.startswith("pz/") and job.parts["agent"] is None and is_plain
     is_local = not job.need.gpus and not spec.train.keys() & {"runtime", "workers"}
-    uses_torch = spec.model is not None or spec.is_trained
-    return _OWN_CODE if is_own and is_local and uses_torch else job.source or job.id
+    if not (is_own and is_local):
+        return job.source or job.id
+    return _WITH_TORCH if spec.model is not None or spec.is_trained else _WITHOUT_TORCH
 
 
 class Launcher:

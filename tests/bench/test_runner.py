@@ -1,4 +1,5 @@
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -10,7 +11,8 @@ from processes import is_alive
 
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
-from pz_bench.runner import node
+from pz_bench.runner import cell_process, launcher, node
+from pz_envs.process import Child
 
 AGENT = """
 import os, time
@@ -263,3 +265,48 @@ def test_a_trained_cell_trains_then_plays_and_keeps_how_it_went(tmp_path):
     assert result.train_metrics["last"]["step"] == 2
     assert all(episode.sampled_tokens > 0 for episode in result.episodes)
     assert store.verify(runs) == []
+
+
+FAULTY = """
+import os, time
+from pz_agents.rollout import episode, loop
+from pz_bench.runner import cell_process
+from pz_envs.textenv import TextEnv
+
+def run(connection, folder, stays):
+    loop._HUNG_SECONDS, episode.CLOSE_SECONDS, reset = 1.0, 0.1, TextEnv.reset
+    def faulty(env, *, seed=None, options=None):
+        print("process", os.getpid(), flush=True)
+        if env.family == "countdown":
+            os.kill(os.getpid(), 9)
+        if env.family == "sokoban" and not hung:
+            hung.append(env)
+            time.sleep(600)
+        return reset(env, seed=seed, options=options)
+    TextEnv.reset, hung = faulty, []
+    return cell_process.run(connection, folder, stays)
+"""
+
+
+@pytest.mark.slow
+def test_cells_without_a_model_share_a_process_unless_one_crashes_or_hangs(tmp_path, monkeypatch):
+    (tmp_path / "faulty.py").write_text(FAULTY)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(sys.path))
+    monkeypatch.setattr(launcher, "Child", lambda _, *a, **k: Child("faulty:run", *a, **k))
+    monkeypatch.setattr(node, "expected_cost", lambda spec: 1.0)
+    games = ["NumberLine", "NumberLine", "Countdown", "NumberLine", "Sokoban", "NumberLine"]
+    specs = [
+        CellSpec(algorithm="random", env=f"pz/{game}-v0", episodes=2, max_turns=3, seed=seed)
+        for seed, game in enumerate(games)
+    ]
+    jobs = runner.run_jobs(runs := tmp_path / "runs", runner.plan(runs, specs), workers=1).jobs
+    assert [job.state for job in jobs] == ["done", "done", "failed", "done", "done", "done"]
+    logs = [(runs / job.id / store.LOG).read_text() for job in jobs]
+    first, second, _, after_crash, hung, last = (re.search(r"process \d+", t)[0] for t in logs)
+    assert first == second != after_crash == hung != last
+    cells = [store.read_result(runs / job.id) for job in jobs]
+    failures = [sum(episode.status == "failed" for episode in cell.episodes) for cell in cells]
+    assert failures == [0, 0, 0, 0, 1, 0]
+    cell_process.measure(store.create_cell(alone := tmp_path / "alone", specs[1], jobs[1].parts))
+    assert played(alone)[0] in played(runs)
