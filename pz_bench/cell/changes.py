@@ -258,5 +258,8 @@ CHANGES = (
            stored=_is_silent_program),
     Change("untracked-files", "0.6.0", MARK,
            "the files that a program reads were not tracked, so they may have changed since"),
+    Change("stop-in-thought", "0.7.0", MARK, "stop texts also ended a model's thought",
+           stored=lambda cell: bool(cell.spec.protocol.get("prompt", {}).get("stop"))
+           and not any(episode.score for episode in cell.episodes)),
 )
 # fmt: on

@@ -212,3 +212,14 @@ def test_a_planner_of_0_5_is_found_and_resumed_with_its_partial_credit():
         assert not saved["tuning"]["drop_partial_credit"]
     kept = spec.model_copy(update={"train": {"tuning": {"drop_partial_credit": False}}})
     assert kept.id == cell_id(old) != spec.id
+
+
+@pytest.mark.parametrize(
+    ("release", "score", "is_marked"),
+    [("0.6.0", 0, True), ("0.6.0", 1, False), ("0.7.0", 0, False)],
+)
+def test_a_cell_that_stop_texts_may_have_silenced_is_marked(release, score, is_marked, make_cell):
+    protocol = {"prompt": {"stop": ["\n"]}}
+    cell = make_cell("templated", "pz/NumberLine-v0", [score], model=API, protocol=protocol)
+    board = report.build([replace(cell, release=release)], "m")
+    assert ("stop texts" in str(board.warnings)) == is_marked

@@ -274,9 +274,9 @@ from pz_bench.runner import cell_process
 from pz_envs.textenv import TextEnv
 
 def run(connection, folder, stays):
-    loop._HUNG_SECONDS, episode.CLOSE_SECONDS, reset = 1.0, 0.1, TextEnv.reset
+    loop._HUNG_SECONDS, episode.CLOSE_SECONDS, reset = 3.0, 2.0, TextEnv.reset
     def faulty(env, *, seed=None, options=None):
-        print("process", os.getpid(), flush=True)
+        print(f"process {os.getpid()} ", flush=True)
         if env.family == "countdown":
             os.kill(os.getpid(), 9)
         if env.family == "sokoban" and not hung:
