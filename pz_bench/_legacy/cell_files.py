@@ -7,7 +7,7 @@ from typing import Any
 from pz_bench.cell import CellSpec
 from pz_bench.cell.changes import CHANGES
 from pz_bench.cell.contents import PZ_CODE, is_pz_code
-from pz_bench.cell.record import list_given, list_inputs
+from pz_bench.cell.given import list_given, list_inputs
 
 
 def upgrade_cell(spec: CellSpec, values: dict[str, Any]) -> dict[str, Any]:

@@ -3,7 +3,7 @@
 That is the settings with all defaults, the weights' and the data's identity, the libraries'
 versions, and the source of a user's agent or algorithm. Labels, job counts, folders and pz's own
 version are not in it. Two machines that would measure the same number give the cell the same id.
-An id only names a new cell: ``record`` has what a stored one is found by.
+An id only names a new cell: ``given`` has what a stored one is found by.
 """
 
 from __future__ import annotations

@@ -10,15 +10,15 @@ from pathlib import Path
 from pz_bench import store
 from pz_bench.cell import CellSpec, identity, short_model
 from pz_bench.cell.changes import Effect, find_change, list_changes, task_set
-from pz_bench.cell.ids import Identity
-from pz_bench.cell.programs import PROGRAM_FILES
-from pz_bench.cell.record import (
+from pz_bench.cell.given import (
     PARENTS,
     join_differences,
     list_differences,
     list_inputs,
     list_libraries,
 )
+from pz_bench.cell.ids import Identity
+from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner import Job, unavailable
 from pz_bench.runner.lookup import compare_with_today, examine, read_cells
 from pz_envs._version import VERSION

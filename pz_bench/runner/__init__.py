@@ -36,7 +36,7 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, cell_id, code_version, identity, mark_own_algorithm
 from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.contents import locate
-from pz_bench.cell.record import PARENTS
+from pz_bench.cell.given import PARENTS
 from pz_bench.runner.cell_process import DONE, FAILED, LOCKED, TRAINED
 from pz_bench.runner.estimates import disk_use
 from pz_bench.runner.job import Job as Job

@@ -35,8 +35,8 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, identity, training_settings
 from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.contents import named_in_code, note_writes, texts_in
+from pz_bench.cell.given import PARENTS, list_inputs
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
-from pz_bench.cell.record import PARENTS, list_inputs
 from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.runner.cell_notes import collect_warnings, store_findings
 from pz_bench.runner.lookup import compare_with_today, examine

@@ -19,9 +19,7 @@ from pz_bench import store
 from pz_bench._legacy.old_cells import adopt_files, inspect_cell
 from pz_bench.cell import CellSpec, canonical, cell_id, identity
 from pz_bench.cell.changes import CHANGES, find_corrections, is_before
-from pz_bench.cell.ids import Identity
-from pz_bench.cell.programs import PROGRAM_FILES
-from pz_bench.cell.record import (
+from pz_bench.cell.given import (
     PARENTS,
     join_differences,
     list_differences,
@@ -30,6 +28,8 @@ from pz_bench.cell.record import (
     list_libraries,
     write_out,
 )
+from pz_bench.cell.ids import Identity
+from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner.play_settings import agent_kwargs_of
 from pz_bench.store.spending import read_spending
 from pz_envs._formats import NewerFormatError

@@ -15,7 +15,7 @@ from pz_agents.config import parse_settings
 from pz_agents.models.metering import Spending
 from pz_bench._legacy.cell_files import upgrade_cell
 from pz_bench.cell import CellSpec, cell_id, code_version
-from pz_bench.cell.record import list_given, list_inputs
+from pz_bench.cell.given import list_given, list_inputs
 from pz_bench.store.episodes import (
     EpisodeRecord,
     read_episodes,

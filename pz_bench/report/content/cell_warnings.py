@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from pz_bench import scores
 from pz_bench.cell.changes import Effect, list_changes
-from pz_bench.cell.record import join_differences, list_differences, list_libraries
+from pz_bench.cell.given import join_differences, list_differences, list_libraries
 from pz_bench.report.content.board import Environment, Line, Remark, Row, SameWeights
 from pz_bench.store import CellResult
 
