@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 import torch
+from stopping import StopHereError
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
@@ -40,7 +41,7 @@ def _stop_here_kills():
     save_after = Steps._save_after
 
     def unless_killed(steps, error):
-        if type(error).__name__ != "StopHereError":
+        if not isinstance(error, StopHereError):
             save_after(steps, error)
 
     with mock.patch.object(Steps, "_save_after", unless_killed):

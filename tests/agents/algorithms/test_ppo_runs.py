@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+from stopping import StopHereError, stop_at
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -82,18 +83,6 @@ def straight(micro, tmp_path_factory) -> Path:
     return folder
 
 
-class StopHereError(Exception):
-    pass
-
-
-def stop_after(last):
-    def on_progress(step, steps, metrics):
-        if step == last:
-            raise StopHereError
-
-    return on_progress
-
-
 def files_of(run: Path) -> dict[str, bytes]:
     newest = checkpoint.newest(run / "checkpoints")
     found = {
@@ -136,7 +125,7 @@ def test_a_run_cut_short_and_called_again_equals_one_that_was_not(
     straight, micro, tmp_path, killed_at
 ):
     with pytest.raises(StopHereError):
-        train(settings(micro), tmp_path, on_progress=stop_after(killed_at))
+        train(settings(micro), tmp_path, on_progress=stop_at(killed_at))
     train(settings(micro), tmp_path)
     expected = files_of(straight)
     assert {"critic/model.safetensors", "critic/config.json", "optimizer/critic.pt"} <= set(
@@ -159,7 +148,7 @@ def test_runs_with_other_settings_resume_exactly(micro, tmp_path, changes):
     for folder, stops in (("straight", []), ("cut", [3])):
         for stop in stops:
             with pytest.raises(StopHereError):
-                train(settings(micro, **changes), tmp_path / folder, on_progress=stop_after(stop))
+                train(settings(micro, **changes), tmp_path / folder, on_progress=stop_at(stop))
         train(settings(micro, **changes), tmp_path / folder)
     assert files_of(tmp_path / "straight") == files_of(tmp_path / "cut")
     lines = read_metrics(tmp_path / "cut" / "metrics.jsonl")

@@ -24,6 +24,7 @@ from typing import Any
 import fleet_toy
 import pytest
 import torch
+from stopping import StopHereError, stop_at
 from sweeps import sweep
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
@@ -131,14 +132,6 @@ def each_group_was_used_once(folder: Path, steps: int = 3) -> None:
     assert len(keys) == len(set(keys))
 
 
-class StopHereError(Exception):
-    pass
-
-
-def stop_after_the_first(step, steps, metrics):
-    raise StopHereError
-
-
 def test_workers_play_the_episodes_of_one_process_though_one_is_killed_in_an_episode(
     runtime_name, micro, in_turn, tmp_path, caplog
 ):
@@ -148,7 +141,7 @@ def test_workers_play_the_episodes_of_one_process_though_one_is_killed_in_an_epi
     faulty = {"env_kwargs": {"fault": "die", "mark": str(mark)}}
     mark.touch()
     with pytest.raises(StopHereError):
-        train(settings(micro, **faulty), tmp_path / "run", on_progress=stop_after_the_first)
+        train(settings(micro, **faulty), tmp_path / "run", on_progress=stop_at(1))
     mark.unlink()
     chosen = settings(micro, runtime=runtime_name, workers=2, **faulty)
     modes.train_both(chosen, tmp_path / "run")

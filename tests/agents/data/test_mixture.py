@@ -10,6 +10,7 @@ from typing import Any
 import pyarrow
 import pyarrow.parquet
 import pytest
+from stopping import StopHereError, stop_at
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -196,15 +197,6 @@ def settings(model: Path, files, **changes: Any) -> TrainSettings:
     return TrainSettings(**given)
 
 
-class StopHereError(Exception):
-    pass
-
-
-def stop_at_three(step, steps, metrics):
-    if step == 3:
-        raise StopHereError
-
-
 def rows_played(folder: Path) -> list[tuple[str, str]]:
     with ExperienceStore(folder / "experience.db") as store:
         return sorted((item.key, item.task_id) for item in store.trajectories())
@@ -217,7 +209,7 @@ def test_a_run_over_two_files_resumes_at_the_exact_next_row(micro, files, tmp_pa
     assert chosen.steps == 4
     train(chosen, tmp_path / "straight")
     with pytest.raises(StopHereError):
-        train(chosen, tmp_path / "cut", on_progress=stop_at_three)
+        train(chosen, tmp_path / "cut", on_progress=stop_at(3))
     train(chosen, tmp_path / "cut")
     played = rows_played(tmp_path / "straight")
     assert rows_played(tmp_path / "cut") == played

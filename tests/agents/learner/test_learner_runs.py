@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+from stopping import StopHereError, stop_at
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -59,18 +60,6 @@ def settings(model: Path, **changes: Any) -> TrainSettings:
     return TrainSettings(**given)
 
 
-class StopHereError(Exception):
-    pass
-
-
-def stop_after(last):
-    def on_progress(step, steps, metrics):
-        if step == last:
-            raise StopHereError
-
-    return on_progress
-
-
 def scores(folder: Path) -> list[float]:
     """What the model thinks of a text."""
     candidate = np.arange(30, 50, dtype=np.int32)
@@ -92,7 +81,7 @@ def test_a_run_cut_short_and_called_again_equals_one_that_was_not(micro, tmp_pat
     straight, halved = tmp_path / "straight", tmp_path / "halved"
     train(settings(micro, **changes), straight)
     with pytest.raises(StopHereError):
-        train(settings(micro, **changes), halved, on_progress=stop_after(3))
+        train(settings(micro, **changes), halved, on_progress=stop_at(3))
     train(settings(micro, **changes), halved)
     name = "adapter_model.safetensors" if "lora_rank" in changes else "model.safetensors"
     weights = [folder / "policy" / name for folder in (straight, halved)]

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 import torch
+from stopping import StopHereError
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -174,10 +175,6 @@ def test_groups_that_are_too_old_are_dropped_and_counted(micro, tmp_path):
     used = uses_of(tmp_path)
     assert not any(name.startswith("batch000009") for name in used)
     assert groups_a_step(tmp_path) == dict.fromkeys((1, 2, 3), GROUPS)
-
-
-class StopHereError(Exception):
-    pass
 
 
 def test_a_trainer_that_goes_on_loses_no_group_and_trains_on_none_twice(micro, tmp_path):

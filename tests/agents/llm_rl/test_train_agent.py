@@ -8,6 +8,7 @@ from dataclasses import fields
 import numpy as np
 import pytest
 import torch
+from stopping import StopHereError
 from tokenizers import AddedToken
 from tool_chats import tokenizer_of, write_rows
 from transformers import GenerationConfig, Qwen2Config, Qwen2ForCausalLM
@@ -239,9 +240,6 @@ def test_a_stopped_run_of_a_script_resumes_to_the_same_weights(runtime, vault, t
     values = {**vault, "agent": f"program:{sys.executable} {vault['agent']}", "steps": 2}
     values |= {"groups_per_step": 1, "group_size": 12, "save_every": 1}
     whole = train(settings_of(values), tmp_path / "whole")
-
-    class StopHereError(Exception):
-        pass
 
     def stop(*progress):
         if (tmp_path / "cut" / "checkpoints").is_dir():

@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
+from stopping import stop_at
 from typer.testing import CliRunner
 
 from pz_agents import cli
@@ -73,13 +74,9 @@ def test_a_stopped_run_resumes_to_the_same_bytes(game, tmp_path):
     }  # although the model is barely trained
     settings = settings_of(values | searched, "test")
 
-    def stop(step, steps, metrics):
-        if step == 2:
-            raise KeyboardInterrupt
-
     train(settings, tmp_path / "whole")
     with pytest.raises(KeyboardInterrupt):
-        train(settings, tmp_path / "stopped", on_progress=stop)
+        train(settings, tmp_path / "stopped", on_progress=stop_at(2, KeyboardInterrupt))
     train(settings, tmp_path / "stopped")
     for name in ("policy/model.pt", "policy/planner.json", "replay.json", "learner.pt"):
         whole, stopped = (

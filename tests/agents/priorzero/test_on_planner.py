@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 import torch
+from stopping import stop_at
 
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.algorithms import load_trainer
@@ -66,15 +67,11 @@ def test_the_weight_with_the_best_returns_is_found(best):
     ids=["planner", "reader"],
 )
 def test_a_stopped_run_resumes_to_the_same_bytes(tmp_path, given):
-    def stop(step, steps, metrics):
-        if step == 2:
-            raise KeyboardInterrupt
-
     given = SMALL | given | {"model": "tiny", "episodes_per_step": 6}
     whole = train(settings_of(given), tmp_path / "whole")
     judged = settings_of(given | {"verdict_episodes": 5})
     with pytest.raises(KeyboardInterrupt):
-        train(judged, tmp_path / "cut", on_progress=stop)
+        train(judged, tmp_path / "cut", on_progress=stop_at(2, KeyboardInterrupt))
     cut = train(judged, tmp_path / "cut")
     for name in ("model.pt", "../metrics.jsonl"):
         assert (whole / name).read_bytes() == (cut / name).read_bytes()

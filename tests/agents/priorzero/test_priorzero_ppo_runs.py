@@ -12,6 +12,7 @@ import pytest
 import torch
 from priorzero_ppo_warmup import teach_form
 from safetensors.torch import load_file
+from stopping import stop_at
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
@@ -168,12 +169,8 @@ def test_a_resumed_run_is_the_run_that_was_not_cut_short(tmp_path, formed, algor
     whole, cut = tmp_path / "whole", tmp_path / "cut"
     train(given, whole)
 
-    def stop(step, steps, metrics):
-        if step == 3:
-            raise KeyboardInterrupt
-
     with pytest.raises(KeyboardInterrupt):
-        train(given, cut, on_progress=stop)
+        train(given, cut, on_progress=stop_at(3, KeyboardInterrupt))
     assert checkpoint.step_of(checkpoint.newest(cut / "checkpoints")) == 3
     train(given, cut)
     assert lines(whole) == lines(cut)

@@ -8,6 +8,7 @@ import shutil
 import numpy as np
 import pytest
 import torch
+from stopping import stop_at
 
 from pz_agents.acting.actor import ActorAgent
 from pz_agents.algorithms import load_trainer
@@ -136,15 +137,11 @@ def test_a_model_with_a_prompt_of_its_own_is_not_asked_with_another_in_silence(c
 def test_a_stopped_run_that_trains_its_language_model_resumes_to_the_same_bytes(
     tmp_path, brief, algorithm
 ):
-    def stop(step, steps, metrics):
-        if step == 6:
-            raise KeyboardInterrupt
-
     # The untrained model only waits, so the run must also get past its prior.
     given = settings(brief, algorithm, steps=7, save_every=2, episodes_per_step=24, slots=24)
     whole = train(given, tmp_path / "whole")
     with pytest.raises(KeyboardInterrupt):
-        train(given, tmp_path / "cut", on_progress=stop)
+        train(given, tmp_path / "cut", on_progress=stop_at(6, KeyboardInterrupt))
     cut = train(given, tmp_path / "cut")
     for name in ("model.pt", "language/model.safetensors"):
         assert (whole / name).read_bytes() == (cut / name).read_bytes()

@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+from stopping import StopHereError, stop_at
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -120,19 +121,7 @@ def snapshot_of(folder: Path) -> bytes:
     return data
 
 
-class StopHereError(Exception):
-    pass
-
-
-def stop_at(step):
-    def on_progress(number, steps, metrics):
-        if number == step:
-            raise StopHereError
-
-    return on_progress
-
-
-def test_a_run_leaves_a_policy_that_loads_and_has_learned_something(straight, micro):
+def test_a_run_leaves_a_policy_that_loads_and_whose_weights_moved(straight, micro):
     policy, start = load_model(str(straight / "policy")), load_model(str(micro))
     moved = [
         (new - old).abs().max().item()
