@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterator
 from typing import Any
 
-from pz_envs.errors import InfraError, require
+from pz_envs.errors import InfraError, install_command, require
 
 INSTALL = "pz-agents[ray]"
 
@@ -23,6 +23,7 @@ _STORE_BYTES = 200 << 20
 _ENVIRONMENT = {
     "RAY_USAGE_STATS_ENABLED": "0",
     "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",  # Ray's way to listen on 127.0.0.1 alone
+    "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",  # else `uv run` starts workers, and asks a package index
     "RAY_gcs_server_port_wait_time_s": "120",
     "RAY_agent_register_timeout_ms": "300000",
     "RAY_worker_register_timeout_seconds": "300",
@@ -44,6 +45,8 @@ def keep_ray_private() -> Iterator[list[Any]]:
     import_local_ray()
     constants: Any = require("ray._private.ray_constants", INSTALL)
     node = require("ray._private.node", INSTALL).Node
+    if not hasattr(node, "start_api_server"):
+        raise _explain_unknown_ray()
     heads: list[Any] = []
     before = node.start_api_server, constants.ENABLE_RAY_CLUSTER
     node.start_api_server = lambda head, **options: heads.append(head)
@@ -59,7 +62,7 @@ def start_local_ray(**options: Any) -> None:
     """Start a Ray of this process's own and connect to it; ``options`` go to ``ray.init``.
 
     Raises:
-        InfraError: every attempt timed out.
+        InfraError: every attempt timed out, or this version of Ray cannot be kept private.
     """
     ray = import_local_ray()
     defaults = {
@@ -73,7 +76,6 @@ def start_local_ray(**options: Any) -> None:
         with keep_ray_private() as heads:
             try:
                 ray.init(address="local", **defaults | options)
-                return
             except Exception as error:  # Ray raises the base class for a timeout
                 ray.shutdown()
                 for head in heads:
@@ -85,4 +87,17 @@ def start_local_ray(**options: Any) -> None:
                         f"Ray did not start in {attempt} attempts ({error}). The machine may be "
                         "too busy; run the command again, or use the runtime `local`"
                     ) from error
+            else:
+                if len(heads) == 1:
+                    return
+                ray.shutdown()
+                raise _explain_unknown_ray()
         _logger.warning("Ray's start timed out; starting it again")
+
+
+def _explain_unknown_ray() -> InfraError:
+    return InfraError(
+        f"pz cannot switch off the API server of Ray {import_local_ray().__version__}, which asks "
+        f"cloud metadata addresses. Install a version that pz knows: {install_command(INSTALL)}. "
+        "Or start Ray yourself, and use the runtime `ray:auto`"
+    )

@@ -83,3 +83,19 @@ def test_a_start_that_times_out_is_cleaned_up_and_repeated(timeouts, monkeypatch
         start_local_ray()
     killed = [head.kill_all_processes.called for head in heads]
     assert killed == ([True] * timeouts + [False])[:START_ATTEMPTS]
+
+
+def test_a_ray_that_starts_its_api_server_elsewhere_is_shut_down(monkeypatch):
+    monkeypatch.setattr(ray, "init", lambda **options: None)
+    monkeypatch.setattr(ray, "shutdown", shutdown := mock.Mock())
+    with pytest.raises(InfraError, match="cannot switch off the API server of Ray"):
+        start_local_ray()
+    assert shutdown.called
+
+
+def test_a_ray_without_the_patched_method_is_not_started(monkeypatch):
+    monkeypatch.setattr(ray, "init", init := mock.Mock())
+    monkeypatch.delattr(ray._private.node.Node, "start_api_server")
+    with pytest.raises(InfraError, match="cannot switch off the API server of Ray"):
+        start_local_ray()
+    assert not init.called
