@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from pz_agents.cpu.compiling import is_compiling
 from pz_agents.rollout import activity
 from pz_agents.rollout.activity import Activity
 from pz_agents.training.metrics import STEPS
@@ -109,6 +110,8 @@ class Progress:
             done = played.episodes + played.live_turns / self._max_turns
             if expected is None and 0 < done < phase.episodes:
                 expected = spent * phase.episodes / done
+        if is_compiling():
+            text += "; compiling kernels, once"
         clock = format_seconds(spent)
         if expected is not None and expected - spent >= 1:
             clock += f", about {format_seconds(expected - spent)} left"

@@ -2,6 +2,8 @@
 
 import errno
 import sys
+import threading
+import time
 from types import ModuleType
 
 import pytest
@@ -9,6 +11,8 @@ import pytest
 numba = pytest.importorskip("numba")
 
 from pz_agents.cpu import kernel_cache  # noqa: E402
+from pz_agents.training.progress import Progress  # noqa: E402
+from pz_envs.files import locked  # noqa: E402
 
 SOURCE = """
 from pz_agents.cpu.kernel_cache import compile_kernel
@@ -59,3 +63,21 @@ def test_a_full_disk_stops_nothing_and_leaves_no_old_code_in_use(load, monkeypat
         assert load(10)(1) == 11
     assert "NUMBA_CACHE_DIR" in caplog.text
     assert load(10)(1) == 11
+
+
+def test_a_kernel_that_another_compiles_is_waited_for_and_the_status_says_so(load, tmp_path):
+    assert load(1)(1) == 2
+    (lock,) = tmp_path.rglob("*.lock")
+    kernel, progress = load(1), Progress(steps=2, max_turns=1)
+    waiting = threading.Thread(target=kernel, args=(1,), daemon=True)
+    with progress.phase("playing", 1):
+        with locked(lock):
+            waiting.start()
+            until = time.monotonic() + 60
+            while "compiling kernels, once" not in progress.describe():
+                assert time.monotonic() < until
+                time.sleep(0.05)
+            assert not kernel.signatures
+        waiting.join(60)
+        assert kernel.stats.cache_hits
+        assert "compiling" not in progress.describe()

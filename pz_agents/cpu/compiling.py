@@ -1,0 +1,27 @@
+"""Says whether this process is compiling a kernel, to those that do not import numba."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+
+_LOAD_SECONDS = 0.5
+"""Loading a kernel from its cache takes less."""
+
+_began: list[float] = []  # one for each kernel; numba's lock lets one thread compile at a time
+
+
+@contextlib.contextmanager
+def note_compilation() -> Iterator[None]:
+    """Note that this block compiles or loads a kernel, or waits for another process to do so."""
+    _began.append(time.monotonic())
+    try:
+        yield
+    finally:
+        _began.pop()
+
+
+def is_compiling() -> bool:
+    """Return whether a kernel keeps this process waiting. Any thread may ask."""
+    return any(time.monotonic() - began > _LOAD_SECONDS for began in tuple(_began))
