@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from pz_envs import datasets
-from pz_envs.errors import DataError
+from pz_envs.errors import ConfigError, DataError, require
 from pz_envs.families import _Edition
 from pz_envs.jericho import games
 from pz_envs.jericho.games import MIT_ZORK1_MD5, Game, find_story, how_to_get
@@ -13,6 +13,24 @@ from pz_envs.jericho.games import MIT_ZORK1_MD5, Game, find_story, how_to_get
 MIT_EDITION = _Edition(
     "Zork1 r119", "Zork I release 119 is played; published figures are for release 88."
 )
+
+
+def find_story_and_engine(game: Game, story: Path | str | None) -> tuple[Path, str]:
+    """Return what ``find_or_fetch_story`` does, once the package jericho is found too.
+
+    Raises:
+        DataError: as there; the message also names the package if it is missing.
+        ConfigError: only the package is missing.
+    """
+    try:
+        require("jericho", "pz-envs[jericho]")
+    except ConfigError as no_engine:
+        try:
+            find_or_fetch_story(game, story)
+        except DataError as no_story:
+            raise DataError(f"{no_story}\n{no_engine}") from None
+        raise no_engine from None
+    return find_or_fetch_story(game, story)
 
 
 def find_or_fetch_story(game: Game, story: Path | str | None = None) -> tuple[Path, str]:
@@ -48,4 +66,9 @@ def fetch_story(game: Game) -> None:
         if fetch_at_first_use(games.MIT_ZORK1, MIT_EDITION.note):
             mark_as_told(MIT_EDITION)
     except DataError as error:
-        raise DataError(f"{how_to_get(game)}   (It was not downloaded: {error})") from error
+        (file,) = games.MIT_ZORK1.files
+        path = datasets.download_root() / games.MIT_ZORK1.folder / file.name
+        raise DataError(
+            f"{how_to_get(game)}   (It was not downloaded: {error}). Without a network, put "
+            f"{file.url} at {path}"
+        ) from None

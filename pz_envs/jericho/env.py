@@ -17,8 +17,8 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
-from pz_envs.errors import ConfigError, InfraError, require
-from pz_envs.jericho._stories import find_or_fetch_story
+from pz_envs.errors import ConfigError, InfraError
+from pz_envs.jericho._stories import find_story_and_engine
 from pz_envs.jericho._verbatim import VerbatimEngine
 from pz_envs.jericho.engine import HALTED, Engine, Report
 from pz_envs.jericho.games import MIT_ZORK1_MD5, find_game
@@ -182,8 +182,7 @@ class JerichoEnv(InterpreterEnv):
                 f"admissible_mode is {admissible_mode!r}; allowed: fast, exact, quick, survey"
             )
         self.game = find_game(game)
-        path, md5 = find_or_fetch_story(self.game, story)
-        require("jericho", "pz-envs[jericho]")
+        path, md5 = find_story_and_engine(self.game, story)
         super().__init__(
             VerbatimEngine if verbatim else Engine,
             {

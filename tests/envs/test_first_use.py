@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 import threading
+import traceback
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -301,3 +302,13 @@ def test_the_console_names_stand_ins_and_make_warns_once(caplog):
     households_line, shop_line = caplog.messages
     assert "pz-envs data get alfworld" in households_line
     assert "not WebShop's full shop" in shop_line
+
+
+def test_one_short_error_names_the_story_its_path_and_the_engine(server, monkeypatch):
+    server.mode = "absent"
+    monkeypatch.setitem(sys.modules, "jericho", None)
+    with pytest.raises(
+        DataError, match=r"(?s)put http.* at .*zork1\.z3.*`jericho` is not"
+    ) as caught:
+        pz_envs.make_env("pz/Zork1-v0")
+    assert "".join(traceback.format_exception(caught.value)).count("Traceback") == 1

@@ -19,7 +19,7 @@ def test_the_first_screen_says_what_pz_is_and_how_to_set_it_up():
     screen = README.partition("\n## ")[0]
     for name in ("gym.make", "SDK", "MCTS", "OPMD", "RAFT", "API models", "pz-bench"):
         assert name in screen
-    for command in ("make bench", "make test", ".venv/bin/activate", "pip install ."):
+    for command in ("make bench", "make test", ".venv/bin/activate", "pip install '.[jericho]'"):
         assert command in screen
 
 
