@@ -39,6 +39,13 @@ class Reader(NamedTuple):
         user: Message = {"role": "user", "content": user_text(self.template, question.text, None)}
         return [{"role": "system", "content": system}, user] if system else [user]
 
+    def fits(self, question: Question, reply_tokens: int) -> bool:
+        """Return whether the context holds a question whole, beside a reply so long."""
+        messages, room = self.prompt(question), self.context - reply_tokens
+        size = sum(len(message["content"].encode()) for message in messages)
+        # A token has at least one byte, so most prompts need not be encoded.
+        return size + _TEMPLATE_TOKENS <= room or len(self.chat.render(messages)) <= room
+
 
 def load_reader(model: str) -> Reader:
     """Return how ``model`` reads; raises ModelError if there is no such model."""
@@ -78,6 +85,16 @@ def check_rows(mixture: Mixture, model: str, reply_tokens: int | None) -> tuple[
     return tuple(lines)
 
 
+def find_long_questions(mixture: Mixture, reader: Reader, reply_tokens: int) -> list[str]:
+    """Return the names of the questions that lose their middle beside a reply so long."""
+    return [
+        entry.name
+        for source, _, selection in mixture.parts
+        for entry in selection.items
+        if not reader.fits(read_question(entry, source), reply_tokens)
+    ]
+
+
 def _check_chat(reader: Reader, chat: Chat, name: str, tally: Tally) -> bool:
     """Count what is lost of a chat; return whether the model can learn from it."""
     try:
@@ -112,10 +129,7 @@ def _check_question(
         tally.add(f"cut to the last {template.observation_chars} characters for this model", name)
     if question.system and not template.system:
         tally.add("with a system text, which this model's prompt template leaves out", name)
-    messages = reader.prompt(question)
-    size = sum(len(message["content"].encode()) for message in messages)
-    # A token has at least one byte, so most prompts need not be encoded.
-    if size + _TEMPLATE_TOKENS > room and len(reader.chat.render(messages)) > room:
+    if not reader.fits(question, reply_tokens):
         tally.add(
             f"cut in the middle to the {max(room, 0):,} tokens that the context leaves beside "
             "`max_new_tokens`",

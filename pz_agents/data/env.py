@@ -52,6 +52,11 @@ class _QuestionEnv(TextEnv):
             return None
         return final_answer(self._answers[0])
 
+    @property
+    def solution(self) -> str | None:
+        """The row's gold answer as it is written there, with any working."""
+        return self._answers[0] if self._answers else None
+
     def random_action(self, rng: np.random.Generator) -> str | None:
         """Return a random whole number below 1000."""
         return str(int(rng.integers(1000)))

@@ -18,6 +18,8 @@ from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs._records.splits import warn_once
 from pz_envs.errors import ConfigError, require
 
+HelperModel = Literal["critic_model", "reward_model", "teacher_model"]
+
 
 def check(settings: TrainSettings, *, plays: bool = True) -> None:
     """Raise what is wrong with the settings before a run begins, as far as that is quickly seen.
@@ -32,7 +34,20 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
         WrongModelError: there is no such model, it cannot be trained, or it is no critic or no
             reward model.
     """
-    from pz_agents.models import KINDS, find_recipe_model, model_folder, untrainable
+    from pz_agents.models import model_folder
+
+    check_setup(settings, plays=plays)
+    for name, model in list_helper_models(settings).items():
+        check_helper_model(name, model)
+    model_folder(settings.model)
+    check_environments(settings, plays=plays)
+    for line in describe_cut_rows(settings, settings.model, plays=plays):
+        warn_once(line)
+
+
+def check_setup(settings: TrainSettings, *, plays: bool = True) -> None:
+    """Do the part of ``check`` that needs neither a model's files nor a game's."""
+    from pz_agents.models import KINDS, untrainable
 
     options = algorithm_options(settings)
     env_row(settings.env)
@@ -48,38 +63,59 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
         evaluates=settings.eval_episodes != 0,
         own_metrics=bool(settings.eval_metrics),
     )
-    critic = str(getattr(options, "critic_model", ""))
-    if critic or settings.reward_model:
-        from pz_agents.learner.critic import classifier_folder
-
-        if critic:
-            classifier_folder(critic, "critic_model")
-        if settings.reward_model:
-            classifier_folder(settings.reward_model, "reward_model")
-    teacher = getattr(options, "teacher_model", None)
-    if teacher == "":
+    if getattr(options, "teacher_model", None) == "":
         from pz_agents.algorithms.distill import NO_TEACHER
 
         raise ConfigError(NO_TEACHER)
-    if teacher and teacher.partition(":")[0] not in KINDS and not find_recipe_model(teacher):
-        model_folder(teacher)
     if settings.model.partition(":")[0] in KINDS:
         raise WrongModelError(f"{untrainable(settings.model)}.")
-    model_folder(settings.model)
-    splits: list[Literal["train", "eval"]] = ["train"] if plays else []
-    if settings.eval_episodes:
-        splits.append("eval")
-    for split in splits:
+
+
+def list_helper_models(settings: TrainSettings) -> dict[HelperModel, str]:
+    """Return the run's critic, reward model and teacher, by the setting that names each."""
+    options = algorithm_options(settings)
+    models: dict[HelperModel, str] = {
+        "critic_model": str(getattr(options, "critic_model", "")),
+        "reward_model": settings.reward_model,
+        "teacher_model": getattr(options, "teacher_model", ""),
+    }
+    return {name: model for name, model in models.items() if model}
+
+
+def check_helper_model(name: HelperModel, model: str) -> None:
+    """Raise a ``WrongModelError`` unless ``model`` is here and suits the setting ``name``."""
+    from pz_agents.models import KINDS, find_recipe_model, model_folder
+
+    if name != "teacher_model":
+        from pz_agents.learner.critic import classifier_folder
+
+        classifier_folder(model, name)
+    elif model.partition(":")[0] not in KINDS and not find_recipe_model(model):
+        model_folder(model)
+
+
+def check_environments(settings: TrainSettings, *, plays: bool = True) -> None:
+    """Make and close each environment that this machine plays or evaluates in."""
+    for split in _list_splits(settings, plays):
         for environment in list_environments(settings):
             make = env_factory(settings, None, split, partial(run_mixture, settings), environment)
             make(environment.env).close()
-    if settings.env == DATA_ENV:
-        from pz_agents.data.checks import check_rows
 
-        reply_tokens = None if imitates(settings.algorithm) else settings.max_new_tokens
-        for split in splits:
-            for line in check_rows(run_mixture(settings, split), settings.model, reply_tokens):
-                warn_once(line)
+
+def describe_cut_rows(settings: TrainSettings, model: str, *, plays: bool = True) -> list[str]:
+    """Return why rows of the run's data sets are skipped or cut, with ``model``'s tokenizer."""
+    if settings.env != DATA_ENV:
+        return []
+    from pz_agents.data.checks import check_rows
+
+    reply_tokens = None if imitates(settings.algorithm) else settings.max_new_tokens
+    mixtures = (run_mixture(settings, split) for split in _list_splits(settings, plays))
+    return [line for mixture in mixtures for line in check_rows(mixture, model, reply_tokens)]
+
+
+def _list_splits(settings: TrainSettings, plays: bool) -> list[Literal["train", "eval"]]:
+    splits: list[Literal["train", "eval"]] = ["train"] if plays else []
+    return [*splits, "eval"] if settings.eval_episodes else splits
 
 
 def _check_agent(settings: TrainSettings, plays: bool) -> None:

@@ -1,6 +1,7 @@
 """Rehearses a run on a CPU, without the model's weights: ``plan --rehearse``.
 
-One worker's share of the first step is played with the run's own settings, prompts, tokenizer and
+The checks with which a run starts come first, also for the parts that are not run. Then
+one worker's share of the first step is played with the run's own settings, prompts, tokenizer and
 rollout program, and taken as far as training rows and advantages. ``stand_in.py`` supplies the
 replies, and ``rehearsal_checks.py`` judges the episodes. Runs that play alike share their episodes.
 """
@@ -16,16 +17,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from pz_agents.algorithms import imitates
+from pz_agents.algorithms import imitates, load_trainer
 from pz_agents.cluster.placement import FEWER_CPUS, count_cpus, describe_cpu_shortage, worker_count
+from pz_agents.data.checks import find_long_questions, load_reader
+from pz_agents.data.mixture import run_mixture
 from pz_agents.errors import ModelError
 from pz_agents.learner.memory import Machine, Plan, describe_remedy, plan_memory, size_text
 from pz_agents.learner.workload import find_workload
+from pz_agents.llm_rl import checks as start
 from pz_agents.llm_rl import rehearsal_checks as checks
 from pz_agents.llm_rl.collector import Player, env_factory
 from pz_agents.llm_rl.environments import list_environments
 from pz_agents.llm_rl.rehearsal_report import Problem, Rehearsal
-from pz_agents.llm_rl.stand_in import CuedAgent, StandIn, redirect_play, role_of
+from pz_agents.llm_rl.stand_in import REPLY_FORMS, CuedAgent, StandIn, redirect_play, role_of
 from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template, find_template
@@ -70,7 +74,7 @@ class Rehearser:
         self._tokenizer, self._cpus = tokenizer, cpus
         self._load = functools.cache(StandIn)
         self._done: dict[str, Rehearsal] = {}
-        self._episodes: dict[tuple[EpisodeSpec, ...], list[Trajectory]] = {}
+        self._episodes: dict[tuple[str | EpisodeSpec, ...], list[Trajectory]] = {}
         self._played_as = ""
         self._idle_bytes = self._peak_bytes = 0
 
@@ -103,6 +107,11 @@ class Rehearser:
     def probe_method(self, settings: Any) -> Rehearsal:
         """Probe the games of a method that chooses from lists of commands."""
         games = (settings.env, *getattr(settings, "envs", ()))
+        try:
+            # The device may be one of another machine.
+            load_trainer(settings.algorithm).check(settings.model_copy(update={"device": "auto"}))
+        except PzError as error:
+            return Rehearsal().add(Problem.of_error(str(error)))
         first, *others = (self.probe(env, settings.env_kwargs, lists=True) for env in games)
         return first.add(*(problem for other in others for problem in other.problems))
 
@@ -111,14 +120,18 @@ class Rehearser:
 
         Without ``learns`` held-out tasks are played, and no advantages are computed.
         """
-        lacks = (missing(environment.row) for environment in list_environments(settings))
-        problems = [Problem.of_error(lack) for lack in lacks if lack]
         model, source, remarks = self.find_stand_in(settings.model)
-        if problems or model is None:
-            can_probe = not problems and not settings.datasets
-            probed = self.probe(settings.env, settings.env_kwargs) if can_probe else Rehearsal()
-            return probed.add(*problems, *remarks)
         try:
+            games = () if settings.datasets else list_environments(settings)
+            lacks = [Problem.of_error(lack) for game in games if (lack := missing(game.row))]
+            if learns:
+                remarks += _check_start(settings, has_games=not lacks)
+            if lacks or model is None:
+                can_probe = not lacks and not settings.datasets
+                probed = self.probe(settings.env, settings.env_kwargs) if can_probe else Rehearsal()
+                return probed.add(*lacks, *remarks)
+            if learns and settings.datasets:
+                remarks += _check_rows(settings, model, source)
             settings = settings if learns else _as_evaluation(settings, model)
             settings, changes = _fit_settings(settings, model)
             tasks = _count_tasks(settings)
@@ -157,14 +170,20 @@ class Rehearser:
             has_teacher = hasattr(player.options, "teacher_model")
             program = single if has_teacher else algorithm.program
 
-            def cued(context: RolloutContext, tasks: Sequence[Task]) -> Iterator[Trajectory]:
-                play = functools.partial(self._play_episodes, settings, model, context)
-                return program(redirect_play(context, play), tasks)
+            def play_in(form: str) -> list[Trajectory]:
+                def cued(context: RolloutContext, tasks: Sequence[Task]) -> Iterator[Trajectory]:
+                    play = functools.partial(self._play_episodes, settings, model, form, context)
+                    return program(redirect_play(context, play), tasks)
 
-            player.algorithm = algorithm._replace(program=cued)
-            # Spread over the batch, so that each of several environments has its share.
-            places = (place * settings.groups_per_step // tasks for place in range(tasks))
-            episodes = player.apply_reward_functions(player.play(1, places))
+                player.algorithm = algorithm._replace(program=cued)
+                # Spread over the batch, so that each of several environments has its share.
+                places = (place * settings.groups_per_step // tasks for place in range(tasks))
+                return player.apply_reward_functions(player.play(1, places))
+
+            episodes = play_in(REPLY_FORMS[0])
+            is_answer = not settings.choose and all(len(item.steps) <= 1 for item in episodes)
+            if settings.reward_function and is_answer and not checks.pays_wins(episodes):
+                episodes = next(filter(checks.pays_wins, map(play_in, REPLY_FORMS[1:])), episodes)
             for environment in player.environments if settings.eval_episodes else ():
                 make = env_factory(settings, player.agent, "eval", player._mixture, environment)
                 with contextlib.closing(make(environment.env)) as held_out:
@@ -180,23 +199,26 @@ class Rehearser:
         rehearsal = replace(rehearsal, rows=len(rows), longest_row=longest)
         if imitates(settings.algorithm) or settings.algorithm.endswith("-shuffled"):
             return rehearsal
+        if settings.reward_function and (note := checks.describe_unpaid(episodes, model)):
+            return rehearsal.add(note)
         return checks.judge_credit(rehearsal, episodes, rows, settings)
 
     def _play_episodes(
         self,
         settings: TrainSettings,
         model: StandIn,
+        form: str,
         context: RolloutContext,
         specs: list[EpisodeSpec],
         agent: Agent | None,
     ) -> list[Trajectory]:
         """Play as a program asks; ``agent`` is one of the program's own."""
-        if agent is None and tuple(specs) in self._episodes:
-            return self._episodes[tuple(specs)]
+        if agent is None and (form, *specs) in self._episodes:
+            return self._episodes[form, *specs]
         template = getattr(context.agent, "template", None)
         if not isinstance(template, Template):
             template = find_template(settings.template or model.template)
-        cued = CuedAgent(agent or context.agent, model, template, is_free=not settings.choose)
+        cued = CuedAgent(agent or context.agent, model, template, not settings.choose, form)
         cued.roles = {spec.key: role_of(spec) for spec in specs}
         episodes = []
         # Together, so that all games are open at once, as they are under a slow model.
@@ -205,7 +227,7 @@ class Rehearser:
             if number in (1, len(specs)):
                 self._peak_bytes = max(self._peak_bytes, _resident_bytes(children=True))
         if agent is None:
-            self._episodes[tuple(specs)] = episodes
+            self._episodes[form, *specs] = episodes
         return episodes
 
     def _check_runtime(
@@ -232,6 +254,36 @@ def _is_unbuilt(model: str) -> bool:
     return recipe is not None and not recipe.folder.is_dir()
 
 
+def _check_start(settings: TrainSettings, has_games: bool) -> Iterator[str]:
+    """Raise what stops ``train`` before its first step; yield a note on each download it needs."""
+    start.check_setup(settings)
+    for name, model in start.list_helper_models(settings).items():
+        try:
+            start.check_helper_model(name, model)
+        except ModelError as error:
+            if not is_hub_id(model):
+                raise
+            yield f"`{name}` is not checked. {error}"
+    if has_games:
+        start.check_environments(settings)
+
+
+def _check_rows(settings: TrainSettings, model: StandIn, tokenizer: str) -> Iterator[Problem | str]:
+    """Yield what happens to the rows of the run's data sets, all of which are read."""
+    if tokenizer == settings.model:
+        yield from start.describe_cut_rows(settings, tokenizer)
+    if imitates(settings.algorithm):
+        return
+    reader = load_reader(tokenizer)._replace(context=model.max_context)
+    rows = run_mixture(settings, "train")
+    if long := find_long_questions(rows, reader, settings.max_new_tokens):
+        yield Problem(
+            f"{len(long):,} questions do not fit the context of {model.max_context:,} tokens and "
+            f"lose their middle, first {long[0]}",
+            "Lower `max_new_tokens`, shorten or remove these rows, or take a longer context",
+        )
+
+
 def _count_tasks(settings: TrainSettings) -> int:
     """Return the tasks that a worker plays at once: its share, as far as `concurrency` allows."""
     share = math.ceil(settings.groups_per_step / worker_count(settings))
@@ -255,6 +307,7 @@ def _fit_settings(
     remarks: list[Problem | str] = []
     agent, options = settings.agent, dict(algorithm_options(settings))
     if is_program(agent) or agent == "tools" or hasattr(load_object(agent), "play_episodes"):
+        Player(settings, model).close()  # it makes the agent, which checks its arguments
         changes |= {"agent": "zeroshot", "agent_kwargs": {}}
         remarks.append(f"The agent {agent} is not run; the tokens are those of zeroshot")
     if settings.reward_model:

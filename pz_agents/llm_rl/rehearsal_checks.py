@@ -146,6 +146,32 @@ def _check_replies(bases: Sequence[Trajectory], settings: TrainSettings) -> Iter
         yield Problem(text, "--set template=chat, or --set env_kwargs.reply_format=auto")
 
 
+def pays_wins(episodes: Sequence[Trajectory]) -> bool:
+    """Return whether the best win earned more than every loss."""
+    wins, losses = _list_returns(episodes)
+    return max(wins, default=-math.inf) > max(losses, default=-math.inf)
+
+
+def describe_unpaid(episodes: Sequence[Trajectory], model: LanguageModel) -> str:
+    """Return a note if a user's reward paid nothing for any scripted reply; else nothing."""
+    wins, losses = _list_returns(episodes)
+    if not wins or max(wins) > 0 or max(wins) != max(losses, default=max(wins)):
+        return ""
+    step = next(item.steps[-1] for item in episodes if item.success)
+    reply = model.decode(step.sample.token_ids) if step.sample else step.action
+    return (
+        "`reward_function` paid no scripted reply, so advantages are not rehearsed. Check that it "
+        f"asks for another form than this winning reply has: {reply[-120:]!r}"
+    )
+
+
+def _list_returns(episodes: Sequence[Trajectory]) -> tuple[list[float], list[float]]:
+    """Return the returns of the first attempts that were won, and of those that were lost."""
+    bases = [item for item in episodes if item.kind == "base" and item.status != "failed"]
+    wins = [item.reward for item in bases if item.success]
+    return wins, [item.reward for item in bases if not item.success]
+
+
 def judge_credit(
     rehearsal: Rehearsal,
     episodes: Sequence[Trajectory],

@@ -39,6 +39,19 @@ Role = Literal["expert", "random", "lapse", "nonsense"]
 
 ROLES: tuple[Role, ...] = ("expert", "random", "lapse", "nonsense")
 
+REPLY_FORMS = (
+    "{reply}",
+    "\\boxed{{{command}}}",
+    "<answer>\\boxed{{{command}}}</answer>",
+    "<think>So.</think>\n<answer>{command}</answer>",
+    "<think>\nSo.\n</think>\n<answer>\n{command}\n</answer>",
+    "<reasoning>\nSo.\n</reasoning>\n<answer>\n{command}\n</answer>",
+    "#### {command}",
+    "{command}",
+    "{solution}",
+)
+"""How an answer may be written: as the template asks, and as reward functions often do."""
+
 _NONSENSE = "I cannot tell what is wanted"
 _FILLER = " the"  # one token in any common vocabulary
 
@@ -119,9 +132,20 @@ class StandIn(ConstrainingModel):
 
 
 class CuedAgent:
-    """Asks ``agent`` about one turn at a time, after giving ``model`` the move of that turn."""
+    """Asks ``agent`` about one turn at a time, after giving ``model`` the move of that turn.
 
-    def __init__(self, agent: Any, model: StandIn, template: Template, is_free: bool) -> None:
+    ``form`` is one of ``REPLY_FORMS``.
+    """
+
+    def __init__(
+        self,
+        agent: Any,
+        model: StandIn,
+        template: Template,
+        is_free: bool,
+        form: str = REPLY_FORMS[0],
+    ) -> None:
+        self._form = form
         self.roles: dict[str, Role] = {}
         self.reset_options = {"expert": True}
         self._agent, self._model, self._template, self._is_free = agent, model, template, is_free
@@ -133,7 +157,7 @@ class CuedAgent:
     def act(self, turns: Sequence[Turn]) -> list[Action]:
         """Return the agent's actions."""
         actions: list[Action] = []
-        self._model.thinks = self._template.by_family
+        self._model.thinks = self._template.by_family and self._form == REPLY_FORMS[0]
         try:
             for turn in turns:
                 self._model.cue = self._write_move(turn)
@@ -154,7 +178,9 @@ class CuedAgent:
             (move,) = self._random.act([turn])
             command = move if isinstance(move, str) else move.text
         commands = turn.info.get("admissible_commands") or ()
-        return write_command(self._template, command, reply_tag(turn), commands)
+        reply = write_command(self._template, command, reply_tag(turn), commands)
+        solution = getattr(env, "solution", None) if is_expert else None
+        return self._form.format(reply=reply, command=command, solution=solution or command)
 
 
 Play = Callable[[list[EpisodeSpec], Agent | None], Iterable[Trajectory]]

@@ -172,3 +172,81 @@ def test_a_priors_prompts_grow_with_its_history(lab):
     short, long = rehearse_prior(0), rehearse_prior(5)
     assert (long.problems, long.has_plan) == ((), True)
     assert long.longest_row > short.longest_row > 0
+
+
+def write_questions(folder, answer="{answer}", long=0):
+    rows = [
+        {
+            "question": f"What is {n} + 1?" + " Think." * 9000 * (n >= 40 - long),
+            "answer": answer.format(answer=n + 1),
+        }
+        for n in range(40)
+    ]
+    (folder / "questions.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    return {"datasets": [{"path": str(folder / "questions.jsonl")}], "max_new_tokens": 128}
+
+
+@pytest.fixture
+def quiz(lab):
+    return {"model": lab["model"], "groups_per_step": 2, "group_size": 4}
+
+
+def test_a_file_of_questions_is_rehearsed(quiz, tmp_path):
+    rehearsal = rehearse(quiz | write_questions(tmp_path))
+    assert rehearsal.problems == ()
+    assert rehearsal.preferred == rehearsal.compared == 2
+
+
+def test_long_questions_are_found_outside_the_first_step_too(quiz, tmp_path):
+    problems = rehearse(quiz | write_questions(tmp_path, long=3)).problems
+    assert any(problem.text.startswith("3 questions do not fit") for problem in problems)
+
+
+@pytest.mark.parametrize(
+    ("fault", "named"),
+    [
+        ({"agent": "program:python absent.py"}, "No file absent.py"),
+        ({"agent": "program:python", "agent_kwargs": {"max_cals": 3}}, "max_cals"),
+        ({"agent": "reflexion", "agent_kwargs": {"trails": 3}}, "trails"),
+        ({"reward_model": "./absent"}, "No model `./absent`"),
+        ({"algorithm": "distill", "options": {"teacher_model": "./absent"}}, "absent"),
+        ({"eval_metrics": "./absent.py:count"}, "absent.py"),
+        ({"model": "openai:good@http://127.0.0.1:1/v1"}, "train"),
+    ],
+)
+def test_what_keeps_a_run_from_starting_is_a_problem(lab, fault, named):
+    (problem,) = rehearse(lab | fault).problems
+    assert named in f"{problem.text}. {problem.mend}"
+
+
+def test_a_search_whose_start_would_fail_is_a_problem(lab):
+    values = {"algorithm": "unizero", "env": lab["env"], "eval_metrics": "./absent.py:count"}
+    (problem,) = rehearse(values).problems
+    assert "absent.py" in problem.text + problem.mend
+
+
+def rehearse_reward(quiz, folder, earned):
+    (folder / "pay.py").write_text(
+        "def pay(completions, trajectories):\n"
+        f"    return [float({earned}) for reply, episode in zip(completions, trajectories)]\n"
+    )
+    questions = write_questions(folder, "Add one.\n#### {answer}")
+    return rehearse(quiz | questions | {"reward_function": f"{folder}/pay.py:pay"})
+
+
+@pytest.mark.parametrize("mark", ["\\boxed{", "####", "<reasoning>", "Add one."])
+def test_the_expert_writes_the_form_that_the_reward_reads(quiz, tmp_path, mark):
+    rehearsal = rehearse_reward(quiz, tmp_path, f"episode.success and {mark!r} in reply")
+    assert rehearsal.problems == ()
+    assert rehearsal.preferred == rehearsal.compared == 2
+
+
+def test_a_reward_that_no_form_earns_gets_a_note_with_the_reply(quiz, tmp_path):
+    rehearsal = rehearse_reward(quiz, tmp_path, "'FINAL:' in reply")
+    assert rehearsal.problems == ()
+    assert re.search("paid no scripted reply.*<answer>", " ".join(rehearsal.notes))
+
+
+@pytest.mark.parametrize("earned", ["1", "not episode.success"])
+def test_a_reward_that_pays_losses_as_much_is_a_problem(quiz, tmp_path, earned):
+    assert "does not prefer a win" in rehearse_reward(quiz, tmp_path, earned).problems[0].text

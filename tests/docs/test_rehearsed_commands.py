@@ -1,0 +1,66 @@
+"""``plan --rehearse`` passes each ``train`` command of the manual that starts, and no other."""
+
+import re
+import shlex
+
+import pytest
+import typer.main
+
+from pz_agents.algorithms import load_trainer
+from pz_agents.cli import app
+from pz_agents.commands.train_start import choose_run
+from pz_envs.errors import PzError
+from tests.docs.test_snippets import PAGES, ROOT, command, snippets
+
+_TRAIN = re.compile(r"^(?:\$ )?pz-agents train ((?:.*\\\n)*.*)", re.MULTILINE)
+
+
+def list_commands():
+    for page in PAGES:
+        for snippet in snippets(page) if ".zh." not in page else ():
+            yield from ((page, line) for line in _TRAIN.findall(snippet.text))
+    for script in ROOT.glob("examples/*.sh"):
+        yield from (("", line) for line in _TRAIN.findall(script.read_text("utf-8")))
+
+
+def run(name, words):
+    """Call a command with its own parser; return the error of pz that it raises, or None."""
+    parsed = typer.main.get_command(app).commands[name].make_context(name, list(words))
+    try:
+        if name == "plan":
+            parsed.command.invoke(parsed)
+        else:
+            with choose_run(parsed.params, print) as chosen:
+                load_trainer(chosen.settings.algorithm).check(chosen.settings)
+    except PzError as error:
+        return error
+    return None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("page", "line"),
+    [pytest.param(*pair, id=f"{pair[0]}-{n}") for n, pair in enumerate(list_commands())],
+)
+def test_a_command_is_rehearsed_as_it_starts(page, line, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    for snippet in snippets(page) if page else ():
+        if snippet.language != "diff":
+            command(snippet, tmp_path)  # writes the page's files
+    words = [
+        word
+        for word in shlex.split(line.replace("\\\n", " "), comments=True)
+        if word != "--print-config"
+    ]
+    refusal = run("train", words)
+    problem = run(
+        "plan",
+        [
+            *words,
+            "--rehearse",
+            "--cpus",
+            "64",
+            *["--gpus", "8x80"] * ("Qwen" in line or "qwen" in line),
+        ],
+    )
+    assert bool(problem) == bool(refusal), f"{refusal}\n{problem}\n{capsys.readouterr().out}"
