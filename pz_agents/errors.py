@@ -51,6 +51,10 @@ class EngineFailureError(InfraError):
     """An engine keeps dying or failing, although it was replaced each time."""
 
 
+class EngineMemoryError(EngineFailureError):
+    """An engine cannot wake up, because others hold the memory that it gave up for them."""
+
+
 class WrongModelError(ModelError, ConfigError):
     """A model's name stands for none, or for one that cannot be used here."""
 

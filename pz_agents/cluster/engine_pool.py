@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 from pz_agents.cluster.engine import engine_model
 from pz_agents.cluster.placement import resources_of
 from pz_agents.cluster.weights import Sender, Weights
-from pz_agents.errors import EngineFailureError
+from pz_agents.errors import EngineFailureError, EngineMemoryError
 from pz_agents.models import starting_model
 from pz_agents.models.remote import MAX_CALLS
 from pz_agents.runtime import Call, Handle, LostError, Runtime
@@ -200,7 +200,7 @@ class Engines:
             self.replaced += 1
             member.sent, member.asked = None, 0.0
         except InfraError as error:
-            if not by_group:
+            if not by_group or isinstance(error, EngineMemoryError):
                 raise
             _logger.warning("%s; %s gets files", error, member.handle.name)
             self.leave_group()

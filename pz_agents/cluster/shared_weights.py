@@ -27,15 +27,21 @@ from pz_envs.platforms import SHARED_MEMORY
 _ALIGNMENT = 64
 
 
-def slots_of(network: Any) -> Slots:
-    """Return where each tensor of ``network`` lies in shared memory; tied weights lie together."""
+def slots_of(network: Any, *, bfloat16: bool = False) -> Slots:
+    """Return where each tensor of ``network`` lies in shared memory; tied weights lie together.
+
+    With ``bfloat16``, float32 matrices have that type there.
+    """
     state = network.state_dict(keep_vars=True)
     offsets: dict[int, int] = {}
     slots, end = [], 0
     for (name, dtype, shape), tensor in zip(layout_of(state), state.values(), strict=True):
+        if bfloat16 and dtype == "float32" and len(shape) > 1:
+            dtype = "bfloat16"
         if id(tensor) not in offsets:
             offsets[id(tensor)] = end
-            end += tensor.nbytes + -tensor.nbytes % _ALIGNMENT
+            size = _bytes(dtype, shape)
+            end += size + -size % _ALIGNMENT
         slots.append((name, dtype, shape, offsets[id(tensor)]))
     return slots
 

@@ -20,8 +20,12 @@ class StateSender:
         self._shared: SharedWeights | None = None
 
     def slots(self) -> Slots:
-        """Return each tensor's place in shared memory."""
-        return slots_of(self.network)
+        """Return each tensor's place in shared memory, in the type that engines compute in."""
+        import torch
+
+        on_gpu = next(self.network.parameters()).is_cuda
+        is_rounded = on_gpu and torch.cuda.is_bf16_supported(including_emulation=False)
+        return slots_of(self.network, bfloat16=is_rounded)
 
     def attach(self, path: str) -> bool:
         """Open the shared memory."""

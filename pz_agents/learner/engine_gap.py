@@ -33,7 +33,7 @@ def check_engines(settings: TrainSettings, mismatch_kl: float, is_first: bool) -
     if judged and mismatch_kl > MOST_MISMATCH_KL:
         raise EngineFailureError(
             f"an engine was sent the learner's weights but does not sample with them: its "
-            f"log-probs are {mismatch_kl:.2g} nats a token away (`mismatch_kl`). vLLM may have "
+            f"log-probs are {mismatch_kl:.2g} nats a token away. vLLM may have "
             "skipped some weights, or lost them in its sleep; see the run's logs/engine-0.log. "
             "Set `colocate_all=false`, or `engines=0`"
         )

@@ -7,6 +7,9 @@ from typing import Any, NamedTuple
 
 from pz_agents.training.settings import TrainSettings
 
+LEARN_FLOPS = 1.7e14
+"""FLOPs a second that plans assume of a learner rank on an 80 GB data-centre GPU."""
+
 
 class Workload(NamedTuple):
     """A run's language model, and what stands beside it.

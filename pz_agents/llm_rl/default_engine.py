@@ -50,7 +50,8 @@ def add_default_engine(settings: Any, machine: Machine | None = None) -> Any:
     workload = find_workload(settings)
     # A prior of the user's may need the network in its own process.
     has_own_prior = ":" in getattr(getattr(settings, "language", None), "kind", "")
-    if workload is None or has_own_prior or not _suits_vllm(workload.training):
+    is_described = machine is not None and not machine.host_bytes
+    if workload is None or has_own_prior or not _suits_vllm(workload.training, is_described):
         return settings
     if workload.is_frozen:  # without engines its policy holds a copy of the model, which users read
         return settings
@@ -107,21 +108,28 @@ def _is_default(settings: Any) -> bool:
     return bool(getattr(settings, "engines", 0)) and "engines" not in settings.model_fields_set
 
 
-def _suits_vllm(settings: TrainSettings) -> bool:
+def _suits_vllm(settings: TrainSettings, is_described: bool) -> bool:
+    """Return whether vLLM can sample. A machine that ``is_described`` has it, and the model."""
     scores_commands = settings.choose in (True, "whole")
     if settings.learner_ranks != 1 or scores_commands or settings.precision == "float32":
         return False
     if imitates(settings.algorithm):
         return False
-    if importlib.util.find_spec("vllm") is None:  # asked first: pz's module imports torch
-        return False
-    from pz_agents.models import vllm
-
-    if vllm.runs_on_cpu():
+    if not (is_described or _has_vllm_for_gpus()):
         return False
     try:
         folder = model_folder(settings.model, weights=False)
         config = json.loads((folder / "config.json").read_text("utf-8"))
-    except (WrongModelError, OSError, ValueError):
+    except WrongModelError:
+        return is_described  # the models that are planned without their files are Qwen2s
+    except (OSError, ValueError):
         return False
     return config.get("model_type") in _MODEL_TYPES and "quantization_config" not in config
+
+
+def _has_vllm_for_gpus() -> bool:
+    if importlib.util.find_spec("vllm") is None:  # asked first: pz's module imports torch
+        return False
+    from pz_agents.models import vllm
+
+    return not vllm.runs_on_cpu()

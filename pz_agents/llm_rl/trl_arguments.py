@@ -87,7 +87,7 @@ def settings_from_arguments(args: trl.GRPOConfig, given: Mapping[str, Any]) -> d
     Raises:
         ConfigError: pz cannot follow an argument; the message says what to write.
     """
-    usual = type(args)(args.output_dir, use_cpu=True)
+    usual = _default_arguments(args)
     fields = {name: getattr(args, name) for name in type(args).__dataclass_fields__}
     changed = {name: value for name, value in fields.items() if value != getattr(usual, name)}
     _check_supported(changed)
@@ -122,6 +122,11 @@ def settings_from_arguments(args: trl.GRPOConfig, given: Mapping[str, Any]) -> d
     if evaluates := _every("eval", args, steps, updates):
         values |= {"eval_every": evaluates, "eval_episodes": BENCH_EPISODES}
     return {**values, **given}
+
+
+def _default_arguments(args: trl.GRPOConfig) -> trl.GRPOConfig:
+    """Return TRL's defaults on the device of ``args``; some depend on it."""
+    return type(args)(args.output_dir, use_cpu=args.use_cpu, bf16=args.bf16)
 
 
 def _check_supported(changed: Mapping[str, Any]) -> None:

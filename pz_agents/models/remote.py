@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import numpy as np
 
 from pz_agents._interleave import let_others_run
-from pz_agents.errors import ModelError
+from pz_agents.errors import EngineMemoryError, ModelError, is_out_of_memory
 from pz_agents.models._scoring import ScoreRequest, score_batch
 from pz_agents.models._token_masks import read_masks, write_masks
 from pz_agents.models.chat.message import ParsedReply, ToolCall, Tools
@@ -384,9 +384,11 @@ class ModelHost:
         if not self.breakdown:
             try:
                 yield
+            except EngineMemoryError:
+                raise  # a successor would find the same GPU
             except Exception as error:
                 # After such an error every later call to CUDA in this process fails too.
-                if "CUDA error" in str(error) and not self.breakdown:
+                if "cuda error" in str(error).lower() and not self.breakdown:
                     _logger.exception("CUDA failed")
                     self._cuda_error = str(error).partition("\n")[0]
                 if not self.breakdown:
@@ -404,7 +406,17 @@ class ModelHost:
 
     def _wake(self) -> None:
         if self._asleep:
-            self.model.wake()
+            try:
+                self.model.wake()
+            except RuntimeError as error:
+                if not is_out_of_memory(error):
+                    raise
+                cause = str(error).partition("\n")[0][:200]
+                raise EngineMemoryError(
+                    f"an engine cannot wake up, because its GPU is full ({cause}). Lower "
+                    "`engine_memory`, its share of the GPU. Or make room with `offload=true`, or "
+                    "give it a GPU of its own with `colocate_all=false`"
+                ) from error
             self._asleep = False
 
 

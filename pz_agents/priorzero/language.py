@@ -42,6 +42,9 @@ from pz_agents.training.weights_once import omit_saved, restore_saved
 from pz_envs.seeding import generator
 
 if TYPE_CHECKING:
+    from torch import Tensor
+
+    from pz_agents.learner.policy import MicroBatch
     from pz_agents.learner.sharding import Shards
 
 _STATE = "language.pt"
@@ -150,6 +153,10 @@ class LanguageLearner(ImitatingUpdater):
         if self.options.format_weight:
             logged["llm_format"] = float(np.mean([turn.well_formed for turn in decisions]))
         return {**logged, "llm_updates": self.updates}
+
+    def measure(self, batch: MicroBatch) -> Tensor:
+        """Return the log-probs [B, L] of the trained tokens, 0 elsewhere."""
+        return self._log_probs(batch)[0]
 
     def too_large(self, step: Step) -> str:
         """Return how long the longest row is, and which settings take less memory."""

@@ -16,6 +16,7 @@ from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.models import load_model, untrainable
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.models.transformers import HOST, TransformersModel
+from pz_agents.priorzero.engine_probe import EngineProbe
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.model_files import FOLDER
 from pz_agents.priorzero.prior import Decision
@@ -73,8 +74,9 @@ class PriorTrainer:
     def connect(self, team: Team | None) -> None:
         """Let learner ranks, if there are any, do the learning; prepare ``publish``."""
 
-    def publish(self) -> None:
-        """Give the engines the learner's weights."""
+    def publish(self) -> dict[str, float]:
+        """Give the engines the learner's weights; returns what to log."""
+        return {}
 
     def save(self, folder: Path) -> None:
         """Write the model into a checkpoint's folder: any checkpoint may become the policy."""
@@ -120,9 +122,10 @@ class UpdatedPriorTrainer(PriorTrainer):
         self._publisher = Publisher(self._learner, team, self.engines, None)
         self._learner.plays = self._publisher.needs_copy
 
-    def publish(self) -> None:
+    def publish(self) -> dict[str, float]:
         """Give the engines the learner's weights."""
         self._publisher.publish(0)
+        return {}
 
     def _updating(self) -> contextlib.AbstractContextManager[None]:
         return self.engines.updating() if self.engines else contextlib.nullcontext()
@@ -136,6 +139,7 @@ class SearchPriorTrainer(UpdatedPriorTrainer):
         self.learns_beside_search = engines is not None and not settings.colocate_all
         # With `overlap` another thread uses the caches of `prior`.
         self._writer = settings.prior(self.model) if settings.overlap else self.prior
+        self._probe: EngineProbe | None = None
 
     def draw_examples(
         self,
@@ -155,7 +159,17 @@ class SearchPriorTrainer(UpdatedPriorTrainer):
         """Learn from the decisions; returns what to log."""
         with self._updating():
             metrics = self._learner.learn(examples)
+            if self.engines and examples:
+                last = examples[-1]
+                ids = np.append(last.prefix_ids, last.candidates[last.played])
+                self._probe = EngineProbe(self._learner, ids, self.settings.engines)
         return {f"train/{name}": value for name, value in metrics.items()}
+
+    def publish(self) -> dict[str, float]:
+        """Give the engines the learner's weights, and check that they score with them."""
+        super().publish()
+        probe, self._probe = self._probe, None
+        return {"train/llm_engine_gap": probe.check(self.model)} if probe else {}
 
     def save(self, folder: Path) -> None:
         """Write what is trained into a checkpoint's folder."""

@@ -42,21 +42,21 @@ def make_rows(
 
 def make_visits_row(decision: Decision) -> TrainRow:
     """Return a row that only imitates a decision's visits."""
-    return _add_visits(_plain_row(decision.prefix_ids, len(decision.prefix_ids)), decision, 1.0)
+    return _add_visits(plain_row(decision.prefix_ids, len(decision.prefix_ids)), decision, 1.0)
 
 
 def _make_row(decision: Decision, settings: LanguageLearnerSettings) -> TrainRow:
     """Return a decision's row, with each token's weight in place of its advantage."""
     start = len(decision.prefix_ids)
     first = start - (decision.thought_tokens if settings.thought_weight else 0)
-    row = _plain_row(np.append(decision.prefix_ids, decision.candidates[decision.played]), first)
+    row = plain_row(np.append(decision.prefix_ids, decision.candidates[decision.played]), first)
     row.advantages[first:start] = settings.thought_weight
     if settings.sft_weight and np.any(decision.visits):
         return _add_visits(row, decision, settings.target_temperature)
     return row
 
 
-def _plain_row(ids: Ids, first: int) -> TrainRow:
+def plain_row(ids: Ids, first: int) -> TrainRow:
     """Return a row whose tokens from ``first`` on are trained, with the advantage 1."""
     mask, unused = np.arange(len(ids)) >= first, np.empty(0, np.int32)
     log_probs = np.where(mask, _UNSCORED, 0.0).astype(np.float32)

@@ -178,7 +178,7 @@ class PriorZeroTrainer(LatentTrainer):
                 self._wait_for_episodes()
             metrics |= trainer.learn(draw() if examples is None else examples)
             self._wait_for_episodes()
-            trainer.publish()
+            metrics |= trainer.publish()
         self.schedule.record(due)
         if isinstance(self.prior, LearnedPrior):
             new = [episode_of(one) for _, played in self.played for one in played if one.choices]

@@ -25,7 +25,7 @@ from typing import Any
 from pz_agents._legacy.checkpoints import settings_path
 from pz_agents._legacy.resuming import keep_earlier_defaults
 from pz_agents.algorithms import load_trainer, pin_algorithm, short_name
-from pz_agents.errors import ModelError, PassTooLargeError, is_out_of_memory
+from pz_agents.errors import EngineMemoryError, ModelError, PassTooLargeError, is_out_of_memory
 from pz_agents.interrupt import Interrupt
 from pz_agents.runtime import LostError
 from pz_agents.training import checkpoint
@@ -180,7 +180,7 @@ def _explain_memory(kind: type[Trainer], settings: Any) -> Iterator[None]:
     try:
         yield
     except (MemoryError, RuntimeError, PzError) as error:
-        if not is_out_of_memory(error):
+        if not is_out_of_memory(error) or isinstance(error, EngineMemoryError):
             raise
         cause = str(error).partition("\n")[0][:200] or type(error).__name__
         raise ModelError(f"memory ran out ({cause}). {kind.memory_advice(settings)}") from error

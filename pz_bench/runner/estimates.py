@@ -26,6 +26,7 @@ import pydantic
 from pz_agents.algorithms import load_algorithm
 from pz_agents.config import Settings
 from pz_agents.learner.memory import OBSERVATION_TOKENS, USED_REPLY, PromptTokens, size_text
+from pz_agents.learner.workload import LEARN_FLOPS
 from pz_agents.models import find_recipe_model
 from pz_agents.models._specs import PRETRAINED
 from pz_agents.models.metering import Spending
@@ -42,7 +43,6 @@ from pz_bench.runner.node import Node, Schedule, model_of, need_of, parameters
 from pz_bench.runner.protocol_tokens import PROTOCOL_ASSUMPTIONS, estimate_tokens
 from pz_bench.runner.training_time import (
     DECODE_FLOPS,
-    LEARN_FLOPS,
     PREFILL_FLOPS,
     estimate_training,
 )

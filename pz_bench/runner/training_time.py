@@ -11,6 +11,7 @@ import math
 from typing import NamedTuple
 
 from pz_agents.algorithms import imitates, load_algorithm
+from pz_agents.learner.workload import LEARN_FLOPS
 from pz_agents.training.settings import TrainSettings, adapter_rank, algorithm_options
 from pz_bench.runner.job import Need
 
@@ -20,17 +21,11 @@ PREFILL_FLOPS = 2e14
 DECODE_FLOPS = 6e13
 """FLOPs a second while a large batch of replies is sampled."""
 
-LEARN_FLOPS = 1.7e14
-"""FLOPs a second of a learner rank."""
-
 MEMORY_BYTES_PER_SECOND = 1.5e12
 """How fast a GPU reads its weights, which it does once for each token of a turn's longest reply."""
 
-NCCL_BYTES_PER_SECOND = 1.5e9
-"""How fast weights go by NCCL into an engine's host buffer, and from there into its model."""
-
-GLOO_BYTES_PER_SECOND = 5e8
-"""The same by gloo, for an engine on a learner's GPU. It includes the engine's sleep and waking."""
+SHARED_BYTES_PER_SECOND = 1.5e9
+"""How fast weights go from the learner into shared memory, and from there into an engine."""
 
 FILE_BYTES_PER_SECOND = 1.4e8
 """How fast an adapter, or weights with `weights=files`, go through the run's process."""
@@ -90,7 +85,7 @@ def estimate_training(
     if adapter or settings.weights == "files":
         one_move = (4 * adapter or weights) / FILE_BYTES_PER_SECOND
     else:
-        one_move = weights / (GLOO_BYTES_PER_SECOND if need.shared else NCCL_BYTES_PER_SECOND)
+        one_move = weights / SHARED_BYTES_PER_SECOND
     moving = settings.steps * one_move if need.engines else 0.0
     networks = 1 + bool(load_algorithm(settings.algorithm).critic)
     checkpoint = networks * _CHECKPOINT_BYTES * (adapter or parameters)

@@ -42,7 +42,7 @@ def test_learning_grows_with_each_pass_over_the_tokens():
 
 
 def test_moving_weights_costs_what_its_way_takes():
-    assert time_of(replace(NODE, shared=True)).moving / STEPS == pytest.approx(14 / 0.5)
+    assert time_of(replace(NODE, shared=True)).moving / STEPS == pytest.approx(14 / 1.5)
     assert time_of(weights="files").moving / STEPS == pytest.approx(100)
     # 111 M parameters in float32, as files.
     assert time_of(lora_rank=32).moving / STEPS == pytest.approx(0.443 / 0.14, rel=0.01)

@@ -80,6 +80,15 @@ def default_device() -> torch.device:
     return torch.device("cuda" if torch.cuda.is_available() else "cpu")
 
 
+def disable_cudnn_attention(device: torch.device) -> None:
+    """Keep this process's attention away from cuDNN, if it computes on a GPU.
+
+    On H100 and B200, cuDNN builds and keeps a plan for each shape, and texts have ever new lengths.
+    """
+    if device.type == "cuda":
+        torch.backends.cuda.enable_cudnn_sdp(False)
+
+
 class TransformersModel(ConstrainingModel):
     """A policy from a ``save_pretrained`` folder; see ``LanguageModel``.
 
@@ -116,6 +125,7 @@ class TransformersModel(ConstrainingModel):
     ) -> None:
         folder = Path(folder)
         target = torch.device(device) if device and device != HOST else default_device()
+        disable_cudnn_attention(target)
         self._device = torch.device("cpu") if device == HOST else target
         self._dtype = torch.bfloat16 if target.type == "cuda" else torch.float32
         self._batch_tokens = batch_tokens

@@ -290,7 +290,13 @@ def test_there_is_no_engine_without_a_gpu_room_or_a_model_worth_it(
 
 def test_there_is_no_engine_without_vllm_for_gpus(with_vllm, half_a_billion, monkeypatch):
     monkeypatch.setattr("pz_agents.models.vllm.runs_on_cpu", lambda: True)
-    assert add_default_engine(settings(model=half_a_billion), ONE_CARD).engines == 0
+    here = Machine(1, ONE_CARD.gpu_bytes, host_bytes=64 << 30)
+    assert add_default_engine(settings(model=half_a_billion), here).engines == 0
+
+
+def test_a_machine_that_is_only_described_has_vllm_and_the_model():
+    assert add_default_engine(settings(model="Qwen/Qwen2.5-0.5B-Instruct"), ONE_CARD).engines == 1
+    assert add_default_engine(settings(model="nobody/unknown"), ONE_CARD).engines == 0
 
 
 def test_the_world_model_takes_a_gpu_where_there_is_one(monkeypatch):
