@@ -326,6 +326,15 @@ def plan(
     algorithm: Annotated[str | None, typer.Option(help=_ALGORITHM_HELP)] = None,
     env: Annotated[list[str] | None, typer.Option(help="Environments, as for train.")] = None,
     model: Annotated[str | None, typer.Option(help="A model's folder or hub id.")] = None,
+    agent: Annotated[str | None, typer.Option(help="Whose model calls are trained.")] = None,
+    out: Annotated[Path | None, typer.Option(help="The run's folder; it is only read.")] = None,
+    from_run: Annotated[
+        Path | None, typer.Option("--from", metavar="RUN", help="The run to begin with.")
+    ] = None,
+    steps: Annotated[int | None, typer.Option(help="Number of training steps.", min=1)] = None,
+    epochs: Annotated[float | None, typer.Option(help="Passes over the data.")] = None,
+    seed: Annotated[int | None, typer.Option(help="Decides the tasks.", min=0)] = None,
+    runtime: Annotated[str | None, typer.Option(help="local, ray or ray:ADDRESS.")] = None,
     workers: Annotated[int | None, typer.Option(min=0, help="Processes that play.")] = None,
     data: Annotated[list[str], typer.Option(metavar="FILE", help="A file to train on.")] = [],  # noqa: B006
     config: Annotated[Path | None, typer.Option(help="A file of settings.")] = None,
@@ -354,7 +363,7 @@ def plan(
     from pz_envs.errors import ConfigError
 
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
-    chosen, _ = choose_settings(context.params)
+    chosen, _ = choose_settings(context.params, out, from_run)
     prompts = None
     if rehearse or tokenizer or cpus:
         from pz_agents.llm_rl.rehearsal_report import check_rehearsals, describe_rehearsals
@@ -666,24 +675,36 @@ def agents() -> None:
     print("\n".join(list_agents()))
 
 
-@app.command(**_help("Try whether a GPU, vLLM, Ray and wandb work.", "doctor", "doctor gpu vllm"))
+@app.command(
+    **_help("Try whether a GPU, vLLM, Ray and wandb work.", "doctor", "doctor gpu --report gpu.md")
+)
 def doctor(
     names: Annotated[
-        list[str] | None, typer.Argument(help="Some of gpu, vllm, ray, wandb. [default: all]")
+        list[str] | None,
+        typer.Argument(help="Some of gpu, vllm, ray, wandb, or a part of gpu. [default: all]"),
+    ] = None,
+    report: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Also write Markdown for a public bug report."),
     ] = None,
 ) -> None:
     """Try whether a GPU, vLLM, Ray and wandb work.
 
     Exit status 1: something is installed and does not work.
     """
+    from pz_agents.commands.bug_report import write_report
     from pz_agents.commands.doctor import examine
 
-    broken = False
+    if report is not None:
+        write_report(report, [])
+    findings = []
     with interruptible():
         for finding in examine(names or ()):
-            print(f"{finding.state:<7} {finding.name:<6} {finding.detail}", flush=True)
-            broken |= finding.state == "broken"
-    if broken:
+            print(f"{finding.state:<7} {finding.name:<6} {finding.text}", flush=True)
+            findings.append(finding)
+            if report is not None:  # after each part, so that an interruption loses none
+                write_report(report, findings)
+    if any(finding.state == "broken" for finding in findings):
         raise typer.Exit(1)
 
 

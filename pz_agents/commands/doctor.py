@@ -1,71 +1,138 @@
 """Whether a GPU, vLLM, Ray and wandb are there and work; ``doctor`` prints it.
 
-Each is tried in a process of its own with a time limit, because a broken driver or library may
-crash or hang. The logs of a trial that fails are kept, and its message names them. Nothing is
-downloaded and nothing is sent.
+Each, and each part of ``gpu``, is tried in a process of its own with a time limit, because a broken
+driver or library may crash or hang. The logs of a trial that fails are kept, and its message names
+them. Nothing is downloaded and nothing is sent.
 """
 
 from __future__ import annotations
 
 import contextlib
 import importlib.metadata
+import logging
 import os
+import resource
 import shutil
+import sys
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Literal, NamedTuple
+from pkgutil import resolve_name
+from typing import Any, Literal, NamedTuple
 
 from pz_agents.runtime import open_runtime
-from pz_envs.errors import ConfigError, InfraError, PzError, install_command
+from pz_envs.errors import ConfigError, PzError, install_command
 
-SECONDS = {"gpu": 1200.0, "vllm": 600.0, "ray": 120.0, "wandb": 120.0}
-"""What can be tried, and how long each may take. All but ``gpu`` are extras of pz-agents."""
+SECONDS = {"gpu": 600.0, "vllm": 600.0, "ray": 120.0, "wandb": 120.0}
+"""What can be tried, and how long each part may take. All but ``gpu`` are extras of pz-agents."""
+
+_MACHINE = "pz_agents.commands.gpu_machine"
+_LANGUAGE = "pz_agents.llm_rl.gpu_check"
+_WORLD_MODELS = "pz_agents.commands.gpu_world_models"
+
+GPU_PARTS = {
+    "machine": (f"{_MACHINE}:describe_machine", "torch"),
+    "all-reduce": (f"{_MACHINE}:reduce_on_all_cards", "trl"),
+    "sampler": (f"{_LANGUAGE}:compare_sampler", "trl"),
+    "weights": (f"{_LANGUAGE}:train_whole_weights", "trl"),
+    "adapter": (f"{_LANGUAGE}:train_adapter", "trl"),
+    "learner": (f"{_LANGUAGE}:measure_learner", "trl"),
+    "trl-script": (f"{_LANGUAGE}:train_by_trl", "trl"),
+    "unizero": (f"{_WORLD_MODELS}:train_unizero", "trl"),
+    "priorzero": (f"{_WORLD_MODELS}:train_priorzero", "trl"),
+    "actors": (f"{_MACHINE}:place_actors", "ray"),
+}
+"""The function of each part of ``gpu``, and the package that stands for what it needs."""
+
+_TRIALS = f"{__name__}:Trials"
+_FIRST_PARTS = ("machine", "weights")
+_REQUIREMENTS = {"torch": "torch", "trl": "pz-agents[train]"}
+_LOG_LINES = 25
 
 
 class Finding(NamedTuple):
-    """How one trial went; ``broken`` is what is installed and does not work."""
+    """How one trial went; ``broken`` is what is installed and does not work.
+
+    ``part`` is that of ``gpu``. ``log`` is the end of the logs of a trial that is broken.
+    """
 
     name: str
     state: Literal["ok", "absent", "broken"]
     detail: str
+    part: str = ""
+    seconds: float = 0.0
+    peak_bytes: int = 0
+    log: str = ""
+
+    @property
+    def text(self) -> str:
+        """The detail, after the part's name where there is one."""
+        return f"{self.part}: {self.detail}" if self.part else self.detail
 
 
 def examine(names: Sequence[str] = ()) -> Iterator[Finding]:
-    """Try each of ``names``, or without any all, and yield how it went.
+    """Try each of ``names``, which may be parts of ``gpu``, and yield how it went.
+
+    Without names all are tried, and of ``gpu`` only the machine and one training.
 
     Raises:
-        ConfigError: a name is not in ``SECONDS``.
+        ConfigError: a name is in neither ``SECONDS`` nor ``GPU_PARTS``.
     """
     for name in names:
-        if name not in SECONDS:
-            raise ConfigError(f"`{name}` cannot be tried; allowed are {', '.join(SECONDS)}")
-    for name in names or SECONDS:
-        package = "torch" if name == "gpu" else name
-        if not (version := _version(package)):
-            command = install_command("torch" if name == "gpu" else f"pz-agents[{name}]")
-            yield Finding(name, "absent", f"not installed: {command}")
-            continue
-        logs = Path(tempfile.mkdtemp(prefix=f"pz-doctor-{name}-"))
-        try:
-            with contextlib.closing(open_runtime("local", logs=logs)) as runtime:
-                [trials] = runtime.spawn(f"{__name__}:Trials")
-                detail = runtime.call(trials, name, timeout=SECONDS[name]).result()
-                state: Literal["ok", "absent"] = "ok" if detail else "absent"
-                detail = detail or "sees none"
-                if name == "gpu" and _version("trl"):
-                    call = runtime.call(trials, "ranks", str(logs), timeout=SECONDS[name])
-                    detail += f"; {call.result()}"
-                elif name == "gpu":
-                    detail += f"; to try training: {install_command('pz-agents[train]')}"
-        except PzError as error:
-            yield Finding(name, "broken", f"{version}: {error}")
-        else:
-            shutil.rmtree(logs, ignore_errors=True)
-            yield Finding(name, state, f"{version} {detail}")
+        if name not in SECONDS and name not in GPU_PARTS:
+            raise ConfigError(
+                f"`{name}` cannot be tried; allowed are {', '.join(SECONDS)}, and these parts of "
+                f"gpu: {', '.join(GPU_PARTS)}"
+            )
+    listed = names or (*_FIRST_PARTS, *list(SECONDS)[1:])
+    trials = (trial for name in listed for trial in (GPU_PARTS if name == "gpu" else [name]))
+    root = Path(tempfile.mkdtemp(prefix="pz-doctor-"))
+    try:
+        for trial in dict.fromkeys(trials):
+            yield _try(trial, root / trial)
+    finally:
+        shutil.rmtree(root / "model", ignore_errors=True)
+        with contextlib.suppress(OSError):  # logs are left
+            root.rmdir()
 
 
-def _version(package: str) -> str:
+def _try(trial: str, folder: Path) -> Finding:
+    name, part = ("gpu", trial) if trial in GPU_PARTS else (trial, "")
+    package = GPU_PARTS[part][1] if part else name
+    if not (version := find_version(package)):
+        command = install_command(_REQUIREMENTS.get(package, f"pz-agents[{package}]"))
+        return Finding(name, "absent", f"not installed: {command}", part)
+    began = time.monotonic()
+    try:
+        with contextlib.closing(open_runtime("local", logs=folder / "logs")) as runtime:
+            [trials] = runtime.spawn(_TRIALS)
+            words = ("gpu", part, str(folder)) if part else (name,)
+            answer = runtime.call(trials, *words, timeout=SECONDS[name]).result()
+    except PzError as error:
+        detail = str(error) if part else f"{version}: {error}"
+        seconds = time.monotonic() - began
+        shutil.rmtree(folder / "checkpoints", ignore_errors=True)
+        return Finding(name, "broken", detail, part, seconds, log=_read_log_ends(folder))
+    shutil.rmtree(folder, ignore_errors=True)
+    seconds = time.monotonic() - began
+    if not part:
+        return Finding(name, "ok", f"{version} {answer}", seconds=seconds)
+    detail, card, peak = answer
+    if part == "machine":
+        return Finding(name, "ok" if card else "absent", detail, part, seconds, peak)
+    return Finding(name, "ok", f"on {card or 'the CPU'}: {detail}", part, seconds, peak)
+
+
+def _read_log_ends(folder: Path) -> str:
+    ends = []
+    for path in sorted(folder.glob("logs/*.log")):
+        lines = path.read_text("utf-8", "replace").splitlines()[-_LOG_LINES:]
+        ends += [f"--- {path.name}", *(line[:300] for line in lines)]
+    return "\n".join(ends)
+
+
+def find_version(package: str) -> str:
     """Return the name and version of a package or of its CPU build; empty without either."""
     for name in (package, f"{package}-cpu"):
         with contextlib.suppress(importlib.metadata.PackageNotFoundError):
@@ -79,31 +146,20 @@ class Trials:
     def __init__(self, number: int) -> None:
         self.number = number
 
-    def gpu(self) -> str:
-        """Multiply matrices on every GPU; the answer is empty where there is none."""
+    def gpu(self, part: str, folder: str) -> list[Any]:
+        """Return what a part did, the name of its GPU if it has one, and its peak memory."""
         import torch
 
-        if not torch.cuda.is_available():
-            if shutil.which("nvidia-smi") and "CUDA_VISIBLE_DEVICES" not in os.environ:
-                raise InfraError(
-                    f"there is an NVIDIA driver, and torch (CUDA: {torch.version.cuda}) sees no "
-                    "GPU. Install a torch for the CUDA version that `nvidia-smi` shows"
-                )
-            return ""
-        cards = []
-        for gpu in range(torch.cuda.device_count()):
-            ones = torch.ones(8, 8, device=f"cuda:{gpu}")
-            (ones @ ones).cpu()
-            free, total = (size / 2**30 for size in torch.cuda.mem_get_info(gpu))
-            cards.append(f"{torch.cuda.get_device_name(gpu)} ({free:.0f} of {total:.0f} GiB free)")
-        nccl = "with" if torch.distributed.is_nccl_available() else "without"
-        return f"{nccl} NCCL multiplied matrices on {', '.join(cards)}"
+        from pz_agents.training.verdict import warning_signs
 
-    def ranks(self, logs: str) -> str:
-        """Train two steps with learner ranks and engines, as the presets for GPUs do."""
-        from pz_agents.llm_rl.gpu_check import rehearse
-
-        return rehearse(Path(logs))
+        # These runs are not meant to learn, so advice on their settings would only confuse.
+        logging.getLogger(warning_signs.__name__).setLevel(logging.ERROR)
+        Path(folder).mkdir(exist_ok=True)
+        detail = resolve_name(GPU_PARTS[part][0])(Path(folder))
+        if torch.cuda.is_available():
+            return [detail, torch.cuda.get_device_name(), torch.cuda.max_memory_allocated()]
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        return [detail, "", peak * (1 if sys.platform == "darwin" else 1024)]
 
     def vllm(self) -> str:
         """Sample from the model ``tiny``."""
@@ -118,7 +174,7 @@ class Trials:
     def ray(self) -> str:
         """Start a Ray on this machine, and call an actor in it."""
         with contextlib.closing(open_runtime("ray")) as runtime:
-            [actor] = runtime.spawn(f"{__name__}:Trials")
+            [actor] = runtime.spawn(_TRIALS)
             runtime.busy(actor).result()
             total = runtime.total()
         return f"started an actor; it counts {total.cpus:g} CPUs and {total.gpus:g} GPUs"

@@ -40,8 +40,8 @@ class Finding(NamedTuple):
 def run_checks(runs: Path, *, quick: bool) -> list[Finding]:
     """Return all findings; unless ``quick``, also try the GPUs, vLLM, Ray and wandb."""
     findings = [*_check_packages(), _check_folder(runs), *_check_environments()]
-    for name, state, detail in () if quick else examine():
-        findings.append(Finding(state == "ok", f"{name}: {detail}"))
+    for tried in () if quick else examine():
+        findings.append(Finding(tried.state == "ok", f"{tried.name}: {tried.text}"))
     return findings
 
 

@@ -1,8 +1,15 @@
-"""Whole runs on a pretended CUDA card, which refuses what a real one would refuse."""
+"""Whole runs on a pretended CUDA card, which refuses what a real one would refuse.
+
+The layouts also run on a real card: ``make test-gpu``.
+"""
+
+import json
+import subprocess
+import sys
 
 import pytest
 
-from pz_envs.errors import InfraError
+from pz_agents.commands.doctor import GPU_PARTS
 from pz_envs.process import Worker
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
@@ -111,6 +118,20 @@ def test_a_layout_trains_saves_and_resumes(train, name):
     assert "they get files" not in run["output"]
 
 
+@pytest.mark.gpu
+@pytest.mark.parametrize("name", [*LAYOUTS, *MORE_LAYOUTS])
+def test_a_layout_trains_saves_and_resumes_on_a_real_card(name, micro, tmp_path):
+    words = [str(micro) if word == "MICRO" else word for word in (LAYOUTS | MORE_LAYOUTS)[name]]
+    command = [sys.executable, "-m", "pz_agents.cli", "train", "--env", "pz/NumberLine-v0", *words]
+    for steps in ("1", "2"):
+        more = ["--steps", steps, "--out", str(tmp_path)]
+        done = subprocess.run([*command, *more], capture_output=True, text=True)
+        assert done.returncode == 0, done.stderr
+    lines = [*map(json.loads, (tmp_path / "metrics.jsonl").read_text().splitlines())]
+    assert [line["step"] for line in lines] == [1, 2]
+    assert max(value for key, value in lines[-1].items() if key.endswith("grad_norm")) > 0
+
+
 @pytest.mark.parametrize(
     ("mistake", "layout", "fault"),
     [
@@ -189,9 +210,52 @@ def test_an_engine_that_was_asked_for_and_does_not_start_ends_the_run(train):
     assert "so transformers samples" not in run["output"]
 
 
-def test_the_doctor_trains_in_the_presets_layouts_and_notices_old_weights(card, tmp_path):
-    said, faults = card.call("rehearse", str(tmp_path / "sound"), False)
-    assert said.endswith("(FSDP2 rank + engine) on GPUs, and 2 steps of an adapter")
-    assert not faults
-    with pytest.raises(InfraError, match="does not sample with them"):
-        card.call("rehearse", str(tmp_path / "stale"), True)
+def test_a_full_card_at_wake_up_names_the_engines_share(train):
+    run = train(language(ENGINE), [2], mistake="full card")
+    assert run["failed"]
+    assert "Lower `engine_memory`" in run["output"]
+    assert "gets files" not in run["output"]
+    assert "By the plan a learner needs" not in run["output"]
+
+
+def test_priorzero_stops_when_its_engine_keeps_old_weights(train):
+    fast = sets("language_learner.learning_rate=0.05 language_learner.warmup_updates=0")
+    run = train([*LAYOUTS["priorzero paper"], *fast], [2], mistake="weights ignored")
+    assert run["failed"]
+    assert "does not sample with them" in run["output"]
+
+
+def test_a_language_model_on_the_card_switches_cudnns_attention_off(card):
+    assert card.call("uses_cudnn_attention") is False
+
+
+def test_matrices_are_shared_in_the_engines_type(card):
+    assert [*map(tuple, card.call("shared_types"))] == [(1, "float32"), (2, "bfloat16")]
+
+
+@pytest.mark.parametrize("part", [part for part in GPU_PARTS if part != "actors"])
+def test_a_part_of_the_doctor_runs_on_the_card(card, part):
+    [(state, text)], faults = card.call("examine", [part], [])
+    assert (state, faults) == ("ok", []), text
+    assert "on pretend" in text
+
+
+def test_a_trl_script_trains_on_a_card_that_trl_does_not_pad_for(card):
+    [(state, text)], _ = card.call("examine", ["trl-script"], [], 8)
+    assert state == "ok", text
+
+
+@pytest.mark.parametrize(
+    ("mistakes", "part", "named"),
+    [
+        (["defaults of the CPU"], "trl-script", "dataloader_pin_memory"),
+        (["weights ignored"], "weights", "does not sample with them"),
+        (["weights ignored", "engines unchecked"], "priorzero", "did not check that its engine"),
+        (["full card"], "weights", "engine_memory"),
+    ],
+)
+def test_the_doctor_names_a_fault_and_goes_on(card, mistakes, part, named):
+    [(state, text), (later, _)], _ = card.call("examine", [part, "machine"], mistakes)
+    assert (state, later) == ("broken", "ok")
+    assert text.startswith(f"{part}: ")
+    assert named in text

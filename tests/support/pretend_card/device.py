@@ -291,6 +291,7 @@ def _patch_cuda():
         including_emulation or properties.major >= 8
     )
     torch.cuda.Stream = torch.cuda.Event = _Done
+    torch.version.cuda = "13.0"
     for name in ("is_available", "device_count", "current_stream"):
         setattr(torch.accelerator, name, getattr(torch.cuda, name))
     torch.accelerator.current_device_index = torch.cuda.current_device

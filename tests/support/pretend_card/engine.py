@@ -95,7 +95,8 @@ class Engine:
 
 
 def _output(name, params):
-    ids = random.Random(params.seed).choices(range(40, 120), k=params.max_tokens)
+    ids = getattr(params, "trace_decode_token_ids", None)
+    ids = ids or random.Random(params.seed).choices(range(40, 120), k=params.max_tokens)
     reply = SimpleNamespace(
         token_ids=ids,
         logprobs=[{token: SimpleNamespace(logprob=_LOG_PROB)} for token in ids],

@@ -1,11 +1,17 @@
-"""Device mistakes that pass on a CPU. Each is a patch of pz, to show that the card notices it."""
+"""Mistakes that pass on a CPU. Each makes a patch of pz, to show that it is noticed on the card."""
 
+import contextlib
 from dataclasses import replace
+from functools import partial
 from unittest import mock
 
 import torch
 
+from pretend_card import engine
 from pz_agents.learner import policy, sharding
+from pz_agents.llm_rl import trl_arguments
+from pz_agents.models.transformers import TransformersModel
+from pz_agents.priorzero.prior_trainer import SearchPriorTrainer, UpdatedPriorTrainer
 
 _micro_batch, _mismatch, _prepare = (
     policy.micro_batch,
@@ -44,11 +50,30 @@ def _optimizer_left_behind(shards, device, optimizers, move=sharding.Shards.move
     move(shards, device, optimizers if device == "cpu" else [])
 
 
+def _defaults_of_the_cpu(args):
+    return type(args)(args.output_dir, use_cpu=True)
+
+
+@contextlib.contextmanager
+def _full_card():
+    full = RuntimeError("CUDA Error: out of memory at csrc/cumem_allocator.cpp:139")
+    with engine.installed(), mock.patch.object(engine.Engine, "wake_up", side_effect=full):
+        yield
+
+
+def _patch(*arguments):
+    return partial(mock.patch.object, *arguments)
+
+
 MISTAKES = {
-    "mask on the host": mock.patch.object(policy, "micro_batch", _mask_on_host),
-    "zeros without a device": mock.patch.object(policy, "at_mask", _zeros_without_device),
-    "old log-probs on the host": mock.patch.object(policy.PolicyUpdater, "prepare", _old_on_host),
-    "numpy without cpu": mock.patch.object(policy, "mismatch", _numpy_without_cpu),
-    "host tensor for NCCL": mock.patch.object(sharding.Shards, "add_up", _sum_on_host),
-    "optimizer left behind": mock.patch.object(sharding.Shards, "move", _optimizer_left_behind),
+    "mask on the host": _patch(policy, "micro_batch", _mask_on_host),
+    "zeros without a device": _patch(policy, "at_mask", _zeros_without_device),
+    "old log-probs on the host": _patch(policy.PolicyUpdater, "prepare", _old_on_host),
+    "numpy without cpu": _patch(policy, "mismatch", _numpy_without_cpu),
+    "host tensor for NCCL": _patch(sharding.Shards, "add_up", _sum_on_host),
+    "optimizer left behind": _patch(sharding.Shards, "move", _optimizer_left_behind),
+    "defaults of the CPU": _patch(trl_arguments, "_default_arguments", _defaults_of_the_cpu),
+    "weights ignored": _patch(TransformersModel, "load_state"),
+    "engines unchecked": _patch(SearchPriorTrainer, "publish", UpdatedPriorTrainer.publish),
+    "full card": _full_card,
 }

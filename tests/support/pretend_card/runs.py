@@ -42,7 +42,7 @@ class Runs:
                 limit = "pz_agents.learner.engine_gap.MOST_MISMATCH_KL"  # it samples at random
                 stack.enter_context(mock.patch(limit, float("inf")))
             if "mistake" in options:
-                stack.enter_context(MISTAKES[options["mistake"]])
+                stack.enter_context(MISTAKES[options["mistake"]]())
             commands = (["train", *words, "--steps", str(n), "--out", folder] for n in steps)
             failed = any(map(_fails, commands))
         metrics = Path(folder, "metrics.jsonl")
@@ -55,13 +55,38 @@ class Runs:
             "engines": [{"options": each.options, "calls": each.calls} for each in engines],
         }
 
-    def rehearse(self, folder, stale):
-        """Do what ``doctor gpu`` does; with ``stale`` the engines ignore their new weights."""
-        from pz_agents.llm_rl.gpu_check import rehearse
+    def examine(self, parts, mistakes, major=9):
+        """Return the state and the text of these parts of ``doctor gpu``, and the card's faults."""
+        from pretend_card.mistakes import MISTAKES
+        from pz_agents.commands.doctor import examine
 
-        ignore = mock.patch("pz_agents.models.transformers.TransformersModel.load_state")
-        with _recording(), ignore if stale else contextlib.nullcontext():
-            return [rehearse(Path(folder)), device.record.faults]
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(_recording())
+            stack.enter_context(mock.patch.object(device.properties, "major", major))
+            stack.enter_context(mock.patch("pz_agents.llm_rl.gpu_check.LARGE_MODEL", "tiny"))
+            for mistake in mistakes:
+                stack.enter_context(MISTAKES[mistake]())
+            findings = [[finding.state, finding.text] for finding in examine(parts)]
+        return [findings, device.record.faults]
+
+    def uses_cudnn_attention(self):
+        """Return whether cuDNN's attention is on after a rank has loaded its model."""
+        import torch
+
+        from pz_agents.models import load_model
+        from pz_agents.models.transformers import HOST
+
+        torch.backends.cuda.enable_cudnn_sdp(True)
+        load_model("tiny", device=HOST)
+        return torch.backends.cuda.cudnn_sdp_enabled()
+
+    def shared_types(self):
+        """Return the types of a learner's weights in shared memory, by their dimensions."""
+        from pz_agents.cluster.state_sender import StateSender
+        from pz_agents.models import load_model
+
+        slots = StateSender(load_model("tiny").network.float()).slots()
+        return sorted({(len(shape), dtype) for _, dtype, shape, _ in slots})
 
     def share_prompts(self):
         """Update policy and critic on long shared prompts; return micro-batches and faults."""
