@@ -1,6 +1,8 @@
 # make bench   install and run the matrix quickstart to a leaderboard
-# make test    install, lint and run the tests;  make test-fast leaves the slow ones out
-# make test-all   the same with the sweeps, which repeat a test with more seeds and inputs
+# make test    install, lint and run the quick tests;  make test-fast does not lint
+# make test-slow  the other tests; some need a network
+# make test-all   both, with the sweeps, which repeat a test with more seeds and inputs
+# make test-gpu   the tests that need a CUDA card
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
 # make test-vllm   the vLLM backend for real, on a CPU, in an environment of its own
 # make test-frameworks   agents of LangChain, DSPy and others, in an environment of their own
@@ -11,6 +13,7 @@ SHELL := /bin/bash
 BIN := .venv/bin
 # The same verdict on every platform.
 MYPY := $(BIN)/mypy --platform linux
+PYTEST = $(BIN)/pytest -n auto --dist worksteal -m "$(SELECTED)"
 INSTALLED := .venv/.installed
 # The first table needs less than the tests: no Ray, no compiler runs of minutes.
 FOR_BENCH := $(if $(wildcard $(INSTALLED)),$(INSTALLED),.venv/.installed-bench)
@@ -19,7 +22,7 @@ export TOKENIZERS_PARALLELISM ?= false
 # Else every cell's process would compile again what the install left as source.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: bench test test-all test-fast test-vllm test-frameworks test-docs docs figures lint ruff format clean install
+.PHONY: bench test test-all test-fast test-slow test-gpu test-vllm test-frameworks test-docs docs figures lint ruff format clean install
 
 install: $(INSTALLED)
 
@@ -35,15 +38,20 @@ bench: $(FOR_BENCH)
 	@$(BIN)/pz-bench run --matrix quickstart --out runs/leaderboards
 
 # mypy uses one core, so it runs beside the tests. Either one fails the target.
-test: SELECTED := not sweep
+test test-fast: SELECTED := not slow and not sweep
+test-slow: SELECTED := slow and not sweep
 test-all: SELECTED :=
 test test-all: ruff
 	@$(MYPY) > .venv/mypy.log 2>&1 & mypy=$$!; \
-	$(BIN)/pytest -n auto --dist worksteal --durations 15 -m "$(SELECTED)"; tests=$$?; \
+	$(PYTEST); tests=$$?; \
 	wait $$mypy; types=$$?; cat .venv/mypy.log; exit $$((tests ? tests : types))
 
-test-fast: $(INSTALLED)
-	@$(BIN)/pytest -n auto --dist worksteal -m "not slow and not sweep"
+test-fast test-slow: $(INSTALLED)
+	@$(PYTEST)
+
+test-gpu: $(INSTALLED)
+	@$(BIN)/python -c 'import sys, torch; sys.exit(0 if torch.cuda.is_available() else "torch sees no GPU")'
+	@$(BIN)/pytest -m gpu tests/agents
 
 test-vllm:
 	@bash tools/test-vllm.sh

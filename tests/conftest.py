@@ -188,7 +188,12 @@ def pytest_runtest_makereport(item: pytest.Item):
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Skip the tests marked ``data`` on a machine without the data sets."""
+    """Skip the tests marked ``data`` or ``gpu`` on a machine without the data sets or a card."""
+    if item.get_closest_marker("gpu") is not None:
+        import torch
+
+        if not torch.cuda.device_count():
+            pytest.skip("needs a CUDA device")
     if item.get_closest_marker("data") is not None and not os.environ.get("PZ_DATA"):
         pytest.skip("needs the real data sets; set PZ_DATA")
 

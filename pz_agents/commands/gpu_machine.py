@@ -75,7 +75,9 @@ def _find_attention_kernel() -> str:
     """Return the name of the kernel that torch chooses for a language model's attention."""
     disable_cudnn_attention(device := default_device())
     states = torch.zeros(1, 2, 128, 64, dtype=torch.bfloat16, device=device, requires_grad=True)
-    attended = torch.nn.functional.scaled_dot_product_attention(*[states] * 3, is_causal=True)
+    attended = torch.nn.functional.scaled_dot_product_attention(
+        states, states, states, is_causal=True
+    )
     node = attended.grad_fn.name() if attended.grad_fn else ""
     return next((name for name in ("Flash", "Efficient", "Cudnn") if name in node), "Math").lower()
 

@@ -10,7 +10,7 @@ may use it. A line before a fence says what else happens:
                                           this holds for the whole page
 
 Pages under ``guides`` are followed in a copy of the three packages. ``make test-docs`` runs every
-page (``PZ_DOCS=all``), ``make test`` those that take seconds.
+page (``PZ_DOCS=all``), ``make test-slow`` those that take seconds.
 """
 
 from __future__ import annotations

@@ -9,5 +9,5 @@ def sweep(*values):
 
 
 def sweep_all_but(kept, values):
-    """Return ``values`` as parameters, of which ``make test`` runs those in ``kept``."""
+    """Return ``values`` as parameters, of which all but ``kept`` have the mark ``sweep``."""
     return [value if value in kept else sweep(value)[0] for value in values]

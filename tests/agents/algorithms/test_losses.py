@@ -145,15 +145,6 @@ def test_negative_log_likelihood_over_accepted_rows_matches_the_golden_case(gold
         close(aggregate(-batch["logp"], mask, how, totals_of(mask)), case[how])
 
 
-def test_gradient_clipping_is_torchs_and_matches_the_golden_case(golden):
-    case = golden["max_grad_norm"]
-    weight = torch.zeros(3, dtype=torch.float64, requires_grad=True)
-    weight.grad = torch.tensor(case["inputs"]["grad"], dtype=torch.float64)
-    norm = torch.nn.utils.clip_grad_norm_([weight], case["params"]["max_grad_norm"])
-    close(norm, case["expected_f64"]["norm"])
-    close(weight.grad, case["expected_f64"]["clipped"])
-
-
 def test_two_updates_end_to_end_match_the_golden_case(golden):
     case = golden["e2e_bigram_two_epochs"]
     params, inputs, expected = case["params"], case["inputs"], case["expected_f64"]

@@ -71,6 +71,7 @@ def weights(folder):
     return load_file(folder / "policy" / "model.safetensors")
 
 
+@pytest.mark.quick
 def test_a_script_trains_stops_resumes_and_gets_what_the_command_line_gets(micro, tmp_path):
     first, second = Seen(last=1), Seen()
     given = {"algorithm": "grpo", "env": ENV, "max_turns": 1}
@@ -205,7 +206,7 @@ def test_a_loaded_model_is_trained_with_the_adapter_that_was_asked_for(micro, tm
     assert EpisodeTrainer(loaded, args, **given).train().global_step == 2
 
 
-@pytest.mark.slow
+@pytest.mark.network
 @pytest.mark.sweep
 def test_the_oldest_trl_that_is_allowed_passes_the_tests_above(tmp_path):
     run_tests(install_partner(tmp_path, "trl==1.16.0", ours=HEAVY), Path(__file__), "trl")

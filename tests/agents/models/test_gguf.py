@@ -15,7 +15,7 @@ def test_smollm2_says_how_to_get_it(monkeypatch, tmp_path):
         load_model("smollm2")
 
 
-@pytest.mark.slow
+@pytest.mark.network
 @pytest.mark.timeout(600)
 def test_smollm2_comes_from_the_hub_and_answers(monkeypatch, tmp_path):
     monkeypatch.setenv("PZ_CACHE", str(tmp_path))

@@ -182,6 +182,7 @@ def test_the_planner_teaches_a_model_that_plays_alone_and_then_keeps_its_scores(
     ],
     ids=["planner", "mcts"],
 )
+@pytest.mark.quick
 def test_a_stopped_run_resumes_to_the_same_bytes(tmp_path, given):
     def stop(step, steps, metrics):
         raise KeyboardInterrupt

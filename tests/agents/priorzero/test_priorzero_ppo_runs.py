@@ -163,6 +163,7 @@ def test_the_ratio_is_of_all_updates(tmp_path, formed):
 
 
 @pytest.mark.parametrize("algorithm", ["ppo", "grpo"])
+@pytest.mark.quick
 def test_a_resumed_run_is_the_run_that_was_not_cut_short(tmp_path, formed, algorithm):
     changes = {"steps": 4, "save_every": 2, "eval_episodes": 1, "eval_every": 2}
     given = settings(formed, rl_algorithm=algorithm, wm_training_mode="parallel", **changes)

@@ -48,6 +48,7 @@ def wait_for(condition, seconds=60.0):
 # The contract.
 
 
+@pytest.mark.quick
 def test_objects_keep_their_state_and_their_numbers_and_answer_in_order(runtime):
     handles = runtime.spawn("fleet_toy:Thing", 2, HALF, {"base": 100})
     calls = [runtime.call(handle, "add", n) for handle in handles for n in (1, 2, 3)]

@@ -98,6 +98,7 @@ def test_the_verdict_is_sized_by_the_run(given, episodes):
     ],
     ids=lambda given: given["algorithm"],
 )
+@pytest.mark.quick
 def test_a_verdict_changes_no_byte_of_the_training_and_survives_a_resume(tmp_path, given):
     def stop(step, steps, metrics):
         raise KeyboardInterrupt

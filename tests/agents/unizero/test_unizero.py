@@ -142,6 +142,7 @@ def same(left, right):
 DROPPING = {"embed": 32, "heads": 2, "buckets": 256, "dropout": 0.1, "layers": 1}
 
 
+@pytest.mark.quick
 def test_a_resumed_run_is_the_run_that_was_not_cut_short(tmp_path):
     whole, cut = tmp_path / "whole", tmp_path / "cut"
     train(settings(steps=3, network=DROPPING, eval_every=1), whole)
