@@ -266,6 +266,7 @@ def test_evaluation_leaves_a_loop_while_it_expects_a_reward(value, leaves):
         pytest.param({"algorithm": "priorzero", "wm_llm_ratio": 0.5}, marks=pytest.mark.sweep),
     ],
 )
+@pytest.mark.quick
 def test_a_run_stopped_while_it_collects_ends_with_the_same_bytes(tmp_path, monkeypatch, changes):
     updates = {"new_best_updates": 1, "fit_updates": 2}
     sizes = {"steps": 3, "turns_per_step": 30, "exploring": updates}

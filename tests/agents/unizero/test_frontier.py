@@ -290,6 +290,7 @@ def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, algorithm):
 
 
 @pytest.mark.parametrize("algorithm", SMALL)
+@pytest.mark.quick
 def test_a_run_interrupted_while_it_collects_ends_with_the_same_bytes(
     tmp_path, monkeypatch, algorithm
 ):

@@ -145,6 +145,7 @@ def test_it_wins_tasks_that_it_has_never_seen(run):
     assert next(read_episodes(run))["commands"][0] == ["wait", "open door"]
 
 
+@pytest.mark.quick
 def test_without_search_the_same_network_learns_too(tmp_path):
     train(settings("tasks,no-search", steps=4), tmp_path)
     last = read_metrics(tmp_path / "metrics.jsonl")[-1]

@@ -18,8 +18,10 @@ class Runs:
         device.install()  # before any library asks whether there is a GPU
         import pz_agents.llm_rl.episode_trainer  # noqa: F401  TRL must not find the stand-in
         from pretend_card import threads
+        from pz_agents.llm_rl import gpu_check  # before any mistake patches what it imports
 
         threads.install()
+        mock.patch.multiple(gpu_check, LARGE_MODEL="tiny", _ROW_TOKENS=32).start()
         mock.patch("pz_agents.training.run.plot_metrics", return_value=[]).start()
         mock.patch("pz_agents.cluster.engine_pool.CHECK_SECONDS", 0.05).start()
         mock.patch("pz_agents.llm_rl.default_engine.LEAST_PARAMETERS", 0).start()
@@ -63,7 +65,6 @@ class Runs:
         with contextlib.ExitStack() as stack:
             stack.enter_context(_recording())
             stack.enter_context(mock.patch.object(device.properties, "major", major))
-            stack.enter_context(mock.patch("pz_agents.llm_rl.gpu_check.LARGE_MODEL", "tiny"))
             for mistake in mistakes:
                 stack.enter_context(MISTAKES[mistake]())
             findings = [[finding.state, finding.text] for finding in examine(parts)]
