@@ -15,10 +15,10 @@ from typing import Any
 
 from pz_agents._legacy.data_files import upgrade_datasets
 from pz_agents.data.env import make_source
-from pz_agents.data.layouts import WHOLE_CHAT
+from pz_agents.data.layouts import WholeChatError
 from pz_agents.data.mixture import Mixture
 from pz_agents.data.own_files import describe_selection
-from pz_agents.data.table import Purpose, select_rows
+from pz_agents.data.table import Purpose, has_rows_with, select_rows
 from pz_envs._records.splits import check_split
 from pz_envs.errors import DataError
 
@@ -55,7 +55,7 @@ def plan_evaluation(model: str | None, arguments: Mapping[str, Any]) -> Evaluati
         try:
             table, selection = select_rows(source, split, purpose)
         except DataError as chat_error:
-            raise (chat_error if WHOLE_CHAT in str(error) else error) from None
+            raise (chat_error if has_rows_with(error, WholeChatError) else error) from None
     lines = [f"{path}: {table.describe()}", describe_selection(path, split, selection)]
     run = read_run(model)
     if selection.total and any(_trains_on_all(entry, path) for entry in run.get("datasets") or ()):

@@ -27,15 +27,19 @@ from pz_envs._records.tables import DoubtfulCell
 from pz_envs._records.task_parts import LABEL_COLUMNS, note_left_out, peek_options
 from pz_envs.mathqa._answers import describe_answers, final_answer
 
-WHOLE_CHAT = "the row is a whole chat, which only `--algorithm sft` learns from"
-"""Why a chat of several turns is no question."""
-
-NO_REPLY = "a chat with a reply by `assistant`, or a column with the reply, is needed"
-"""Why a prompt alone cannot be imitated."""
-
+_WHOLE_CHAT = "the row is a whole chat, which only `--algorithm sft` learns from"
+_NO_REPLY = "a chat with a reply by `assistant`, or a column with the reply, is needed"
 _NAME_OUTPUT = "Name the column as `output`, e.g. --set output=NAME."
 _VERDICT_COLUMNS = ("label", "kto_tag", "loss")
 _KTO_REPLIES = ("completion", "output", "response", "content")
+
+
+class WholeChatError(RowError):
+    """A chat of several turns, which is no question."""
+
+
+class NoReplyError(RowError):
+    """A prompt alone, which cannot be imitated."""
 
 
 class UnwantedRowError(RowError):
@@ -175,7 +179,7 @@ def _read_reply(
             raise empty_column(empty[0])
         if not required:
             return "", []
-        raise RowError(f"{NO_REPLY}. {columns.present()}. {_NAME_OUTPUT}")
+        raise NoReplyError(f"{_NO_REPLY}. {columns.present()}. {_NAME_OUTPUT}")
     if holds_messages(value) and name != "answers":
         return name, read_messages(value, name)
     is_nested = isinstance(value, list | dict | DoubtfulCell)
@@ -234,7 +238,7 @@ def read_question(columns: Columns, source: DataSource, *, needs_answer: bool) -
     prompt, reply = questions.split_chat(messages)
     is_dialogue = reply is not None and any(m["role"] in ("assistant", "tool") for m in prompt)
     if is_dialogue and source.output is None and not columns.first(ANSWER_COLUMNS)[0]:
-        raise RowError(WHOLE_CHAT)
+        raise WholeChatError(_WHOLE_CHAT)
     system, text = questions.flatten_prompt(prompt)
     try:
         answer_name, answers = _read_answers(columns, source, reply, text, needs_answer)

@@ -6,10 +6,10 @@ import itertools
 from collections.abc import Iterator
 
 from pz_agents.data.checks import Reader, check_rows, load_reader
-from pz_agents.data.layouts import NO_REPLY, Chat
+from pz_agents.data.layouts import Chat, NoReplyError
 from pz_agents.data.mixture import Mixture, read_chat, read_question
 from pz_agents.data.settings import DataSource
-from pz_agents.data.table import Entry, Purpose, count_rows, select_rows
+from pz_agents.data.table import Entry, Purpose, count_rows, has_rows_with, select_rows
 from pz_agents.models._teaching import UnteachableChatError, teach_chat
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.mathqa._answers import final_answer
@@ -56,7 +56,7 @@ def _choose_purpose(source: DataSource) -> Purpose:
     try:
         select_rows(source, "all", "imitate")
     except DataError as error:
-        if NO_REPLY not in str(error):
+        if not has_rows_with(error, NoReplyError):
             raise
         return "ask"
     return "imitate"

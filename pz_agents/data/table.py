@@ -12,6 +12,7 @@ import os
 import pickle
 import re
 from collections import Counter
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
@@ -35,6 +36,19 @@ MAX_REPORTED_ERRORS = 1000
 
 _SHOWN = 3
 _DETAIL = re.compile(r"'[^']*'|[0-9]+")
+
+
+class _UnreadableRowsError(DataError):
+    """More rows cannot be read than ``skip`` allows; ``kinds`` are the types of their errors."""
+
+    def __init__(self, message: str, kinds: Collection[type[RowError]] = ()) -> None:
+        super().__init__(message)
+        self.kinds = kinds
+
+
+def has_rows_with(error: DataError, kind: type[RowError]) -> bool:
+    """Return whether reading a data set has failed at rows with an error of this kind."""
+    return isinstance(error, _UnreadableRowsError) and kind in error.kinds
 
 
 class Entry(NamedTuple):
@@ -169,6 +183,7 @@ def _read_table(files: Source, source: DataSource, purpose: Purpose) -> Table:
 
 def _scan(files: Source, source: DataSource, purpose: Purpose) -> Table:
     table, errors = Table(), []
+    kinds: set[type[RowError]] = set()
     golds: set[str] = set()
     names = (source.input, *source.input.split("+"), source.output)
     named = {normalize_name(name) for name in names if name}
@@ -181,6 +196,7 @@ def _scan(files: Source, source: DataSource, purpose: Purpose) -> Table:
             table.skipped.add(f"skipped, because {error}", name)
         except RowError as error:
             errors.append((record.place, str(error)))
+            kinds.add(type(error))
             table.skipped.add("skipped as unreadable", f"{name}: {error}")
             if len(errors) >= source.skip + MAX_REPORTED_ERRORS:
                 break
@@ -190,7 +206,8 @@ def _scan(files: Source, source: DataSource, purpose: Purpose) -> Table:
             table.entries.append(entry)
             golds.update(answer[:4] for answer in answers or ("",))  # numbers have up to 3 digits
     if len(errors) > source.skip:
-        raise DataError(_describe_errors(errors, source.skip, has_good_rows=bool(table.entries)))
+        text = _describe_errors(errors, source.skip, has_good_rows=bool(table.entries))
+        raise _UnreadableRowsError(text, kinds)
     if not table.entries:
         raise DataError(". ".join((f"{source.path} has no rows to use", *table.skipped.lines())))
     if are_padded_numbers(golds):
