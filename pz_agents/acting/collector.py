@@ -311,18 +311,22 @@ def shows_score(env: str, scores: Sequence[float]) -> bool:
     return env.startswith("pz/") or any(scores)
 
 
-def count_episodes(counters: dict[str, int], episodes: Sequence[Played], step: int) -> list[Played]:
+def count_episodes(
+    counters: dict[str, int], episodes: Sequence[Played], step: int, *, is_last: bool = False
+) -> list[Played]:
     """Add a step's episodes to a run's ``COUNTERS``, and return the whole ones.
 
     Raises:
-        InfraError: several collections in a row had no whole episode. No counter has changed.
+        InfraError: several collections in a row had no whole episode, or the whole run had none
+            and this step ``is_last``. No counter has changed.
     """
     whole = [episode for episode in episodes if episode.error is None]
     errors = [episode.error for episode in episodes if episode.error is not None]
     barren = 0 if whole else counters["barren_collections"] + 1
-    if barren >= MAX_EMPTY_COLLECTIONS:
+    has_none = bool(errors) and not (whole or counters["episodes"])
+    if barren >= MAX_EMPTY_COLLECTIONS or (is_last and has_none):
         raise InfraError(
-            f"{MAX_EMPTY_COLLECTIONS} collections in a row without one whole episode, the "
+            f"{barren} collections in a row without one whole episode, the "
             f"last in step {step}: {errors[-1]}. Mend the environment"
         )
     counters["episodes"] += len(whole)

@@ -32,6 +32,8 @@ class CollectingTrainer(Trainer):
         played: the last collection of each game.
     """
 
+    settings: PlaySettings
+
     def __init__(self) -> None:
         self.games: list[Collector] = []
         self.played: list[tuple[Collector, list[Played]]] = []
@@ -73,7 +75,8 @@ class CollectingTrainer(Trainer):
     def _count_collection(self, step: int) -> tuple[list[Played], dict[str, float]]:
         """Add the last collection to the counters; return its whole episodes, and its metrics."""
         self._is_unchanged = True
-        whole = count_episodes(self.counters, self._played, step)
+        is_last = step == self.settings.steps
+        whole = count_episodes(self.counters, self._played, step, is_last=is_last)
         self._is_unchanged = False
         metrics = collection_metrics(self._played)
         for game, played in self.played if len(self.games) > 1 else ():

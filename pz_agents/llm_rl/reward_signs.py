@@ -18,7 +18,19 @@ class RewardSigns:
 
     def __init__(self) -> None:
         self._budget = FailureBudget()
-        self._is_settled = False
+        self._is_settled = self._has_finished = False
+
+    def check_played(self, played: Sequence[Trajectory], *, is_last_chance: bool) -> None:
+        """Stop a run that would end without a finished episode; a short one has no failure budget.
+
+        Raises:
+            FailureBudgetError: all episodes so far have failed, and these were its last chance.
+        """
+        self._has_finished |= any(episode.status != "failed" for episode in played)
+        if played and is_last_chance and not self._has_finished:
+            raise FailureBudgetError(
+                f"all episodes of the run failed. The last: {played[-1].error}"
+            )
 
     def check_functions(self, played: Sequence[Trajectory], paid: Sequence[Trajectory]) -> None:
         """Count the episodes that failed because the user's function or model gave no reward.

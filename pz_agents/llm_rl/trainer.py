@@ -246,6 +246,8 @@ class LanguageModelTrainer(Trainer):
         # A game's failures may be those of a few tasks, so the failure budget judges a longer run.
         if step == 1 and (settings.agent != "zeroshot" or settings.steps == 1):
             check_first_step(self._played, settings.agent)
+        is_last_chance = step == settings.steps and not self.learner.updates
+        self._signs.check_played(self._played, is_last_chance=is_last_chance)
         self._episodes = self.collector.apply_reward_functions(self._played)
         if self._has_own_rewards:
             self._signs.check_functions(self._played, self._episodes)
