@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any, Literal
+
 from pz_envs.errors import ConfigError, InfraError, LostError, PzError
+
+Failure = Literal[
+    "", "agent", "environment", "reward", "context", "no_reply", "filtered", "second_model"
+]
+"""Why an episode failed; empty if it did not. ``rollout/failures.py`` says what each one means."""
 
 
 class AgentError(PzError):
@@ -16,7 +24,27 @@ class AlgorithmError(PzError):
 
 
 class ModelError(PzError):
-    """A language model could not be loaded, or failed to answer."""
+    """A language model could not be loaded, or failed to answer.
+
+    Attributes:
+        failure: that of an episode which this error ends.
+        record: what is known of the request that failed, if it was sent to a server.
+    """
+
+    failure: Failure = "no_reply"
+    record: Mapping[str, Any] | None = None
+
+
+class ContextError(ModelError):
+    """A prompt and its reply do not fit into the model's context."""
+
+    failure: Failure = "context"
+
+
+class FilteredError(ModelError):
+    """A service's content filter withheld a reply."""
+
+    failure: Failure = "filtered"
 
 
 class RefusedError(ModelError):
@@ -28,7 +56,11 @@ class RefusedError(ModelError):
 
 
 class RequestFailedError(AgentError):
-    """A program got no reply to a request, for a reason outside the model."""
+    """A program got no reply to a request; ``failure`` is that of its episode."""
+
+    def __init__(self, message: str, failure: Failure = "no_reply") -> None:
+        super().__init__(message)
+        self.failure = failure
 
 
 class FailureBudgetError(InfraError):
@@ -57,6 +89,8 @@ class EngineMemoryError(EngineFailureError):
 
 class WrongModelError(ModelError, ConfigError):
     """A model's name stands for none, or for one that cannot be used here."""
+
+    failure: Failure = "agent"
 
 
 class WrongAgentError(AgentError, ConfigError):

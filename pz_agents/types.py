@@ -13,6 +13,7 @@ from typing import Any, Literal
 import numpy as np
 from numpy.typing import NDArray
 
+from pz_agents.errors import Failure
 from pz_envs._legacy.added_fields import added_from
 from pz_envs.textenv import TextEnv
 
@@ -168,9 +169,10 @@ class Trajectory:
     """A finished episode.
 
     ``reward`` is the sum of step rewards; ``score``, ``score_norm`` and ``success`` are the
-    environment's last word. A failed episode (``status`` ``failed``, ``error`` says why) has
-    score_norm 0 and success False and stays in every denominator. ``instruction`` is the
-    environment's. ``error_notes`` hold the requests of the turn in which a program failed.
+    environment's last word. A failed episode (``status`` ``failed``) has score_norm 0 and success
+    False. Its ``error`` says why in words, and its ``failure`` as one of a closed set, which
+    decides whether it is scored. ``error_notes`` hold the requests of the turn in which it failed.
+    ``instruction`` is the environment's.
     """
 
     key: str
@@ -194,6 +196,7 @@ class Trajectory:
     seconds: float = 0.0
     instruction: str = ""
     error_notes: Mapping[str, Any] | None = None
+    failure: Failure = ""
 
     @property
     def sampled_tokens(self) -> int:

@@ -228,12 +228,16 @@ def _play(
 
 def _report(played: Sequence[Trajectory], policy: str, as_json: bool) -> None:
     from pz_agents.policy_records.trained_tasks import episode_key
+    from pz_agents.rollout.doubts import count_episode, describe_doubts, list_doubts
     from pz_agents.rollout.evaluate import summarize
     from pz_agents.rollout.request_log import EpisodeLog, list_findings
 
     figures = summarize(played)
-    if "success" in figures and figures["failed"] < len(played) and not as_json:
-        say(_headline(figures), err=True)
+    doubts = describe_doubts(list_doubts(list(map(count_episode, played))))
+    if "success" in figures and figures["failed"] < len(played) and (doubts or not as_json):
+        say(f"{_headline(figures)}{doubts}.", err=True)
+    elif doubts:
+        say(f"The mean reward is {figures['reward']:.4g}{doubts}.", err=True)
     _print_figures(figures, as_json)
     _say_overlap(policy, map(episode_key, played))
     for text in list_findings([EpisodeLog.of(item) for item in played if not item.error]).values():
@@ -254,12 +258,12 @@ def _say_turn_limit(played: Sequence[Trajectory], limit: int) -> None:
 
 
 def _headline(figures: Mapping[str, float]) -> str:
-    """Return the success rate as a sentence, with the score where there is partial credit."""
+    """Return the success rate in words, with the score where there is partial credit."""
     won, low, high, score = (
         100 * figures[name] for name in ("success", "low", "high", "score_norm")
     )
     credit = f"; the mean score is {score:.1f} %" if abs(score - won) >= 0.05 else ""
-    return f"Won {won:.1f} % of episodes (95 % interval: {low:.0f} to {high:.0f}){credit}."
+    return f"Won {won:.1f} % of episodes (95 % interval: {low:.0f} to {high:.0f}){credit}"
 
 
 def _say_overlap(policy: str, keys: Iterable[str]) -> None:

@@ -234,9 +234,9 @@ def _pay(item: Trajectory, value: float | None, own: float) -> Trajectory:
             if value is None
             else f"the reward function or reward model gave {value}; it must be a finite number"
         )
-        return (
-            replace(item, status="failed", error=error, reward=0.0) if item.status == "ok" else item
-        )
+        if item.status != "ok":
+            return item
+        return replace(item, status="failed", error=error, failure="reward", reward=0.0)
     steps = [replace(step, reward=own * step.reward) for step in item.steps]
     steps[-1] = replace(steps[-1], reward=steps[-1].reward + value)
     return replace(item, steps=tuple(steps), reward=own * item.reward + value)

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-from pz_agents.errors import ModelError
+from pz_agents.errors import Failure, ModelError
 from pz_agents.models.chat.message import Tools
 
 MAX_SCHEMA_CHARS = 200_000
@@ -30,6 +30,8 @@ Schema = Mapping[str, Any]
 
 class GrammarError(ModelError):
     """A grammar or a JSON schema is malformed, too large, or not supported."""
+
+    failure: Failure = "agent"
 
 
 class Free(NamedTuple):

@@ -70,6 +70,10 @@ class Meter:
     def admit(self) -> None:
         """Return when a request may be sent. It is called before every try."""
 
+    def usd(self, spending: Spending) -> float | None:
+        """Return what ``spending`` costs in dollars; None if the model has no price."""
+        return None
+
     def add(self, spending: Spending) -> None:
         """Count what a try has taken."""
         with self._lock:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import numpy as np
 
-from pz_agents.errors import ModelError
+from pz_agents.errors import ContextError, ModelError
 from pz_agents.models._choices import Choices, allowed_along
 from pz_agents.models.chat.message import Message as Message
 from pz_agents.models.chat.message import ParsedReply, Tools
@@ -91,6 +91,7 @@ class Completion:
     tool_calls: those that a server has parsed; they are not in ``text``.
     masks: for each token, those that the request's grammar allowed; see ``Sample``.
     message: a server's reply in a chat with tools, with the fields that it wants back.
+    record: what a server was sent, and what came of it; see ``models/records.py``.
 
     A server that does not tell ids or log-probs leaves ``log_probs`` (and ``token_ids``, where it
     does not tell those) empty; such a completion can be played but not trained on.
@@ -107,6 +108,7 @@ class Completion:
     tool_calls: tuple[ToolCall, ...] = ()
     masks: tuple[bytes, ...] = ()
     message: Message | None = None
+    record: Mapping[str, Any] | None = None
 
 
 def counted(notes: Mapping[str, Any], prompt_ids: Ids, *completions: Completion) -> dict[str, Any]:
@@ -375,7 +377,7 @@ def check_request(model: LanguageModel, request: GenerateRequest, advice: str = 
         check_grammar(model, request.grammar)
     prompt, new = len(request.prompt_ids), request.max_new_tokens
     if prompt < 1 or new < 1 or prompt + new > model.max_context:
-        raise ModelError(
+        raise (ContextError if min(prompt, new) > 0 else ModelError)(
             f"A prompt of {prompt} tokens with max_new_tokens={new} does not fit {model.name}. "
             f"Allowed: at least 1 of each and together {model.max_context}{advice}"
         )

@@ -516,4 +516,5 @@ def _episode(
         truncated="tokens" if cut else "",
         status="failed" if error else "ok",
         error=error,
+        failure="environment" if error else "",
     )

@@ -19,7 +19,7 @@ from functools import partial
 
 import numpy as np
 
-from pz_agents.errors import ModelError
+from pz_agents.errors import ContextError, ModelError
 from pz_agents.models.protocol import Completion, LanguageModel, Message, past_reply
 from pz_agents.prompting._example_replies import write_example
 from pz_agents.types import Ids, Turn
@@ -243,7 +243,7 @@ class Conversation:
         self._max_new_tokens = max_new_tokens
         self._reply_tokens = 0
         if self._room < 16:
-            raise ModelError(
+            raise ContextError(
                 f"max_new_tokens={max_new_tokens} leaves {self._room} tokens for the prompt in "
                 f"{model.name}'s context of {model.max_context}. Allowed: at most "
                 f"{model.max_context - 16}"
@@ -252,6 +252,7 @@ class Conversation:
         self._past: list[tuple[str, Ids]] = []
         self._ids: Ids = np.empty(0, np.int32)
         self._user = ""
+        self._unanswered: Turn | None = None
         self._guidance = ""
         self._before_guidance = 0  # how many of the past turns
         self.left_out = 0
@@ -264,9 +265,13 @@ class Conversation:
     def prompt_ids(self, turn: Turn, reply_tokens: int = 0) -> Ids:
         """Return the prompt [P] for ``turn``; call ``add_reply`` before the next one.
 
-        It leaves room for ``reply_tokens`` where that is more than ``max_new_tokens``.
+        It leaves room for ``reply_tokens`` where that is more than ``max_new_tokens``. A turn whose
+        request failed may be asked for again.
         """
-        self.left_out, self._reply_tokens = 0, reply_tokens
+        self._reply_tokens = reply_tokens
+        if turn is self._unanswered and len(self._ids) <= self._room:
+            return self._ids
+        self.left_out, self._unanswered = 0, None
         template = for_family(self._template, _family(turn))
         observation = turn.observation
         if template.correction and not turn.info.get("valid", True):
@@ -276,9 +281,9 @@ class Conversation:
         if self._past and (history is None or len(self._past) <= history):
             grown = np.concatenate([self._ids, self._after(self._user, len(self._past))])
             if len(grown) <= self._room:
-                self._ids = grown
+                self._ids, self._unanswered = grown, turn
                 return grown
-        self._ids = self._afresh(turn, template)
+        self._ids, self._unanswered = self._afresh(turn, template), turn
         return self._ids
 
     def add_reply(self, completion: Completion) -> None:
@@ -291,6 +296,7 @@ class Conversation:
         reply = past_reply(self._model, reply)
         self._ids = np.concatenate([self._ids, reply])
         self._past.append((self._user, reply))
+        self._unanswered = None
 
     def _guide(self, guidance: str) -> None:
         """Put ``guidance`` before the next turn, as a system message of its own.
@@ -362,7 +368,7 @@ class Conversation:
             ids = self._join(system, [], self._user)
         if kept > 0:
             return ids
-        raise ModelError(
+        raise ContextError(
             f"The system message of template `{self._template.name}` alone does not fit into the "
             f"{self._room} prompt tokens of {self._model.name}. Use the template `compact`"
         )

@@ -13,6 +13,7 @@ from pz_agents.prompting.conversation import Template
 from pz_agents.prompting.reflection import sample_reflections
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.loop import run_episodes
+from pz_agents.rollout.request_log import add_requests
 from pz_agents.types import Action, Ids, Step, Trajectory, Turn
 from pz_envs._thoughts import drop_thoughts
 from pz_envs.errors import ConfigError
@@ -199,6 +200,7 @@ def _join_attempts(
             if number:
                 prompt, reply = lessons[number - 1]
                 notes = counted({**notes, "reflection": reply.text.strip()}, prompt, reply)
+                notes = add_requests(notes, [reply.record] if reply.record else [])
             steps.append(replace(step, notes=notes))
         steps += attempt.steps[1:]
     return replace(

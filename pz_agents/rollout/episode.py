@@ -21,6 +21,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
+from pz_agents.errors import Failure
 from pz_agents.types import Action, Episode, Step, Trajectory, Truncation, Turn
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.seeding import derive_seed
@@ -191,8 +192,9 @@ class LiveEpisode:
         terminated: bool = False,
         truncated: Truncation = "",
         error: str | None = None,
+        failure: Failure = "agent",
     ) -> Trajectory:
-        """Return the finished episode; with an ``error``, a failed one."""
+        """Return the finished episode; with an ``error``, one that has this ``failure``."""
         spec, info = self.spec, self.info
         return Trajectory(
             key=spec.key,
@@ -215,6 +217,7 @@ class LiveEpisode:
             kind=spec.kind,
             seconds=now - self.began,
             instruction=str(info.get("instruction", "")),
+            failure=failure if error else "",
         )
 
 

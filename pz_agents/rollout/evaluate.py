@@ -14,8 +14,9 @@ from typing import Any, Literal
 from pz_agents.protocols import Agent
 from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
+from pz_agents.rollout.failures import select_scored
 from pz_agents.rollout.loop import run_episodes
-from pz_agents.rollout.request_log import count_without_call, is_unanswered
+from pz_agents.rollout.request_log import count_without_call
 from pz_agents.types import Trajectory, drop_untold, share_cut
 from pz_envs import catalog
 from pz_envs.errors import ConfigError
@@ -103,7 +104,7 @@ def list_held_out(
 def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
     """Return what held-out episodes say about their agent; a failed one is no success.
 
-    One whose request got no reply is left out of success, score and reward, unless all are.
+    One that is not scored (``rollout/failures.py``) is left out of success, score and reward.
 
     Returns:
         The number of ``episodes`` and of different ``tasks``; ``success`` with its 95 % interval
@@ -113,7 +114,7 @@ def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
         number that ``failed``. Success and ``score_norm`` are absent where no maximum is told.
         ``no_call`` counts a program's episodes that never asked the model, if there are any.
     """
-    scored = [item for item in played if not is_unanswered(item.error)] or played
+    scored = select_scored(played)
     success = _mean([float(item.success) for item in scored])
     tasks = len({first_equal_task(item.task_id) for item in scored})
     # A game that is the only task is sampled by its luck: then each episode counts.

@@ -29,7 +29,7 @@ from typing import Any, TypeVar
 
 from pz_agents._interleave import Interleaver
 from pz_agents._user_code import describe_error
-from pz_agents.errors import AgentError, FailureBudgetError, RequestFailedError
+from pz_agents.errors import AgentError, Failure, FailureBudgetError, RequestFailedError
 from pz_agents.protocols import Agent, EndsEpisodes, PlaysEpisodes, StartsEpisodes
 from pz_agents.rollout._cache_budget import CacheBudget
 from pz_agents.rollout.activity import count_episode, count_turn
@@ -43,8 +43,10 @@ from pz_agents.rollout.episode import (
     MakeEnv,
     close_slots,
 )
+from pz_agents.rollout.failures import find_request_error
 from pz_agents.rollout.global_random import GlobalRandomWatch
 from pz_agents.rollout.request_log import stop_of
+from pz_agents.rollout.turn_requests import TurnRequests
 from pz_agents.types import Action, Episode, Trajectory, Truncation, Turn
 from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
 from pz_envs.foreign import FullError
@@ -188,6 +190,7 @@ class _Rollout:
         self._outbox: SimpleQueue[Any] = slots.outbox  # of Finished and _Answered
         self._idle = slots.idle
         model, interleaves = _find_model(self.agent)
+        self._requests = TurnRequests(self.agent, model, is_built_in=interleaves)
         self._cache = CacheBudget(None if self.together else model)
         self._most_asked = getattr(model, "concurrent_requests", 0)
         interleaves = interleaves and self._most_asked > 0 and not self.together
@@ -336,7 +339,7 @@ class _Rollout:
                     "and was abandoned"
                 )
                 live.slot.retire()
-                ended.append(self._end(live, error=error, retired=True))
+                ended.append(self._end(live, error=error, failure="environment", retired=True))
         return ended
 
     # From an environment's answer to the next turn or the end.
@@ -349,7 +352,11 @@ class _Rollout:
         if finished.error is not None:
             if not finished.made and isinstance(finished.error, ConfigError | DataError):
                 raise finished.error
-            return [self._end(live, error=finished.error)]
+            # An environment may ask a model of its own, such as a judge.
+            failure: Failure = (
+                "second_model" if find_request_error(finished.error) else "environment"
+            )
+            return [self._end(live, error=finished.error, failure=failure)]
         if live.action is None:
             live.begin(*finished.value)
             self._open_turn(live)
@@ -392,7 +399,7 @@ class _Rollout:
                 self._threads.start(partial(self._ask_alone, live.slot, turn))
             return ended
         with self._random.paused():
-            answers = _batched(self.agent.act, turns)
+            answers = _batched(self._requests.act, turns)
         self._agent_seconds = time.monotonic() - began
         for live, answer in zip(ready, answers, strict=True):
             ended += self._play(live, answer)
@@ -401,7 +408,7 @@ class _Rollout:
     def _ask_alone(self, slot: EnvSlot, turn: Turn) -> None:
         """Ask the agent about one turn, in a thread of the interleaver."""
         try:
-            answered = _Answered(slot, _batched(self.agent.act, [turn])[0])
+            answered = _Answered(slot, _batched(self._requests.act, [turn])[0])
         except (Exception, SystemExit, KeyboardInterrupt) as error:  # the loop's thread raises it
             answered = _Answered(slot, fatal=error)
         self._outbox.put(answered)
@@ -418,7 +425,7 @@ class _Rollout:
         action = _as_action(answer)
         if isinstance(action, Exception):
             return [self._end(live, error=self._blame_missing_commands(live, action))]
-        live.turn, live.action = None, action
+        live.turn, live.action = None, self._requests.add_to_action(live.spec.key, action)
         if action.reward is not None:
             return [self._end_with_reward(live, action.reward)]
         live.asked = self._now()
@@ -478,25 +485,33 @@ class _Rollout:
         terminated: bool = False,
         truncated: Truncation = "",
         error: Exception | None = None,
+        failure: Failure = "",
         retired: bool = False,
     ) -> Trajectory:
-        """End an episode; its slot is free for another one unless it was retired."""
+        """End an episode; its slot is free for another one unless it was retired.
+
+        An ``error`` without a ``failure`` comes from the agent.
+        """
         del self._live[live.slot]
         self._cache.record_end(live)
         count_episode(len(live.steps))
         if not retired:
             self._idle.append(live.slot)
-        text = None
+        text, notes = None, None
         if error is not None:
+            if not failure:
+                failure, notes = self._requests.explain(live.spec.key, error)
             text = describe_error(error)
             told = None if isinstance(error, PzError) else error  # ours say what is needed
             # Failed requests are counted, and each cause is shown once (`list_findings`).
             level = logging.DEBUG if isinstance(error, RequestFailedError) else logging.WARNING
             _logger.log(level, "episode %s failed: %s", live.spec.key, text, exc_info=told)
         now = self._now()
-        trajectory = live.trajectory(now, terminated=terminated, truncated=truncated, error=text)
-        if isinstance(error, AgentError) and error._turn_notes:
-            trajectory = replace(trajectory, error_notes=error._turn_notes)
+        trajectory = live.trajectory(
+            now, terminated=terminated, truncated=truncated, error=text, failure=failure
+        )
+        if notes:
+            trajectory = replace(trajectory, error_notes=notes)
         if live.told and self._tell_end:
             try:
                 with self._random.paused():
@@ -505,10 +520,11 @@ class _Rollout:
                 raise
             except Exception as problem:  # the agent's fault is this episode's alone
                 _logger.warning("end() raised for %s", live.spec.key, exc_info=True)
-                text = text or f"end() raised {describe_error(problem)}"
-                trajectory = live.trajectory(
-                    now, terminated=terminated, truncated=truncated, error=text
-                )
+                if error is None:
+                    text = f"end() raised {describe_error(problem)}"
+                    trajectory = live.trajectory(
+                        now, terminated=terminated, truncated=truncated, error=text
+                    )
         return trajectory
 
 

@@ -1,11 +1,13 @@
 """Reads the record of a turn's requests: for rewards, warnings, tables and the viewer.
 
-Programs and the agent ``tools`` keep it in a step's notes under ``REQUEST_LOG``, as JSON:
+A step's notes have it under ``REQUEST_LOG``, as JSON:
 
-- ``requests``, in the order of arrival. Each has its ``route``, the ``model`` that was asked for,
-  its other ``fields``, and the ``messages`` after the first ``kept`` ones of the chat before it.
-  It has ``replies``, or an ``error``, or neither if its client left. ``other_model`` is who
-  answered in place of the policy.
+- ``requests``, in the order of arrival. Each has the fields of a ``Record`` (``models/records.py``)
+  that are known of it. ``other_model`` is who answered in place of the policy.
+- Of programs and the agent ``tools``, a request also has the ``model`` that was asked for, and the
+  ``messages`` after the first ``kept`` ones of the chat before it. It has ``replies``, or an
+  ``error``, or neither if its client left. Before format 7 it had no more than that.
+- ``direct``: the agent called an API model itself. The step has its texts, so the log has none.
 - ``stopped``: ``calls`` or ``context``, if pz ended the turn at that limit; or a scored ``crash``.
 - ``own_reward``: the agent graded the turn itself.
 """
@@ -16,9 +18,10 @@ import logging
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
-from pz_agents.errors import ModelError, RefusedError, RequestFailedError
+from pz_agents.errors import Failure
+from pz_agents.rollout.failures import OF_REQUESTS
 from pz_agents.types import Trajectory, Truncation
 
 REQUEST_LOG = "request_log"
@@ -32,8 +35,6 @@ NO_CALL_CAUSES = (
 )
 UNREAD = "the client left before the reply came. Its timeout may be too short"
 
-_FAILED = f"{RequestFailedError.__name__}: "
-_UNANSWERED = (_FAILED, f"{ModelError.__name__}: ", f"{RefusedError.__name__}: ")
 _MOST_REFUSALS = 5
 _FEWEST_ALIKE = 3
 _STOPS = {
@@ -41,6 +42,7 @@ _STOPS = {
     "context": "were stopped, because the model's context was full",
     "crash": "crashed after a reply, and count as wrong answers (`score_crashes`)",
 }
+_FLAWS = {"cut": "cut at its token limit", "empty": "empty", "refused": "refused"}
 
 _logger = logging.getLogger(__name__)
 
@@ -52,18 +54,31 @@ class EpisodeLog(NamedTuple):
     answer: str
     success: bool
     error: str | None
+    failure: Failure = ""
 
     @classmethod
     def of(cls, episode: Trajectory) -> EpisodeLog:
         """Return that of a trajectory."""
         answer = episode.steps[-1].action if episode.steps else ""
-        return cls([step.notes for step in episode.steps], answer, episode.success, episode.error)
+        notes = [step.notes for step in episode.steps]
+        return cls(notes, answer, episode.success, episode.error, episode.failure)
 
 
 def log_of(notes: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the record in a step's notes; empty if its agent keeps none."""
     log = notes.get(REQUEST_LOG)
     return log if isinstance(log, Mapping) else {}
+
+
+def add_requests(notes: Mapping[str, Any], records: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return a step's notes with the records of requests that its agent has sent itself."""
+    log = {"direct": True, "requests": [*requests_in([notes]), *records]}
+    return {**notes, REQUEST_LOG: log} if records else dict(notes)
+
+
+def _is_programs(notes: Mapping[str, Any]) -> bool:
+    log = log_of(notes)
+    return bool(log) and "direct" not in log
 
 
 def stop_of(notes: Mapping[str, Any]) -> Truncation:
@@ -79,26 +94,38 @@ def requests_in(notes: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
 
 def policy_requests(notes: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
     """Return the requests that the policy answered, in the notes of some steps."""
-    return [r for r in requests_in(notes) if "replies" in r and "other_model" not in r]
+    return [r for r in requests_in(notes) if is_answered(r) and "other_model" not in r]
 
 
-def is_unanswered(error: str | None) -> bool:
-    """Return whether an episode's error is a request without a reply, which is no score.
+def is_answered(request: Mapping[str, Any]) -> bool:
+    """Return whether the agent got a reply to a request."""
+    return "replies" in request or ("messages" not in request and "error" not in request)
 
-    A full context is the model's own limit, so that episode counts.
+
+def find_flaw(request: Mapping[str, Any]) -> Literal["cut", "empty", "refused", ""]:
+    """Return what was wrong with the reply to a request of a turn that went on; empty: nothing.
+
+    A program's refused request is none: its episode fails unless the request is answered later.
     """
-    return error is not None and error.startswith(_UNANSWERED) and "context" not in error
+    if request.get("finish") == "length" or request.get("refusal") == "out_of_tokens":
+        return "cut"
+    if "error" in request:
+        is_repeated = "messages" in request or request.get("refusal") == "too_long"
+        return "" if is_repeated else "refused"
+    parts = request.get("parts", {})
+    return "empty" if "finish" in request and not parts.keys() & {"answer", "calls"} else ""
 
 
 def count_without_call(episodes: Sequence[Trajectory]) -> dict[str, float]:
     """Return the figure ``no_call``: finished episodes that never asked the policy. Empty: none."""
-    count = sum(_made_no_call(EpisodeLog.of(episode)) for episode in episodes)
+    count = sum(made_no_call(EpisodeLog.of(episode)) for episode in episodes)
     return {"no_call": count} if count else {}
 
 
-def _made_no_call(episode: EpisodeLog) -> bool:
+def made_no_call(episode: EpisodeLog) -> bool:
+    """Return whether a program has finished an episode without asking the policy."""
     notes = episode.notes
-    return not episode.error and any(map(log_of, notes)) and not policy_requests(notes)
+    return not episode.error and any(map(_is_programs, notes)) and not policy_requests(notes)
 
 
 def floor_stopped(episodes: Sequence[Trajectory]) -> list[Trajectory]:
@@ -124,17 +151,17 @@ def floor_stopped(episodes: Sequence[Trajectory]) -> list[Trajectory]:
 def list_findings(episodes: Sequence[EpisodeLog]) -> dict[str, str]:
     """Return what makes the scores of these episodes doubtful: a sentence for each cause."""
     counts = Counter(cause for episode in episodes for cause in dict.fromkeys(_causes(episode)))
-    refusals = [cause for cause, _ in counts.most_common() if cause.startswith(("failed", "had"))]
+    refusals = Counter(cause for episode in episodes for cause in dict.fromkeys(_refusals(episode)))
+    counts.update(dict(refusals.most_common(_MOST_REFUSALS)))
     findings = {
         cause: f"{count} of {len(episodes)} episodes {cause}"
         for cause, count in sorted(counts.items())
-        if cause not in refusals[_MOST_REFUSALS:]
     }
     finished = [
         episode
         for episode in episodes
         if episode.notes
-        and log_of(episode.notes[-1])
+        and _is_programs(episode.notes[-1])
         and not (episode.error or stop_of(episode.notes[-1]))
     ]
     others = {
@@ -146,16 +173,27 @@ def list_findings(episodes: Sequence[EpisodeLog]) -> dict[str, str]:
 
 
 def _causes(episode: EpisodeLog) -> Iterator[str]:
-    if episode.error and episode.error.startswith(_FAILED):
-        yield f"failed, because {episode.error.removeprefix(_FAILED)}"
-    if _made_no_call(episode):
+    if made_no_call(episode):
         yield f"{NO_CALL}, so their score is not the model's. {NO_CALL_CAUSES}"
     yield from (_STOPS[stop] for stop in map(stop_of, episode.notes) if stop in _STOPS)
     for request in requests_in(episode.notes):
-        if "error" in request:
-            yield f"had a request refused, and went on: {request['error']}"
-        elif "replies" not in request:
+        if not (is_answered(request) or "error" in request):
             yield f"had a reply that was never read, and is not trained on: {UNREAD}"
+        flaw = find_flaw(request)
+        if flaw and "other_model" in request:
+            name = request.get("model") or request["other_model"]
+            yield f"had a reply of the second model `{name}` that was {_FLAWS[flaw]}"
+        elif flaw == "empty" and "answered_by" in request:
+            yield "had a reply without an answer, which counts as the model's move"
+
+
+def _refusals(episode: EpisodeLog) -> Iterator[str]:
+    if episode.failure in OF_REQUESTS:
+        yield f"failed, because {(episode.error or '').partition(': ')[2]}"
+    for request in requests_in(episode.notes):
+        # The model itself warns of a context that it has learned for a prompted agent.
+        if "error" in request and ("messages" in request or find_flaw(request)):
+            yield f"had a request refused, and went on: {request['error']}"
 
 
 def _describe_names(episodes: Sequence[EpisodeLog]) -> str:

@@ -26,6 +26,7 @@ from typing import Any, Literal, get_args
 
 import numpy as np
 
+from pz_agents._legacy.failures import add_failure
 from pz_agents.models._token_masks import read_masks, write_masks
 from pz_agents.types import Ids, LogProbs, Sample, Step, Trajectory, shared_length
 from pz_envs._formats import NewerFormatError
@@ -507,6 +508,8 @@ def encode(trajectory: Trajectory) -> bytes:
     }
     if trajectory.error_notes is None:
         del document["error_notes"]
+    if not trajectory.failure:
+        del document["failure"]
     text = json.dumps(document, separators=(",", ":")).encode()
     arrays = [array.astype(array.dtype.newbyteorder("<")).tobytes() for array in [*ids, *log_probs]]
     body = b"".join([text, *arrays])
@@ -549,7 +552,7 @@ def decode(blob: bytes) -> Trajectory:
         if plain["sample"] is not None:
             plain["sample"] = _read_sample(plain["sample"], next(arrays))
         steps.append(Step(**plain, other_samples=others))
-    return Trajectory(**document, steps=tuple(steps))
+    return Trajectory(**add_failure(document), steps=tuple(steps))
 
 
 def _read_sample(plain: dict[str, Any], arrays: tuple[Ids, Ids, LogProbs]) -> Sample:

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from pz_agents.errors import RequestFailedError
+from pz_agents.errors import Failure, ModelError, RequestFailedError
 from pz_agents.models.chat.message import Message
-from pz_agents.models.openai.connection import OutOfTokensError, TooLongError
+from pz_agents.models.openai.connection import OutOfTokensError
 from pz_agents.models.openai.replies import objects_in, read_tool_calls
+from pz_agents.models.records import Record
+from pz_agents.rollout.failures import OF_REQUESTS
 from pz_agents.rollout.request_log import REQUEST_LOG, UNREAD
 from pz_agents.sdk.recording import recorded_action
+from pz_agents.serving.api import ApiError
 from pz_agents.serving.conversations import Call
 from pz_agents.serving.sessions import Exchange
 from pz_agents.types import Action, Truncation
+from pz_envs._thoughts import drop_thoughts
 
 _LONGEST_TEXT = 20_000
 """Characters of one text in the log. The middle of a longer one, such as an image, is left out."""
@@ -33,27 +37,70 @@ def find_failure(exchanges: Sequence[Exchange], *, was_stopped: bool) -> Request
     """Return the error of the first request that the program had to do without, if there is one.
 
     A refusal is harmless if the same question was answered later: clients retry, and fall back to
-    simpler fields. After a full context or a disconnect, any later reply will do. A program may
-    do without a route that pz lacks, such as embeddings, if it got any reply.
+    simpler fields. After a full context or a disconnect, any later reply of that model will do.
+    The policy may spend its tokens without an answer, but a second model's reply must have one.
+    A program may do without a route that pz lacks, such as embeddings, if it got any reply.
     """
-    has_reply = any(exchange.calls for exchange in exchanges)
+    answered = list(filter(_has_answer, exchanges))
     for exchange in exchanges:
-        if has_reply and not exchange.has_route:
+        if answered and not exchange.has_route:
             continue
-        error = exchange.error
-        if exchange.calls or isinstance(error, OutOfTokensError) or (was_stopped and not error):
+        error, is_second = exchange.error, bool(exchange.other_model)
+        is_spent = isinstance(error, OutOfTokensError) and not is_second
+        if exchange in answered or is_spent or (was_stopped and not (error or exchange.calls)):
             continue
-        later = [other for other in exchanges if other.calls and other.ended > exchange.began]
-        is_full = (
-            isinstance(error, TooLongError)
-            or getattr(error, "code", "") == "context_length_exceeded"
-        )
-        if error and not is_full:
+        failure = _failure_of(error)
+        later = [other for other in answered if other.ended > exchange.began]
+        if exchange.calls or (error and failure != "context"):
             later = [other for other in later if _asks_again(exchange, other)]
-        if not later:
-            cause = f"the context is full ({error})" if is_full else error or UNREAD
-            return RequestFailedError(f"a request to {exchange.route} got no reply: {cause}")
+        elif exchange.body:  # else it is not known whose request it was
+            later = [other for other in later if other.other_model == exchange.other_model]
+        if later:
+            continue
+        cause = f"the context is full ({error})" if failure == "context" else error or UNREAD
+        if not is_second:
+            return RequestFailedError(
+                f"a request to {exchange.route} got no reply: {cause}", failure
+            )
+        if exchange.calls:
+            is_cut = exchange.calls[0].completion.finish == "length"
+            cause = "it was cut at its token limit. Allow it more" if is_cut else "it was empty"
+        name = exchange.name or exchange.other_model
+        return RequestFailedError(
+            f"the reply of the second model `{name}` has no answer: {cause}", "second_model"
+        )
     return None
+
+
+def _has_answer(exchange: Exchange) -> bool:
+    if not exchange.other_model:
+        return bool(exchange.calls)
+    texts = (drop_thoughts(call.reply.content).text for call in exchange.calls)
+    return any(map(str.strip, texts)) or any(call.reply.tool_calls for call in exchange.calls)
+
+
+def _failure_of(error: Exception | None) -> Failure:
+    if isinstance(error, ApiError) and error.code == "context_length_exceeded":
+        return "context"
+    if isinstance(error, ModelError) and error.failure in OF_REQUESTS:
+        return error.failure
+    return "no_reply"
+
+
+def _record_of(exchange: Exchange) -> Mapping[str, Any]:
+    """Return what an API model has noted of a request; of a local model's, how the reply ended."""
+    if isinstance(exchange.error, ModelError) and exchange.error.record:
+        return exchange.error.record
+    if exchange.record or not exchange.calls:
+        return exchange.record or {}
+    call, record = exchange.calls[0], Record()
+    done = call.completion
+    if done.record:
+        return done.record
+    usage = done.usage or (len(call.prompt_ids), len(done.token_ids))
+    record.read_tokens, record.sampled_tokens = usage
+    record.add_reply(done.finish, call.reply.content, done.thought, len(call.reply.tool_calls))
+    return record.to_json()
 
 
 def _asks_again(first: Exchange, second: Exchange) -> bool:
@@ -114,12 +161,15 @@ class RequestLog:
         before, self._chat = self._chat, list(map(_essence, [*messages, *replies[:1]]))
         most = min(len(before), len(messages))
         kept = next((n for n in range(most) if before[n] != self._chat[n]), most)
+        record, sent = _record_of(exchange), exchange.body
+        if "fields" in record:
+            sent = {**record["fields"], "tools": sent.get("tools")}
         fields = {
             name: "as before" if self._repeated.get(name) == value else value
-            for name, value in exchange.body.items()
+            for name, value in sent.items()
             if name not in ("model", "messages", "prompt") and value is not None
         }
-        self._repeated = {name: exchange.body.get(name) for name in _REPEATED}
+        self._repeated = {name: sent.get(name) for name in _REPEATED}
         optional = {
             "model": exchange.name,
             "is_named": bool(self._is_named(exchange.name)),
@@ -128,6 +178,7 @@ class RequestLog:
             "error": exchange.error and str(exchange.error),
         }
         entry = {
+            **record,
             "route": exchange.route,
             "fields": fields,
             "kept": kept,

@@ -17,11 +17,13 @@ from typing import Any
 import numpy as np
 
 from pz_agents._legacy.logged_replies import recall_replies
-from pz_agents.errors import ModelError
+from pz_agents.errors import FilteredError
 from pz_agents.models.chat.message import ParsedReply
+from pz_agents.models.metering import Answered
 from pz_agents.models.openai import replies
 from pz_agents.models.openai.responses import TOKEN_LIMITS, read_response, read_token_limit
 from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel, Usage
+from pz_agents.models.records import collect_records
 from pz_agents.models.remote import Batcher
 from pz_agents.serving import api
 from pz_agents.serving.api import ApiError
@@ -111,9 +113,18 @@ class Backend:
         body = {name: value for name, value in adjusted.items() if name not in TOKEN_LIMITS}
         if limit := read_token_limit(adjusted):
             body = {**body, "max_output_tokens": limit}
-        answer, sent = await run_in_thread(self.model.relay, body, session.seed, native=True)
+        answer, sent = await run_in_thread(self._pass_on, session, exchange, body, native=True)
         _record_relayed(exchange, read_response(answer), sent)
         return dict(answer)
+
+    def _pass_on(
+        self, session: Session, exchange: Exchange, body: Mapping[str, Any], **options: bool
+    ) -> Answered:
+        """Return an API model's answer to ``body``, and give the exchange its record."""
+        with collect_records(from_threads=False) as noted:
+            answered: Answered = self.model.relay(body, session.seed, **options)
+        exchange.record = noted[-1].record if noted else None
+        return answered
 
     def _relays(self, body: Mapping[str, Any]) -> bool:
         """Return whether the model is an API that needs the request itself, and not token ids."""
@@ -128,7 +139,7 @@ class Backend:
         if not messages or messages != body["messages"]:
             raise ApiError("`messages` must be a list of one or more objects", param="messages")
         body = {**body, "messages": session.vendor_fields.restore(messages)}
-        answer, sent = await run_in_thread(self.model.relay, body, session.seed)
+        answer, sent = await run_in_thread(self._pass_on, session, exchange, body)
         # Clients rely on fields that some servers leave out.
         choices = [
             {"index": index, "finish_reason": "stop", **choice}
@@ -180,6 +191,6 @@ def _record_relayed(exchange: Exchange, answer: Mapping[str, Any], sent: Mapping
         usage = Usage(0, 0)
     reasons = list(map(replies.describe_withheld, answer["choices"]))
     if all(reasons):
-        exchange.error = ModelError(reasons[0])
+        exchange.error = FilteredError(reasons[0])
     else:
         exchange.calls = calls

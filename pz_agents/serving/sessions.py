@@ -28,6 +28,7 @@ class Exchange:
     error: why the request was refused, or its reply withheld.
     began, ended: times of the monotonic clock.
     has_route: the server has such a route.
+    record: what an API model has noted of a request that it passed on; see ``models/records.py``.
     """
 
     route: str
@@ -39,6 +40,7 @@ class Exchange:
     began: float = field(default_factory=time.monotonic)
     ended: float = math.inf
     has_route: bool = True
+    record: Mapping[str, Any] | None = None
 
 
 class Session:

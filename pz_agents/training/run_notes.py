@@ -164,7 +164,7 @@ class RolloutSample:
 
 def _last_reply(notes: Mapping[str, Any]) -> str:
     """Return the model's last text in a turn of a program, which may return only a reward."""
-    requests = policy_requests([notes])
+    requests = [request for request in policy_requests([notes]) if "replies" in request]
     return str(requests[-1]["replies"][0]["content"]) if requests else ""
 
 

@@ -20,6 +20,7 @@ from pz_bench.runner.observed_play import Samplings, read_observed
 from pz_bench.store.own_files import is_scored_on_training_data
 from pz_envs._inspection import find_inner_metric
 from pz_envs.datasets import files_below, hash_file
+from pz_envs.errors import DataError
 
 _WEIGHT_FILES = (".safetensors", ".bin", ".pt")
 _MOST_WARNINGS = 5
@@ -33,7 +34,7 @@ def collect_warnings() -> Iterator[list[str]]:
 
     class Collector(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
-            kind = (record.pathname, record.lineno)
+            kind = record.getMessage() if record.msg == "%s" else (record.pathname, record.lineno)
             if kind not in kinds and len(texts) < _MOST_WARNINGS:
                 kinds.add(kind)
                 texts.append(record.getMessage())
@@ -80,6 +81,18 @@ def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | N
             start_weights=hash_weights(start),
         ),
     )
+
+
+@contextlib.contextmanager
+def storing_play(folder: Path, watched: Samplings) -> Iterator[None]:
+    """Store what a cell's requests have sent, if the block ends before its last episode."""
+    try:
+        yield
+    except BaseException:
+        with contextlib.suppress(DataError, OSError):  # the first error is the one to tell
+            cell = store.read_result(folder)
+            store.write_cell(folder, replace(cell, play=read_observed(cell, watched)[0]))
+        raise
 
 
 def _start_of(spec: CellSpec, folder: Path) -> str:

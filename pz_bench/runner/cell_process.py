@@ -38,7 +38,7 @@ from pz_bench.cell.contents import named_in_code, note_writes, texts_in
 from pz_bench.cell.given import PARENTS, list_inputs
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
 from pz_bench.protocol.schema import TEMPLATED
-from pz_bench.runner.cell_notes import collect_warnings, store_findings
+from pz_bench.runner.cell_notes import collect_warnings, store_findings, storing_play
 from pz_bench.runner.lookup import compare_with_today, examine
 from pz_bench.runner.metering import meter_cell, meter_training
 from pz_bench.runner.node import CUDA, is_spread, model_of
@@ -135,6 +135,7 @@ def measure(folder: Path) -> int:
                     with (
                         meter_cell(folder, model, others),
                         watch_sampling(agent, model, is_users=is_users) as watched,
+                        storing_play(folder, watched),
                     ):
                         _evaluate(spec, agent, model, folder, progress)
                 store_findings(folder, [*remarks, *warnings], watched)

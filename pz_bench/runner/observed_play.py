@@ -1,12 +1,14 @@
-"""What a user's agent really asked of its model, for the table's protocol and its warnings.
+"""What a cell really asked of its model, for the table's protocol and its warnings.
 
-Programs keep a record of their requests. The calls of any other agent are watched while it plays.
+Programs and API models keep a record of every request. A user's class with a local model is
+watched while it plays; pz's own agents sample such a model as their settings say.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+import json
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from pz_agents.models.openai.responses import read_token_limit
@@ -18,12 +20,15 @@ from pz_bench.store import CellResult, EpisodeRecord
 Samplings = set[tuple[float | None, int | None]]
 """The temperature and the token limit of requests; None where one left it to the server."""
 
+_LONGEST_VALUE = 40
+
 
 @contextlib.contextmanager
 def watch_sampling(agent: Any, model: Any, *, is_users: bool) -> Iterator[Samplings]:
     """Yield a set that gets the sampling with which a user's class calls ``model.generate``."""
     seen: Samplings = set()
-    if model is None or not is_users or isinstance(agent, ZeroShot) or hasattr(agent, "proxy"):
+    has_records = hasattr(agent, "proxy") or hasattr(model, "relay")
+    if model is None or not is_users or isinstance(agent, ZeroShot) or has_records:
         yield seen
         return
     generate = model.generate
@@ -42,9 +47,12 @@ def watch_sampling(agent: Any, model: Any, *, is_users: bool) -> Iterator[Sampli
 def read_observed(cell: CellResult, watched: Samplings) -> tuple[dict[str, Any], list[str]]:
     """Return the cell's ``play`` with the sampling that its requests had, and their warnings."""
     logs = list(map(_as_log, cell.episodes))
-    sent = [request["fields"] for log in logs for request in policy_requests(log.notes)]
+    requests = [request for log in logs for request in policy_requests(log.notes)]
+    sent = [request.get("fields", {}) for request in requests]
     seen = watched | {(fields.get("temperature"), read_token_limit(fields)) for fields in sent}
     play, warnings = dict(cell.play), list(list_findings(logs).values())
+    if changes := _describe_changes(requests):
+        play["changes"] = changes
     if not seen:
         return play, warnings
     temperatures, limits = map(set, zip(*seen, strict=True))
@@ -56,7 +64,26 @@ def read_observed(cell: CellResult, watched: Samplings) -> tuple[dict[str, Any],
     return play, warnings
 
 
+def _describe_changes(requests: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return each way in which requests were sent otherwise than the agent asked."""
+    changes = {
+        _describe_change(name, value)
+        for request in requests
+        for name, value in request.get("changed", {}).items()
+    }
+    return sorted(changes)
+
+
+def _describe_change(name: str, value: object) -> str:
+    if name == "messages":
+        return "the system message inside the first user message"
+    if value is None:
+        return f"{name} left out"
+    text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+    return f"{name}={text}" if len(text) <= _LONGEST_VALUE else f"another {name}"
+
+
 def _as_log(episode: EpisodeRecord) -> EpisodeLog:
     answer = episode.steps[-1].get("action", "") if episode.steps else ""
     notes = [step.get("notes", {}) for step in episode.steps]
-    return EpisodeLog(notes, answer, episode.success, episode.error)
+    return EpisodeLog(notes, answer, episode.success, episode.error, episode.failure)

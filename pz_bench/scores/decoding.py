@@ -5,6 +5,7 @@ Cells record it. For those of earlier releases it is read from their settings.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Literal, NamedTuple
 
 from pz_bench.store import CellResult
@@ -41,6 +42,11 @@ def how_played(cell: CellResult) -> Playing:
         tokens if isinstance(tokens, int) else None,
         choose,
     )
+
+
+def list_changed_fields(cells: Iterable[CellResult]) -> list[str]:
+    """Return where the requests that these cells sent differed from what their agent asked for."""
+    return sorted({change for cell in cells for change in cell.play.get("changes", ())})
 
 
 def differences_in_play(ours: CellResult, theirs: CellResult) -> dict[str, tuple[Any, Any]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from pz_agents.rollout.request_log import NO_CALL
+from pz_agents._legacy.failures import warned_of_no_call
 from pz_agents.sdk._external import PROGRAM
 from pz_bench.cell import canonical
 from pz_bench.cell.changes import Effect, list_changes
@@ -72,7 +72,8 @@ def never_asks_model(cell: CellResult) -> bool:
     if (cell.spec.model or "tiny").partition(":")[0] in ("tiny", "scripted"):
         return False
     played = [episode for episode in cell.episodes if episode.status == "ok"]
-    is_program = cell.spec.algorithm.startswith(PROGRAM) or NO_CALL in " ".join(cell.warnings)
+    is_program = cell.spec.algorithm.startswith(PROGRAM) or warned_of_no_call(cell.warnings)
+    is_program = is_program or any("no_call" in episode.flaws for episode in played)
     return bool(is_program and played) and not any(episode.replies for episode in played)
 
 

@@ -8,7 +8,7 @@ from typing import Literal
 
 import numpy as np
 
-from pz_agents.rollout.request_log import is_unanswered
+from pz_agents.rollout.failures import select_scored
 from pz_bench import stats
 from pz_bench.store import CellResult, EpisodeRecord
 from pz_envs import catalog
@@ -34,7 +34,7 @@ def find_env_row(cells: Sequence[CellResult]) -> EnvRow:
 
 def scored_episodes(cell: CellResult) -> Sequence[EpisodeRecord]:
     """Return a cell's episodes without those whose requests got no reply, unless that is all."""
-    return [e for e in cell.episodes if not is_unanswered(e.error)] or cell.episodes
+    return select_scored(cell.episodes)
 
 
 def matrix(cells: Sequence[CellResult], metric: Metric) -> stats.Floats:

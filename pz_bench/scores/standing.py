@@ -14,6 +14,7 @@ import numpy as np
 from pz_bench import stats
 from pz_bench.cell import flatten_settings
 from pz_bench.protocol.schema import OVERALL, Game, Reference
+from pz_bench.scores.decoding import list_changed_fields
 from pz_bench.scores.instances import find_env_row, matrix
 from pz_bench.scores.summary import _interval, score
 from pz_bench.store import CellResult
@@ -44,13 +45,13 @@ class Mean(NamedTuple):
 
 
 def find_changes(cell: CellResult, game: Game) -> Changes:
-    """Return the settings of a cell that are not those of its game."""
+    """Return the settings of a cell, and the fields that it sent, that are not its game's."""
     played, wanted = (
         dict(flatten_settings({key: settings[key] for key in _COMPARED if key in settings}))
         for settings in (cell.spec.model_dump(mode="json"), game.settings)
     )
     ignored = tuple(f"env_kwargs.{name}" for name in (*game.files, *_OF_ENGINE))
-    changes = Changes([], [])
+    changes = Changes([], list_changed_fields([cell]))
     for key in sorted(played.keys() | wanted.keys()):
         if played.get(key) == wanted.get(key) or key in ignored:
             continue

@@ -11,11 +11,12 @@ from typing import Literal
 import numpy as np
 
 from pz_agents.models.metering import Spending, sum_spending
+from pz_agents.rollout.doubts import list_doubts
 from pz_agents.rollout.evaluate import wilson
-from pz_agents.rollout.request_log import is_unanswered
+from pz_agents.rollout.failures import is_scored
 from pz_bench import stats
 from pz_bench.cell.changes import task_set
-from pz_bench.scores.decoding import Choice, how_played
+from pz_bench.scores.decoding import Choice, how_played, list_changed_fields
 from pz_bench.scores.eligibility import count_failures, first_reason, is_open, list_reasons
 from pz_bench.scores.instances import (
     Metric,
@@ -79,6 +80,8 @@ class Score:
     ``usd``, ``requests``, ``cached_tokens`` and ``reasoning_tokens`` are what an API model has
     billed, summed over the seeds and with unfinished episodes. Without a price ``usd`` is None.
     ``commands`` says who got the admissible commands: the ``prompt``, the ``agent``, or ``no`` one.
+    ``changes`` say where the requests to an API differed from what the agent asked for, and
+    ``doubts`` why the value may not measure the model.
     """
 
     environment: str
@@ -127,6 +130,8 @@ class Score:
     cached_tokens: int | None = None
     reasoning_tokens: int | None = None
     commands: Listing | None = None
+    changes: tuple[str, ...] = ()
+    doubts: tuple[str, ...] = ()
 
 
 def score(
@@ -167,7 +172,7 @@ def score(
         max_turns=max(cell.spec.max_turns for cell in cells),
     )
     result = _with_spending(result, [cell for cell in cells if cell.spending])
-    if all(is_unanswered(episode.error) for episode in episodes):
+    if not any(map(is_scored, episodes)):
         return replace(result, failures=len(episodes))
     scored = [episode for cell in cells for episode in scored_episodes(cell)]
     values = matrix(cells, row.metric)
@@ -227,6 +232,8 @@ def score(
         reward=rounded(returns.to_return(mean)) if returns else _mean(scored, lambda e: e.reward),
         by_return=returns is not None,
         searched=_searched(played_cells),
+        changes=tuple(map(portable, list_changed_fields(played_cells))),
+        doubts=tuple(list_doubts(episodes)),
     )
     return result if told else replace(result, success_rate=None, max_score=None)
 

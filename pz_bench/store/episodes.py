@@ -6,12 +6,15 @@ import functools
 import math
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from difflib import SequenceMatcher
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pz_agents.rollout.request_log import is_unanswered
+from pz_agents._legacy.failures import add_failure
+from pz_agents.errors import Failure
+from pz_agents.rollout.doubts import count_flaws
+from pz_agents.rollout.failures import is_scored
 from pz_agents.training.verdict.measures import is_clipped
 from pz_agents.types import Ids, Step, Trajectory
 from pz_bench.cell import canonical
@@ -36,7 +39,8 @@ class EpisodeRecord:
     Of its ``replies`` by a model ``cut_replies`` ended at their greatest length.
     ``steps`` are JSON objects, see ``record_turns``. ``instruction`` is the environment's.
     ``scores_only``: the transcript was left out, and each step holds only its ``score``.
-    ``error_notes`` hold the requests of the turn in which a program failed.
+    ``error_notes`` hold the requests of the turn in which it failed, and ``failure`` says whose
+    fault that was (``rollout/failures.py``). ``flaws`` are its requests' (``rollout/doubts.py``).
     A new field needs a default, for lines that were written without it.
     """
 
@@ -65,6 +69,8 @@ class EpisodeRecord:
     instruction: str = ""
     scores_only: bool = False
     error_notes: Mapping[str, Any] | None = None
+    failure: Failure = ""
+    flaws: Mapping[str, int] = field(default_factory=dict, hash=False)
 
 
 def record(
@@ -89,6 +95,7 @@ def record(
         "terminated": bool(trajectory.terminated),
         "seconds": round(trajectory.seconds, 6),
         "steps": record_turns(trajectory.steps, decode, decode_prompt),
+        "flaws": count_flaws(trajectory),
     }
     return EpisodeRecord(**values)
 
@@ -208,10 +215,9 @@ def _step_of(score: float) -> dict[str, float]:
 def to_line(episode: EpisodeRecord) -> str:
     """Return the record as one line of JSON, newline included."""
     values = {item.name: getattr(episode, item.name) for item in fields(episode)}
-    if not episode.scores_only:
-        del values["scores_only"]
-    if episode.error_notes is None:
-        del values["error_notes"]
+    for name in ("scores_only", "error_notes", "failure", "flaws"):
+        if not values[name]:
+            del values[name]
     return canonical(values | VERSIONED) + "\n"
 
 
@@ -222,7 +228,7 @@ def from_line(line: str | bytes) -> EpisodeRecord:
         DataError: the line is no complete record.
     """
     try:
-        values = parse_versioned(line, "the episode")
+        values = add_failure(parse_versioned(line, "the episode"))
         return EpisodeRecord(**{**values, "steps": tuple(values["steps"])})
     except (ValueError, TypeError, KeyError) as error:
         raise DataError(f"broken episode line: {error}") from None
@@ -325,7 +331,7 @@ def mean_over_tasks(episodes: Sequence[EpisodeRecord], metric: str) -> float:
     """Return the mean of a field as a table has it: each task counts once, a crash as 0."""
     is_one_game = len({episode.task_id for episode in episodes} - {""}) < 2
     values: dict[object, list[float]] = {}
-    for episode in (e for e in episodes if not is_unanswered(e.error)):
+    for episode in filter(is_scored, episodes):
         task = episode.env_seed if is_one_game or not episode.task_id else episode.task_id
         values.setdefault(task, []).append(getattr(episode, metric) * (episode.status == "ok"))
     return sum(sum(own) / len(own) for own in values.values()) / max(len(values), 1)

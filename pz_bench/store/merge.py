@@ -120,7 +120,7 @@ def _without_notes(episode: store.EpisodeRecord) -> store.EpisodeRecord:
         {key: value for key, value in step.items() if key not in _ONLY_SHOWN}
         for step in episode.steps
     )
-    return replace(episode, seconds=0.0, steps=steps, instruction="", error_notes=None)
+    return replace(episode, seconds=0.0, steps=steps, instruction="", error_notes=None, flaws={})
 
 
 def _fullness(cell: store.CellResult) -> tuple[bool, int]:

@@ -247,12 +247,12 @@ def test_a_program_without_calls_is_ranked_with_a_warning_and_a_wrapped_id_keeps
 
 
 @pytest.mark.parametrize(
-    ("error", "failed", "value"),
-    [("RequestFailedError", 1, 1.0), ("AgentError", 1, 0.98), ("ModelError", 50, None)],
+    ("failure", "failed", "value"),
+    [("no_reply", 1, 1.0), ("agent", 1, 0.98), ("filtered", 50, None)],
 )
-def test_a_request_without_a_reply_is_no_score(error, failed, value, make_cell):
+def test_a_request_without_a_reply_is_no_score(failure, failed, value, make_cell):
     cell, other = (make_cell(name, "pz/NumberLine-v0", [1] * 50) for name in ("first", "random"))
-    broken = [replace(e, status="failed", error=f"{error}: no") for e in cell.episodes[:failed]]
+    broken = [replace(e, status="failed", failure=failure) for e in cell.episodes[:failed]]
     board = report.build([replace(cell, episodes=(*broken, *cell.episodes[failed:])), other], "s")
     (score,) = next(row.scores for row in board.rows if not row.anchor)
     assert (score.value, score.failures) == (value, failed)

@@ -32,10 +32,13 @@ class StrictServer:
         choice: other fields of the reply's choice.
         usage: what the reply says of tokens.
         card: what is told of the model ``m`` beside its name.
+        cards: all models that are listed, in place of ``m``; three are on a page.
         seconds: that an answer takes.
 
     Attributes:
         seen: the bodies of all requests, refused ones too.
+        headers: those of the last request.
+        listing_status: with which the models are listed.
     """
 
     def __init__(
@@ -46,8 +49,11 @@ class StrictServer:
         choice: Mapping[str, Any] | None = None,
         usage: Mapping[str, int] | None = None,
         card: Mapping[str, Any] | None = None,
+        cards: Sequence[Mapping[str, Any]] | None = None,
         seconds: float = 0.0,
     ) -> None:
+        server, listed = self, cards or [{"id": "m", **(card or {})}]
+        self.listing_status = 200
         seen: list[dict[str, Any]] = []
         said = {"role": "assistant", "content": "look", **(message or {})}
         first = {"index": 0, "finish_reason": "stop", "message": said, **(choice or {})}
@@ -55,11 +61,15 @@ class StrictServer:
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
-                self.send(200, {"object": "list", "data": [{"id": "m", **(card or {})}]})
+                after = self.path.partition("after_id=")[2]
+                rest = listed[[entry["id"] for entry in listed].index(after) + 1 if after else 0 :]
+                page = {"object": "list", "data": rest[:3], "has_more": len(rest) > 3}
+                self.send(server.listing_status, page)
 
             def do_POST(self) -> None:
                 body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
                 seen.append(body)
+                server.headers = self.headers
                 time.sleep(seconds)
                 refused = refuse(body)
                 if refused is None:

@@ -6,8 +6,8 @@ what vLLM serves (``return_token_ids``), and what training needs. Without one, m
 played and not trained on. Tokens are counted as the server counts them.
 
 ``generate`` serves pz's own agents. ``relay`` passes on a program's request as it was sent.
-Requests run side by side, through one ``Connection``. Whether equal seeds give equal samples is up
-to the server.
+Requests run side by side, through one ``Connection``, and each leaves a ``Record``. Whether equal
+seeds give equal samples is up to the server.
 
 A spec reads ``openai:MODEL@URL?tokenizer=FOLDER&timeout=60``; the options are the fields of
 ``ServerSettings``.
@@ -15,27 +15,35 @@ A spec reads ``openai:MODEL@URL?tokenizer=FOLDER&timeout=60``; the options are t
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import logging
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 import numpy as np
 import pydantic
 
 from pz_agents._interleave import let_others_run
 from pz_agents.config import Settings
-from pz_agents.errors import ModelError, RefusedError
+from pz_agents.errors import FilteredError, ModelError, RefusedError
 from pz_agents.models._specs import parse_name
 from pz_agents.models.chat.message import ParsedReply, Tools
 from pz_agents.models.chat.tokenizer import ChatTokenizer
 from pz_agents.models.metering import Answered, Meter, Spending
-from pz_agents.models.openai.connection import USUAL_KEY, Connection, OutOfTokensError, TooLongError
+from pz_agents.models.openai.connection import (
+    USUAL_KEY,
+    Connection,
+    OutOfTokensError,
+    TooLongError,
+    bill,
+)
+from pz_agents.models.openai.context import ContextLength, Trial
 from pz_agents.models.openai.pieces import PieceTokenizer
 from pz_agents.models.openai.refusals import NO_FILTERS, fill_empty, read_context
 from pz_agents.models.openai.replies import (
@@ -50,7 +58,14 @@ from pz_agents.models.openai.replies import (
     restore_stop,
     write_as_command,
 )
-from pz_agents.models.openai.responses import STATELESS, TOKEN_LIMITS, read_response, write_request
+from pz_agents.models.openai.responses import (
+    COMMENTARY,
+    STATELESS,
+    TOKEN_LIMITS,
+    read_response,
+    read_token_limit,
+    write_request,
+)
 from pz_agents.models.openai.stopping import StopSender
 from pz_agents.models.protocol import (
     ChatModel,
@@ -60,12 +75,12 @@ from pz_agents.models.protocol import (
     Usage,
     check_request,
 )
+from pz_agents.models.records import Record, note_record
 from pz_agents.models.stop_texts import has_answer
 from pz_agents.types import Ids, LogProbs
 
 _NO_LOG_PROBS = np.empty(0, np.float32)
 _NO_IDS = np.empty(0, np.int32)
-_USUAL_CONTEXT = 32_768
 _ADAPTABLE: Mapping[str, type | tuple[type, ...]] = {
     **dict.fromkeys(("max_tokens", "max_completion_tokens", "seed", "top_k"), int),
     **dict.fromkeys(("temperature", "top_p"), (int, float)),
@@ -74,6 +89,12 @@ _ADAPTABLE: Mapping[str, type | tuple[type, ...]] = {
 """A program's fields that are adapted once the server refuses them, if they have these types."""
 _NO_REASONING = ("reasoning_effort", "none")
 _OWN_FIELDS = frozenset({"model", "messages", "prompt", "stream", "n"})
+_NO_CHANGES = frozenset({"model", "messages", "seed", "stop", *TOKEN_LIMITS})
+"""Fields that are not compared one by one. No protocol has a seed, and pz applies stops itself."""
+_RECORD = "pz_record"
+"""The key under which a relayed request's record is logged with its fields."""
+
+_Result = TypeVar("_Result")
 
 _logger = logging.getLogger(__name__)
 
@@ -88,7 +109,8 @@ class ServerSettings(Settings):
     leave_out: str = ""
     """Fields that are not sent, with commas between: `seed,top_p`."""
     timeout: float = pydantic.Field(120.0, gt=0)
-    """Seconds that one try of a request may take."""
+    """Seconds that one try of a request may take. Unless it is given, it grows with the reply's
+    token limit: one second for 8 tokens, and 600 without a limit."""
     retries: int = pydantic.Field(8, ge=0, le=20)
     """Retries of a failed request, with growing pauses; 8 last over half a minute."""
     concurrency: int = pydantic.Field(16, ge=1)
@@ -175,7 +197,7 @@ class OpenAIModel(ChatModel):
         self._connection = Connection(
             name,
             url,
-            timeout=settings.timeout,
+            timeout=settings.timeout if "timeout" in settings.model_fields_set else None,
             retries=settings.retries,
             left_out=self._left_out,
             key_env=settings.key_env,
@@ -183,9 +205,10 @@ class OpenAIModel(ChatModel):
         self._lock = threading.Lock()
         self.concurrent_requests = settings.concurrency
         self._free_requests = threading.Semaphore(settings.concurrency)  # for all callers together
-        self._context = settings.context
-        self._density = 1.0  # the server's tokens for each id, at the longest prompt so far
-        self._longest = 0
+        self._context = ContextLength(
+            name, settings.context, lambda: read_context(self._connection.card)
+        )
+        self._fitting = threading.local()  # has a `trial` during `fit_context`
         self._extra_fields = settings.model_dump(include={"reasoning_effort"}, exclude_none=True)
         self._extra_fields |= settings.extra_body or {}
         self._warned: set[str] = set()
@@ -195,9 +218,30 @@ class OpenAIModel(ChatModel):
     @property
     def max_context(self) -> int:
         """Most tokens of prompt and completion together, by what the server has told so far."""
-        if self._context is None:
-            self._context = read_context(self._connection.card)
-        return int((self._context or _USUAL_CONTEXT) / self._density)
+        return self._context.estimate(getattr(self._fitting, "trial", None)).ids
+
+    def fit_context(self, act: Callable[[], _Result]) -> _Result:
+        """Return what ``act`` returns, which writes its prompts for ``max_context`` and asks.
+
+        After a refusal as too long, ``act`` is called again with a lower ``max_context``.
+
+        Raises:
+            ModelError: as ``generate`` does; the first refusal if no shorter prompt is answered.
+        """
+        self._fitting.trial, first = Trial(is_rewritten=True), None
+        try:
+            while True:
+                room = self.max_context
+                try:
+                    return act()
+                except ModelError as error:
+                    if not (isinstance(error, TooLongError) or error.failure == "context"):
+                        raise
+                    first = first or error
+                if self.max_context >= room:
+                    raise first
+        finally:
+            del self._fitting.trial
 
     def spent(self) -> Usage:
         """Return what all requests so far have taken."""
@@ -214,20 +258,30 @@ class OpenAIModel(ChatModel):
             # A chat with tools is shortened here, and only once the context is known.
             has_tools = not self.tells_ids and self._pieces.tools(request.prompt_ids)
             checked = replace(request, prompt_ids=request.prompt_ids[:1], max_new_tokens=1)
-            check_request(self, checked if has_tools else request, " (option `context`)")
+            with self._noting_failure(request.seed), _closing(Record(self.name)):
+                check_request(self, checked if has_tools else request, " (option `context`)")
         if not requests:
             return []
         # vLLM and its kin tell `max_model_len`, and fill absent fields with the model's defaults.
         neutral = NO_FILTERS if "max_model_len" in self._connection.card else {}
-        complete = functools.partial(self._complete, neutral)
+        trial = getattr(self._fitting, "trial", None)
 
         def complete_in_turn(request: GenerateRequest) -> Completion:
+            complete = functools.partial(self._complete, request, neutral, trial or Trial())
             with self._free_requests:
-                return self.meter.complete(request, functools.partial(complete, request))
+                return self.meter.complete(request, complete)
 
         threads = min(self.concurrent_requests, len(requests))
-        with let_others_run(), ThreadPoolExecutor(threads) as pool:
-            return list(pool.map(complete_in_turn, requests))
+        with self._noting_failure(requests[0].seed), let_others_run():
+            # A signal interrupts the main thread, which must not lose a reply that is paid for.
+            if len(requests) == 1 and threading.current_thread() is not threading.main_thread():
+                completions = [complete_in_turn(requests[0])]
+            else:
+                with ThreadPoolExecutor(threads) as pool:
+                    completions = list(pool.map(complete_in_turn, requests))
+        for request, completion in zip(requests, completions, strict=True):
+            note_record(self.name, request.seed, completion.record)
+        return completions
 
     def relay(self, body: Mapping[str, Any], stream: int = 0, *, native: bool = False) -> Answered:
         """Send a client's request as it is, and return the whole answer.
@@ -242,12 +296,13 @@ class OpenAIModel(ChatModel):
         Raises:
             ModelError: the server cannot be reached, refuses, or answers what cannot be read.
         """
-        left_out = {"stream", "stream_options", *self._left_out}
-        fixed = {name: value for name, value in body.items() if name not in left_out}
+        fixed = {k: value for k, value in body.items() if k not in ("stream", "stream_options")}
         adaptable = {
             name: fixed.pop(name)
             for name, value in list(fixed.items())
-            if isinstance(value, _ADAPTABLE.get(name, ())) or (name, value) == _NO_REASONING
+            if isinstance(value, _ADAPTABLE.get(name, ()))
+            or (name, value) == _NO_REASONING
+            or name in self._left_out
         }
         try:
             size = len(json.dumps(dict(body), ensure_ascii=False, allow_nan=False).encode()) // 4
@@ -255,19 +310,16 @@ class OpenAIModel(ChatModel):
             raise RefusedError(f"the request cannot be sent as JSON: {error}") from None
 
         def ask() -> Answered:
-            if native:
-                answered = self._send("/responses", fixed, adaptable, size, _nest_effort)
-            else:
-                answered = self._stops.ask(adaptable, lambda now: self._send_chat(fixed, now, size))
-            answer = read_response(answered.answer) if native else answered.answer
-            message = self._choice(answer, "message")["message"]
-            self._bill(answer, size, len(self.encode(_sampled_text(message))))
+            with _closing(Record(self.name, sent_tokens=size)) as record:
+                answered = self._pass_on(fixed, adaptable, record, native=native)
             # The meter may log this, and the caller has the conversation.
             sent = {k: v for k, v in answered.sent.items() if k not in ("messages", "input")}
-            return answered._replace(sent=sent)
+            return answered._replace(sent={**sent, _RECORD: record.to_json()})
 
-        with self._free_requests:
-            return self.meter.relay([stream, body], ask)
+        with self._noting_failure(stream), self._free_requests:
+            answer, sent = self.meter.relay([stream, body], ask)
+        note_record(self.name, stream, sent.get(_RECORD))
+        return Answered(answer, {name: value for name, value in sent.items() if name != _RECORD})
 
     def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
         """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``.
@@ -295,13 +347,43 @@ class OpenAIModel(ChatModel):
             "Restart the server with the new weights, or load the folder as a local model"
         )
 
-    def _complete(self, neutral: Mapping[str, float], request: GenerateRequest) -> Completion:
-        ask = self._by_ids if self.tells_ids else self._by_chat
+    @contextlib.contextmanager
+    def _noting_failure(self, seed: int) -> Iterator[None]:
+        """Hand the record of a request that fails in the block to the turn that is played."""
         try:
-            completion = ask(request, {**neutral, **_sampling(request)})
-        except OutOfTokensError:
-            usage = self._count(None, request, request.max_new_tokens)
-            completion = Completion(_NO_IDS, _NO_LOG_PROBS, "", "length", self.version, usage)
+            yield
+        except ModelError as error:
+            note_record(self.name, seed, error.record)
+            raise
+
+    def _pass_on(
+        self, fixed: Mapping[str, Any], fields: Mapping[str, Any], record: Record, *, native: bool
+    ) -> Answered:
+        size = record.sent_tokens
+        if native:
+            answered = self._send("/responses", fixed, fields, record, _nest_effort)
+        else:
+            answered = self._stops.ask(fields, lambda now: self._send_chat(fixed, now, record))
+        answer = read_response(answered.answer) if native else answered.answer
+        choice = self._choice(answer, "message")
+        message = choice["message"]
+        self._bill(answer, size, len(self.encode(_sampled_text(message))), record)
+        finish = "filtered" if describe_withheld(choice) else read_finish(choice)
+        calls = len(read_tool_calls(message))
+        record.add_reply(finish, *read_reply(message), calls, choice.get(COMMENTARY, ""))
+        return answered
+
+    def _complete(
+        self, request: GenerateRequest, neutral: Mapping[str, float], trial: Trial
+    ) -> Completion:
+        ask = self._by_ids if self.tells_ids else self._by_chat
+        with _closing(Record(self.name, sent_tokens=len(request.prompt_ids))) as record:
+            try:
+                completion = ask(request, {**neutral, **_sampling(request)}, record, trial)
+            except OutOfTokensError:
+                usage = self._bill(None, len(request.prompt_ids), request.max_new_tokens, record)
+                completion = Completion(_NO_IDS, _NO_LOG_PROBS, "", "length", self.version, usage)
+                record.add_reply("length", "")
         if completion.finish == "length" and not (completion.text or completion.tool_calls):
             self._warn_once(
                 "the model `%s` spent all %d tokens of a reply on reasoning, and gave no answer. "
@@ -309,7 +391,7 @@ class OpenAIModel(ChatModel):
                 "`--set max_new_tokens=8192` for pz-agents",
                 request.max_new_tokens,
             )
-        return completion
+        return replace(completion, record=record.to_json())
 
     def _warn_once(self, message: str, *values: object) -> None:
         """Log ``message`` with the model's name and ``values``, the first time only."""
@@ -318,7 +400,9 @@ class OpenAIModel(ChatModel):
                 self._warned.add(message)
                 _logger.warning(message, self.name, *values, stacklevel=2)
 
-    def _by_ids(self, request: GenerateRequest, sampling: Mapping[str, Any]) -> Completion:
+    def _by_ids(
+        self, request: GenerateRequest, sampling: Mapping[str, Any], record: Record, trial: Trial
+    ) -> Completion:
         stops = {self.end_of_turn_id, *request.stop_ids}
         fields = {
             **sampling,
@@ -328,13 +412,19 @@ class OpenAIModel(ChatModel):
             "stop_token_ids": sorted(stops),
         }
         prompt = np.asarray(request.prompt_ids).tolist()
-        answer = self._send("/completions", {"prompt": prompt}, fields, len(prompt)).answer
+        size, reserved = len(prompt), request.max_new_tokens
+        try:
+            answer = self._send("/completions", {"prompt": prompt}, fields, record).answer
+        except TooLongError as error:
+            self._context.note_refusal(trial, error.context, size, reserved)
+            raise
+        self._context.note_answer(trial, size, reserved, size)
         choice = self._choice(answer, "text")
         finish = read_finish(choice)
         ids = np.asarray(choice.get("token_ids") or (), np.int32)
         log_probs = _NO_LOG_PROBS
         told = (choice.get("logprobs") or {}).get("token_logprobs")
-        usage = self._count(answer, request, len(ids) or len(self.encode(choice["text"])))
+        usage = self._bill(answer, size, len(ids) or len(self.encode(choice["text"])), record)
         if count := self._stop_rule(request).count_tokens(ids):
             ids, told, finish = ids[:count], told and told[:count], "stop"
         by_id = len(ids) > 0 and int(ids[-1]) in stops
@@ -349,18 +439,23 @@ class OpenAIModel(ChatModel):
         text = self.reply_text(request.prompt_ids, text)
         may_be_early = "stop" in sampling and finish == "stop" and not (by_id or count)
         if may_be_early and not request.stops_anywhere and not has_answer(text):
-            return self._by_ids(request, {k: v for k, v in sampling.items() if k != "stop"})
+            unstopped = {name: value for name, value in sampling.items() if name != "stop"}
+            return self._by_ids(request, unstopped, record, trial)
+        record.add_reply(finish, text)
         return Completion(ids, log_probs, text, finish, self.version, usage)
 
-    def _by_chat(self, request: GenerateRequest, sampling: Mapping[str, Any]) -> Completion:
+    def _by_chat(
+        self, request: GenerateRequest, sampling: Mapping[str, Any], record: Record, trial: Trial
+    ) -> Completion:
         messages = self._pieces.messages(request.prompt_ids)
         tools = self._pieces.tools(request.prompt_ids)
-        ask = functools.partial(self._ask_within_context, messages, tools, request)
+        ask = functools.partial(self._ask_within_context, messages, tools, request, record, trial)
         answer, _ = ask(sampling) if request.stops_anywhere else self._stops.ask(sampling, ask)
         choice = self._choice(answer, "message")
         message, finish = choice["message"], read_finish(choice)
-        usage = self._count(answer, request, len(self.encode(_sampled_text(message))))
-        self._check_reply(choice)
+        sampled = len(self.encode(_sampled_text(message)))
+        usage = self._bill(answer, len(request.prompt_ids), sampled, record)
+        self._check_reply(choice, record)
         text, thought = read_reply(message)
         calls = read_tool_calls(message)
         # A thought without a reply is no answer, unless the model cannot have thought at all: some
@@ -374,6 +469,7 @@ class OpenAIModel(ChatModel):
                 "the model `%s` calls tools, though none was offered. A call is read as its move"
             )
             text, calls = write_as_command(text, calls[0], messages), ()
+        record.add_reply(finish, text, thought, len(calls), choice.get(COMMENTARY, ""))
         reply = Completion(_NO_IDS, _NO_LOG_PROBS, text, finish, self.version, usage, thought)
         whole = add_vendor_fields(ParsedReply(text, calls).to_message(), message)
         return replace(reply, tool_calls=calls, message=whole) if tools else reply
@@ -383,28 +479,42 @@ class OpenAIModel(ChatModel):
         messages: list[Message],
         tools: Tools,
         request: GenerateRequest,
+        record: Record,
+        trial: Trial,
         sampling: Mapping[str, Any],
     ) -> Answered:
-        """Return the server's answer; the oldest exchanges are dropped until it has room."""
-        size, reserved = len(request.prompt_ids), request.max_new_tokens
-        is_too_long = size + reserved > self.max_context and self._context is not None
+        """Return the server's answer; the oldest exchanges are dropped until it has room.
+
+        Nothing is dropped for an agent that writes its prompt again.
+        """
         offered = {"tools": list(map(_without_return, tools))} if tools else {}
-        reserved += len(self.render([], tools=tools)) if tools else 0
-        if is_too_long:
-            messages = self._drop_oldest(messages, reserved) or messages
+        of_tools = len(self.render([], tools=tools)) - 1 if tools else 0
+        size, reserved = len(request.prompt_ids) - of_tools, request.max_new_tokens + of_tools
+        refusal = None
         while True:
+            context = self._context.estimate(trial)
+            if context.tokens is not None and size + reserved > context.ids:
+                room = context.ids - reserved
+                if not trial.is_rewritten and (shorter := self._drop_oldest(messages, room)):
+                    messages, size = shorter, len(self.render(shorter))
+                elif refusal:
+                    raise refusal
             try:
                 fixed = {"messages": fill_empty(messages), **offered}
-                return self._send_chat(fixed, sampling, size)
+                answered = self._send_chat(fixed, sampling, record)
             except TooLongError as error:
-                self._learn_context(error.context, len(self.render(messages)), reserved)
-                if not (messages := self._drop_oldest(messages, reserved)):
-                    raise
+                self._context.note_refusal(trial, error.context, size, reserved)
+                refusal = error
+            else:
+                prompt = size + of_tools
+                self._context.note_answer(trial, prompt, request.max_new_tokens, record.read_tokens)
+                return answered
 
-    def _check_reply(self, choice: Choice) -> None:
+    def _check_reply(self, choice: Choice, record: Record) -> None:
         """Raise a ``ModelError`` for a withheld reply; warn of one that the model has spoilt."""
         if reason := describe_withheld(choice):
-            raise ModelError(f"{self.name}: {reason}")
+            record.add_reply("filtered", "")
+            raise FilteredError(f"{self.name}: {reason}")
         if refusal := choice["message"].get("refusal"):
             self._warn_once("the model `%s` refused, which counts as its move: %.200s", refusal)
         if "malformed" in str(choice.get("finish_reason")).lower():
@@ -416,7 +526,8 @@ class OpenAIModel(ChatModel):
     def _prompt_log_probs(self, ids: list[int]) -> LogProbs:
         asked = {"max_tokens": 1, "temperature": 0.0, "prompt_logprobs": 0}
         asked["add_special_tokens"] = False
-        answer = self._send("/completions", {"prompt": ids}, asked, len(ids)).answer
+        record = Record(self.name, sent_tokens=len(ids))
+        answer = self._send("/completions", {"prompt": ids}, asked, record).answer
         told: Any = self._choice(answer, "text").get("prompt_logprobs")
         try:
             return np.array(
@@ -429,48 +540,41 @@ class OpenAIModel(ChatModel):
             ) from error
 
     def _send_chat(
-        self, fixed: Mapping[str, Any], adaptable: Mapping[str, Any], size: int
+        self, fixed: Mapping[str, Any], adaptable: Mapping[str, Any], record: Record
     ) -> Answered:
         """Return the chat completion for a chat request, through the model's ``api``."""
         if self._template_arguments:
             adaptable = {**adaptable, "chat_template_kwargs": self._template_arguments}
         if self.api == "chat":
-            return self._send("/chat/completions", fixed, adaptable, size)
-        answer, sent = self._send(
-            "/responses", fixed, {**STATELESS, **adaptable}, size, write_request
-        )
-        return Answered(read_response(answer, sent.get("stop")), sent)
+            answer, sent = self._send("/chat/completions", fixed, adaptable, record)
+        else:
+            adaptable = {**STATELESS, **adaptable}
+            answer, sent = self._send("/responses", fixed, adaptable, record, write_request)
+            answer = read_response(answer, sent.get("stop"))
+        if "chat_template_kwargs" in sent:
+            record.changed = {**record.changed, **self._template_arguments}
+        return Answered(answer, sent)
 
     def _send(
         self,
         route: str,
         fixed: Mapping[str, Any],
         adaptable: Mapping[str, Any],
-        size: int,
+        record: Record,
         translate: Callable[[Mapping[str, Any]], dict[str, Any]] = dict,
     ) -> Answered:
         """Send a request with the fields of the spec, which are never changed or left out."""
-        replaced = set(self._extra_fields)
+        asked, replaced = {**adaptable, **fixed}, set(self._extra_fields)
         if replaced.intersection(TOKEN_LIMITS):
             replaced.update(TOKEN_LIMITS)
         adaptable = {name: value for name, value in adaptable.items() if name not in replaced}
         fixed = {**fixed, **self._extra_fields}
-        return self._connection.send(route, fixed, adaptable, self.meter, size, translate)
+        answered = self._connection.send(route, fixed, adaptable, self.meter, record, translate)
+        record.changed = _list_changes(asked, answered.sent)
+        return answered
 
-    def _learn_context(self, context: int, size: int, reserved: int) -> None:
-        """Note that a prompt of ``size`` ids was refused; ``context`` is the server's, or 0."""
-        with self._lock:
-            if context and (self._context is None or context < self._context):
-                self._context = context
-                _logger.warning("%s has a context of %d tokens", self.name, context)
-            elif size + reserved <= self.max_context:
-                self._longest = size
-                self._density *= 1.25 * self.max_context / (size + reserved)
-            elif self._context is None:
-                self._context = int((size + reserved) * self._density / 1.25)
-
-    def _drop_oldest(self, messages: list[Message], reserved: int) -> list[Message]:
-        """Return the messages without their oldest exchanges, so that ``reserved`` tokens are free.
+    def _drop_oldest(self, messages: list[Message], room: int) -> list[Message]:
+        """Return the messages without their oldest exchanges, in at most ``room`` ids.
 
         A chat with tool calls keeps its task. Empty: the newest exchange alone is too long.
         """
@@ -479,28 +583,19 @@ class OpenAIModel(ChatModel):
         for start in range(kept + 1, len(messages)):
             if messages[start]["role"] == ("assistant" if has_calls else "user"):
                 shorter = [*messages[:kept], *messages[start:]]
-                if len(self.render(shorter)) + reserved <= self.max_context:
-                    if has_calls:
-                        self._warn_once("the context of `%s` is full: old tool calls are dropped")
+                if len(self.render(shorter)) <= room:
+                    dropped = "tool calls" if has_calls else "turns"
+                    self._warn_once("the context of `%s` is full: old %s are dropped", dropped)
                     return shorter
         return []
 
-    def _bill(self, answer: Any, size: int, sampled: int) -> Usage:
+    def _bill(self, answer: Any, size: int, sampled: int, record: Record) -> Usage:
         """Return what a request took. The estimates count where ``answer`` tells no tokens."""
         told = read_usage(answer)
         usage = Usage(told.prompt_tokens or size, told.sampled_tokens or sampled)
         untold = (usage[0] - told.prompt_tokens, usage[1] - told.sampled_tokens)
         if any(untold):
-            self.meter.add(Spending(*untold, requests=int(answer is None)))
-        return usage
-
-    def _count(self, answer: Any, request: GenerateRequest, sampled: int) -> Usage:
-        """Return what a request took, and learn how many tokens the server makes of an id."""
-        size = len(request.prompt_ids)
-        usage = self._bill(answer, size, sampled)
-        with self._lock:
-            if not self.tells_ids and self._longest < size <= self.max_context:
-                self._longest, self._density = size, max(usage.prompt_tokens / size, 1.0)
+            bill(self.meter, record, Spending(*untold, requests=int(answer is None)))
         return usage
 
     def _choice(self, answer: Any, part: Literal["message", "text"]) -> Choice:
@@ -509,11 +604,40 @@ class OpenAIModel(ChatModel):
         if isinstance(choice.get(part), str if part == "text" else Mapping):
             return choice
         if reason := choice.get("finish_reason"):
-            raise ModelError(f"{self._url} sent no `{part}`; its finish_reason is `{reason}`")
+            error = FilteredError if describe_withheld(choice) else ModelError
+            raise error(f"{self._url} sent no `{part}`; its finish_reason is `{reason}`")
         raise ModelError(
             f"{self._url} answered without a completion: {answer!r:.80}. Is it an "
             f"OpenAI-compatible API? Such a URL often ends with /v1. Try: curl {self._url}/models"
         )
+
+
+@contextlib.contextmanager
+def _closing(record: Record) -> Iterator[Record]:
+    """Yield the record of a request. If that fails in the block, its error gets the record."""
+    try:
+        yield record
+    except ModelError as error:
+        record.error = str(error)
+        record.refusal = "too_long" if error.failure == "context" else record.refusal
+        error.record = record.to_json()
+        raise
+    record.refusal = ""  # that of an earlier try
+
+
+def _list_changes(asked: Mapping[str, Any], sent: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields that were sent otherwise than asked for; None for one that was left out."""
+    own = {**NO_FILTERS, **STATELESS}  # what pz adds by itself may be left out
+    changes = {
+        name: sent.get(name)
+        for name in sorted((asked.keys() | sent.keys()) - _NO_CHANGES)
+        if asked.get(name) != sent.get(name) and (name in sent or asked[name] != own.get(name))
+    }
+    if (limit := read_token_limit(sent)) != read_token_limit(asked):
+        changes["max_tokens"] = limit
+    if len(sent.get("messages", ())) < len(asked.get("messages", ())):
+        changes["messages"] = "joined"
+    return changes
 
 
 def _sampled_text(message: Message) -> str:

@@ -1,37 +1,39 @@
 """Sends one request to an OpenAI-compatible server until it is answered or refused for good.
 
-A failure that may pass is repeated, a rate limit is waited for, and a refusal of an adaptable field
-changes how that field is sent (``Habits``). Every try passes the meter.
+A failure that may pass is repeated, and a rate limit is waited for; neither changes any request.
+After a wrong request, an adaptable field is sent in another way. That becomes one of the ``Habits``
+only once the changed request is answered. Every try passes the meter and the request's record.
 """
 
 from __future__ import annotations
 
-import functools
+import itertools
 import logging
 import os
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from pz_agents.errors import ModelError, NoAccessError, RefusedError
+from pz_agents.errors import Failure, ModelError, NoAccessError, RefusedError
 from pz_agents.models.metering import Answered, Meter, Spending
+from pz_agents.models.openai.cut_prompts import CutWatch
 from pz_agents.models.openai.refusals import (
     Habits,
+    Kind,
     Refusal,
+    classify,
     context_length,
-    denies_access,
-    is_out_of_tokens,
     is_over_quota,
-    is_spent,
     needs_no_reasoning,
     parse_refusal,
     pause_of,
     read_refusal,
 )
-from pz_agents.models.openai.replies import first_choice, is_aborted, read_usage
+from pz_agents.models.openai.replies import first_choice, is_aborted, objects_in, read_usage
 from pz_agents.models.openai.responses import read_token_limit
+from pz_agents.models.records import Record
 from pz_envs.errors import require
 from pz_envs.platforms import raise_open_file_limit
 
@@ -40,6 +42,10 @@ USUAL_KEY = "OPENAI_API_KEY"
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 0.5, 8.0
 _LONGEST_WAIT = 600.0
 """Seconds that a request waits between its tries, all together."""
+_LEAST_TIMEOUT, _USUAL_TIMEOUT, _LONGEST_TIMEOUT = 120.0, 600.0, 3600.0
+_SECONDS_PER_TOKEN = 0.125
+_MOST_LISTINGS, _MOST_PAGES = 3, 50
+_NOT_RECORDED = ("model", "messages", "input", "instructions", "prompt", "tools")
 
 _logger = logging.getLogger(__name__)
 
@@ -51,11 +57,14 @@ class OutOfTokensError(RefusedError):
 class TooLongError(RefusedError):
     """A request was longer than the server's ``context``; 0: it did not say how long that is."""
 
+    failure: Failure = "context"
     context = 0
 
 
 class Connection:
     """The model ``name`` at ``url``; ``left_out`` are adaptable fields that are never sent.
+
+    Without a ``timeout``, the time for one try grows with the request's token limit.
 
     Raises:
         ConfigError: the package ``openai`` is not installed.
@@ -67,7 +76,7 @@ class Connection:
         name: str,
         url: str,
         *,
-        timeout: float,
+        timeout: float | None,
         retries: int,
         left_out: frozenset[str],
         key_env: str,
@@ -81,22 +90,49 @@ class Connection:
         self._client = self._openai.OpenAI(
             base_url=url,
             api_key=os.environ.get(key_env) or "none",
-            timeout=timeout,
             max_retries=0,  # `send` repeats, for it knows which refusals to wait for
         )
         self._habits = Habits(left_out=left_out)
+        self._told: set[str] = set()
+        self._cuts = CutWatch()
         self._lock = threading.Lock()
+        self._card: Mapping[str, Any] | None = None
+        self._listings, self._may_list = 0, True
+        self._listing = threading.Lock()
 
-    @functools.cached_property
+    @property
     def card(self) -> Mapping[str, Any]:
-        """The model's entry in the server's ``/models``; empty if there is none."""
-        client = self._client.with_options(timeout=min(self._timeout, 10.0))
-        try:
-            cards = [card.model_dump() for card in client.models.list().data or ()]
-        except (self._openai.OpenAIError, AttributeError, TypeError, ValueError):
-            return {}  # what is wrong with the server is said when it is asked for a reply
-        own = [card for card in cards if str(card.get("id")).endswith(self._name)] or cards[:1]
-        return own[0] if own else {}
+        """The model's entry in the server's ``/models``; empty if there is none.
+
+        If the server was away, it is asked again once it has answered a request.
+        """
+        with self._listing:
+            if self._card is None and self._may_list and self._listings < _MOST_LISTINGS:
+                self._listings, self._may_list = self._listings + 1, False
+                cards = self._list_cards()
+                self._card = None if cards is None else _find_card(self._name, cards)
+        return self._card or {}
+
+    def _list_cards(self) -> list[Mapping[str, Any]] | None:
+        """Return the entries on all pages of ``/models``; None after a failure that may pass."""
+        cards: list[Mapping[str, Any]] = []
+        options: dict[str, Any] = {"timeout": min(self._timeout or 10.0, 10.0)}
+        for _ in range(_MOST_PAGES):
+            try:
+                page = self._client.get("/models", cast_to=object, options=options)
+            except self._openai.APIStatusError as error:
+                kind = classify(error.status_code, parse_refusal(error.response))
+                return None if kind == "passing" else []
+            except self._openai.APIConnectionError:
+                return None
+            except (self._openai.OpenAIError, ValueError):
+                return []  # what is wrong with the server is said when it is asked for a reply
+            page = page if isinstance(page, Mapping) else {"data": page}
+            cards += objects_in(page.get("data"))
+            if not (page.get("has_more") and cards):
+                break
+            options["params"] = {"after_id": page.get("last_id") or cards[-1].get("id")}
+        return cards
 
     def send(
         self,
@@ -104,7 +140,7 @@ class Connection:
         fixed: Mapping[str, Any],
         adaptable: Mapping[str, Any],
         meter: Meter,
-        prompt_tokens: int,
+        record: Record,
         translate: Callable[[Mapping[str, Any]], dict[str, Any]] = dict,
     ) -> Answered:
         """Return the server's answer, and the fields with which it was asked in the end.
@@ -114,7 +150,7 @@ class Connection:
             fixed: fields whose refusal is an error.
             adaptable: fields that are renamed, bounded or left out once the server refuses them.
             meter: counts every try.
-            prompt_tokens: an estimate, which is billed for a try that times out.
+            record: gets what was sent and read. Its ``sent_tokens`` are billed after a timeout.
             translate: makes the route's body of the fields.
 
         Raises:
@@ -123,109 +159,196 @@ class Connection:
             ModelError: it cannot be reached, or answers what cannot be read.
         """
         tries = _Tries(self._retries)
+        lessons = [(self._habits, "")]  # each way to ask, with what is new in it
         while True:
-            habits = self._habits
+            habits = lessons[-1][0]
             sent = {**habits.apply(fixed, adaptable), "model": self._name}
-            meter.admit()
-            try:
-                answer = self._client.post(route, body=translate(sent), cast_to=object)
-                meter.add(read_usage(answer))
-                failure = _failure_in(answer)
-                if failure is None:
-                    return Answered(answer, sent)
-                status, refusal = failure
-            except self._openai.APIStatusError as error:
-                status, refusal = error.status_code, parse_refusal(error.response)
-            except self._openai.APIConnectionError as error:
-                if type(error.__cause__).__name__ == "ReadTimeout":  # the server has got it
-                    meter.add(Spending(prompt_tokens, read_token_limit(sent) or 0, requests=1))
-                if tries.failures == self._retries:
-                    raise ModelError(self._describe_silence(error)) from error
-                status, refusal = 503, Refusal(None, "")
-            except (self._openai.OpenAIError, ValueError) as error:
-                raise ModelError(f"{self._url} answered what cannot be read: {error}") from error
-            if (pause := tries.pause(status, refusal)) is not None:
+            answer, status, refusal = self._try(route, translate(sent), meter, record, tries)
+            if refusal is None:
+                self._keep(lessons)
+                return Answered(answer, sent)
+            kind = classify(status, refusal)
+            if kind == "out_of_tokens":  # the server has taken the fields
+                self._keep(lessons)
+            if (pause := tries.pause(kind, status, refusal)) is not None:
                 time.sleep(pause)
                 continue
-            problem = self._describe_refusal(status, refusal)
-            _raise_if_final(problem, status, refusal)
-            change = habits.after(refusal, adaptable, sent.get("messages", ()), sent)
-            if not self._learn(habits, change):
-                raise RefusedError(problem, status, refusal.body)
+            if kind == "wrong_request" and (
+                lesson := habits.after(refusal, adaptable, sent.get("messages", ()), sent)
+            ):
+                lessons.append(lesson)
+                continue
+            # A limit of rate that outlasts the longest wait would fail every episode.
+            record.refusal = kind = "no_access" if (kind, status) == ("passing", 429) else kind
+            raise _as_error(kind, self._describe_refusal(kind, status, refusal), status, refusal)
 
-    def _learn(self, habits: Habits, change: tuple[Habits, str] | None) -> bool:
-        """Return whether there is another way to ask than with ``habits``, which were refused."""
+    def _try(
+        self, route: str, body: Mapping[str, Any], meter: Meter, record: Record, tries: _Tries
+    ) -> tuple[Any, int, Refusal | None]:
+        """Send ``body`` once; return the answer, its status, and the refusal that it stands for."""
+        limit = read_token_limit(body)
+        timeout = self._timeout or _choose_timeout(limit)
+        meter.admit()
+        record.route, record.tries = route, record.tries + 1
+        record.fields = {name: value for name, value in body.items() if name not in _NOT_RECORDED}
+        try:
+            answer = self._client.post(
+                route, body=body, cast_to=object, options={"timeout": timeout}
+            )
+        except self._openai.APIStatusError as error:
+            return None, error.status_code, parse_refusal(error.response)
+        except self._openai.APIConnectionError as error:
+            if type(error.__cause__).__name__ == "ReadTimeout":  # the server has got it
+                bill(meter, record, Spending(record.sent_tokens, limit or 0, requests=1))
+                tries.timeouts += 1
+            if tries.failures == self._retries or tries.timeouts > 1:
+                record.refusal = "passing"
+                raise ModelError(self._describe_silence(error, timeout, tries)) from error
+            return None, 503, Refusal(None, "")
+        except (self._openai.OpenAIError, ValueError) as error:
+            raise ModelError(f"{self._url} answered what cannot be read: {error}") from error
+        bill(meter, record, usage := read_usage(answer))
+        if failure := _failure_in(answer):
+            return None, *failure
+        self._may_list = True
+        self._record_answer(record, body, answer, usage)
+        return answer, 200, None
+
+    def _record_answer(
+        self, record: Record, body: Mapping[str, Any], answer: Any, usage: Spending
+    ) -> None:
+        if isinstance(answer, Mapping) and isinstance(answer.get("model"), str):
+            record.answered_by = answer["model"][:200] or self._name
+        record.read_tokens, record.cached_tokens = usage.prompt_tokens, usage.cached_tokens
+        record.sampled_tokens = usage.sampled_tokens
+        record.reasoning_tokens = usage.reasoning_tokens
+        record.sent_tokens, record.cut_at = self._cuts.compare(body, usage.prompt_tokens)
+        if record.cut_at:
+            self._warn_once(
+                "cut",
+                f"the server cuts long prompts. It read {record.read_tokens:,} of about "
+                f"{record.sent_tokens:,} tokens, so its context seems to have {record.cut_at:,}. "
+                "Raise that at the server (Ollama: OLLAMA_CONTEXT_LENGTH), or add "
+                f"?context={record.cut_at} to the model, so that pz drops the oldest turns",
+            )
+
+    def _keep(self, lessons: Sequence[tuple[Habits, str]]) -> None:
+        """Keep the last of ``lessons``, with which the server has taken a request."""
+        last = lessons[-1][0]
         with self._lock:
-            if self._habits is not habits:
-                return True  # another request has learned something in the meantime
-            if change is not None:
-                self._habits, difference = change
-                _logger.warning("%s at %s: %s", self._name, self._url, difference)
-            return change is not None
+            if self._habits is lessons[0][0]:  # else another request has learned in the meantime
+                self._habits = last
+        for (before, _), (after, difference) in itertools.pairwise(lessons):
+            # A bound or another name has not helped a field that was left out in the end.
+            if all(before.adaptation_of(n) == after.adaptation_of(n) for n in last.left_out):
+                self._warn_once(difference, difference)
 
-    def _describe_refusal(self, status: int, refusal: Refusal) -> str:
+    def _warn_once(self, kind: str, text: str) -> None:
+        with self._lock:
+            if kind not in self._told:
+                self._told.add(kind)
+                _logger.warning("%s", f"{self._name} at {self._url}: {text}")
+
+    def _describe_refusal(self, kind: Kind, status: int, refusal: Refusal) -> str:
         hint = f"See what it serves: curl {self._url}/models"
         if needs_no_reasoning(refusal):
             hint = "Add ?api=responses or ?reasoning_effort=none to the model"
         elif "v1/responses" in refusal.text:
             hint = "The option ?api=responses or ?api=chat of the model chooses the API"
-        elif status != 404 and denies_access(status, refusal):
+        elif kind == "no_access" and status != 404:
             hint = f"Look at the account of the key in {self._key_env}"
         return (
             f"{self._url} refused a request for `{self._name}` with status {status}: "
             f"{refusal.text[:300]}. {hint}"
         )
 
-    def _describe_silence(self, error: Exception) -> str:
-        url, tries = self._url, self._retries + 1
+    def _describe_silence(self, error: Exception, timeout: float, tries: _Tries) -> str:
+        url, count = self._url, tries.failures + 1
         if isinstance(error, self._openai.APITimeoutError):
             return (
-                f"{url} did not answer within {self._timeout:g} s, {tries} times. Raise `timeout` "
+                f"{url} did not answer within {timeout:g} s, {count} times. Raise `timeout` "
                 "in the spec, or ask for fewer tokens"
             )
         return (
-            f"No connection to {url}, tried {tries} times. Is the server up? Try: curl {url}/models"
+            f"No connection to {url}, tried {count} times. Is the server up? Try: curl {url}/models"
         )
 
 
-def _raise_if_final(problem: str, status: int, refusal: Refusal) -> None:
-    """Raise the error of a refusal that no other spelling of the request would avoid."""
-    if denies_access(status, refusal):
-        raise NoAccessError(problem)
-    if is_out_of_tokens(refusal):
-        raise OutOfTokensError(problem, status, refusal.body)
-    if (context := context_length(refusal)) is not None:
-        error = TooLongError(problem, status, refusal.body)
-        error.context = context
-        raise error
+def bill(meter: Meter, record: Record, spending: Spending) -> None:
+    """Count what a try has taken in the meter, and its price in the request's record."""
+    meter.add(spending)
+    if (usd := meter.usd(spending)) is not None:
+        record.usd = round((record.usd or 0.0) + usd, 9)
+
+
+def _choose_timeout(limit: int | None) -> float:
+    """Return the seconds in which a slow model writes ``limit`` tokens."""
+    if limit is None:
+        return _USUAL_TIMEOUT
+    return min(max(limit * _SECONDS_PER_TOKEN, _LEAST_TIMEOUT), _LONGEST_TIMEOUT)
+
+
+def _find_card(name: str, cards: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
+    """Return the entry of that name, or the only one that ends with ``/name``, or the only one."""
+    exact = [card for card in cards if card.get("id") == name][:1]
+    own = exact or [card for card in cards if str(card.get("id")).endswith(f"/{name}")] or cards
+    return own[0] if len(own) == 1 else {}
+
+
+def _as_error(kind: Kind, problem: str, status: int, refusal: Refusal) -> ModelError:
+    if kind == "no_access":
+        return NoAccessError(problem)
+    if kind == "too_long":
+        too_long, context = TooLongError(problem, status, refusal.body), context_length(refusal)
+        too_long.context = context or 0
+        if context is None or is_over_quota(refusal):  # the limit of a gateway or an account
+            too_long.failure = "no_reply"
+        return too_long
+    error_type = OutOfTokensError if kind == "out_of_tokens" else RefusedError
+    error = error_type(problem, status, refusal.body)
+    error.failure = "filtered" if kind == "withheld" else "no_reply"
+    return error
 
 
 def _failure_in(answer: Any) -> tuple[int, Refusal] | None:
     """Return the status and the refusal that an answer with status 200 stands for, if any."""
-    choice = first_choice(answer)
+    if not isinstance(answer, Mapping):
+        return None
+    choice, status = first_choice(answer), answer.get("status")
     if is_aborted(choice):
         reason = choice["finish_reason"]
         return 503, Refusal(None, f"the reply was given up (finish_reason `{reason}`)")
-    error = answer.get("error") if isinstance(answer, Mapping) else None
-    return read_refusal(error) if error and not choice else None
+    if answer.get("error") and not choice:
+        return read_refusal(answer["error"])
+    if status in ("failed", "cancelled"):
+        return 503, Refusal(None, f"the response was given up (status `{status}`)")
+    if status in ("queued", "in_progress"):  # to ask again would start another one
+        return 400, Refusal(None, f"the response is not finished (status `{status}`)")
+    return None
 
 
 @dataclass(slots=True)
 class _Tries:
-    """How often a request has failed, and how long it has waited for a limit of rate."""
+    """How often a request has failed, and how long it has waited for a limit of rate.
+
+    timeouts: the failures in which the server has got the request, and may bill it.
+    doubts: the refusals as too long that named no length.
+    """
 
     retries: int
     failures: int = 0
+    timeouts: int = 0
+    doubts: int = 0
     limits: int = 0
     waited: float = 0.0
 
-    def pause(self, status: int, refusal: Refusal) -> float | None:
+    def pause(self, kind: Kind, status: int, refusal: Refusal) -> float | None:
         """Return the seconds after which to ask again just so; None: it would not help."""
+        if kind == "too_long" and not context_length(refusal):
+            self.doubts += 1  # only a second refusal shows that the request is the cause
+            return 0.0 if self.doubts == 1 else None
         limited = status == 429
-        if limited and (is_spent(refusal) or is_over_quota(refusal)):
-            return None
-        passes = status >= 500 or status in (408, 409, 425)
-        if not limited and (self.failures == self.retries or not passes):
+        if kind != "passing" or (not limited and self.failures == self.retries):
             return None
         tries = self.limits if limited else self.failures
         asked = pause_of(refusal)

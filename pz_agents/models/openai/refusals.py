@@ -1,8 +1,9 @@
 """Reads the refusals of OpenAI-compatible servers, and learns from them how to ask.
 
-Such servers differ in the fields that they take. A refusal names the field, in ``param``, in the
-``loc`` of a validation error, or in its sentence. That decides what is sent next; no list of
-vendors does. ``Habits`` keeps what was learned, so that each thing is refused once.
+``classify`` says once what a refusal is, by its status first. Only a wrong request teaches how to
+ask: servers differ in the fields that they take, and a refusal names the field, in ``param``, in
+the ``loc`` of a validation error, or in its sentence. No list of vendors is needed. ``Habits``
+keeps what was learned, so that each thing is refused once.
 """
 
 from __future__ import annotations
@@ -13,11 +14,15 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
-from typing import Any
+from typing import Any, Literal
 
 from pz_agents.models.openai.replies import vendor_fields
 from pz_agents.models.protocol import Message
 
+Kind = Literal["passing", "no_access", "too_long", "out_of_tokens", "withheld", "wrong_request"]
+
+_PASSING = (408, 409, 425, 499)
+"""Statuses below 500 after which the same request may well be answered."""
 _LARGEST_SEED = 2**31 - 1
 _FEWEST_TOKENS = 16
 _NEARLY_GREEDY = 0.01
@@ -55,17 +60,32 @@ _UNWANTED = re.compile(
     r"unknown|unrecogni[sz]ed|unsupported|not (?:permitted|allowed|supported)|remove", re.IGNORECASE
 )
 _SYSTEM = re.compile(r"\b(system|developer|roles?)\b", re.IGNORECASE)
-_SPENT = re.compile(r"insufficient|billing|balance|credits?\b|payment|spen[dt]", re.IGNORECASE)
+_SPENT = re.compile(r"insufficient|billing|balance\b|credits?\b|payment|\bspen[dt]", re.IGNORECASE)
+_NO_ACCOUNT = re.compile(
+    r"credit balance|(?:insufficient|out of|not enough|no)[ _](?:credits?|balance|funds|quota)"
+    r"|billing[ _](?:hard[ _])?limit|(?:usage|spend\w*) limits?\b|arrearage"
+    r"|budget has been exceeded|(?:invalid|incorrect|expired)[ _](?:x-)?api[ _-]?key"
+    r"|api[ _-]?key[ _](?:is |has )?(?:not valid|invalid|expired)",
+    re.IGNORECASE,
+)
+_GO_TIMEOUT = re.compile(r"context (?:deadline exceeded|cancell?ed)", re.IGNORECASE)
+"""What gateways written in Go say of any timeout."""
+_OF_TOKENS = re.compile(r"context[ _](?:length|size|window)|\btokens\b|n_ctx", re.IGNORECASE)
+_OF_RATE = re.compile(
+    r"\brate\b|quota|\bper (?:sec|min|hour|day)|\btp[md]\b|\btimed? ?out", re.IGNORECASE
+)
 _OVER_QUOTA = re.compile(r"request (?:is )?too large|must be reduced", re.IGNORECASE)
 _LIMIT_REACHED = re.compile(
     r"(?:max_\w*tokens|output limit)\b[^.]{0,60}\b(?:was|were|been) (?:reached|hit|exhausted)", re.I
 )
-_MODERATED = re.compile(r"flagged|moderation|content[ _](?:policy|filter)", re.IGNORECASE)
+_MODERATED = re.compile(r"flagged|moderation|content[ _](?:management )?(?:policy|filter)", re.I)
 _AGAIN = re.compile(
     r"(?:try again|retry|reset\w*)\D{0,20}?((?:\d+(?:\.\d+)?\s*(?:ms|d|h|m|s)[a-z]*\s*)+)", re.I
 )
 _ECHOES = ("input", "body", "request")
 _SPAN = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|d|h|m|s)", re.IGNORECASE)
+_STATUSES = {"rate_limit": 429, "insufficient_quota": 429, "invalid_": 400, "context_length": 400}
+"""The status that an error inside an answer stands for, by words in its code or its type."""
 _UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
@@ -171,6 +191,10 @@ class Habits:
         told = f"`{name}` is left out, so the server's own value holds"
         return replace(self, left_out=self.left_out | {name}), told
 
+    def adaptation_of(self, name: str) -> tuple[object, ...]:
+        """Return the other name and the bounds of the field ``name``; None where it has none."""
+        return self.names.get(name), self.most.get(name), self.least.get(name)
+
     def _other_messages(self, messages: Sequence[Message], text: str) -> tuple[Habits, str] | None:
         """Return how to send refused messages otherwise; None: the refusal is not about them."""
         replies = (message for message in messages if message.get("role") == "assistant")
@@ -230,6 +254,40 @@ def fill_empty(messages: Sequence[Message]) -> list[Message]:
 def needs_no_reasoning(refusal: Refusal) -> bool:
     """Return whether the server takes tools only with ``reasoning_effort="none"``."""
     return all(word in refusal.text.lower() for word in ("reasoning_effort", "tool"))
+
+
+def classify(status: int, refusal: Refusal) -> Kind:
+    """Return what a refusal is. Its words count only as far as its status leaves that open.
+
+    ``passing`` may be answered if it is sent again, and after ``no_access`` nothing will be: the
+    key, the model or the money is missing. ``withheld`` is a content filter's, and
+    ``out_of_tokens`` is a reply that was all thought.
+    """
+    if status == 429:
+        if is_over_quota(refusal):
+            return "too_long"
+        return "no_access" if is_spent(refusal) else "passing"
+    if status >= 500 or status in _PASSING:
+        return "too_long" if _names_context(refusal) else "passing"
+    if status in (401, 402, 404):
+        return "no_access"
+    if _MODERATED.search(refusal.text):
+        return "withheld"
+    if status == 403 or _NO_ACCOUNT.search(refusal.text):
+        return "no_access"
+    if _GO_TIMEOUT.search(refusal.text):
+        return "passing"
+    if _LIMIT_REACHED.search(refusal.text):
+        return "out_of_tokens"
+    is_too_long = status == 413 or context_length(refusal) is not None
+    return "too_long" if is_too_long else "wrong_request"
+
+
+def _names_context(refusal: Refusal) -> bool:
+    """Return whether a refusal surely names the length of a context, and no other limit."""
+    text = f"{refusal.text} {' '.join(name for name, _ in _leaves(refusal.body))}"
+    is_other = _GO_TIMEOUT.search(refusal.text) or _OF_RATE.search(refusal.text)
+    return bool(_OF_TOKENS.search(text) and not is_other and context_length(refusal))
 
 
 def context_length(refusal: Refusal) -> int | None:
@@ -293,18 +351,6 @@ def is_over_quota(refusal: Refusal) -> bool:
     return bool(_OVER_QUOTA.search(refusal.text))
 
 
-def is_out_of_tokens(refusal: Refusal) -> bool:
-    """Return whether the model spent its tokens on thinking, which some servers call an error."""
-    return bool(_LIMIT_REACHED.search(refusal.text))
-
-
-def denies_access(status: int, refusal: Refusal) -> bool:
-    """Return whether every later request would be refused too: no key, no model or no money."""
-    if status == 403:
-        return not _MODERATED.search(refusal.text)
-    return status in (401, 402, 404) or (status == 429 and not is_over_quota(refusal))
-
-
 def _seconds(spans: Sequence[tuple[str, str]]) -> float:
     return sum(float(number) * _UNITS[unit.lower()] for number, unit in spans)
 
@@ -360,8 +406,10 @@ def parse_refusal(response: Any) -> Refusal:
 
 def read_refusal(error: Any) -> tuple[int, Refusal]:
     """Return the status and the refusal that an answer holds in place of a completion."""
-    codes = [str(value) for name, value in _leaves(error) if name == "code"]
-    status = next((int(code) for code in codes if re.fullmatch(r"[45]\d\d", code)), 500)
+    codes = [str(value) for name, value in _leaves(error) if name in ("code", "type")]
+    named = (status for words, status in _STATUSES.items() if words in " ".join(codes))
+    numbers = (int(code) for code in codes if re.fullmatch(r"[45]\d\d", code))
+    status = next(numbers, None) or next(named, 500)
     return status, Refusal(error, _text_of(error))
 
 

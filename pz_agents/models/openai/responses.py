@@ -1,7 +1,8 @@
 """Calls a model through OpenAI's Responses API: a chat request in, a chat completion out.
 
 Nothing is stored at the server. A reply's output items, with its encrypted reasoning, stay in the
-chat message under ``OUTPUT_ITEMS`` and are sent back with it.
+chat message under ``OUTPUT_ITEMS`` and are sent back with it. A message in the phase
+``commentary`` is no part of the answer, and is kept as a thought.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from pz_agents.models.chat.message import Message, ToolCall
 from pz_agents.models.openai.replies import objects_in, read_tool_calls
 
 OUTPUT_ITEMS = "output_items"
+COMMENTARY = "commentary"
 STATELESS: Mapping[str, Any] = {"store": False, "include": ["reasoning.encrypted_content"]}
 """The fields with which reasoning can be sent back although the server keeps nothing."""
 
@@ -20,7 +22,6 @@ TOKEN_LIMITS = ("max_completion_tokens", "max_tokens", "max_output_tokens")
 """The names that the limit of a reply has in OpenAI's APIs."""
 
 _FEWEST_TOKENS = 16
-_FINISH_REASONS = {"max_output_tokens": "length", "content_filter": "content_filter"}
 _USAGE = {
     "input_tokens": "prompt_tokens",
     "output_tokens": "completion_tokens",
@@ -99,13 +100,19 @@ def read_response(response: Any, stop: Any = None) -> Any:
     """
     if not (isinstance(response, Mapping) and isinstance(response.get("output"), list)):
         return response
-    message = _read_message(objects_in(response["output"]))
-    reason = str((response.get("incomplete_details") or {}).get("reason"))
-    finish = _FINISH_REASONS.get(reason, "tool_calls" if "tool_calls" in message else "stop")
+    items = objects_in(response["output"])
+    commentary = _join_messages(items, is_commentary=True)
+    message = _read_message(items, commentary)
+    finish = "tool_calls" if "tool_calls" in message else "stop"
+    reason = (response.get("incomplete_details") or {}).get("reason")
+    if reason or response.get("status") == "incomplete":
+        finish = "content_filter" if reason == "content_filter" else "length"
     choice = {"index": 0, "message": message, "finish_reason": finish}
+    choice |= {COMMENTARY: commentary} if commentary else {}
     for text in map(str, filter(None, stop if isinstance(stop, list) else [stop])):
         if text in (message["content"] or "") and "tool_calls" not in message:
             message["content"] = message["content"].partition(text)[0]
+            message.pop(OUTPUT_ITEMS, None)
             choice |= {"finish_reason": "stop", "stop_reason": text}
     usage = response.get("usage") or {}
     return {
@@ -118,23 +125,34 @@ def read_response(response: Any, stop: Any = None) -> Any:
     }
 
 
-def _read_message(items: list[Mapping[str, Any]]) -> dict[str, Any]:
-    def join(kind: str, field: str, key: str) -> str:
-        lists = (item.get(field) for item in items if item.get("type") == kind)
-        return "".join(str(part.get(key) or "") for parts in lists for part in objects_in(parts))
+def _join_parts(items: list[Mapping[str, Any]], kind: str, field: str, key: str) -> str:
+    lists = (item.get(field) for item in items if item.get("type") == kind)
+    return "".join(str(part.get(key) or "") for parts in lists for part in objects_in(parts))
 
+
+def _join_messages(items: list[Mapping[str, Any]], *, is_commentary: bool) -> str:
+    """Return the text of the commentary, or of the other messages; each begins a new line."""
+    chosen = (item for item in items if (item.get("phase") == COMMENTARY) == is_commentary)
+    texts = (_join_parts([item], "message", "content", "text") for item in chosen)
+    return "\n".join(filter(None, texts))
+
+
+def _read_message(items: list[Mapping[str, Any]], commentary: str) -> dict[str, Any]:
     calls = [
         ToolCall(*(item.get(key, "") for key in ("call_id", "name", "arguments"))).to_json()
         for item in items
         if item.get("type") == "function_call"
     ]
-    thought = join("reasoning", "content", "text") or join("reasoning", "summary", "text")
+    thoughts = (_join_parts(items, "reasoning", field, "text") for field in ("content", "summary"))
     has_reasoning = any(item.get("type") == "reasoning" for item in items)
+    has_phases = any(item.get("phase") for item in items)
     more = {
         "tool_calls": calls,
-        "refusal": join("message", "content", "refusal"),
-        "reasoning_content": thought,
-        OUTPUT_ITEMS: items if calls and has_reasoning else None,
+        "refusal": _join_parts(items, "message", "content", "refusal"),
+        "reasoning_content": "\n".join(
+            filter(None, (next(filter(None, thoughts), ""), commentary))
+        ),
+        OUTPUT_ITEMS: items if has_phases or (calls and has_reasoning) else None,
     }
-    message = {"role": "assistant", "content": join("message", "content", "text") or None}
+    message = {"role": "assistant", "content": _join_messages(items, is_commentary=False) or None}
     return message | {name: value for name, value in more.items() if value}

@@ -389,6 +389,7 @@ class Placing:
 
     ``value`` is its overall score and ``groups`` its mean in each group, as shares of one. A
     measured row has at least ``seeds`` seeds in every game, and played with these ``changes``.
+    ``doubts`` say why its score may not measure its model.
     """
 
     system: str
@@ -400,6 +401,7 @@ class Placing:
     usd: float | None = None
     seeds: int = 0
     changes: tuple[str, ...] = ()
+    doubts: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from pz_agents.rollout.doubts import list_doubts
 from pz_bench.anchors import find_sources
 from pz_bench.layout import PublishedRow
 from pz_bench.protocol.schema import TEMPLATED, Game, Reference
@@ -160,6 +161,7 @@ def _place(
 def _place_measured(row: _Played, groups: standing.Groups, reference: Reference) -> Placing:
     means = [standing.measured_mean(games, row.cells) for games in groups.values()]
     value, ends = standing.measured_overall(means, groups, reference)
+    cells = (cell for games in groups.values() for game in games for cell in row.cells[game.name])
     return Placing(
         system=row.name,
         source=None,
@@ -170,4 +172,5 @@ def _place_measured(row: _Played, groups: standing.Groups, reference: Reference)
         usd=row.usd,
         seeds=min(len(row.cells[game.name]) for games in groups.values() for game in games),
         changes=tuple(sorted(map(portable, row.player))),
+        doubts=tuple(list_doubts([episode for cell in cells for episode in cell.episodes])),
     )

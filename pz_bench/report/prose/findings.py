@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from pz_agents.rollout.doubts import describe_doubts
 from pz_bench.report.content.board import Lead, Leaderboard, Row
 from pz_bench.report.content.headline import FEW_SEEDS_MARK, points_text, return_text
 from pz_bench.report.content.means import finished, is_random, macro_mean
@@ -11,7 +12,7 @@ from pz_bench.report.content.pairs import PLAYED_DIFFERENTLY
 from pz_bench.report.content.ranking import is_of_models_only
 from pz_bench.report.prose.lists import listed, name_places
 from pz_bench.report.prose.standings import describe_places
-from pz_bench.scores import FEWEST_SEEDS, Comparison
+from pz_bench.scores import FEWEST_SEEDS, Comparison, Score
 from pz_bench.scores.comparisons import OTHER_CODE_MARK
 from pz_bench.texttable import count, percent, signed, span
 
@@ -70,7 +71,8 @@ def _lead(board: Leaderboard, lead: Lead) -> str:
     names = board.row_names
     row = next(row for row in board.rows if row.label == lead.row)
     result = _result(board, row, lead.mean, lead.environments)
-    tail = _higher_control(board, row, lead)
+    others = [other for other in board.rows if other.label in (row.ties or [lead.against])]
+    tail = _higher_control(board, row, lead) + _doubts(board, [row, *others], lead.environments)
     if row.ties:
         tied = listed([names[label] for label in (row.label, *row.ties)], "rows")
         return f"{tied} tie for first place; {row.name} has {result}{tail}."
@@ -121,9 +123,39 @@ def _without_rivals(board: Leaderboard) -> list[str]:
     for row in [row for row in board.rows if row.rank is not None][:_MOST_LEADS]:
         columns = [column for column in board.environments if column.name in finished(row)]
         if (mean := macro_mean(row, columns)) is not None:
-            result = _result(board, row, mean.mean, [column.name for column in columns])
-            sentences.append(f"{row.name} has {result}.")
+            names = [column.name for column in columns]
+            result = _result(board, row, mean.mean, names)
+            sentences.append(f"{row.name} has {result}{_doubts(board, [row], names)}.")
     return sentences
+
+
+def _doubts(board: Leaderboard, rows: Sequence[Row], environments: Sequence[str]) -> str:
+    """Return a clause with the first doubt about each of these rows; empty without any."""
+    doubts = []
+    for row in rows:
+        doubted = [s for s in _doubted(row) if s.environment in environments]
+        for score in doubted[:1]:
+            who = [f"for {row.name}"] * (len(rows) > 1)
+            where = [f"on {board.short_names[score.environment]}"] * (len(environments) > 1)
+            doubts.append(", ".join(filter(None, (" ".join(who + where), score.doubts[0]))))
+    return describe_doubts(doubts)
+
+
+def _doubted(row: Row) -> list[Score]:
+    """Return the scores that may not measure a row's model; nobody takes `tiny` for a model."""
+    return [] if row.tiny else [score for score in row.scores if score.doubts]
+
+
+def list_doubted(board: Leaderboard) -> Iterator[str]:
+    """Yield a sentence for each row with scores that may not measure its model."""
+    for row in board.rows:
+        if doubted := _doubted(row):
+            names = [board.short_names[score.environment] for score in doubted]
+            place = "a score" if row.rank is None or board.standings else f"rank {row.rank}"
+            where = f" on {names[0]}" * (len(row.scores) > 1)
+            more = f" Alike on {listed(names[1:], 'environments')}." if names[1:] else ""
+            doubts = describe_doubts([doubt + where for doubt in doubted[0].doubts])
+            yield f"{row.name} has {place}{doubts}.{more}"
 
 
 def _deciding(board: Leaderboard, comparisons: Sequence[Comparison]) -> list[Comparison]:

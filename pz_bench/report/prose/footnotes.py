@@ -29,7 +29,7 @@ from pz_bench.report.content.headline import (
     shows_success,
 )
 from pz_bench.report.content.names import EARLIER_MARK
-from pz_bench.report.prose.findings import opening, seeds_note
+from pz_bench.report.prose.findings import list_doubted, opening, seeds_note
 from pz_bench.report.prose.lists import MOST_NAMES, Place, listed, name_places
 from pz_bench.report.prose.protocol import how_played
 from pz_bench.report.prose.standings import describe_measure
@@ -189,7 +189,7 @@ def _signs(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[str]:
         causes += ["one training seed played one game"] if max(single, default=0) > 1 else []
         yield f"No interval: {', or '.join(causes)}."
     if any(score.failures for score in shown):
-        yield "A failed episode counts as 0."
+        yield "A failed episode counts as 0, unless its request got no reply."
     if kinds := sorted({_REFERENCES[row.algorithm] for row in board.rows if row.anchor}):
         yield f"{REFERENCE}: a reference without a rank ({', '.join(kinds)})."
     if not all(absent):
@@ -268,7 +268,7 @@ def _by_environment(board: Leaderboard, count: Callable[[Score], int]) -> str:
 
 def warnings(board: Leaderboard) -> list[str]:
     """Return what may explain a score: the cells' warnings, equal weights, no reward, limits."""
-    sentences = [*_mixed_code(board), *_remarks(board)]
+    sentences = [*list_doubted(board), *_mixed_code(board), *_remarks(board)]
     if board.answer_problem:
         sentences.insert(0, f"The matrix's answer is not shown. {board.answer_problem}")
     groups: dict[tuple[str, ...], list[str]] = {}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from pz_bench.report.content.board import Environment, Leaderboard
+from pz_bench.report.prose.findings import list_doubted
 from pz_bench.report.prose.lists import listed, name_values
 from pz_bench.report.prose.standings import describe_games, describe_measure
 from pz_bench.scores import MAX_FAILURES, Score
@@ -27,11 +28,15 @@ _MOST_ROWS = 16
 
 def how_played(board: Leaderboard) -> str:
     """Return the turn limit, and the temperature, reply limit and replies of language models."""
+    has_changes = any(score.changes for row in board.rows for score in row.scores)
     aspects: dict[str, Callable[[Score], str | None]] = {
         "Turn limit": lambda score: str(score.max_turns),
         "Temperature": _temperature,
         "Reply limit": _reply_limit,
         "Replies": lambda score: None if score.choose is None else _CHOICES[score.choose],
+        "Changes to requests": lambda score: (
+            ", ".join(score.changes) or ("none" if has_changes and score.choose else None)
+        ),
     }
     sentences = []
     for name, text in aspects.items():
@@ -83,6 +88,7 @@ def _sentences(board: Leaderboard, results: list[Score]) -> Iterator[str]:
     if all(score.status == "ranked" for score in results):
         yield "All rows of an environment play the same task instances."
     yield how_played(board)
+    yield from list_doubted(board)
     yield _describe_lists(board)
     yield from _training(board)
     if any(score.on_training_data for score in results):
@@ -98,7 +104,8 @@ def _sentences(board: Leaderboard, results: list[Score]) -> Iterator[str]:
         yield describe_measure(board.standings)
         yield from map(describe_games, board.standings.tables)
         return
-    yield "A failed episode scores 0."
+    has_failures = any(score.failures for score in results)
+    yield f"A failed episode scores 0{', unless its request got no reply' * has_failures}."
     if used:
         yield f"Intervals are {100 * board.level:.0f} %: {'; '.join(used)}."
     if "alfworld" in board.families:

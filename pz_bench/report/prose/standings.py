@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from pz_agents.rollout.doubts import describe_doubts
 from pz_bench.protocol.schema import OVERALL
 from pz_bench.report.content.board import Leaderboard, Placing, Standings, StandingTable
 from pz_bench.texttable import ABSENT, Cell, Header, Table, count, mean_text, number, percent, share
@@ -46,12 +47,14 @@ def standing_table(standing: StandingTable) -> Table:
 def describe_places(standings: Standings) -> Iterator[str]:
     """Yield where the first measured rows stand, how they differ, and what is not compared."""
     measured = [(t, row) for t in standings.tables for row in t.placings if row.source is None]
-    for standing, row in measured[:_MOST_NAMED]:
+    doubted = [(standing, row) for standing, row in measured[_MOST_NAMED:] if row.doubts]
+    for standing, row in (*measured[:_MOST_NAMED], *doubted):
         cost = "" if row.usd is None else f", for ${_usd(row.usd)}"
         games = f" on {_count_games(standing)}" if standing.missing else ""
         yield (
             f"{row.system} scores {mean_text(row.value, row.low, row.high)}{games}{cost}: place "
-            f"{_find_place(standing, row)} of {len(standing.placings)}{_neighbors(standing, row)}."
+            f"{_find_place(standing, row)} of {len(standing.placings)}{_neighbors(standing, row)}"
+            f"{describe_doubts(row.doubts)}."
         )
     for standing, row in measured:
         seeds = [f"{row.seeds} of {standing.seeds} seeds"] if row.seeds < standing.seeds else []

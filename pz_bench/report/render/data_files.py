@@ -62,6 +62,7 @@ def as_csv(board: Leaderboard) -> str:
             line = asdict(score) | {"stand_in": stand_ins[score.environment]}
             line["column"] = board.short_names[score.environment]
             line["seeds"] = " ".join(map(str, score.seeds))
+            line |= {name: "; ".join(line[name]) for name in ("changes", "doubts")}
             for name in ("pass_at", "truncated"):
                 line[name] = " ".join(f"{key}:{share}" for key, share in line[name])
             lines.append(head | line)
@@ -87,7 +88,7 @@ def _overall_lines(board: Leaderboard) -> Iterator[dict[str, Any]]:
                     **dict.fromkeys(("environment", "column"), OVERALL),
                     "rank": 1 + sum(other.value > placing.value for other in table.placings),
                     "status": "ranked",
-                    "reason": "; ".join([*part, *placing.changes]),
+                    "reason": "; ".join([*part, *placing.changes, *placing.doubts]),
                 }
 
 

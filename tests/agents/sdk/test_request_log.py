@@ -17,7 +17,7 @@ from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.openai.connection import TooLongError
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.rollout.evaluate import summarize
-from pz_agents.rollout.request_log import EpisodeLog, floor_stopped, is_unanswered, list_findings
+from pz_agents.rollout.request_log import EpisodeLog, floor_stopped, list_findings
 from pz_agents.sdk.program import ProgramAgent
 from pz_agents.sdk.tool_agent import ToolAgent
 from pz_agents.sdk.trainee import load_trainee
@@ -122,7 +122,7 @@ def test_a_full_context_counts_in_any_vendors_words(play):
 
     (episode,) = play(lambda task, base_url: say(base_url, task), Full(["7"]))
     assert "prompt is too long" in episode.error
-    assert not is_unanswered(episode.error)
+    assert episode.failure == "context"
 
 
 def test_a_withheld_reply_is_no_score(play):

@@ -1,0 +1,98 @@
+"""The length of a served model's context: what is known of it, and what a refusal suggests.
+
+A length that the server names is kept at once. Any other is a guess. It holds for the refused
+request alone, and is kept only once that request has been shortened and answered.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+_USUAL_CONTEXT = 32_768
+_SHORTEST_GUESS = 1024
+"""No served model has a shorter context, so a lower guess comes from another kind of refusal."""
+_SHARE_KEPT = 0.8
+"""How much of a refused prompt is sent in the next try."""
+
+_logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Estimate:
+    """A context of ``tokens``, or None if nobody has told it.
+
+    density: the server's tokens for each of pz's ids, in a prompt of ``measured_at`` ids.
+    """
+
+    tokens: int | None
+    density: float = 1.0
+    measured_at: int = 0
+
+    @property
+    def ids(self) -> int:
+        """Most ids of prompt and reply together."""
+        return int((self.tokens or _USUAL_CONTEXT) / self.density)
+
+
+@dataclass(slots=True)
+class Trial:
+    """The ``guess`` with which one refused request is tried again.
+
+    is_rewritten: the agent writes its prompt again, so the model need not drop messages.
+    """
+
+    guess: Estimate | None = None
+    is_rewritten: bool = False
+
+
+class ContextLength:
+    """The context of the model ``name``: the ``given`` one, or what ``look_up`` finds."""
+
+    def __init__(self, name: str, given: int | None, look_up: Callable[[], int | None]) -> None:
+        self._name, self._look_up = name, look_up
+        self._kept = Estimate(given)
+        self._most_ids = self._most_tokens = 0  # of the requests that were answered
+        self._lock = threading.Lock()
+
+    def estimate(self, trial: Trial | None = None) -> Estimate:
+        """Return what is known, or the guess of a ``trial`` if that is lower."""
+        if self._kept.tokens is None and (tokens := self._look_up()):
+            with self._lock:
+                self._kept = replace(self._kept, tokens=self._kept.tokens or tokens)
+        kept, guess = self._kept, trial and trial.guess
+        return guess if guess and (kept.tokens is None or guess.ids < kept.ids) else kept
+
+    def note_refusal(self, trial: Trial, named: int, prompt: int, reply: int) -> None:
+        """Lower the guess of ``trial`` below a request of so many ids, which was too long.
+
+        ``named`` is the context that the server has named, or 0.
+        """
+        with self._lock:
+            if named > self._most_tokens and named < (self._kept.tokens or named + 1):
+                self._kept = replace(self._kept, tokens=named)
+                _logger.warning("%s has a context of %d tokens", self._name, named)
+        known, ids = self.estimate(trial), int(_SHARE_KEPT * prompt) + reply
+        if known.tokens is None:
+            trial.guess = replace(known, tokens=int(ids * known.density))
+        elif prompt + reply <= known.ids:
+            trial.guess = Estimate(known.tokens, known.tokens / ids, prompt)
+
+    def note_answer(self, trial: Trial, prompt: int, reply: int, tokens: int) -> None:
+        """Learn from an answered request of so many ids, of whose prompt ``tokens`` were read."""
+        with self._lock:
+            kept, guess = self._kept, trial.guess
+            least = max(_SHORTEST_GUESS, _SHARE_KEPT * self._most_ids)
+            if guess and guess.ids >= least and (kept.tokens is None or guess.ids < kept.ids):
+                self._kept = guess
+                _logger.warning(
+                    "%s refused a prompt as too long, so prompt and reply are kept within about "
+                    "%d tokens. If it has more, add ?context=N to it",
+                    *(self._name, guess.ids),
+                )
+            elif kept.measured_at < prompt <= kept.ids:
+                self._kept = Estimate(kept.tokens, max(tokens / prompt, 1.0), prompt)
+            self._most_ids = max(self._most_ids, prompt + reply)
+            self._most_tokens = max(self._most_tokens, tokens)

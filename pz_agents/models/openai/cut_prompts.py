@@ -1,0 +1,120 @@
+"""Notices a server that drops a part of a long prompt, and answers as if it had read all.
+
+Ollama does so beyond its context. pz can only estimate a prompt's tokens, so it looks for signs
+that hold with every tokenizer:
+
+- The server counts fewer tokens than the prompt has words.
+- A prompt that extends an earlier one by many words is counted no higher.
+- Prompts of very different lengths all have the highest count so far.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+_TEXTS = ("content", "text", "output", "arguments", "tool_calls", "function")
+_SHORTEST_CONTEXT = 256
+_FEWEST_ADDED = 32
+_REMEMBERED = 512
+_TAIL = 64
+
+
+class _Prompt(NamedTuple):
+    """Enough of an answered prompt to find it at the beginning of a later one."""
+
+    length: int
+    tail: str
+    digest: int
+    shown_length: int
+    read: int
+
+
+class CutWatch:
+    """Compares what one model was sent with what its server says that it has read."""
+
+    def __init__(self) -> None:
+        self._prompts: deque[_Prompt] = deque(maxlen=_REMEMBERED)
+        self._most = 0
+        self._sent_for_most: set[int] = set()
+        self._lock = threading.Lock()
+
+    def compare(self, body: Mapping[str, Any], read: int) -> tuple[int, int]:
+        """Return the tokens of an answered ``body``, and the count at which it was cut, or 0.
+
+        ``read`` is the server's count of the prompt, or 0 if it tells none.
+        """
+        if isinstance(ids := body.get("prompt"), list):
+            return len(ids), read if _SHORTEST_CONTEXT <= read < 0.9 * len(ids) else 0
+        messages = _messages_of(body)
+        texts = ["\n".join(_texts_in(message)) for message in messages]
+        whole = "\n".join(texts)
+        sent = len(whole.encode("utf-8", "replace")) // 4
+        if not _SHORTEST_CONTEXT <= read <= 4 * sent:
+            return sent, 0
+        # Chat templates take thoughts out of past replies, so only the other messages are sure.
+        roles = [message.get("role") for message in messages]
+        shown = "\n".join(t for t, role in zip(texts, roles, strict=True) if role != "assistant")
+        # After tool calls, a message of the user takes their thoughts out of the prompt.
+        may_shrink = roles[-1] == "user" and ("tool" in roles or None in roles)
+        whole = f"{body.get('tools')}{body.get('response_format')}{body.get('text')}{whole}"
+        with self._lock:
+            before = None if may_shrink else self._find_beginning(whole, len(shown))
+            self._prompts.append(_Prompt(len(whole), whole[-_TAIL:], hash(whole), len(shown), read))
+            is_level, most = self._is_level(sent, read), self._most
+        added = _count_fewest(shown[before.shown_length :]) if before else 0
+        has_stalled = before and added >= _FEWEST_ADDED and 2 * (read - before.read) < added
+        is_short = read < 0.9 * sent and read < 0.9 * _count_fewest(shown)
+        is_cut = is_short or (2 * sent >= read >= most / 2 and (has_stalled or is_level))
+        return sent, most if is_cut else 0
+
+    def _find_beginning(self, whole: str, shown_length: int) -> _Prompt | None:
+        """Return the newest earlier prompt that ``whole`` extends by more than a few words."""
+        for prompt in reversed(self._prompts):
+            if (
+                shown_length - prompt.shown_length >= 8 * _FEWEST_ADDED
+                and whole.endswith(prompt.tail, 0, prompt.length)
+                and hash(whole[: prompt.length]) == prompt.digest
+            ):
+                return prompt
+        return None
+
+    def _is_level(self, sent: int, read: int) -> bool:
+        """Note a count; return whether it is the highest, and that of prompts of many lengths."""
+        if read > self._most:
+            self._most, self._sent_for_most = read, set()
+        if read < self._most:
+            return False
+        self._sent_for_most.add(sent)
+        return len(self._sent_for_most) > 2 and sent > 1.15 * min(self._sent_for_most)
+
+
+def _messages_of(body: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the messages of Chat Completions, or the instructions and items of Responses."""
+    said = body.get("messages") or body.get("input")
+    items = [body.get("instructions"), *(said if isinstance(said, list) else [said])]
+    return [
+        item if isinstance(item, Mapping) else {"role": "user", "content": item}
+        for item in items
+        if item
+    ]
+
+
+def _texts_in(value: Any) -> Iterator[str]:
+    """Yield the texts of a message, without images, files and reasoning."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, list):
+        for part in value:
+            yield from _texts_in(part)
+    elif isinstance(value, Mapping) and value.get("type") != "reasoning":
+        for name in filter(value.__contains__, _TEXTS):
+            yield from _texts_in(value[name])
+
+
+def _count_fewest(text: str) -> int:
+    """Return a lower bound of a text's tokens: its words, and more in scripts without spaces."""
+    size = len(text.encode("utf-8", "replace"))
+    return min(len(text.split()) + (size - len(text)) // 16, size // 4)
