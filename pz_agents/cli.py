@@ -28,7 +28,9 @@ from pz_agents.commands.repeated_options import WarningGroup
 from pz_agents.commands.shared import (
     DATA_HELP,
     MODEL_HELP,
+    MaxUsdOption,
     PresetListingCommand,
+    PricesOption,
     interruptible,
     say,
 )
@@ -196,6 +198,8 @@ def train(
         str,
         typer.Option(metavar="auto|never|must|PATH", help="Resume: auto, never, must, or a path."),
     ] = "auto",
+    max_usd: MaxUsdOption = None,
+    prices: PricesOption = None,
     print_config: Annotated[
         bool, typer.Option("--print-config", help="Print all settings and stop.")
     ] = False,

@@ -40,6 +40,8 @@ def train(
     resume: _Path = "auto",
     plan: bool = True,
     on_progress: OnProgress | None = None,
+    max_usd: float | None = None,
+    prices: str | Sequence[str] | None = None,
     **settings: Any,
 ) -> PolicyPath:
     """Train with any method, as ``pz-agents train`` does. The same call resumes a stopped run.
@@ -63,6 +65,9 @@ def train(
         resume: ``auto``, ``never``, ``must``, or the path of a checkpoint.
         plan: whether to refuse a run that the memory plan says cannot fit.
         on_progress: called after each step with the step, the number of steps, and the metrics.
+        max_usd: the dollars that the run's API models may bill, since it began. A resumed run
+            keeps its limit unless another is given.
+        prices: ``MODEL=READ,WRITE`` for each API model, in dollars for a million tokens.
         **settings: any other setting by its name, as with ``--set``. Nested settings are
             dictionaries, such as ``options={"beta": 0.01}``.
 
@@ -71,7 +76,8 @@ def train(
 
     Raises:
         ConfigError: a setting is wrong, or differs from those that the run in ``out`` began with.
-        InfraError: another process trains in ``out``, or episodes keep failing.
+        InfraError: another process trains in ``out``, episodes keep failing, or ``max_usd`` is
+            spent.
         ModelError: the model cannot be trained, memory ran out, or the loss is not finite.
     """
     options = {
@@ -88,6 +94,8 @@ def train(
         "runtime": runtime,
         "out": out,
         "resume": resume,
+        "max_usd": max_usd,
+        "prices": list(map(str, _as_list(prices))),
         "settings": list(_convert_paths(name_objects(settings)).items()),
     }
     with choose_run(_convert_paths(options), _logger.warning) as run:

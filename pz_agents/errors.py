@@ -71,6 +71,10 @@ class NoAccessError(ModelError, InfraError):
     """A server answers no request: the key, the model or the money for it is missing."""
 
 
+class LimitReachedError(NoAccessError):
+    """A run has spent what it may, so it sends no more requests."""
+
+
 class EngineMissing(ModelError):
     """An inference engine that was demanded is not installed; the command line exits 3."""
 

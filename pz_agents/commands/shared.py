@@ -20,6 +20,16 @@ DATA_HELP = (
     "Chats or questions: JSON Lines, JSON, CSV, TSV, xlsx, Parquet, a folder of shards or a hub id."
 )
 
+MaxUsdOption = Annotated[
+    float | None,
+    typer.Option(min=0, metavar="USD", help="Stop when API models have billed so many dollars."),
+]
+PricesOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--price", metavar="MODEL=READ,WRITE", help="Dollars for a million tokens of a model."
+    ),
+]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 

@@ -25,6 +25,7 @@ from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import format_seconds, show_status
 from pz_agents.training.run_notes import WARNINGS, read_warnings
+from pz_agents.training.spending import read_bill
 from pz_agents.training.verdict import VERDICT, read_verdict
 from pz_agents.training.verdict.judge import explain_no_verdict
 
@@ -77,6 +78,8 @@ class StepConsole:
         if is_evaluated:
             kind = "episodes" if metrics.get("eval_trained_tasks") else "held-out"
             line += f" ({self._settings.eval_episodes} {kind})"
+        if "usd" in metrics:
+            line += f" | ${metrics['usd']:,.4f} so far"
         self._seconds.append(metrics.get("seconds", 0.0))
         if (left := statistics.fmean(self._seconds) * (total - step)) >= 60:
             line += f" | {format_seconds(left)} left"
@@ -119,6 +122,8 @@ def show_result(settings: Any, folder: Path, policy: Path) -> None:
         say(f"verdict: {folder / VERDICT}")
     elif reason := explain_no_verdict(settings, folder):
         say(reason, err=True)
+    if (bill := read_bill(folder)).models:
+        say(f"API total: {bill.describe()}")
     typer.echo(f"policy: {policy}")
     for purpose, command in _list_next_steps(settings, folder):
         say(f"{purpose + ':':<13}{command}", err=True)

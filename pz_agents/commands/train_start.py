@@ -13,8 +13,10 @@ from pz_agents.commands.train_options import choose_settings, names_no_tasks
 from pz_agents.errors import WrongModelError
 from pz_agents.learner import memory
 from pz_agents.learner.workload import find_workload
+from pz_agents.models.prices import parse_price
 from pz_agents.training.configure.loading import list_remarks
 from pz_agents.training.inputs import find_working_folder
+from pz_agents.training.spending import meter_run
 from pz_envs.errors import ConfigError
 
 
@@ -30,7 +32,8 @@ class Run(NamedTuple):
 def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Iterator[Run]:
     """Yield the run that the options of ``train`` describe; ``report`` gets remarks for the user.
 
-    A stored run that is named by its folder alone continues in its first working directory.
+    A stored run that is named by its folder alone continues in its first working directory. API
+    models are metered for as long as the block lasts.
     """
     out, from_run = (Path(options[key]) if options[key] else None for key in ("out", "from_run"))
     resume = options["resume"]
@@ -41,6 +44,8 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
             report(f"working in {home}, where the run's relative paths lead")
             stack.enter_context(contextlib.chdir(home))
         settings, folder = choose_settings(options, out, from_run)
+        prices = dict(map(parse_price, options.get("prices") or ()))
+        stack.enter_context(meter_run(folder, options.get("max_usd"), prices))
         for remark in list_remarks(settings):
             report(remark)
         if schedule := load_trainer(settings.algorithm).describe_schedule(settings):

@@ -42,6 +42,7 @@ from pz_agents.models.files.folders import (
     merges_on_load,
     read_config,
 )
+from pz_agents.models.metering import attach_inherited_meter
 from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel, Message
 from pz_envs.catalog import load_object
 from pz_envs.datasets import cache_dir, files_below, hash_file
@@ -78,6 +79,7 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
     kind = KINDS.get(spec.partition(":")[0])
     if kind is not None:
         model: LanguageModel = load_object(kind.load)(spec, device=device)
+        attach_inherited_meter(model, spec)
         return model
     from pz_agents.models.transformers import TransformersModel
 

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import pkgutil
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from pz_agents.models.protocol import Completion, GenerateRequest
 
 METER_VARIABLE = "PZ_METER"
-"""Tells a run's workers who meters their second models, as JSON: ``[module:factory, argument]``."""
+"""Tells a run's processes who meters their API models, as JSON: ``[module:factory, argument]``."""
+
+_loaded: ContextVar[dict[str, Any]] = ContextVar("loaded")
 
 
 class Spending(NamedTuple):
@@ -82,6 +86,19 @@ class Meter:
 
 def attach_inherited_meter(model: Any, spec: str) -> None:
     """Give an API model the meter that ``METER_VARIABLE`` names, if that is set."""
-    if hasattr(model, "meter") and (named := os.environ.get(METER_VARIABLE)):
+    if not hasattr(model, "meter"):
+        return
+    _loaded.get({})[spec] = model
+    if named := os.environ.get(METER_VARIABLE):
         factory, argument = json.loads(named)
         model.meter = pkgutil.resolve_name(factory)(argument, spec)
+
+
+@contextlib.contextmanager
+def collect_api_models() -> Iterator[dict[str, Any]]:
+    """Yield a dictionary that gets the API models that the block loads, by their specs."""
+    token = _loaded.set({})
+    try:
+        yield _loaded.get()
+    finally:
+        _loaded.reset(token)

@@ -48,6 +48,9 @@ _FREE_SECONDS = 30.0
 _LOOK_SECONDS = 2.0
 _PLACE_SECONDS = 120.0
 _RELEASE_SECONDS = 10.0
+_PASSED_ON = ("PZ_METER",)
+"""Variables that an actor needs, and that a cluster does not inherit from the driver."""
+
 _CUDA = "CUDA_VISIBLE_DEVICES"
 _PATIENCE = "RAY_gcs_rpc_server_reconnect_timeout_s"
 """Seconds after which Ray ends a process, as it stands, whose cluster's head is silent. We look
@@ -77,7 +80,7 @@ class Actor:
 
     The driver's ``path`` of modules is added behind this process's own, and its working ``folder``
     is this process's too, where there is such a folder. Its output goes to the file ``log``, if one
-    is named. Unless it ``has_gpus``, it sees none.
+    is named. Unless it ``has_gpus``, it sees none. It gets the environment ``variables``.
     """
 
     def __init__(
@@ -88,7 +91,9 @@ class Actor:
         folder: str,
         log: str = "",
         has_gpus: bool = True,
+        variables: dict[str, str] | None = None,
     ) -> None:
+        os.environ.update(variables or {})
         if not has_gpus:
             os.environ[_CUDA] = ""  # newer versions of Ray leave all GPUs visible
         find_modules(path)
@@ -234,6 +239,7 @@ class RayRuntime(Runtime):
             "folder": os.getcwd(),
             "log": str(log_path(self._logs, name) or ""),
             "has_gpus": resources.gpus > 0,
+            "variables": {name: os.environ[name] for name in _PASSED_ON if name in os.environ},
         }
         handle = Handle(name, f"ray:{self._space}/{name}")
         self._actors[handle] = _LiveActor(lambda: options.remote(**served, **setting))

@@ -27,7 +27,6 @@ from pz_agents._legacy.own_judges import has_own_judge
 from pz_agents.errors import AgentError, RequestFailedError, WrongAgentError
 from pz_agents.models import load_model
 from pz_agents.models.globs import best_glob
-from pz_agents.models.metering import attach_inherited_meter
 from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel
 from pz_agents.rollout.request_log import POLICY
 from pz_agents.sdk.exchanges import RequestLog, find_failure, policy_calls
@@ -87,8 +86,6 @@ class RecordingProxy(ModelServer):
         self._warns_of_key = bool(os.environ.get("ANTHROPIC_API_KEY"))
         specs = dict.fromkeys(spec for spec in self._specs.values() if spec != POLICY)
         self.other_models = {spec: load_model(spec) for spec in specs}
-        for spec, other in self.other_models.items():
-            attach_inherited_meter(other, spec)
         self._backends = {spec: Backend(other) for spec, other in self.other_models.items()}
         self.sampling = Sampling()
         self._recordings: dict[str, Session] = {}

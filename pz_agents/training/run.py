@@ -42,6 +42,7 @@ from pz_agents.training.metrics import log_to, plot_metrics, read_metrics
 from pz_agents.training.moves import check_stored
 from pz_agents.training.progress import Progress
 from pz_agents.training.run_notes import store_warnings
+from pz_agents.training.spending import meter_run
 from pz_agents.training.steps import OnProgress as OnProgress
 from pz_agents.training.steps import Steps
 from pz_agents.training.trainer import Trainer
@@ -108,8 +109,20 @@ def train_with(
 
     With ``plays_ahead``, settings that allow stale episodes get a worker even if they name none.
     """
-    trainer = load_trainer(settings.algorithm)
     checkpoint.check_formats(folder)
+    with meter_run(folder):
+        return _train_metered(settings, folder, resume, on_progress, parts, plays_ahead)
+
+
+def _train_metered(
+    settings: Any,
+    folder: Path,
+    resume: str,
+    on_progress: OnProgress | None,
+    parts: Mapping[str, Any],
+    plays_ahead: bool,
+) -> PolicyPath:
+    trainer = load_trainer(settings.algorithm)
     settings = _with_stored_defaults(settings, folder, resume)
     trainer.check_folder(settings, folder, resume, **parts)
     _check_resume(settings, folder, resume)

@@ -28,12 +28,18 @@ from pz_agents.training.metrics import STEPS, MetricsLog, metrics_text, read_met
 from pz_agents.training.progress import Progress
 from pz_agents.training.run_notes import WarningLog
 from pz_agents.training.schedules import Stopper
+from pz_agents.training.spending import check_no_refusal, forget_replies, has_limit, read_bill
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.judge import Judge, episodes_per_step
 from pz_agents.training.verdict.warning_signs import Warnings
 
 OnProgress = Callable[[int, int, Mapping[str, float]], None]
+
+_NOT_METERED = (
+    "dollars are limited, and the first step sent no request that pz could count. It counts the "
+    "models `openai:NAME@URL` that it loads, and no client of your own"
+)
 
 _logger = logging.getLogger(__name__)
 
@@ -124,6 +130,7 @@ class Steps:
         if not self.interrupt.requested:
             with self.interrupt.allowed():
                 self.judge.end(self.done, self.trained)
+            forget_replies(self.folder)
 
     def _is_finished(self) -> bool:
         return (self.folder / checkpoint.FINISH).exists() or self.trainer.has_converged()
@@ -136,6 +143,7 @@ class Steps:
         episodes, watch = episodes_per_step(self.settings), self.warnings.observe_turns
         with self.progress.phase("playing", step, episodes, watch), self.interrupt.allowed():
             self.trainer.collect(step)
+        check_no_refusal(self.folder)
         self.collected = time.monotonic()
 
     def _learn(self, step: int) -> dict[str, float]:
@@ -143,6 +151,7 @@ class Steps:
         may_stop = self.trainer.can_interrupt
         with self.progress.phase("learning", step), self.interrupt.allowed(when=may_stop):
             metrics = self.trainer.learn(step)
+        check_no_refusal(self.folder)
         if self.trained is not None:
             self.trained.update(self.trainer.learned_tasks())
         self.done, self.pending, self._is_learning = step, dict(metrics), False
@@ -165,6 +174,9 @@ class Steps:
             if saves and self.saved < step and not self.trainer.EVALUATION_CHANGES_STATE:
                 self._save(None)  # an evaluation may take longer than a scheduler waits
             score = self._evaluate(metrics)
+        metrics.update(read_bill(self.folder).metrics())
+        if step == 1 and has_limit() and "api_requests" not in metrics:
+            _logger.warning(_NOT_METERED)
         stops = self.stopper.observe(metrics)
         metrics["seconds"] = time.monotonic() - self.began
         metrics["rollout_seconds"] = self.collected - self.began
@@ -177,6 +189,8 @@ class Steps:
             self._save(score)
         elif self.saved == step:  # as pending, when the run was stopped
             self._save(None)
+        if self.saved == step:
+            forget_replies(self.folder)
         STEPS.info("step %d/%d %s", step, settings.steps, metrics_text(metrics))
 
     def _evaluate(self, metrics: dict[str, float]) -> float:
@@ -184,6 +198,7 @@ class Steps:
         episodes = 0 if self.settings.eval_episodes == "all" else self.settings.eval_episodes
         with self.progress.phase("evaluating", self.done, episodes), self.interrupt.allowed():
             evaluated, score = self.trainer.evaluate()
+        check_no_refusal(self.folder)
         metrics.update(evaluated)
         if self.trained is None:
             return score

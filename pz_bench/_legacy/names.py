@@ -6,12 +6,13 @@
 MODULES = {
     "pz_bench.merge": "pz_bench.store.merge",
     "pz_bench.plan": "pz_bench.runner.estimates",
+    "pz_bench.prices": "pz_agents.models.prices",
     "pz_bench.ranking": "pz_bench.stats",
     "pz_bench.scaffold": "pz_bench.commands.scaffold",
 }
 
 MOVED = {
-    "pz_bench.plan:parse_price": "pz_bench.prices:parse_price",
+    "pz_bench.plan:parse_price": "pz_agents.models.prices:parse_price",
     "pz_bench.cell:EpisodeRecord": "pz_bench.store:EpisodeRecord",
     "pz_bench.cell:env_seed": "pz_envs.seeding:evaluation_seed",
     "pz_bench.cell:from_line": "pz_bench.store:from_line",

@@ -7,10 +7,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from pz_agents.models.metering import sum_spending
+from pz_agents.models.prices import find_unused, price_of, without_address
+from pz_agents.training.spending import read_bill
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import Matrix
-from pz_bench.prices import find_unused, price_of, without_address
 from pz_bench.runner.job import Job
 from pz_bench.runner.metering import api_models, bill_others
 from pz_bench.store.spending import read_spending
@@ -39,8 +40,10 @@ def list_prices(matrix: Matrix, specs: Sequence[CellSpec]) -> Iterator[str]:
 def describe_spending(runs: Path, jobs: Sequence[Job], matrix: Matrix) -> Iterator[str]:
     """Yield a line on what API models have billed for ``jobs``, in this and in earlier runs."""
     billed = []
-    for job in {job.id: job for job in jobs if uses_api(job)}.values():
+    for job in {job.id: job for job in jobs if job.spec.trains or uses_api(job)}.values():
         folder = store.cell_folder(runs, job.id)
+        trained = read_bill(folder / store.TRAIN).models
+        billed += [(spent, price_of(model, matrix.prices)) for model, spent in trained.items()]
         billed += bill_others(folder, job.spec, matrix.prices)
         if spending := read_spending(folder):
             billed.append((spending, price_of(job.spec.model, matrix.prices)))

@@ -94,9 +94,9 @@ def measure_selection(
 def _allow(
     runs: Path, matrix: Matrix, owed: Sequence[Job], counted: Sequence[Job], gpu_price: float
 ) -> contextlib.AbstractContextManager[Allowance | None]:
-    """Return the allowance of a run; None without API models, or without limits for them."""
+    """Return the allowance of a run; None without limits, or if no cell can ask an API."""
     limits = matrix.limits.model_dump(include=set(UNITS), exclude_none=True)
-    if not limits or not any(map(api_notes.uses_api, owed)):
+    if not limits or not any(job.spec.trains or api_notes.uses_api(job) for job in owed):
         return contextlib.nullcontext()
     left = find_left(runs, counted, matrix.limits, matrix.prices, gpu_price)
     return open_allowance(runs, limits, left, matrix.prices)

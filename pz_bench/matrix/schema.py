@@ -9,13 +9,13 @@ from typing import Any
 import pydantic
 
 from pz_agents.config import EpisodeCount, Settings
+from pz_agents.models.prices import Price
 from pz_agents.training.settings import TrainSettings
 from pz_bench.cell import (
     CellSettings,
 )
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
-from pz_bench.prices import Price
 from pz_bench.protocol.schema import PublishedBoard
 from pz_bench.runner.estimates import Limits
 

@@ -16,6 +16,7 @@ from urllib.parse import unquote
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.methods import list_spellings
 from pz_agents.models import NAMED
+from pz_agents.models.prices import override_prices, parse_price
 from pz_agents.sdk._external import command_prefix
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
@@ -36,7 +37,6 @@ from pz_bench.matrix.loading import Overrides, spell_overrides
 from pz_bench.matrix.names import match_environments
 from pz_bench.matrix.suites import find_suite
 from pz_bench.matrix.trained_runs import move_runs, tasks_of_runs
-from pz_bench.prices import override_prices, parse_price
 from pz_bench.protocol.schema import Reference
 from pz_bench.store.own_files import describe_splits
 from pz_envs import catalog

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from pz_agents.models.prices import price_of
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical
 from pz_bench.cell.changes import task_set
 from pz_bench.matrix import Matrix, label_cells
 from pz_bench.matrix.changes import mark_cells, table_key
 from pz_bench.matrix.labels import Labels, tasks_of
-from pz_bench.prices import price_of
 from pz_bench.protocol.schema import Reference
 from pz_bench.runner import Job
 from pz_bench.runner.metering import other_api_models

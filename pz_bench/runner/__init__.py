@@ -543,7 +543,7 @@ class _Pool:
         if store.read_cell(folder).status != "partial":
             store.reopen_cell(folder)
         revoke_allowance(folder)
-        if self.allowance is not None and api_models(job.spec):
+        if self.allowance is not None and (job.spec.trains or api_models(job.spec)):
             self.allowance.grant(folder, job.spec)
         job.state, job.began, job.attempts = "running", time.monotonic(), job.attempts + 1
         self.children.append(_Child(self.launch(folder, job), folder, job))

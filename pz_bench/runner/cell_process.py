@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any
 
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.models import find_recipe_model, merge_adapter
+from pz_agents.models.metering import collect_api_models
 from pz_agents.rollout.episode import has_open_slots
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
@@ -40,7 +41,7 @@ from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
 from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.runner.cell_notes import collect_warnings, store_findings, storing_play
 from pz_bench.runner.lookup import compare_with_today, examine
-from pz_bench.runner.metering import meter_cell, meter_training
+from pz_bench.runner.metering import meter_cell, meter_training, other_api_models
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
 from pz_bench.runner.play_settings import (
@@ -127,13 +128,14 @@ def measure(folder: Path) -> int:
                     _seal(folder, "partial", None, began)
                     return TRAINED
                 with collect_warnings() as warnings:
-                    agent, model = _player(spec, folder)
+                    with collect_api_models() as loaded:
+                        agent, model = _player(spec, folder)
                     play = describe_play(spec, agent, store.parent_folder(folder, "trained_on"))
                     store.write_cell(folder, replace(store.read_cell(folder), play=play))
-                    others = getattr(getattr(agent, "proxy", None), "other_models", {})
+                    others = {m: loaded[m] for m in other_api_models(spec) if m in loaded}
                     is_users = ":" in spec.algorithm and not spec.is_trained
                     with (
-                        meter_cell(folder, model, others),
+                        meter_cell(folder, model if spec.model else None, others),
                         watch_sampling(agent, model, is_users=is_users) as watched,
                         storing_play(folder, watched),
                     ):

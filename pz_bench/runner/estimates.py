@@ -30,12 +30,13 @@ from pz_agents.learner.workload import LEARN_FLOPS
 from pz_agents.models import find_recipe_model
 from pz_agents.models._specs import PRETRAINED
 from pz_agents.models.metering import Spending
+from pz_agents.models.prices import Price, price_of
 from pz_agents.sdk.loading import BUILT_IN, load_object
 from pz_agents.training.settings import TrainSettings
+from pz_agents.training.spending import check_priced, read_bill
 from pz_bench import store
 from pz_bench.cell import CellSpec, short_model, training_settings
 from pz_bench.cell.contents import texts_in
-from pz_bench.prices import Price, price_of, without_address
 from pz_bench.runner.cell_process import keeps_checkpoints
 from pz_bench.runner.job import Job, Need
 from pz_bench.runner.metering import UNITS, api_models, bill_others, describe_stop
@@ -47,7 +48,6 @@ from pz_bench.runner.training_time import (
     estimate_training,
 )
 from pz_bench.store.spending import read_spending
-from pz_envs.errors import ConfigError
 
 USED_TURNS = 0.5
 """Share of the turns an episode may take that it takes. A language model in training takes all."""
@@ -314,7 +314,7 @@ class Limits(Settings):
     """Dollars, from the prices of models and of GPU hours."""
 
     tokens: float | None = pydantic.Field(default=None, ge=0)
-    """Tokens read and written in evaluation."""
+    """Tokens read and written in evaluation, and by API models in training."""
 
     steps: float | None = pydantic.Field(default=None, ge=0)
     """Environment steps of evaluation."""
@@ -360,7 +360,7 @@ def spent(
     """Return what a cell has spent by its files; nothing where there are none.
 
     Of a model behind a server that is what was asked of it, for unfinished episodes too.
-    A program's other models count with their ``prices``.
+    A program's other models, and the API models of a training, count with their ``prices``.
     """
     folder = store.cell_folder(runs, job.id)
     if not (folder / store.CELL).exists():
@@ -377,6 +377,9 @@ def spent(
     for other, other_price in bill_others(folder, job.spec, prices):
         usd += other_price.usd(other) if other_price else 0.0
         tokens += other.prompt_tokens + other.sampled_tokens
+    training = read_bill(folder / store.TRAIN)
+    usd += training.usd(prices) or 0.0
+    tokens += training.total.prompt_tokens + training.total.sampled_tokens
     return Cost(usd, tokens, float(finished.turns), (cell.seconds + running) / 3600)
 
 
@@ -424,12 +427,7 @@ def gate(
     for model in (
         {model for job in jobs for model in api_models(job.spec)} if "usd" in wanted else ()
     ):
-        if price_of(model, prices) is None:
-            name = without_address(model).removeprefix("openai:")
-            raise ConfigError(
-                f"dollars are limited, and `{name}` has no price: say what a million tokens cost, "
-                f"--price '{name}=READ,WRITE' (0,0 where they are free)"
-            )
+        check_priced(model, prices)
     costs: dict[str, Cost] = {}  # by job; of those that run, what it will be if that is more
     started: dict[str, Job] = {}
 

@@ -11,7 +11,6 @@ are replayed without new requests when it resumes.
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import json
 import logging
 import os
@@ -19,22 +18,22 @@ import signal
 import tempfile
 import threading
 import time
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass, fields
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-import numpy as np
-
-from pz_agents.errors import ModelError
-from pz_agents.models.chat.message import ToolCall
-from pz_agents.models.metering import METER_VARIABLE, Answered, Meter, Spending
-from pz_agents.models.protocol import Completion, GenerateRequest, Usage
+from pz_agents.errors import LimitReachedError, ModelError
+from pz_agents.models.metering import Spending
+from pz_agents.models.prices import Price, price_of
+from pz_agents.models.protocol import Completion
+from pz_agents.models.reply_log import LoggingMeter
+from pz_agents.policy_records.runs import read_run_settings
+from pz_agents.training.spending import RunMeter, check_priced, meter_run
 from pz_bench.cell import CellSpec
-from pz_bench.prices import Price, price_of
+from pz_bench.store import TRAIN
 from pz_bench.store.spending import read_spending, write_spending
-from pz_envs.files import locked, write_atomic
+from pz_envs.files import write_atomic
 
 UNITS = ("usd", "tokens")
 """The limits that are checked before every request."""
@@ -43,20 +42,23 @@ REPLIES = "replies.jsonl"
 _ALLOWANCE = "allowance.json"
 _FREE = Price(read=0, write=0)
 _POLL_SECONDS = 0.05
+_STOP_SECONDS = 60.0
 _LAST_ANSWERS_SECONDS = 25.0
 """How long a stopped cell waits for open requests. The runner kills it after 30 s."""
 
 _logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
-
 
 def other_api_models(spec: CellSpec) -> list[str]:
-    """Return the API models that a cell's program asks beside the policy, such as a judge."""
+    """Return a cell's API models beside ``spec.model``: a judge, a prior, a learning agent's."""
     options = (spec.agent_kwargs, spec.train.get("agent_kwargs", {}))
     named = (kwargs.get("models") for kwargs in options)
     specs = (str(m) for models in named if isinstance(models, Mapping) for m in models.values())
-    return [model for model in dict.fromkeys(specs) if model.startswith("openai:")]
+    run = (read_run_settings(spec.algorithm) or {}) if spec.run_method else spec.train
+    language = run.get("language")
+    trained_with = language.get("model") if isinstance(language, Mapping) else None
+    models = dict.fromkeys((*specs, str(trained_with or run.get("model"))))
+    return [model for model in models if model.startswith("openai:")]
 
 
 def api_models(spec: CellSpec) -> list[str]:
@@ -86,8 +88,9 @@ class Ledger:
         self._sums = dict.fromkeys(UNITS, 0.0)
         self._offset = 0
 
-    def add(self, usd: float, tokens: int) -> None:
+    def add(self, price: Price, spending: Spending) -> None:
         """Append one answer's cost."""
+        usd, tokens = price.usd(spending), spending.prompt_tokens + spending.sampled_tokens
         with open(self.path, "ab", buffering=0) as file:
             file.write(f"{usd!r} {tokens}\n".encode())
 
@@ -120,6 +123,7 @@ class Allowance:
             for key, model in models.items()
         }
         values = {"ledger": self.ledger.path.name, "left": self.ledger.left, "prices": prices}
+        values["all_prices"] = {glob: price.model_dump() for glob, price in self.prices.items()}
         write_atomic(folder / _ALLOWANCE, json.dumps(values))
 
     def find_stop(self) -> str | None:
@@ -147,60 +151,22 @@ def revoke_allowance(folder: Path) -> None:
     (folder / _ALLOWANCE).unlink(missing_ok=True)
 
 
-class CellMeter(Meter):
+class CellMeter(LoggingMeter):
     """Stores the spending and the replies of the cell in ``folder``, and keeps its allowance.
 
     ``other_model`` is the spec of the metered model, unless that is the cell's own.
     """
 
     def __init__(self, folder: Path, other_model: str = "") -> None:
-        super().__init__(read_spending(folder, other_model))
+        super().__init__(folder / REPLIES, read_spending(folder, other_model), other_model)
         self.is_stopped = False
         self._folder, self._other_model = folder, other_model
-        self._open = 0
-        self._logged = _read_replies(folder / REPLIES)
         self.has_completions = not other_model and any(
             isinstance(reply, Completion) for same in self._logged.values() for reply in same
         )
-        self._ledger: Ledger | None = None
-        self._price = _FREE
-        if (path := folder / _ALLOWANCE).is_file():
-            granted = json.loads(path.read_bytes())
-            self._ledger = Ledger(folder.parent / granted["ledger"], granted["left"])
-            self._price = Price(**granted["prices"][other_model])
-
-    def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
-        """Return the reply that an earlier process got for this request, else a new one."""
-        return self._replay(_key_of(request), ask, asdict)
-
-    def recall(self, request: GenerateRequest, limits: Iterable[int]) -> Completion | None:
-        """Return the reply that an earlier process got for ``request`` with one of these limits."""
-        for key in filter(self._logged.get, _keys_of(request, limits)):
-            with self._lock:
-                replies: list[Completion] = self._logged[key]
-                return replies.pop(0) if replies else None
-        return None
-
-    def relay(self, key: object, ask: Callable[[], Answered]) -> Answered:
-        """Return the answer that an earlier process got for a program's request, else a new one."""
-        text = json.dumps([self._other_model, key], sort_keys=True)
-        return self._replay(hashlib.sha256(text.encode()).hexdigest(), ask, Answered._asdict)
-
-    def _replay(self, key: str, ask: Callable[[], T], as_json: Callable[[T], object]) -> T:
-        with self._lock:
-            if self._logged.get(key):
-                logged: T = self._logged[key].pop(0)
-                return logged
-            self._open += 1
-        try:
-            reply = ask()
-            line = json.dumps([key, as_json(reply)], default=np.ndarray.tolist)
-            with self._lock, open(self._folder / REPLIES, "a", encoding="ascii") as file:
-                file.write(f"\n{line}")  # so it does not join a line that a crash has torn
-            return reply
-        finally:
-            with self._lock:
-                self._open -= 1
+        self._ledger = _find_ledger(folder)
+        granted = _read_allowance(folder)
+        self._price = Price(**granted["prices"][other_model]) if granted else _FREE
 
     def admit(self) -> None:
         """Wait while a limit is passed: the runner then stops the cell.
@@ -221,8 +187,7 @@ class CellMeter(Meter):
             super().add(spending)
             write_spending(self._folder, self.total, self._other_model)
             if self._ledger is not None:
-                tokens = spending.prompt_tokens + spending.sampled_tokens
-                self._ledger.add(self._price.usd(spending), tokens)
+                self._ledger.add(self._price, spending)
 
     def close(self) -> None:
         """Refuse further requests, and wait for the open ones."""
@@ -234,32 +199,49 @@ class CellMeter(Meter):
             _logger.warning("%d requests had no answer yet, and are not counted", self._open)
 
 
-class TrainingMeter(CellMeter):
-    """Meters a second model in one of a training's processes, which share the cell's file."""
+class TrainingMeter(RunMeter):
+    """Meters a model in one process of a cell's training, and keeps the cell's allowance."""
 
-    def __init__(self, folder: str, other_model: str) -> None:
-        super().__init__(Path(folder), other_model)
+    def __init__(self, run: Mapping[str, Any], spec: str) -> None:
+        super().__init__(run, spec)
+        self._ledger = _find_ledger(self._folder.parent)
+        if self._ledger is not None and "usd" in self._ledger.left:
+            check_priced(spec, self._terms.prices)
 
     def add(self, spending: Spending) -> None:
-        """Add to what all processes have counted."""
-        with self._lock, locked(self._folder / ".spending.lock"):
-            self.total = read_spending(self._folder, self._other_model) or Spending()
-            super().add(spending)
+        """Count what a try has taken, in the run's file and in the ledger."""
+        super().add(spending)
+        if self._ledger is not None:
+            self._ledger.add(self._price or _FREE, spending)
 
-    def _replay(self, key: str, ask: Callable[[], T], as_json: Callable[[T], object]) -> T:
-        """Log nothing: a training resumes from its checkpoint."""
-        return ask()
+    def _find_stop(self) -> str | None:
+        with self._lock:
+            unit = self._ledger and self._ledger.find_exceeded()
+        return f"the study has reached its limit of {unit}" if unit else None
 
 
 @contextlib.contextmanager
 def meter_training(folder: Path) -> Iterator[None]:
-    """Meter the second models that this process and its workers load in the block."""
-    factory = f"{__name__}:{TrainingMeter.__name__}"
-    os.environ[METER_VARIABLE] = json.dumps([factory, str(folder.absolute())])
+    """Meter the API models that this process and its workers load in the block."""
+    granted = _read_allowance(folder).get("all_prices", {})
+    prices = {glob: Price(**price) for glob, price in granted.items()}
     try:
-        yield
-    finally:
-        del os.environ[METER_VARIABLE]
+        with meter_run(folder / TRAIN, None, prices, TrainingMeter):
+            yield
+    except LimitReachedError:
+        time.sleep(_STOP_SECONDS)  # the runner stops the cell, which then stays pending
+        raise KeyboardInterrupt from None
+
+
+def _read_allowance(folder: Path) -> Mapping[str, Any]:
+    path = folder / _ALLOWANCE
+    granted: dict[str, Any] = json.loads(path.read_bytes()) if path.is_file() else {}
+    return granted
+
+
+def _find_ledger(folder: Path) -> Ledger | None:
+    granted = _read_allowance(folder)
+    return Ledger(folder.parent / granted["ledger"], granted["left"]) if granted else None
 
 
 @contextlib.contextmanager
@@ -291,36 +273,3 @@ def meter_cell(folder: Path, model: Any, others: Mapping[str, Any]) -> Iterator[
         stack.callback(revoke_allowance, folder)
         yield
     (folder / REPLIES).unlink(missing_ok=True)
-
-
-def _key_of(request: GenerateRequest) -> str:
-    return next(_keys_of(request, [request.max_new_tokens]))
-
-
-def _keys_of(request: GenerateRequest, limits: Iterable[int]) -> Iterator[str]:
-    """Yield the hash of a request's fields as a JSON list, with each limit in place of its own."""
-    later = ("grammar", "stops_anywhere")  # the logs of earlier releases have keys without them
-    values = (getattr(request, item.name) for item in fields(request) if item.name not in later)
-    prompt, _, *others = (json.dumps(value, default=lambda v: v.tolist()) for value in values)
-    start, end = hashlib.sha256(f"[{prompt}, ".encode()), ", ".join(others)
-    for limit in limits:
-        digest = start.copy()
-        digest.update(f"{limit}, {end}]".encode())
-        yield digest.hexdigest()
-
-
-def _read_replies(path: Path) -> dict[str, list[Any]]:
-    """Return the logged replies by the key of their request. A broken line is asked for again."""
-    replies: dict[str, list[Any]] = defaultdict(list)
-    for line in path.read_bytes().splitlines() if path.is_file() else ():
-        with contextlib.suppress(ValueError, TypeError, KeyError, RecursionError):
-            key, values = json.loads(line)
-            if "answer" in values:
-                replies[key].append(Answered(**values))
-                continue
-            values["token_ids"] = np.asarray(values["token_ids"], np.int32)
-            values["log_probs"] = np.asarray(values["log_probs"], np.float32)
-            values["usage"] = Usage(*values["usage"])
-            values["tool_calls"] = tuple(ToolCall(*call) for call in values["tool_calls"])
-            replies[key].append(Completion(**values))
-    return replies

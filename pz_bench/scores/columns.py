@@ -121,6 +121,11 @@ COLUMNS = (
         lambda score: number(dollars(score.usd), score.usd),
         lambda score: score.usd is not None,
     ),
+    Column(
+        Header("Training dollars", "What the API has billed for the training of all seeds"),
+        lambda score: number(dollars(score.training_usd), score.training_usd),
+        lambda score: score.training_usd is not None,
+    ),
     _billed("Requests", "Requests to the API", lambda score: score.requests),
     _billed("Cached tokens", "Prompt tokens from the API's cache", lambda s: s.cached_tokens),
     _billed("Reasoning tokens", "Sampled tokens spent on reasoning", lambda s: s.reasoning_tokens),

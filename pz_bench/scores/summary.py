@@ -82,6 +82,7 @@ class Score:
     ``commands`` says who got the admissible commands: the ``prompt``, the ``agent``, or ``no`` one.
     ``changes`` say where the requests to an API differed from what the agent asked for, and
     ``doubts`` why the value may not measure the model.
+    ``training_usd`` is what API models billed while all seeds trained; it is no part of ``usd``.
     """
 
     environment: str
@@ -132,6 +133,7 @@ class Score:
     commands: Listing | None = None
     changes: tuple[str, ...] = ()
     doubts: tuple[str, ...] = ()
+    training_usd: float | None = None
 
 
 def score(
@@ -172,6 +174,8 @@ def score(
         max_turns=max(cell.spec.max_turns for cell in cells),
     )
     result = _with_spending(result, [cell for cell in cells if cell.spending])
+    if trainings := [cell.training_usd for cell in cells if cell.training_usd is not None]:
+        result = replace(result, training_usd=rounded(sum(trainings)))
     if not any(map(is_scored, episodes)):
         return replace(result, failures=len(episodes))
     scored = [episode for cell in cells for episode in scored_episodes(cell)]

@@ -38,7 +38,7 @@ from pz_envs.files import is_taken, sha256_file, take_lock, write_atomic
 Status = Literal["done", "partial", "failed", "not_run"]
 
 _OF_SUITE = (
-    *("row_label", "column_label", "folders", "spending", "usd"),
+    *("row_label", "column_label", "folders", "spending", "usd", "training_usd"),
     *("superseded", "findings", "other_defaults"),
 )
 
@@ -69,7 +69,7 @@ class CellResult:
     read. ``created`` is in seconds since 1970, and 0 before 0.7.0. ``changes`` names the rows of
     ``pz_bench.cell.changes`` that affect the part which an earlier release measured. The suite adds
     ``findings``, the rows that planning has found to affect it, and ``other_defaults``, which says
-    how its defaults differ from today's.
+    how its defaults differ from today's, and ``training_usd``, what API models billed in training.
     """
 
     spec: CellSpec
@@ -106,6 +106,7 @@ class CellResult:
     changes: tuple[str, ...] = ()
     findings: tuple[str, ...] = ()
     other_defaults: str = ""
+    training_usd: float | None = None
 
     @property
     def title(self) -> str:

@@ -31,7 +31,7 @@ from pz_envs.errors import ConfigError, DataError
 TRANSCRIPTS = 4
 """Episodes of each row and column that keep their transcripts by default."""
 
-_CURVES = ("metrics.jsonl", "timings.jsonl")
+_CURVES = ("metrics.jsonl", "timings.jsonl", "spending.json")
 _ROLLOUTS = "rollouts.jsonl"
 # Cells play the same tasks, so a dictionary that spans many cells packs several times as tight.
 _FILTERS = [{"id": lzma.FILTER_LZMA2, "preset": 3, "dict_size": 64 << 20, "nice_len": 273}]

@@ -9,11 +9,12 @@ from typing import Any
 
 from pz_agents.config import parse_settings
 from pz_agents.models.metering import Spending, sum_spending
+from pz_agents.models.prices import Price, without_address
+from pz_agents.training.spending import read_bill
 from pz_bench.cell import CellSpec
 from pz_bench.cell.places import is_replaced_by, with_paths_of
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
-from pz_bench.prices import Price
 from pz_bench.protocol.schema import Reference
 from pz_bench.store.cells import (
     CellResult,
@@ -25,6 +26,7 @@ from pz_bench.store.episodes import (
 )
 from pz_bench.store.files import (
     CELL,
+    TRAIN,
     VERSIONED,
     cell_folder,
     parse_versioned,
@@ -221,6 +223,7 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
                 episodes=tuple(map(without_transcript, result.episodes)),
                 spending=spending,
                 usd=usd,
+                training_usd=_bill_training(folder, cell),
                 superseded=cell.superseded,
                 findings=cell.findings,
                 other_defaults=cell.other_defaults,
@@ -238,6 +241,13 @@ def _bill(folder: Path, cell: SuiteCell) -> tuple[Spending | None, float | None]
     dollars = [price.usd(spent) for spent, price in billed if price]
     total = sum_spending(spent for spent, _ in billed)
     return total, sum(dollars) if len(dollars) == len(billed) else None
+
+
+def _bill_training(folder: Path, cell: SuiteCell) -> float | None:
+    """Return the dollars of a cell's training; None without an API model, or without its price."""
+    bill = read_bill(folder / TRAIN)
+    prices = {without_address(model): price for model, price in cell.other_prices if price}
+    return bill.usd(prices) if bill.models else None
 
 
 def suite_path(runs: Path, name: str) -> Path:

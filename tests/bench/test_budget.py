@@ -10,10 +10,10 @@ from collections import Counter
 
 import pytest
 
+from pz_agents.models.prices import Price, parse_price, price_of
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, cell_id
 from pz_bench.cli import main
-from pz_bench.prices import Price, parse_price, price_of
 from pz_bench.runner import Job, estimates
 from pz_bench.runner.estimates import Limits, estimate
 from pz_envs.errors import ConfigError

@@ -13,16 +13,16 @@ from typer.testing import CliRunner
 from pz_agents.cli import app
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.metering import Answered, Spending
+from pz_agents.models.prices import Price, find_unused, override_prices, parse_price, price_of
 from pz_agents.sdk.proxy import RecordingProxy
+from pz_agents.training.spending import read_bill
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, cell_id, identity, located
 from pz_bench.cell.programs import note_outputs
 from pz_bench.cli import main
 from pz_bench.commands.notes import list_stale
-from pz_bench.prices import Price, find_unused, override_prices, parse_price, price_of
 from pz_bench.runner.metering import CellMeter, meter_training
 from pz_bench.runner.play_settings import agent_kwargs_of
-from pz_bench.store.spending import read_spending
 from tests.support.strict_server import StrictServer
 
 
@@ -167,7 +167,7 @@ def test_all_players_of_a_training_add_to_the_judges_bill(tmp_path):
         for proxy in proxies:
             with proxy:
                 proxy.other_models[api.spec].relay({"messages": [{"role": "user", "content": "?"}]})
-        assert read_spending(tmp_path, api.spec).requests == 2
+        assert read_bill(tmp_path / "train").total.requests == 2
 
 
 SCRIPT = """

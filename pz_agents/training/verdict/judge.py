@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence, Set
 from pathlib import Path
 from typing import Any
 
-from pz_agents.errors import AgentError
+from pz_agents.errors import AgentError, LimitReachedError
 from pz_agents.policy_records.trained_tasks import count_trained, episode_key
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
@@ -23,6 +23,7 @@ from pz_agents.sdk.loading import RandomAgent
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.metrics import STEPS, read_metrics
 from pz_agents.training.progress import Progress
+from pz_agents.training.spending import check_no_refusal
 from pz_agents.training.trainer import HeldOutGame, Trainer
 from pz_agents.training.verdict import VERDICT, Verdict, build_verdict
 from pz_agents.training.verdict.advice import Advice
@@ -168,7 +169,7 @@ class Judge:
         """Store why the episodes could not be played, and let the run go on."""
         try:
             yield
-        except LostError:
+        except (LostError, LimitReachedError):
             raise
         except PzError as error:
             self._write(error=str(error).partition("\n")[0], after={}, text=[])
@@ -180,6 +181,7 @@ class Judge:
     def _measure(self, numbers: range, earlier: Sequence[Trajectory] = ()) -> _Figures:
         """Return the figures of the trainer's policy in these episodes and the ``earlier`` ones."""
         played = [*earlier, *(self._trainer.play_held_out(numbers) if numbers else ())]
+        check_no_refusal(self._folder)
         _check_some_whole(played)
         self._played = played
         if played:

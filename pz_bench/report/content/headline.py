@@ -219,6 +219,8 @@ def _headline_cell(board: Leaderboard, row: Row, column: Environment) -> Cell:
         notes.append(f"{100 * score.searched:.0f} % {SEARCHED}")
     if score.usd is not None:
         notes.append(dollars(score.usd))
+    if score.training_usd is not None:
+        notes.append(f"training {dollars(score.training_usd)}")
     if score.reward is not None and _only_returns_differ(board, column, score):
         notes.append(f"return {score.reward:z.4g}".replace("-", "−"))
     place = (

@@ -1,0 +1,101 @@
+"""Logs the replies of an API model, so that work that was cut short is not paid for twice."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import asdict, fields
+from pathlib import Path
+from typing import Any, TypeVar
+
+import numpy as np
+
+from pz_agents.models.chat.message import ToolCall
+from pz_agents.models.metering import Answered, Meter, Spending
+from pz_agents.models.protocol import Completion, GenerateRequest, Usage
+
+T = TypeVar("T")
+
+
+class LoggingMeter(Meter):
+    """Appends each reply to the file ``log``; one that was there before answers one equal request.
+
+    ``prefix`` tells apart the relayed requests of models that share a file.
+    """
+
+    def __init__(self, log: Path, total: Spending | None = None, prefix: str = "") -> None:
+        super().__init__(total)
+        self._log, self._prefix = log, prefix
+        self._logged = _read_replies(log)
+        self._open = 0
+
+    def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
+        """Return the reply that an earlier process got for this request, else a new one."""
+        return self._replay(_key_of(request), ask, asdict)
+
+    def recall(self, request: GenerateRequest, limits: Iterable[int]) -> Completion | None:
+        """Return the reply that an earlier process got for ``request`` with one of these limits."""
+        for key in filter(self._logged.get, _keys_of(request, limits)):
+            with self._lock:
+                replies: list[Completion] = self._logged[key]
+                return replies.pop(0) if replies else None
+        return None
+
+    def relay(self, key: object, ask: Callable[[], Answered]) -> Answered:
+        """Return the answer that an earlier process got for a program's request, else a new one."""
+        text = json.dumps([self._prefix, key], sort_keys=True)
+        return self._replay(hashlib.sha256(text.encode()).hexdigest(), ask, Answered._asdict)
+
+    def _replay(self, key: str, ask: Callable[[], T], as_json: Callable[[T], object]) -> T:
+        with self._lock:
+            if self._logged.get(key):
+                logged: T = self._logged[key].pop(0)
+                return logged
+            self._open += 1
+        try:
+            reply = ask()
+            line = json.dumps([key, as_json(reply)], default=np.ndarray.tolist)
+            with self._lock, contextlib.suppress(FileNotFoundError):  # a run may delete the folder
+                self._log.parent.mkdir(parents=True, exist_ok=True)
+                with open(self._log, "ab", buffering=0) as file:
+                    file.write(f"\n{line}".encode())  # it must not join a line that a crash tore
+            return reply
+        finally:
+            with self._lock:
+                self._open -= 1
+
+
+def _key_of(request: GenerateRequest) -> str:
+    return next(_keys_of(request, [request.max_new_tokens]))
+
+
+def _keys_of(request: GenerateRequest, limits: Iterable[int]) -> Iterator[str]:
+    """Yield the hash of a request's fields as a JSON list, with each limit in place of its own."""
+    later = ("grammar", "stops_anywhere")  # the logs of earlier releases have keys without them
+    values = (getattr(request, item.name) for item in fields(request) if item.name not in later)
+    prompt, _, *others = (json.dumps(value, default=lambda v: v.tolist()) for value in values)
+    start, end = hashlib.sha256(f"[{prompt}, ".encode()), ", ".join(others)
+    for limit in limits:
+        digest = start.copy()
+        digest.update(f"{limit}, {end}]".encode())
+        yield digest.hexdigest()
+
+
+def _read_replies(path: Path) -> dict[str, list[Any]]:
+    """Return the logged replies by the key of their request. A broken line is asked for again."""
+    replies: dict[str, list[Any]] = defaultdict(list)
+    for line in path.read_bytes().splitlines() if path.is_file() else ():
+        with contextlib.suppress(ValueError, TypeError, KeyError, RecursionError):
+            key, values = json.loads(line)
+            if "answer" in values:
+                replies[key].append(Answered(**values))
+                continue
+            values["token_ids"] = np.asarray(values["token_ids"], np.int32)
+            values["log_probs"] = np.asarray(values["log_probs"], np.float32)
+            values["usage"] = Usage(*values["usage"])
+            values["tool_calls"] = tuple(ToolCall(*call) for call in values["tool_calls"])
+            replies[key].append(Completion(**values))
+    return replies

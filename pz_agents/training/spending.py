@@ -1,0 +1,201 @@
+"""The dollars of a training run: every API model that it loads is metered, in any of its processes.
+
+``spending.json`` holds what each model has billed since the run began, with the limit and the
+prices. These are no settings: a run may go on with others. Past the limit no request is sent, so
+a run exceeds it only by the requests that were open. Replies since the last checkpoint are logged
+in ``replies/``, and a resumed run gets them again without paying.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import math
+import os
+import shutil
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import pydantic
+
+from pz_agents.config import Settings, parse_settings
+from pz_agents.errors import LimitReachedError
+from pz_agents.models.metering import METER_VARIABLE, Spending, sum_spending
+from pz_agents.models.prices import Price, override_prices, price_of, without_address
+from pz_agents.models.reply_log import LoggingMeter
+from pz_agents.training._run_files import read_json
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
+from pz_envs.errors import ConfigError, PzError
+from pz_envs.files import locked
+
+SPENDING = "spending.json"
+REPLIES = "replies"
+
+_REFUSAL = ".limit-reached"
+
+
+class Bill(Settings):
+    """What a run's API models have billed, and what they may."""
+
+    max_usd: float | None = pydantic.Field(default=None, ge=0, allow_inf_nan=False)
+    """The limit of the whole run, in dollars; None: there is none."""
+
+    prices: Mapping[str, Price] = {}
+    """The price of each model, by a glob of its name."""
+
+    models: Mapping[str, Spending] = {}
+    """What each model has billed, by its spec without the address."""
+
+    @property
+    def total(self) -> Spending:
+        """The sum over the models."""
+        return sum_spending([Spending(), *self.models.values()])
+
+    def usd(self, prices: Mapping[str, Price] = {}) -> float | None:
+        """Return the dollars, at ``prices`` before its own; None if a model has no price."""
+        costs = []
+        for model, spending in self.models.items():
+            if (price := price_of(model, prices) or price_of(model, self.prices)) is None:
+                return None
+            costs.append(price.usd(spending))
+        return math.fsum(costs)
+
+    def metrics(self) -> dict[str, float]:
+        """Return the totals as metrics of a step; none in a run without an API model."""
+        total, usd = self.total, self.usd()
+        tokens = total.prompt_tokens + total.sampled_tokens
+        metrics = {"api_requests": total.requests, "api_tokens": tokens}
+        return {**metrics, **({} if usd is None else {"usd": usd})} if self.models else {}
+
+    def describe(self) -> str:
+        """Return the totals as a line for people."""
+        total, usd = self.total, self.usd()
+        return (
+            f"{'(no --price)' if usd is None else f'${usd:,.4f}'} for {total.requests:,} requests, "
+            f"{total.prompt_tokens:,} prompt tokens, {total.sampled_tokens:,} sampled tokens"
+        )
+
+
+def read_bill(folder: Path) -> Bill:
+    """Return the bill of the run in ``folder``; raises a PzError if it is damaged."""
+    path = folder / SPENDING
+    try:
+        return parse_settings(Bill, read_json(path), str(path)) if path.is_file() else Bill()
+    except PzError as error:
+        error.add_note("Delete the file to count from 0, and give --max-usd and --price again.")
+        raise
+
+
+class RunMeter(LoggingMeter):
+    """Meters the API model ``spec`` in one process of a run; ``run`` is from ``meter_run``.
+
+    Raises:
+        ConfigError: dollars are limited, and the model has no price.
+    """
+
+    def __init__(self, run: Mapping[str, Any], spec: str) -> None:
+        self._folder, self._model = Path(run["folder"]), without_address(spec)
+        self._terms = Bill(**run["terms"])
+        self._price = price_of(spec, self._terms.prices)
+        if self._terms.max_usd is not None:
+            check_priced(spec, self._terms.prices)
+        name = hashlib.sha256(spec.partition("?")[0].encode()).hexdigest()[:12]
+        super().__init__(self._folder / REPLIES / f"{name}.jsonl")
+
+    def admit(self) -> None:
+        """Raise ``LimitReachedError`` if the run may send no more requests."""
+        if reason := self._find_stop():
+            self._write(Spending())  # a later call without a limit keeps this one
+            (self._folder / _REFUSAL).write_text(reason, "utf-8")
+            raise LimitReachedError(reason)
+
+    def add(self, spending: Spending) -> None:
+        """Count what a try has taken, in the run's file."""
+        super().add(spending)
+        self._write(spending)
+
+    def _find_stop(self) -> str | None:
+        limit = self._terms.max_usd
+        if limit is None:
+            return None
+        bill = read_bill(self._folder)
+        priced = ((price_of(name, self._terms.prices), part) for name, part in bill.models.items())
+        usd = math.fsum(price.usd(spending) for price, spending in priced if price)
+        is_free = self._price is not None and not (self._price.read or self._price.write)
+        if usd < limit or is_free:
+            return None
+        return f"the run has spent ${usd:,.4f} of its limit of ${limit:g}. To go on: --max-usd MORE"
+
+    def _write(self, spending: Spending) -> None:
+        """Add to the file that all processes share. It is not synced: that takes too long."""
+        self._folder.mkdir(parents=True, exist_ok=True)
+        with self._lock, locked(self._folder / ".spending.lock"):
+            models = dict(read_bill(self._folder).models)
+            models[self._model] = sum_spending((models.get(self._model, Spending()), spending))
+            values = {**self._terms.model_dump(), FORMAT_KEY: FORMAT_VERSION, "models": models}
+            temporary = self._folder / f".{SPENDING}"
+            temporary.write_text(json.dumps(values), "ascii")
+            temporary.replace(self._folder / SPENDING)
+
+
+def check_priced(model: str, prices: Mapping[str, Price]) -> None:
+    """Raise ConfigError if an API model, whose dollars are to be limited, has no price."""
+    if price_of(model, prices) is None:
+        name = without_address(model).removeprefix("openai:")
+        raise ConfigError(
+            f"dollars are limited, and `{name}` has no price: say what a million tokens cost, "
+            f"--price '{name}=READ,WRITE' (0,0 where they are free)"
+        )
+
+
+@contextlib.contextmanager
+def meter_run(
+    folder: Path,
+    max_usd: float | None = None,
+    prices: Mapping[str, Price] = {},
+    kind: type[RunMeter] = RunMeter,
+) -> Iterator[None]:
+    """Meter the API models that this process and its workers load in the block.
+
+    A limit or a price that is not given is the one that the run had. Inside another such block for
+    the same folder, that one holds.
+    """
+    place = str(folder.absolute())
+    if _inherited().get("folder") == place:
+        yield
+        return
+    before = read_bill(folder)
+    limit = before.max_usd if max_usd is None else max_usd
+    given = {"max_usd": limit, "prices": override_prices(before.prices, prices)}
+    run = {"folder": place, "terms": parse_settings(Bill, given, "train").model_dump()}
+    with contextlib.suppress(OSError):  # whatever is wrong with the folder, the run reports it
+        (folder / _REFUSAL).unlink()
+    os.environ[METER_VARIABLE] = json.dumps([f"{kind.__module__}:{kind.__name__}", run])
+    try:
+        yield
+    finally:
+        os.environ.pop(METER_VARIABLE, None)
+
+
+def _inherited() -> Mapping[str, Any]:
+    """Return the run whose meter this process gives to its API models; empty without one."""
+    run = json.loads(os.environ.get(METER_VARIABLE) or "[null]")[-1]
+    return run if isinstance(run, dict) else {}
+
+
+def has_limit() -> bool:
+    """Return whether the dollars of the run in this process are limited."""
+    return _inherited().get("terms", {}).get("max_usd") is not None
+
+
+def check_no_refusal(folder: Path) -> None:
+    """Raise ``LimitReachedError`` if a request was refused, even one whose error was caught."""
+    if (folder / _REFUSAL).is_file():
+        raise LimitReachedError((folder / _REFUSAL).read_text("utf-8"))
+
+
+def forget_replies(folder: Path) -> None:
+    """Delete the logged replies, once all that follows from them is saved."""
+    shutil.rmtree(folder / REPLIES, ignore_errors=True)

@@ -1,0 +1,83 @@
+"""The dollars of a training run: metered, limited, and kept across a resume."""
+
+import json
+import os
+
+import pytest
+
+import pz_agents
+from pz_agents.errors import LimitReachedError
+from pz_agents.models import GenerateRequest, load_model
+from pz_agents.models.metering import METER_VARIABLE
+from pz_agents.models.prices import Price
+from pz_agents.training.metrics import read_metrics
+from pz_agents.training.spending import meter_run, read_bill
+from pz_envs.errors import ConfigError, DataError
+from tests.support.strict_server import StrictServer
+
+USAGE = {"prompt_tokens": 1000, "completion_tokens": 0}
+CENT = {"m": Price(read=10, write=0)}
+
+JUDGE = """
+from pz_agents.models import GenerateRequest, load_model
+
+def reward(completions, **rest):
+    judge = load_model({spec!r})
+    try:
+        judge.generate([GenerateRequest(judge.render([{{"role": "user", "content": "?"}}]), 4, 0)])
+    except Exception:
+        pass
+    return [float(len(text) % 2) for text in completions]
+"""
+
+
+def ask(model, seed):
+    prompt = model.render([{"role": "user", "content": "?"}])
+    return model.generate([GenerateRequest(prompt, max_new_tokens=4, seed=seed)])[0].text
+
+
+def test_the_limit_and_the_bill_are_kept_and_logged_replies_are_free(tmp_path):
+    with StrictServer(usage=USAGE) as api:
+        for terms in ((0.02, CENT), ()):
+            with meter_run(tmp_path, *terms):
+                model = load_model(api.spec)
+                assert [ask(model, seed) for seed in (0, 1)] == ["look", "look"]
+                with pytest.raises(LimitReachedError, match=r"\$0.0200 of its limit of \$0.02"):
+                    ask(model, 2)
+        assert len(api.seen) == 2
+        with meter_run(tmp_path, 1.0):
+            ask(load_model(api.spec), 2)
+    assert read_bill(tmp_path).usd() == pytest.approx(0.03)
+    assert METER_VARIABLE not in os.environ
+    assert "127.0.0.1" not in (tmp_path / "spending.json").read_text()
+
+
+def test_a_limit_needs_a_price_and_a_number(tmp_path):
+    with StrictServer() as api, meter_run(tmp_path, 1.0):
+        with pytest.raises(ConfigError, match="--price 'm=READ,WRITE'"):
+            load_model(api.spec)
+        assert not api.seen
+    with pytest.raises(ConfigError, match="max_usd"), meter_run(tmp_path, float("nan")):
+        pass
+
+
+def test_a_damaged_bill_is_not_taken_for_an_empty_one(tmp_path):
+    (tmp_path / "spending.json").write_text("")
+    with pytest.raises(DataError, match=r"spending\.json"), meter_run(tmp_path):
+        pass
+
+
+def test_a_judge_that_hides_the_refusal_still_stops_the_run(tmp_path):
+    run = tmp_path / "run"
+    with StrictServer(usage=USAGE) as api:
+        (tmp_path / "judge.py").write_text(JUDGE.format(spec=api.spec))
+        given = {"env": "pz/NumberLine-v0", "preset": "smoke", "steps": 3, "out": run}
+        given |= {"reward_function": f"{tmp_path / 'judge.py'}:reward", "save_every": 1}
+        given |= {"max_turns": 1, "max_new_tokens": 4, "eval_episodes": 0}
+        with pytest.raises(LimitReachedError):
+            pz_agents.train(**given, max_usd=0.015, prices="m=10,0")
+        assert len(read_metrics(run / "metrics.jsonl")) == 2
+        pz_agents.train(**given, max_usd=1)
+    lines = read_metrics(run / "metrics.jsonl")
+    assert [line["usd"] for line in lines] == pytest.approx([0.01, 0.02, 0.03])
+    assert "max_usd" not in json.loads((run / "config.json").read_text())
