@@ -57,6 +57,7 @@ nav:
       - Your own agent: guides/agent.md
       - API models: guides/api-models.md
       - Published leaderboards: guides/leaderboards.md
+      - An agent that learns: guides/learning-agent.md
       - Train your own agent: guides/train-agent.md
       - Constrained decoding: guides/constrained-decoding.md
       - Programs and frameworks: guides/programs.md

@@ -139,6 +139,7 @@ def _options(
         "train --algorithm planner --env pz/Sokoban-v0 --out runs/sokoban",
         "train --out runs/sokoban --steps 60",
         "train --preset tiny-countdown --out runs/countdown",
+        "train --algorithm learn --agent ./memo.py --env pz/Vault-v0 --out runs/memo",
         "train --algorithm sft --data chats.jsonl --model tiny --epochs 1 --out runs/sft",
         "train --algorithm grpo --data questions.csv --from runs/sft --steps 20 --out runs/rl",
     ),
@@ -157,7 +158,7 @@ def train(
     model: Annotated[str | None, typer.Option(help=MODEL_HELP)] = None,
     agent: Annotated[
         str | None,
-        typer.Option(help="Whose model calls are trained: a name, ./agent.py or program:COMMAND."),
+        typer.Option(help="The agent to train: a name, ./agent.py or program:COMMAND."),
     ] = None,
     from_run: Annotated[
         Path | None,
@@ -253,7 +254,7 @@ def _start_line(settings: Any, folder: Path) -> str:
     from pz_agents.algorithms import short_name
     from pz_agents.methods import method_name
 
-    model = getattr(getattr(settings, "language", settings), "model", "none")
+    model = getattr(getattr(settings, "language", settings), "model", None) or "none"
     further = (getattr(share, "env", share) for share in getattr(settings, "envs", ()))
     envs = ", ".join(dict.fromkeys((settings.env, *further)))
     return (

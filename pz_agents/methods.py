@@ -59,6 +59,9 @@ METHODS: Mapping[str, Method] = {
     "drrn": Method("Q-learning over pairs of a state and a command", "drrn"),
 }
 
+LEARN = "learn"
+"""The trainer of agents that learn by themselves. It is no method: the agent brings its own."""
+
 TRAINER_PLACES: Mapping[str, str] = {
     "unizero": "pz_agents.latent.trainer:LatentTrainer",
     "priorzero": "pz_agents.priorzero.trainer:PriorZeroTrainer",
@@ -67,6 +70,7 @@ TRAINER_PLACES: Mapping[str, str] = {
     "priorzero-planner": "pz_agents.priorzero.on_planner:GuidedPlannerTrainer",
     "drrn": "pz_agents.baselines.drrn:DrrnTrainer",
     "graph": "pz_agents.go_explore.trainer:GraphTrainer",
+    LEARN: "pz_agents.experience.trainer:LearnTrainer",
 }
 """Where each ``Trainer`` is."""
 

@@ -590,6 +590,9 @@ def init_agent(
     with_model: Annotated[
         bool, typer.Option("--with-model", help="Make an agent that prompts a language model.")
     ] = False,
+    learning: Annotated[
+        bool, typer.Option("--learning", help="Make an agent that learns by itself.")
+    ] = False,
     parent: Annotated[
         Path, typer.Option("--in", metavar="FOLDER", help="Where its folder goes.")
     ] = Path(),
@@ -601,7 +604,7 @@ def init_agent(
     """
     from pz_bench.commands.scaffold import write_agent
 
-    files = write_agent(name, parent, with_model=with_model)
+    files = write_agent(name, parent, with_model=with_model, learning=learning)
     if as_json:
         _print_json({"written": [str(file) for file in files]})
         return

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pz_agents.algorithms.parts import Algorithm, Credit, CriticRule, Estimate
-from pz_agents.methods import METHODS, TRAINER_PLACES
+from pz_agents.methods import LEARN, METHODS, TRAINER_PLACES
 from pz_envs.errors import ConfigError, PzError, did_you_mean
 from pz_envs.imports import pause_gc
 
@@ -62,7 +62,7 @@ TRAINERS: Mapping[str, str] = {
     **{name: TRAINER_PLACES[method.trainer] for name, method in METHODS.items()},
     **TRAINER_PLACES,
 }
-"""Name of each algorithm that chooses from lists of commands, and where its ``Trainer`` is.
+"""Name of each algorithm that has a ``Trainer`` of its own, and where that is.
 
 All others train a language model alone. See ``pz_agents.methods``.
 """
@@ -177,7 +177,7 @@ def load_algorithm(name: str) -> Algorithm:
         from pz_agents.algorithms.user_code import load_user_algorithm
 
         return _pinned.get(name) or load_user_algorithm(name_algorithm(name))
-    names = (*ALGORITHMS, *METHODS)
+    names = (*ALGORITHMS, *METHODS, LEARN)
     raise ConfigError(
         f"No algorithm `{name}`.{did_you_mean(name, names)} Known: {', '.join(names)}; or name "
         "your own as path/file.py:Name or package.module:Name"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from pz_agents.algorithms import ALGORITHMS
-from pz_agents.methods import METHODS
+from pz_agents.methods import LEARN, METHODS
 from pz_agents.sdk.loading import BUILT_IN, agent_names
 
 ABOUT = {
@@ -14,6 +14,7 @@ ABOUT = {
     "expert": "plays the environment's known solution",
     "zeroshot": "prompts a language model",
     "few-shot": "prompts it with the expert's episodes as examples",
+    "own-examples": "prompts it with its own wins; --algorithm learn collects them",
     "react": "lets it think before each command",
     "templated": "prompts it with the templates of a matrix's protocol",
     "reflexion": "lets it reflect on a failed attempt, and try again",
@@ -25,6 +26,7 @@ ABOUT = {
     "explore": "keeps an archive of game states, and returns to them",
     "blind-search": "tries random expressions in Countdown; the control there",
     "webshop-rule": "a rule for WebShop",
+    LEARN: "calls the agent's own methods learn, save and load",
     "grpo": "policy gradient; the baseline is the mean reward of a task's rollouts",
     "gigpo": "grpo with a further advantage for each turn",
     "graphgpo": "gigpo with returns from a graph of the visited states",
@@ -57,6 +59,8 @@ def list_agents() -> Iterator[str]:
     yield "  or a run's folder, package.module:Name, path/file.py:Name, program:CMD, external:CMD"
     yield "\nMethods for games that list their commands (--algorithm; --model adds a prior):"
     yield from _describe(METHODS)
+    yield "\nFor an agent that learns by itself (--algorithm, with --agent):"
+    yield from _describe([LEARN])
     yield "\nAlgorithms that train a language model (--algorithm, with --model):"
     yield from _describe(ALGORITHMS)
     yield "  or your own: path/file.py:Name"

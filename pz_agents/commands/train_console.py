@@ -19,7 +19,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from pz_agents.algorithms import imitates
 from pz_agents.commands.shared import say
-from pz_agents.methods import method_name
+from pz_agents.methods import LEARN, method_name
 from pz_agents.policy_records.play import spell_setting
 from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
@@ -132,6 +132,8 @@ def show_result(settings: Any, folder: Path, policy: Path) -> None:
 def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
     """Yield what can be done with a finished run, each with its command."""
     run, agent = shlex.quote(str(folder)), getattr(settings, "agent", "zeroshot")
+    if settings.algorithm == LEARN:  # the run's folder plays by itself
+        agent = "zeroshot"
     if datasets := getattr(settings, "datasets", ()):
         flags = ["--data", datasets[0].path, *(() if agent == "zeroshot" else ("--agent", agent))]
         for name, value in getattr(settings, "agent_kwargs", {}).items():

@@ -15,7 +15,7 @@ from typing import Any
 from pz_agents.algorithms import ALGORITHMS, TRAINERS, is_algorithm, load_trainer, short_name
 from pz_agents.config import has_place, new_place, set_nested
 from pz_agents.config.files import read_settings_value, shorten
-from pz_agents.methods import METHODS
+from pz_agents.methods import LEARN, METHODS
 from pz_envs.errors import ConfigError, PzError, did_you_mean
 
 _OPTIONS = (
@@ -183,7 +183,9 @@ def _default_folder(settings: Any, given: Mapping[str, Any]) -> str:
     from pz_agents.training.configure.loading import read_settings
 
     algorithm = short_name(settings.algorithm).replace(".py:", "-").replace(":", "-")
-    model = f"-{Path(settings.model).name}" if hasattr(settings, "model") else ""
+    model = f"-{Path(settings.model).name}" if getattr(settings, "model", None) else ""
+    if algorithm == LEARN:
+        algorithm += f"-{Path(settings.agent).name.removesuffix('.py')}"
     name = str(given.get("algorithm"))
     # `priorzero` with `auto` has another trainer too, and its folder keeps that trainer's name.
     if name in METHODS and name not in (settings.algorithm, "priorzero"):

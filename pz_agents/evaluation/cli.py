@@ -194,6 +194,7 @@ def _play(
     from pz_agents.rollout import Limits
     from pz_agents.rollout.episode import KeptSlots
     from pz_agents.rollout.evaluate import held_out_kwargs, play_held_out
+    from pz_agents.sdk.changes import CHANGED, has_changed, watch_changes
     from pz_envs._inspection import GameMaker
     from pz_envs.catalog import count_tasks
 
@@ -201,6 +202,7 @@ def _play(
     progress, played = Progress(count), []
     if isinstance(player, ZeroShot):
         player._on_action = progress.add_action
+    player = watch_changes(player, getattr(player, "model", None))
     make = GameMaker(env, "eval", held_out_kwargs(player, env, plan.env_kwargs, concurrency))
     with interruptible(), contextlib.closing(KeptSlots()) as kept:
         if make.needs_game and not plan.max_turns:
@@ -223,6 +225,9 @@ def _play(
         finally:
             progress.clear()
     _say_turn_limit(played, turns)
+    with interruptible():
+        if has_changed(player):
+            say(f"warning: {CHANGED}", err=True)
     return played
 
 

@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.algorithms import ALGORITHMS, TRAINERS, load_trainer
-from pz_agents.evaluation.plan import accepted_kwargs
+from pz_agents.evaluation.plan import _find_own_file, accepted_kwargs
+from pz_agents.methods import LEARN
 from pz_agents.models import load_model
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.policy_records.runs import read_run_settings
@@ -44,6 +45,14 @@ def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any)
     if settings["algorithm"] not in TRAINERS:
         return _load_language_agent(folder, settings, model, kwargs)
     trainer = load_trainer(settings["algorithm"])
+    if settings["algorithm"] == LEARN and "agent" not in kwargs:
+        kwargs["agent"] = find_learner(folder)
+        if kwargs["agent"] is None:
+            option = f"agent={settings.get('agent')}"
+            raise ConfigError(
+                f"the code of the agent that learned in {folder} is run only on request. Give the "
+                f"option `agent`: --set {option} (pz-bench: --set agent_kwargs.{option})"
+            )
     try:
         agent: Agent = trainer.player(Path(folder).expanduser(), **kwargs)
     except TypeError as error:
@@ -51,6 +60,18 @@ def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any)
             raise
         raise ConfigError(f"the agent of {folder}: {error}") from None
     return agent
+
+
+def find_learner(folder: str) -> str | None:
+    """Return the agent of a run of `learn`; None for any other run, or if its code came with it."""
+    settings = read_run_settings(folder) or {}
+    agent = str(settings.get("agent"))
+    if settings.get("algorithm") != LEARN:
+        return None
+    if agent in agent_names():
+        return agent
+    name = _find_own_file(f"{agent}:" if agent.endswith(".py") else agent, folder)
+    return name and name.removesuffix(":")
 
 
 def run_agent(folder: str) -> str:

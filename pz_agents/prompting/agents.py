@@ -644,15 +644,18 @@ def _play_expert(env: TextEnv, seed: int, turns: int) -> Example | None:
     return Example(str(info["task_id"]), env.family, env.reply_tag, instruction, tuple(seen))
 
 
-def examples_text(template: Template, examples: Sequence[Example], instruction: str) -> str:
+def examples_text(
+    template: Template, examples: Sequence[Example], instruction: str, head: str = _EXAMPLES_HEAD
+) -> str:
     """Return the examples as a system message shows them, turn by turn.
 
     Args:
         template: how a turn reads.
         examples: what to show.
         instruction: the player's own rules, which are not repeated.
+        head: says whose examples they are.
     """
-    parts = [_EXAMPLES_HEAD]
+    parts = [head]
     for number, example in enumerate(examples, start=1):
         told = replace(for_family(template, example.family), reminder="")
         lines = [f"Example {number}"]

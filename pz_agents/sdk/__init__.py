@@ -4,6 +4,7 @@ from pz_agents.protocols import (
     Agent,
     AgentFunction,
     EndsEpisodes,
+    Learns,
     PlaysEpisodes,
     StartsEpisodes,
 )
@@ -18,6 +19,7 @@ __all__ = [
     "AgentFunction",
     "EndsEpisodes",
     "Episode",
+    "Learns",
     "PlaysEpisodes",
     "Sample",
     "StartsEpisodes",

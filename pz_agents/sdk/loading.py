@@ -43,6 +43,7 @@ BUILT_IN: Mapping[str, str] = {
     "mcts": "pz_agents.search.agent:MctsAgent",
     "explore": "pz_agents.explore:ExploreAgent",
     "few-shot": "pz_agents.prompting.agents:FewShot",
+    "own-examples": "pz_agents.experience.own_examples:OwnExamples",
     "react": "pz_agents.prompting.agents:ReAct",
     "templated": "pz_agents.prompting.templated:TemplatedAgent",
     "reflexion": "pz_agents.prompting.reflexion:Reflexion",

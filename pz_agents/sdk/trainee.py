@@ -48,7 +48,8 @@ def check_trainable(spec: str) -> None:
     if "model" not in _parameters(spec):
         raise WrongAgentError(
             f"The agent {spec} takes no `model`, so there is nothing to train. Give its class a "
-            'parameter `model`, or name a program: --agent "program:python my_agent.py"'
+            'parameter `model`, or name a program: --agent "program:python my_agent.py". For an '
+            "agent that learns by itself: --algorithm learn"
         )
 
 
@@ -115,19 +116,13 @@ class RecordedAgent:
 
     def act(self, turns: Sequence[Turn]) -> list[Any]:
         """Return each turn's action with all its calls, or its error."""
-        strands = [_Strand(partial(self._act_alone, turn), turn.seed) for turn in turns]
+        strands = [_Strand(partial(act_alone, self._agent, turn), turn.seed) for turn in turns]
         self._scheduler.run(strands)
         actions = [Action(s.outcome) if isinstance(s.outcome, str) else s.outcome for s in strands]
         return [
             _add_calls(action, strand.calls) if isinstance(action, Action) else action
             for action, strand in zip(actions, strands, strict=True)
         ]
-
-    def _act_alone(self, turn: Turn) -> Any:
-        actions = list(self._agent.act([turn]))
-        if len(actions) != 1:
-            raise AgentError(f"act() was given 1 turn and returned {len(actions)} actions")
-        return actions[0]
 
     def _play_episodes(
         self, specs: Iterable[EpisodeSpec], *, seed: int, concurrency: int, **options: Any
@@ -148,6 +143,14 @@ class RecordedAgent:
                 yield replace(
                     strand.outcome, steps=_add_to_steps(strand.outcome.steps, strand.calls)
                 )
+
+
+def act_alone(agent: Any, turn: Turn) -> Any:
+    """Return the agent's action for one turn."""
+    actions = list(agent.act([turn]))
+    if len(actions) != 1:
+        raise AgentError(f"act() was given 1 turn and returned {len(actions)} actions")
+    return actions[0]
 
 
 _Calls = Sequence[tuple[GenerateRequest, Completion]]

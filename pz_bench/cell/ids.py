@@ -20,9 +20,10 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents import methods
+from pz_agents.evaluation.trained import find_learner
 from pz_agents.models import change_folder, model_identity
 from pz_agents.sdk._external import command_prefix
-from pz_agents.sdk.loading import installed_agent
+from pz_agents.sdk.loading import complete_name, installed_agent
 from pz_agents.training import checkpoint
 from pz_bench._legacy.ids import ID_VERSION, drop_new_defaults
 from pz_bench.cell.changes import find_corrections
@@ -177,7 +178,9 @@ def _policy_hash(run: str) -> str:
     folder = Path(run)
     if not (folder / "policy").is_dir():
         folder = checkpoint.newest(folder / "checkpoints") or folder
-    return hash_content(folder / "policy" if (folder / "policy").is_dir() else folder)
+    digest = hash_content(folder / "policy" if (folder / "policy").is_dir() else folder)
+    agent = find_learner(run)  # what it has saved means nothing without its code
+    return digest + ((agent and _source_hash(complete_name(agent), agent, None)) or "")
 
 
 def _source_hash(algorithm: str, player: str, entry: EntryPoint | None) -> str | None:

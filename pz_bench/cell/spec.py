@@ -245,7 +245,11 @@ class Spec(CellSettings):
         if self.algorithm not in algorithms.TRAINERS or self.algorithm == "graph":
             return self.run_method or self.player
         name = methods.method_name(self._selection)
-        if name != self.algorithm and methods.has_prior(self._selection) and not self._named_model:
+        if name == methods.LEARN:
+            name = f"learn {Path(str(self.train.get('agent', 'own-examples'))).name}"
+        elif (
+            name != self.algorithm and methods.has_prior(self._selection) and not self._named_model
+        ):
             name += " with prior"
         return f"{name} (best)" if self.best else name
 
@@ -324,11 +328,13 @@ def is_trained(algorithm: str) -> bool:
 
 
 def is_guided(algorithm: str) -> bool:
-    """Return whether a row's `models` guide the search that ``algorithm`` trains.
+    """Return whether a row's `models` guide the search that ``algorithm`` trains, or its agent.
 
     `planner` and `unizero` stay without a prior: matrices list them beside language models.
     """
-    if (method := methods.METHODS.get(algorithm)) and method.presets:
+    if algorithm == methods.LEARN or (
+        (method := methods.METHODS.get(algorithm)) and method.presets
+    ):
         return True
     searches = algorithm in algorithms.TRAINERS
     return searches and "language" in algorithms.load_trainer(algorithm).Settings.model_fields

@@ -13,14 +13,27 @@ from pathlib import Path
 from pz_agents.sdk import BUILT_IN
 from pz_agents.sdk.scaffold import module_name, write_folder
 
+_TRAIN = """
+To train it, and to measure what it has learned:
 
-def write_agent(name: str, parent: Path, *, with_model: bool = False) -> list[Path]:
+```bash
+pz-agents train --algorithm learn --agent ./{module}.py{with_model} --env pz/NumberLine-v0 \\
+    --out runs/{name}
+pz-bench run -a runs/{name} -a random -n 20
+```
+"""
+
+
+def write_agent(
+    name: str, parent: Path, *, with_model: bool = False, learning: bool = False
+) -> list[Path]:
     """Write the folder ``parent / name``; returns the files, the agent's first.
 
     Args:
         name: of the agent, the folder and the distribution, such as ``my-agent``.
         parent: where the folder goes.
         with_model: write an agent that prompts a language model.
+        learning: write one that learns by itself.
 
     Raises:
         ConfigError: the name cannot be one, is taken, or the folder is there.
@@ -37,8 +50,9 @@ def write_agent(name: str, parent: Path, *, with_model: bool = False) -> list[Pa
             'load_agent(AGENT, model=load_model("tiny"))' if with_model else "load_agent(AGENT)"
         ),
     }
+    words["train"] = _TRAIN.format(**words) if learning else ""
     files = {
-        f"{module}.py": "agent_with_model" if with_model else "agent",
+        f"{module}.py": "agent" + "_learning" * learning + "_with_model" * with_model,
         f"test_{module}.py": "test",
         "pyproject.toml": "pyproject",
         "README.md": "readme",

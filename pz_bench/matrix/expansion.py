@@ -12,7 +12,7 @@ from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, is_algorithm, load_algorithm
 from pz_agents.config import parse_settings
-from pz_agents.methods import has_prior
+from pz_agents.methods import LEARN, has_prior
 from pz_agents.sdk.loading import complete_name
 from pz_agents.training.configure.presets import merge_settings, names_auto
 from pz_bench.cell import (
@@ -476,6 +476,8 @@ def _guide(spec: CellSpec, model: str, where: str) -> CellSpec:
     Raises:
         ConfigError: by these settings no language model guides it.
     """
+    if spec.algorithm == LEARN:
+        return spec.model_copy(update={"train": {**spec.train, "model": model}})
     if not has_prior({**spec._selection, "model": model}):
         raise ConfigError(
             f"{where}: `{spec.algorithm}` has no language model by its training settings, and the "

@@ -13,6 +13,7 @@ from pz_agents.errors import ModelError
 from pz_agents.models import KINDS, is_hub_id, model_folder, model_identity
 from pz_agents.models.files.folders import is_adapter
 from pz_agents.policy_records.trained_tasks import count_trained, read_trained, task_key
+from pz_agents.sdk.changes import CHANGED
 from pz_agents.training.run_notes import read_warnings
 from pz_bench import store
 from pz_bench.cell import CellSpec
@@ -50,8 +51,17 @@ def collect_warnings() -> Iterator[list[str]]:
             logger.removeHandler(handler)
 
 
-def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | None = None) -> None:
-    """Add to an evaluated cell what is known of its weights and requests, and ``warnings``."""
+def store_findings(
+    folder: Path,
+    warnings: Sequence[str],
+    watched: Samplings | None = None,
+    *,
+    changed: bool = False,
+) -> None:
+    """Add to an evaluated cell what is known of its weights and requests, and ``warnings``.
+
+    ``changed`` says that its agent changed while it was scored.
+    """
     cell = store.read_result(folder)
     spec = cell.spec
     model, start = spec.model or "", ""
@@ -74,7 +84,8 @@ def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | N
             trained_tasks=None if trained is None else overlap.trained,
             evaluated_tasks=overlap.total,
             on_training_data=is_seen,
-            warnings=tuple(dict.fromkeys([*warnings, *of_requests])),
+            warnings=tuple(dict.fromkeys([*[CHANGED] * changed, *warnings, *of_requests])),
+            agent_changed=changed,
             play=play,
             metric=find_inner_metric(spec.env, spec.env_kwargs),
             weights=hash_weights(model),

@@ -26,9 +26,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.errors import AgentError, ModelError
+from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model, merge_adapter
 from pz_agents.models.metering import collect_api_models
 from pz_agents.rollout.episode import has_open_slots
+from pz_agents.sdk.changes import has_changed, watch_changes
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
 from pz_agents.training.metrics import read_metrics
@@ -139,8 +141,9 @@ def measure(folder: Path) -> int:
                         watch_sampling(agent, model, is_users=is_users) as watched,
                         storing_play(folder, watched),
                     ):
+                        agent = watch_changes(agent, model)
                         _evaluate(spec, agent, model, folder, progress)
-                store_findings(folder, [*remarks, *warnings], watched)
+                store_findings(folder, [*remarks, *warnings], watched, changed=has_changed(agent))
             except (ConfigError, DataError, AgentError, ModelError) as error:
                 _seal(folder, "failed", str(error), began)
                 raise
@@ -341,6 +344,8 @@ def _evaluate(
         repeats=spec.max_repeats,
     )
     concurrency = _CONCURRENCY if spec.model is None else _MODEL_CONCURRENCY
+    if spec.algorithm == LEARN:
+        concurrency = training_settings(spec).concurrency
     if "openai:" in (spec.model or ""):
         concurrency = max(concurrency, getattr(model, "concurrent_requests", 0))
     make = None

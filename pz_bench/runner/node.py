@@ -64,9 +64,9 @@ def is_spread(settings: Any) -> bool:
 
 
 def model_of(spec: CellSpec, settings: Any) -> str | None:
-    """Return the language model that plays a cell or, by its training settings, guides a search."""
-    guide = getattr(settings, "language", None)
-    return spec.model or (None if guide is None else str(guide.model))
+    """Return the language model that plays a cell or, by its training settings, serves it."""
+    guide = getattr(settings, "language", settings)
+    return spec.model or getattr(guide, "model", None)
 
 
 def _needs_gpu(model: str | None) -> bool:

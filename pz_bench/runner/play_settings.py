@@ -13,6 +13,7 @@ from typing import Any
 
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.evaluation.trained import run_agent
+from pz_agents.methods import LEARN
 from pz_agents.policy_records.play import (
     PlayRecord,
     read_play_record,
@@ -50,6 +51,8 @@ def record_of(spec: CellSpec, source: Path | None = None) -> PlayRecord:
 def agent_kwargs_of(spec: CellSpec, source: Path | None = None) -> dict[str, Any]:
     """Return the arguments of a cell's agent: the matrix's, over those of the record."""
     recorded = record_of(spec, source).agent_kwargs(on_file=spec.env == QUESTIONS_ENV)
+    if spec.algorithm == LEARN:  # its file may have moved since the training
+        recorded = {"agent": training_settings(spec).agent}
     if recorded and not spec.is_trained:
         agent = run_agent(spec.algorithm) if spec.run_method else spec.algorithm
         takes = inspect.signature(load_object(agent)).parameters

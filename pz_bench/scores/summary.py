@@ -83,6 +83,7 @@ class Score:
     ``changes`` say where the requests to an API differed from what the agent asked for, and
     ``doubts`` why the value may not measure the model.
     ``training_usd`` is what API models billed while all seeds trained; it is no part of ``usd``.
+    ``agent_changed`` says that the agent changed while it was scored, in some seed.
     """
 
     environment: str
@@ -134,6 +135,7 @@ class Score:
     changes: tuple[str, ...] = ()
     doubts: tuple[str, ...] = ()
     training_usd: float | None = None
+    agent_changed: bool = False
 
 
 def score(
@@ -222,6 +224,7 @@ def score(
         episodes=len(episodes),
         failures=count_failures(episodes),
         seeds=tuple(cell.spec.seed for cell in played_cells),
+        agent_changed=any(cell.agent_changed for cell in played_cells),
         on_training_data=any(
             _is_on_training_data(cell, row, is_game=is_game) for cell in played_cells
         ),

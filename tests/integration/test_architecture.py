@@ -22,7 +22,7 @@ LAYERS = (
     "sdk prompting rollout models serving protocols",
     "algorithms data policy_records",
     "training learner cluster",
-    "llm_rl",
+    "llm_rl experience",
     "search worldmodel reader acting latent",
     "unizero planner go_explore lookahead",
     "priorzero",

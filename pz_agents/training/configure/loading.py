@@ -14,7 +14,7 @@ from typing import Any
 
 from pz_agents.algorithms import TRAINERS, Algorithm, load_trainer, name_algorithm
 from pz_agents.config import has_place, parse_settings, set_nested
-from pz_agents.methods import METHODS, method_name, select_trainer
+from pz_agents.methods import LEARN, METHODS, method_name, select_trainer
 from pz_agents.models import merge_adapter
 from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.sdk.object_names import name_of
@@ -318,6 +318,8 @@ def resolve_from(run: Path, given: Mapping[str, Any]) -> dict[str, Any]:
             f"{same if wanted == trained else other}"
         )
     inherited = {"model": before.model} if place == "model" else {}
+    if before.own_algorithm == kind.own_algorithm == LEARN:
+        inherited = {name: getattr(before, name) for name in ("agent", "agent_kwargs", "model")}
     presets = preset_names(str(given.get("preset") or ""), kind.own_algorithm)
     named = {*given, *merge_presets(presets, kind.own_algorithm)}
     if not named & {"env", "datasets"} and not getattr(before, "datasets", ()):

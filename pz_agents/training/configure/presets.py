@@ -233,7 +233,7 @@ def _table() -> Mapping[str, Any]:
         }
     for algorithm, group in table.items():
         if algorithm != "common":
-            group |= lengths
+            group |= {layer: group.get(layer, presets) for layer, presets in lengths.items()}
         for name, preset in group.get("size", {}).items():
             if base := preset.pop("extends", None):
                 group["size"][name] = merge_settings(table[base]["size"][name], preset)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, imitates
+from pz_agents.methods import LEARN
 from pz_agents.training._run_files import read_json
 from pz_envs.errors import PzError
 
@@ -42,6 +43,8 @@ class Advice:
 
     def for_invalid_actions(self) -> str:
         """Return how a model gets to write valid actions."""
+        if getattr(self._settings, "own_algorithm", "") == LEARN:
+            return "Compare the agent's replies with what the environment expects"
         if self.lists_commands is not False and not getattr(self._settings, "choose", False):
             where = "" if self.lists_commands else " where commands are listed"
             auto = "" if self._is_auto else ", or take `--preset auto`"

@@ -45,6 +45,7 @@ CONTROL = "ctl"
 PUBLISHED = "pub"
 SEARCHED = "searched"
 TRAINING_DATA_MARK = "†"
+CHANGED_MARK = "¶"
 FEW_SEEDS_MARK = "‡"
 TIE_MARK = "="
 
@@ -341,6 +342,7 @@ def score_cell(row: Row, column: Environment, *, in_points: bool = False) -> Cel
             low, high = (points + most * (end - score.value) for end in (score.low, score.high))
             text += f" {interval_text(points, low, high)}"
         title = f"{percent(score.value)} % of {amount(most)} points. {title}"
+    mark += CHANGED_MARK if score.agent_changed else ""
     if score.status == "unranked":
         return Cell(f"{mark}({text})", score.value, score.reason or "", "unranked")
     strong = environment in row.ahead_in

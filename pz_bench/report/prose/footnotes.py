@@ -15,6 +15,7 @@ from pz_bench.report.content.board import Environment, Leaderboard, PartRow, Rem
 from pz_bench.report.content.cell_warnings import OTHER_DEFAULTS
 from pz_bench.report.content.game_tables import points_notes
 from pz_bench.report.content.headline import (
+    CHANGED_MARK,
     CONTROL,
     NO_RESULT,
     NOT_RUN,
@@ -134,6 +135,10 @@ def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
         ("(…): not ranked.", any(s.status == "unranked" and s.value is not None for s in shown)),
         (f"{CONTROL}: control.", any(row.control for row in board.rows)),
         (f"{TRAINING_DATA_MARK}: scored on training data.", is_trained_on),
+        (
+            f"{CHANGED_MARK}: the agent changed while it was scored; train it with `learn`.",
+            any(score.agent_changed for score in shown),
+        ),
         (f"{scores.TINY_LABEL}.", any(row.tiny for row in board.rows)),
         (
             f"{PUBLISHED}: published, not measured here.",

@@ -75,6 +75,7 @@ _CHARACTERS = {
     "≤": r"$\leq$",
     "≥": r"$\geq$",
     "→": r"$\rightarrow$",
+    "¶": r"\P{}",
     "†": r"$^\dagger$",
     "≈": r"$\approx$",
     "≠": r"$\neq$",

@@ -1,0 +1,1 @@
+"""Agents that learn by themselves: the trainer `learn`, and its baseline `own-examples`."""

@@ -1,0 +1,271 @@
+"""`learn`: trains an agent by its own methods ``learn``, ``save`` and ``load``.
+
+The run's state is the folder that the agent saved last. A step plays a batch with that state
+frozen (``sdk/frozen.py``), gives the episodes to a fresh copy in the order of their tasks, and
+saves that copy. So neither the concurrency nor a resume changes what is learned.
+
+There are three sets of tasks. Steps play training tasks. `eval_episodes` plays validation tasks,
+which are set aside from those, and picks the best checkpoint. The verdict plays test tasks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import numbers
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, ClassVar, NamedTuple
+
+import pydantic
+
+from pz_agents.errors import AgentError
+from pz_agents.models import load_model
+from pz_agents.policy_records.trained_tasks import episode_key
+from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
+from pz_agents.rollout.capacity import capacity_kwargs
+from pz_agents.rollout.episode import KeptSlots, MakeEnv
+from pz_agents.rollout.evaluate import play_held_out, summarize
+from pz_agents.sdk.frozen import FrozenAgent, Learner
+from pz_agents.sdk.loading import load_object
+from pz_agents.sdk.object_names import name_of
+from pz_agents.training import checkpoint
+from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training.settings import RunSettings
+from pz_agents.training.trainer import Trainer
+from pz_agents.training.user_functions import call_metrics, load_function
+from pz_agents.types import Trajectory
+from pz_envs import catalog
+from pz_envs.datasets import hash_content
+from pz_envs.errors import ConfigError
+from pz_envs.seeding import derive_seed
+
+_AGENT = "agent"
+"""The folder in a policy that the agent writes."""
+
+_LOGGED = ("reward", "success", "score_norm", "turns", "truncated", "cut_replies", "failed")
+_SEEDS = 2**30
+"""Environment seeds stay below those of evaluations."""
+_MOST_SET_ASIDE = 0.2
+
+
+class LearnSettings(RunSettings):
+    """Settings of an agent that learns by itself."""
+
+    own_algorithm: ClassVar[str] = "learn"
+
+    free: ClassVar[frozenset[str]] = RunSettings.free - {"eval_episodes"} | {"concurrency"}
+
+    agent: str = pydantic.Field(default="own-examples", min_length=1)
+    """The agent, with the methods `learn`, `save` and `load`: a name or `./file.py:Name`."""
+
+    agent_kwargs: Mapping[str, Any] = {}
+    """Keyword arguments of the agent."""
+
+    model: str | None = None
+    """The agent's language model, local or behind an API. Its weights are not trained."""
+
+    start_from: str | None = None
+    """A run of `learn`, whose saved agent this run begins with; `--from` sets it."""
+
+    episodes_per_step: int = pydantic.Field(default=16, ge=1)
+    """Episodes of one batch, which `learn` gets together."""
+
+    eval_episodes: int = pydantic.Field(default=0, ge=0)
+    """Validation episodes, which pick the best checkpoint. Their tasks are set aside from the
+    training tasks, a fifth of them at most."""
+
+    concurrency: int = pydantic.Field(default=32, ge=1)
+    """Episodes alive at once."""
+
+
+class _State(NamedTuple):
+    """The agent's saved ``folder``, and what the run has played until then."""
+
+    folder: Path
+    episodes: int = 0
+    env_steps: int = 0
+
+
+class LearnTrainer(Trainer):
+    """Plays batches with a frozen agent, and lets it learn between them."""
+
+    Settings: ClassVar[Any] = LearnSettings
+    EVALUATION_CHANGES_STATE: ClassVar[bool] = False
+
+    def __init__(self, settings: LearnSettings, folder: Path, resumed: Path | None) -> None:
+        self.settings = settings
+        self._learner = _load_learner(settings.resolved())
+        if torch := sys.modules.get("torch"):
+            torch.set_num_threads(settings.threads)
+        self._states = tempfile.TemporaryDirectory(prefix="pz-states-")
+        if resumed:
+            run = read_json(resumed / "run.json")
+            self._state = _State(self._copy(resumed), run["episodes"], run["env_steps"])
+            self._first_hash = run["first_hash"]
+        else:
+            start = settings.start_from
+            first = self._copy(Path(start)) if start else self._save(self._learner.blank)
+            self._state, self._first_hash = _State(first), hash_content(first)
+        self._before = self._state
+        with self._learner.restore(self._state.folder, training=False):
+            pass  # a `load` that cannot read what `save` wrote fails here, once
+        commands = getattr(self._learner.blank, "needs_admissible_commands", False) or None
+        sized = capacity_kwargs(catalog.find(settings.env), 2 * settings.concurrency)
+        kwargs = {"admissible_commands": commands, **sized, **settings.env_kwargs}
+        self._make_env: MakeEnv = partial(catalog.make_env, purpose="train", **kwargs)
+        with contextlib.closing(self._make_env(settings.env)) as env:
+            self._tasks = len(env.task_range or (0,))
+        self._set_aside = min(settings.eval_episodes, int(_MOST_SET_ASIDE * self._tasks))
+        self._kept = KeptSlots()
+        self._played: list[Trajectory] = []
+        self._validated: list[Trajectory] = []
+
+    @staticmethod
+    def check(settings: Any, *, plays: bool = True) -> None:
+        """Raise where the environment, the agent or the function `eval_metrics` does not exist."""
+        catalog.find(settings.env)
+        load_object(settings.agent)
+        if settings.eval_metrics:
+            load_function(settings.eval_metrics)
+
+    @staticmethod
+    def player(folder: Path, agent: Any = None, **kwargs: Any) -> FrozenAgent:
+        """Return the frozen agent of a run. ``agent`` replaces its code; ``kwargs`` go to it."""
+        policy = _find_policy(folder)
+        settings = read_json(policy / "config.json")
+        kwargs.pop("slots", None)  # a copy is made for each episode
+        settings["agent_kwargs"] |= kwargs
+        if agent is not None:
+            settings["agent"] = agent if isinstance(agent, str) else name_of(agent)
+        return _load_learner(settings).freeze(policy / _AGENT)
+
+    def collect(self, step: int) -> None:
+        """Play the step's batch of training tasks."""
+        if self._before.folder != self._state.folder:
+            shutil.rmtree(self._before.folder)
+        self._before = self._state
+        seeds = []
+        for number in range(self.settings.episodes_per_step):
+            draw = derive_seed(self.settings.seed, "collect", step, number) % _SEEDS
+            # In a finite set, a seed's remainder decides the task.
+            place = self._set_aside + draw % (self._tasks - self._set_aside)
+            seeds.append(draw - draw % self._tasks + place)
+        self._played = self._play(f"step{step}", seeds, training=True)
+        if all(episode.status == "failed" for episode in self._played):
+            raise AgentError(f"all episodes of step {step} failed: {self._played[0].error}")
+
+    def learn(self, step: int) -> dict[str, float]:
+        """Let a fresh copy of the agent learn from the episodes that did not fail, and save it."""
+        whole = [episode for episode in self._played if episode.status != "failed"]
+        episodes = self._state.episodes + len(whole)
+        env_steps = self._state.env_steps + sum(len(episode.steps) for episode in whole)
+        metrics = _measure(self._played) | {"episodes": episodes, "env_steps": env_steps}
+        with self._learner.restore(self._state.folder, training=True) as agent:
+            told = self._learner.call(agent, "learn", whole)
+            self._state = _State(self._save(agent), episodes, env_steps)
+        for name, value in told.items() if isinstance(told, Mapping) else ():
+            if isinstance(value, numbers.Real):
+                metrics[f"agent/{name}"] = float(value)
+        return metrics
+
+    def evaluate(self) -> tuple[dict[str, float], float]:
+        """Play the validation tasks, the same ones every time."""
+        seeds = [derive_seed("validation", n) % _SEEDS for n in range(self.settings.eval_episodes)]
+        if self._set_aside:
+            seeds = [s - s % self._tasks + n % self._set_aside for n, s in enumerate(seeds)]
+        self._validated = self._play("validation", seeds, training=False)
+        own = self.settings.eval_metrics
+        figures = (call_metrics(own, self._validated) if own else {}) | _measure(self._validated)
+        score = figures.get(catalog.find(self.settings.env).metric, figures["reward"])
+        return {f"eval_{name}": value for name, value in figures.items()}, score
+
+    def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
+        """Play test tasks with the frozen agent."""
+        agent, settings = self._learner.freeze(self._state.folder), self.settings
+        options = {"env_kwargs": settings.env_kwargs, **self._options()}
+        return list(play_held_out(agent, settings.env, numbers, **options))
+
+    def save(self, folder: Path) -> None:
+        """Write the agent's folder and the settings as the policy, and the counters."""
+        state = self._state
+        shutil.copytree(state.folder, folder / "policy" / _AGENT)
+        write_json(folder / "policy/config.json", self.settings.resolved(), indent=1)
+        counters = {"episodes": state.episodes, "env_steps": state.env_steps}
+        write_json(folder / "run.json", {**counters, "first_hash": self._first_hash})
+
+    def close(self) -> None:
+        """Close the environments, and delete the states that no checkpoint has."""
+        self._kept.close()
+        self._states.cleanup()
+
+    def learned_tasks(self) -> Iterable[str]:
+        """Return the keys of the tasks of the last batch."""
+        return map(episode_key, self._played)
+
+    def evaluated_tasks(self) -> Iterable[str]:
+        """Return the keys of the validation tasks."""
+        return map(episode_key, self._validated)
+
+    def explain_no_update(self) -> str:
+        """Return a hint if the agent saves what it saved at the start."""
+        is_same = hash_content(self._state.folder) == self._first_hash
+        return "The agent's `learn` changed nothing that its `save` writes" if is_same else ""
+
+    def can_interrupt(self) -> bool:
+        """Return True: learning changes only a copy."""
+        return True
+
+    def undo_step(self) -> bool:
+        """Go back to the state that played the last batch."""
+        self._state = self._before
+        return True
+
+    def _play(self, name: str, seeds: Sequence[int], *, training: bool) -> list[Trajectory]:
+        """Play tasks of the training split, and return the episodes in the order of ``seeds``."""
+        agent = self._learner.freeze(self._state.folder, training=training)
+        specs = [EpisodeSpec(f"{name}/{n}", self.settings.env, s) for n, s in enumerate(seeds)]
+        played = run_episodes(
+            agent, specs, make_env=self._make_env, kept=self._kept, **self._options()
+        )
+        by_key = {episode.key: episode for episode in played}
+        return [by_key[spec.key] for spec in specs]
+
+    def _options(self) -> dict[str, Any]:
+        settings, turns = self.settings, self.settings.max_turns
+        limits = Limits(turns=turns, invalid_streak=turns, repeats=turns)
+        return {"limits": limits, "seed": settings.seed, "concurrency": settings.concurrency}
+
+    def _save(self, agent: Any) -> Path:
+        folder = Path(tempfile.mkdtemp(dir=self._states.name))
+        self._learner.call(agent, "save", folder)
+        if any(folder.rglob(checkpoint.MANIFEST)):
+            raise AgentError(f"save() wrote {checkpoint.MANIFEST}, a name that checkpoints reserve")
+        return folder
+
+    def _copy(self, run: Path) -> Path:
+        """Return a copy of the agent that a run or a checkpoint holds, which may be deleted."""
+        folder = tempfile.mkdtemp(dir=self._states.name)
+        return Path(shutil.copytree(_find_policy(run) / _AGENT, folder, dirs_exist_ok=True))
+
+
+def _load_learner(settings: Mapping[str, Any]) -> Learner:
+    model = load_model(settings["model"]) if settings["model"] else None
+    return Learner(settings["agent"], model, settings["agent_kwargs"])
+
+
+def _find_policy(folder: Path) -> Path:
+    """Return the policy of a run, finished or not, of a checkpoint, or ``folder`` if it is one."""
+    folder = folder.expanduser()
+    newest = checkpoint.newest(folder / "checkpoints") or folder
+    for policy in (folder / "policy", newest / "policy", folder):
+        if (policy / _AGENT).is_dir():
+            return policy
+    raise ConfigError(f"{folder} holds no agent that `--algorithm learn` has saved")
+
+
+def _measure(played: Sequence[Trajectory]) -> dict[str, float]:
+    return {name: value for name, value in summarize(played).items() if name in _LOGGED}

@@ -1,0 +1,140 @@
+"""An agent that learns, as a saved state from which fresh copies are made.
+
+Every episode is played by a new agent that has loaded its own copy of the state's folder. So
+nothing that an agent notes while it plays reaches another episode or the saved state, whatever the
+concurrency. The copies share one language model, and their requests still make one batch.
+Variables of a class or of a module are not copied, so memory must be kept in the object.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import shutil
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from pz_agents._user_code import describe_error
+from pz_agents.errors import AgentError, WrongAgentError
+from pz_agents.models.protocol import LanguageModel
+from pz_agents.protocols import PlaysEpisodes
+from pz_agents.rollout.episode import EpisodeSpec
+from pz_agents.sdk.loading import _construct, _is_factory, load_agent, load_object
+from pz_agents.sdk.recording import Sampling
+from pz_agents.sdk.trainee import _parameters, _RecordingModel, _Strand, act_alone
+from pz_agents.types import Episode, Trajectory, Turn
+from pz_envs.errors import InfraError
+
+_METHODS = {"learn": "trajectories", "save": "folder", "load": "folder"}
+
+
+class Learner:
+    """Makes the agent ``spec`` anew whenever it is to play or to learn.
+
+    Attributes:
+        model: the language model that the copies share, or None.
+        blank: the agent before it has loaded anything.
+
+    Raises:
+        AgentError: there is no such agent, it lacks one of the three methods, or takes no model.
+    """
+
+    def __init__(self, spec: str, model: LanguageModel | None, kwargs: Mapping[str, Any]) -> None:
+        if model is not None and "model" not in _parameters(spec):
+            raise WrongAgentError(f"The agent {spec} takes no `model`; leave {model.name} out")
+        self.model, self._spec, self._kwargs = model, spec, kwargs
+        self._batched: Any = None if model is None else _RecordingModel(model, Sampling())
+        self.blank: Any = load_agent(spec, model=self._batched, kwargs=kwargs)
+        self._target = load_object(spec)
+        for name, argument in _METHODS.items():
+            method = getattr(self.blank, name, None)
+            if not callable(method) or isinstance(getattr(method, "__self__", None), type):
+                raise WrongAgentError(
+                    f"The agent {spec} cannot learn: it needs the method {name}(self, {argument}). "
+                    "For an example: pz-bench init agent NAME --learning"
+                )
+
+    @contextlib.contextmanager
+    def restore(self, state: Path, *, training: bool) -> Iterator[Any]:
+        """Yield a new agent that has loaded a copy of the folder ``state``."""
+        if _is_factory(self._target):
+            agent = _construct(self._spec, self._target, self._batched, dict(self._kwargs))
+        else:
+            agent = copy.deepcopy(self._target)
+        if hasattr(agent, "training"):
+            agent.training = training
+        with tempfile.TemporaryDirectory(prefix="pz-agent-") as folder:
+            shutil.copytree(state, folder, dirs_exist_ok=True)
+            self.call(agent, "load", Path(folder))
+            yield agent
+
+    def call(self, agent: Any, name: str, argument: Any) -> Any:
+        """Return what the agent's method ``name`` returns; its error names its file and line."""
+        try:
+            return getattr(agent, name)(argument)
+        except InfraError:
+            raise
+        except Exception as error:  # foreign code: whatever it raises, the step is lost
+            raise AgentError(f"{name}() of {self._spec} raised {describe_error(error)}") from error
+
+    def freeze(self, state: Path, *, training: bool = False) -> FrozenAgent:
+        """Return the agent that plays with the saved ``state``, and cannot change it."""
+        kind = _FrozenPlayer if isinstance(self.blank, PlaysEpisodes) else FrozenAgent
+        return kind(self, state, training)
+
+
+class FrozenAgent:
+    """Plays each episode with a copy of its own."""
+
+    def __init__(self, learner: Learner, state: Path, training: bool) -> None:
+        self.model = learner.model
+        self._restore = partial(learner.restore, state, training=training)
+        self._scheduler = learner._batched and learner._batched.scheduler
+        self._copies: dict[str, tuple[Any, contextlib.ExitStack]] = {}
+        for name in ("needs_admissible_commands", "reset_options"):
+            if hasattr(learner.blank, name):
+                setattr(self, name, getattr(learner.blank, name))
+
+    def act(self, turns: Sequence[Turn]) -> list[Any]:
+        """Return each turn's action, or its error: the loop must not ask the other copies again."""
+        if self._scheduler is None:
+            return list(map(self._act_or_fail, turns))
+        strands = [_Strand(partial(self._act_or_fail, turn), turn.seed) for turn in turns]
+        self._scheduler.run(strands)
+        return [strand.outcome for strand in strands]
+
+    def end(self, trajectory: Trajectory) -> None:
+        """Tell the episode's copy, and drop it."""
+        agent, stack = self._copies.pop(trajectory.key, (None, contextlib.ExitStack()))
+        with stack:
+            if hasattr(agent, "end"):
+                agent.end(trajectory)
+
+    def _act_or_fail(self, turn: Turn) -> Any:
+        try:
+            return act_alone(self._copy_for(turn.episode), turn)
+        except InfraError:
+            raise
+        except Exception as error:  # foreign code: its fault is one episode's alone
+            return error
+
+    def _copy_for(self, episode: Episode) -> Any:
+        if episode.key not in self._copies:
+            stack = contextlib.ExitStack()
+            agent = stack.enter_context(self._restore())
+            self._copies[episode.key] = agent, stack
+            if hasattr(agent, "start"):
+                agent.start([episode])
+        return self._copies[episode.key][0]
+
+
+class _FrozenPlayer(FrozenAgent):
+    """An agent that plays whole episodes its own way; its copies play one after another."""
+
+    def play_episodes(self, specs: Iterable[EpisodeSpec], **options: Any) -> Iterator[Trajectory]:
+        for spec in specs:
+            with self._restore() as agent:
+                yield from agent.play_episodes([spec], **options)

@@ -1,0 +1,142 @@
+"""An agent that changes while it is scored is noticed, and no other."""
+
+import itertools
+import random
+import urllib.request
+
+import numpy as np
+import openai
+import pytest
+
+from pz_agents.models import GenerateRequest, load_model
+from pz_agents.prompting import ZeroShot
+from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.sdk import load_agent
+from pz_agents.sdk.changes import has_changed, watch_changes
+from tests.support.learning_agents import AGENTS
+from tests.support.strict_server import Refused, StrictServer
+
+
+def is_marked(agent, model=None, concurrency=8, episodes=24, before_check=lambda: None):
+    agent.needs_admissible_commands = True
+    watched = watch_changes(agent, model)
+    played = list(play_held_out(watched, "pz/Vault-v0", episodes, concurrency=concurrency))
+    assert not any(episode.error for episode in played)
+    before_check()
+    return has_changed(watched)
+
+
+class Logging:
+    """Its state grows, and decides nothing. ``draw`` gives the number of a command."""
+
+    def __init__(self, draw):
+        self.log, self.draw, self.generator = [], draw, np.random.default_rng(0)
+
+    def act(self, turns):
+        self.log += turns
+        return [t.info["admissible_commands"][self.draw(self, t) % 10] for t in turns]
+
+
+def draw_lazily(agent, turn):
+    return vars(agent).setdefault("late", random.Random(turn.seed)).randrange(10)
+
+
+def draw_unseen(agent, turn):
+    tried = vars(agent).setdefault(turn.episode.key, [])
+    tried.append(turn.observation)
+    return len(tried)
+
+
+@pytest.mark.parametrize("concurrency", [1, 8, 66])
+def test_an_agent_with_memory_is_marked_at_any_concurrency(tmp_path, concurrency):
+    (tmp_path / "mine.py").write_text(AGENTS)
+    assert is_marked(load_agent(f"{tmp_path}/mine.py:Memo"), None, concurrency, episodes=66)
+
+
+def test_a_function_with_a_global_memory_is_marked(tmp_path):
+    (tmp_path / "mine.py").write_text(
+        "SEEN = set()\ndef agent(observation, info):\n    SEEN.add(observation)\n"
+        "    return info['admissible_commands'][len(SEEN)]"
+    )
+    assert is_marked(load_agent(f"{tmp_path}/mine.py"), concurrency=1)
+
+
+def test_memory_is_noticed_beside_a_generator_of_the_agents_own():
+    assert is_marked(Logging(lambda a, t: a.generator.integers(10) + len(a.log)))
+
+
+@pytest.mark.parametrize(
+    "draw",
+    [
+        lambda agent, turn: vars(agent).setdefault(turn.observation, turn.seed),
+        lambda agent, turn: agent.generator.integers(10),
+        lambda agent, turn: random.randrange(10),
+        lambda agent, turn: random.SystemRandom().randrange(10),
+        lambda agent, turn: hash(turn.episode.key),
+        lambda agent, turn: len(turn.episode.env.expert_action()) if turn.episode.env else 0,
+        draw_lazily,
+        draw_unseen,
+    ],
+)
+def test_a_cache_randomness_and_notes_of_one_episode_are_no_change(draw):
+    assert not is_marked(Logging(draw))
+
+
+class Asking:
+    def __init__(self, ask, *, caches=False, notes=False):
+        self.ask, self.caches, self.notes, self.cache, self.ended = ask, caches, notes, {}, 0
+
+    def act(self, turns):
+        prompts = [f"{turn.observation} {self.ended * self.notes}" for turn in turns]
+        replies = [self.cache.get(prompt) or self.ask(prompt) for prompt in prompts]
+        self.cache |= dict(zip(prompts, replies, strict=True)) if self.caches else {}
+        return replies
+
+    def end(self, trajectory):
+        self.ended += 1
+
+
+@pytest.fixture
+def api():
+    numbers = itertools.count()
+
+    def vary(body):
+        message = {"role": "assistant", "content": f"reply {next(numbers)}"}
+        return Refused({"choices": [{"finish_reason": "stop", "message": message}]}, 200)
+
+    with StrictServer(vary) as server:
+        yield server
+
+
+@pytest.mark.parametrize("client", ["pz", "openai", "urllib"])
+@pytest.mark.parametrize("kind", [{}, {"caches": True}, {"notes": True}])
+def test_an_api_agent_is_judged_by_its_requests_and_none_is_sent_for_that(api, client, kind):
+    model, url = load_model(api.spec), api.spec.partition("@")[2]
+    with openai.OpenAI(base_url=url, api_key="none") as own:
+
+        def ask(prompt):
+            messages = [{"role": "user", "content": prompt}]
+            if client == "pz":
+                return model.generate([GenerateRequest(model.render(messages), 8, 0)])[0].text
+            if client == "openai":
+                answer = own.chat.completions.create(model="m", messages=messages)
+                return answer.choices[0].message.content
+            with urllib.request.urlopen(f"{url}/chat/completions", b"{}") as answer:
+                return answer.read().decode()
+
+        paid = []
+        marked = is_marked(Asking(ask, **kind), model, 6, 6, lambda: paid.append(len(api.seen)))
+    assert marked == ("notes" in kind and client != "urllib")
+    assert paid == [len(api.seen)]
+
+
+def test_a_prompted_agent_of_a_user_is_not_marked(api):
+    class Counting(ZeroShot):
+        calls = 0
+
+        def act(self, turns):
+            self.calls += 1
+            return super().act(turns)
+
+    model = load_model(api.spec)
+    assert not is_marked(Counting(model), model, episodes=4)

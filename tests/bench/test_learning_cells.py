@@ -1,0 +1,68 @@
+"""Rows of agents that learn: trained and frozen, marked, or billed."""
+
+import csv
+from pathlib import Path
+
+import pytest
+import yaml
+
+from pz_agents import train
+from pz_bench.cell import CellSpec
+from pz_bench.cli import main
+from pz_bench.commands.scaffold import write_agent
+from tests.support.learning_agents import AGENTS
+from tests.support.strict_server import StrictServer
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def run(rows, *words):
+    matrix = {"name": "t", "seeds": [0], "rows": rows}
+    Path("t.yaml").write_text(yaml.safe_dump(matrix))
+    code = main(["run", "--matrix", "t.yaml", "-j", "1", *words])
+    lines = csv.DictReader(Path("leaderboards/t.csv").read_text().splitlines())
+    return code, {line["label"]: line for line in lines if line["episodes"]}
+
+
+def test_a_runs_cell_is_another_after_its_agent_was_edited(no_plots):
+    Path("mine.py").write_text(AGENTS)
+    train(algorithm="learn", agent="./mine.py:Learning", env="pz/Vault-v0", steps=1, out="run")
+    spec = CellSpec(algorithm="run", run_method="learn", env="pz/Vault-v0")
+    before = spec.id
+    Path("mine.py").write_text(AGENTS.replace("turn.seed %", "7 %"))
+    assert spec.id != before
+
+
+@pytest.mark.slow
+def test_a_trained_agent_is_not_marked_and_one_that_learns_in_the_test_keeps_its_rank(capsys):
+    Path("mine.py").write_text(AGENTS)
+    tasks = {"environments": ["pz/Vault-v0"], "episodes": 66}
+    trained = {"algorithms": ["learn"], "train": {"agent": "./mine.py:Learning", "steps": 6}}
+    code, rows = run([tasks | trained, tasks | {"algorithms": ["./mine.py:Memo"]}])
+    assert code == 0
+    learned, marked = rows["learn mine.py:Learning"], rows["mine.py:Memo"]
+    assert (learned["value"], learned["agent_changed"]) == ("1.0", "False")
+    assert (marked["status"], marked["agent_changed"]) == ("ranked", "True")
+    for text in ("".join(capsys.readouterr()), Path("leaderboards/t.html").read_text()):
+        assert "¶: the agent changed while it was scored" in " ".join(text.split())
+        assert "--algorithm learn" in text
+
+
+@pytest.mark.slow
+def test_a_matrix_limits_a_training_and_shows_its_dollars_beside_those_of_evaluation():
+    write_agent("notes", Path(), with_model=True, learning=True)
+    usage = {"prompt_tokens": 100_000, "completion_tokens": 0}
+    with StrictServer(usage=usage, message={"content": "<action>+</action>"}) as api:
+        row = {"algorithms": ["learn"], "environments": ["pz/Vault-v0"], "episodes": 2}
+        row["models"] = [f"{api.spec}?concurrency=1&context=1000000"]
+        row["train"] = {"agent": "notes/notes.py", "steps": 2, "episodes_per_step": 2}
+        run([row], "--price", "m=10,0", "--max-usd", "9.5")
+        assert len(api.seen) == 10
+        code, rows = run([row], "--price", "m=10,0", "--max-usd", "100")
+    assert (code, len(api.seen)) == (0, 2 * (6 + 1) + 6)
+    (line,) = rows.values()
+    assert (float(line["training_usd"]), float(line["usd"])) == (14, 6)
+    assert "$6.00, training $14.00" in Path("leaderboards/t.html").read_text()
