@@ -52,6 +52,9 @@ INFO_KEYS: tuple[str, ...] = (
 )
 """Keys of every info dictionary, in every family."""
 
+PARTIAL_COMMANDS = "partial_commands"
+"""Key of ``info["extra"]`` in a turn whose list took too long: the commands found by then."""
+
 _PRINTABLE = "".join(chr(code) for code in range(32, 127))
 _BUILT_IN = frozenset((str, float, int, bool, type(None)))
 _SNAPSHOT_MAGIC = b"pzS1"
@@ -154,6 +157,17 @@ class World(NamedTuple):
     player: int
     holders: NDArray[np.int64]
     attributes: NDArray[np.int64]
+
+
+def has_partial_list(info: Mapping[str, Any]) -> bool:
+    """Return whether a turn's list of commands took too long."""
+    return PARTIAL_COMMANDS in (info.get("extra") or ())
+
+
+def known_commands(info: Mapping[str, Any]) -> Sequence[str] | None:
+    """Return a turn's admissible commands or, if their search took too long, those it found."""
+    listed: Sequence[str] | None = info.get("admissible_commands")
+    return info["extra"][PARTIAL_COMMANDS] if has_partial_list(info) else listed
 
 
 def task_index(options: Mapping[str, Any], tasks: int) -> int:

@@ -19,7 +19,7 @@ from pz_agents.search.tree import Floats
 from pz_agents.types import Action, Episode, Ids, Trajectory, Turn
 from pz_agents.worldmodel.texts import Texts, state_text
 from pz_envs.seeding import generator
-from pz_envs.textenv import TextEnv
+from pz_envs.textenv import TextEnv, has_partial_list, known_commands
 
 Mode = Literal["wm", "both", "llm"]
 """Who plays: the search by the world model, with the prior, or the language model alone."""
@@ -144,7 +144,7 @@ class BaseActor:
         self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
     ) -> PriorInput:
         """Add a turn to a slot's episode, and return it as a language model sees it."""
-        listed = info["admissible_commands"]
+        listed = known_commands(info)
         if listed is None:
             raise AgentError(
                 f"{self._play.algorithm} chooses from a list of commands, and this environment "
@@ -276,6 +276,8 @@ class ActorAgent:
                 self._before[turn.episode.key] = choice.command
                 commands = position.moment.commands
                 notes = {"value": choice.value, **choice.statistics, **choice.notes}
+                if has_partial_list(turn.info):
+                    notes["partial_list"] = True
                 if len(choice.visits):
                     notes |= root_notes(commands, choice.visits, choice.prior)
                 answers[turn.episode.key] = Action(self._texts.string(choice.command), notes=notes)

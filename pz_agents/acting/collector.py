@@ -30,6 +30,7 @@ from pz_agents.worldmodel.texts import Texts
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, InfraError
 from pz_envs.seeding import derive_seed, generator
+from pz_envs.textenv import has_partial_list
 
 HUNG_SECONDS = 600.0
 """An operation of an environment that takes longer is a failure."""
@@ -38,6 +39,8 @@ MAX_EMPTY_COLLECTIONS = 3
 """Collections in a row without one whole episode, after which a run gives up."""
 
 COUNTERS = ("env_steps", "episodes", "failed_episodes", "barren_collections")
+PARTIAL_LISTS = "partial_lists"
+"""A further counter, of the runs in which a list of commands has taken too long."""
 
 MakeActor = Callable[..., BaseActor]
 """Makes an actor of the keyword arguments ``explore``, ``commands``, ``prior`` and ``alone``."""
@@ -57,6 +60,7 @@ class Played:
     success: None where the environment tells no maximum.
     statistics: means over its turns of what the searches said.
     failed_priors: turns that the language model was asked about and gave no opinion on.
+    partial_lists: turns that were played with a list that had taken too long.
     """
 
     positions: tuple[Position, ...] = ()
@@ -71,6 +75,7 @@ class Played:
     statistics: Mapping[str, float] = field(default_factory=dict)
     error: str | None = None
     failed_priors: int = 0
+    partial_lists: int = 0
 
 
 @dataclass(slots=True, eq=False)
@@ -84,6 +89,7 @@ class _Live:
     position: Position | None = None
     score: float = 0.0
     paid: float = 0.0
+    partial_lists: int = 0
     positions: list[Position] = field(default_factory=list)
     choices: list[Choice] = field(default_factory=list)
     rewards: list[float] = field(default_factory=list)
@@ -271,6 +277,7 @@ class Collector:
             live.position = self.actor.position(place, observation, info, None)
             stream = generator(self._settings.seed, live.key, "begin")
             self.actor.begin(live.position, live.turns, stream)
+            live.partial_lists += has_partial_list(info)
             return None
         observation, reward, terminated, truncated, info = answer.value
         self.actor.note_step(place, answer.slot.env, reward)
@@ -282,6 +289,7 @@ class Collector:
         live.position = self.actor.position(place, observation, shown, command)
         goes_on = self.actor.arrive(live.position, terminated=terminated, won=bool(info["success"]))
         if goes_on and not (terminated or truncated) and len(live.choices) < live.turns:
+            live.partial_lists += has_partial_list(info)
             return None
         live.turns = len(live.choices)
         self.actor.finish(live.position)
@@ -303,6 +311,7 @@ class Collector:
             statistics=merge_means([choice.statistics for choice in live.choices], sum),
             failed_priors=sum(choice.statistics.get("llm_success") == 0 for choice in live.choices),
             values=tuple(choice.value for choice in live.choices),
+            partial_lists=live.partial_lists,
         )
 
 
@@ -333,6 +342,13 @@ def count_episodes(
     counters["failed_episodes"] += len(errors)
     counters["barren_collections"] = barren
     counters["env_steps"] += sum(len(episode.choices) for episode in whole)
+    if partial := sum(episode.partial_lists for episode in whole):
+        counters[PARTIAL_LISTS] = counters.get(PARTIAL_LISTS, 0) + partial
+        _logger.warning(
+            "in %d of %d training turns so far, the list of commands took too long, and the "
+            "episode went on with the commands found by then. `env_kwargs.timeout_s` sets the time",
+            *(counters[PARTIAL_LISTS], counters["env_steps"]),
+        )
     return whole
 
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.acting.actor import Mode
-from pz_agents.acting.collector import Collector, MakeActor, mean, shows_score
+from pz_agents.acting.collector import PARTIAL_LISTS, Collector, MakeActor, mean, shows_score
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.training.user_functions import call_metrics
 from pz_agents.types import Trajectory, drop_untold
@@ -95,4 +95,6 @@ def _held_out_metrics(played: Sequence[Trajectory]) -> dict[str, float]:
     notes = [step.notes for episode in played for step in episode.steps]
     if searched := [float(note["searched"]) for note in notes if "searched" in note]:
         metrics["searched"] = mean(searched)
+    if partial := sum("partial_list" in note for note in notes):
+        metrics[PARTIAL_LISTS] = float(partial)
     return drop_untold(metrics, played)

@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from pz_agents.errors import AgentError
 from pz_agents.types import Action, Turn
+from pz_envs.textenv import known_commands
 
 
 class FirstEntryAgent:
@@ -16,7 +17,7 @@ class FirstEntryAgent:
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:
         """Return each turn's first command; AgentError where the environment lists none."""
-        lists = [turn.info["admissible_commands"] for turn in turns]
+        lists = [known_commands(turn.info) for turn in turns]
         if any(commands is None for commands in lists):
             raise AgentError(
                 "`first` plays the first of `admissible_commands`, and this environment lists none"

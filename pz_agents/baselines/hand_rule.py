@@ -21,6 +21,7 @@ from pz_agents.models.protocol import LanguageModel
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template
 from pz_agents.types import Action, Trajectory, Turn
+from pz_envs.textenv import known_commands
 
 _REPLY_TOKENS = 16
 """Room that a prompt leaves for the reply; a longer command gets more."""
@@ -49,7 +50,7 @@ class HandRuleAgent(ZeroShot):
 
     def act(self, turns: Sequence[Turn]) -> list[Action]:
         """Return each turn's best command; AgentError where the environment lists none."""
-        lists = [turn.info.get("admissible_commands") or () for turn in turns]
+        lists = [known_commands(turn.info) or () for turn in turns]
         if not all(lists):
             raise AgentError(
                 "`hand-rule` ranks the `admissible_commands`, and this environment lists none"
@@ -71,7 +72,7 @@ class HandRuleAgent(ZeroShot):
         if turn.index == 0:
             self._played[turn.episode.key] = []
         played = self._played.setdefault(turn.episode.key, [])
-        commands, instruction = turn.info["admissible_commands"], turn.info.get("instruction", "")
+        commands, instruction = known_commands(turn.info) or (), turn.info.get("instruction", "")
         rule = [hand_rule(instruction, command, played, *self._weights) for command in commands]
         best = int(np.argmax(np.add(log_probs, rule)))
         played.append(commands[best])

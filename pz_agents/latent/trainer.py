@@ -17,10 +17,7 @@ from typing import Any, ClassVar
 import torch
 
 from pz_agents.acting.actor import BaseActor
-from pz_agents.acting.collector import (
-    Collector,
-    mean,
-)
+from pz_agents.acting.collector import PARTIAL_LISTS, Collector, mean
 from pz_agents.acting.evaluation import evaluate
 from pz_agents.acting.policy_files import load_weights, policy_folder
 from pz_agents.acting.root_prior import RootPrior
@@ -244,7 +241,8 @@ class LatentTrainer(CollectingTrainer):
         waiting = load_replay(self.replay, resumed)
         if self.settings.off_policy:
             self.delayed.load_state(waiting)
-        self.counters |= {name: state["counters"][name] for name in self.counters}
+        names = [*self.counters, *({PARTIAL_LISTS} & state["counters"].keys())]
+        self.counters |= {name: state["counters"][name] for name in names}
         self.schedule.load_state(state["owed"])
         commands: Mapping[str, Sequence[int]] = state["commands"]
         return commands

@@ -7,14 +7,14 @@ import contextlib
 from pz_agents.planner.settings import PlannerSettings
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError
-from pz_envs.textenv import TextEnv
+from pz_envs.textenv import TextEnv, known_commands
 
 
 def check_environment(name: str, settings: PlannerSettings) -> None:
     """Raise a ``ConfigError`` if the game ``name`` lists no commands, or may not be searched."""
     made = make_env(name, purpose="train", admissible_commands=True, **settings.env_kwargs)
     with contextlib.closing(made) as env:
-        if env.reset(seed=0)[1]["admissible_commands"] is None:
+        if known_commands(env.reset(seed=0)[1]) is None:
             raise ConfigError(
                 f"the planner chooses from a list of commands, and {name} lists none. "
                 "Return them as `admissible_commands` at every turn, or train a language model, "

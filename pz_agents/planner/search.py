@@ -16,7 +16,7 @@ from pz_agents.planner.graph import Edge, Graph, Node, discount_for
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.world_model import Chance
 from pz_agents.reader.memory import History, State
-from pz_envs.textenv import TextEnv
+from pz_envs.textenv import TextEnv, known_commands
 
 _WAVES = 6
 """Batches of a search. Each goes at most one step deeper."""
@@ -125,7 +125,7 @@ def expand_in_environment(policy: Policy, tried: Sequence[Expansion]) -> list[Ed
         observation, reward, terminated, truncated, info = env.step(command)
         child = None
         if not (terminated or truncated):
-            commands = tuple(dict.fromkeys(info["admissible_commands"] or ("look",)))
+            commands = tuple(dict.fromkeys(known_commands(info) or ("look",)))
             child = root.graph.visit(root.history.observe(observation, commands), commands)
             child.snapshot = child.snapshot or env.snapshot()
         env.restore(present)

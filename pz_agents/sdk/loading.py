@@ -30,6 +30,7 @@ from pz_agents.types import Action, Turn
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, PzError, did_you_mean
 from pz_envs.seeding import generator
+from pz_envs.textenv import known_commands
 
 if TYPE_CHECKING:
     from pz_agents.models.protocol import LanguageModel
@@ -213,7 +214,7 @@ class RandomAgent:
 
     def _choose(self, turn: Turn) -> str:
         rng = generator(turn.seed)
-        commands = turn.info["admissible_commands"]
+        commands = known_commands(turn.info)
         if not commands:
             env = turn.episode.env
             action = None if env is None else env.random_action(rng)

@@ -36,7 +36,7 @@ from pz_agents.search.mcts import (
 from pz_agents.types import Action, Trajectory, Turn
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
-from pz_envs.textenv import Info, TextEnv
+from pz_envs.textenv import Info, TextEnv, known_commands
 
 NOVELTY = 0.01
 """The worth of a state that is not closed, far below any gain in score: it leads on where nothing
@@ -299,7 +299,7 @@ class SimulatorModel:
         return True
 
     def _commands(self, info: Info) -> tuple[str, ...]:
-        listed = info["admissible_commands"]
+        listed = known_commands(info)
         if listed is not None:
             return tuple(listed)
         drawn = [self._env.random_action(self._generator) for _ in range(self._candidates)]

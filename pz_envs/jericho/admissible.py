@@ -110,6 +110,9 @@ class AdmissibleCommands:
         cache: where lists are kept; None keeps none. ``fast`` keeps its own, in memory.
         timeout_s: seconds after which ``commands`` gives up.
 
+    Attributes:
+        partial: after ``commands`` has given up, the exits and what it had found by then.
+
     Raises:
         ConfigError: an unknown mode, or jericho is not installed.
     """
@@ -144,6 +147,8 @@ class AdmissibleCommands:
         self._engine = f"jericho {engine} pz {_VERSION}"
         self._counts_turns = False
         self._tries = 0
+        self._worked: list[str] = []
+        self.partial: Names = ()
 
     def commands(self) -> tuple[str, ...] | None:
         """Return the current state's commands, plainest first, or None when time ran out.
@@ -153,7 +158,7 @@ class AdmissibleCommands:
         """
         if not self._reads_a_line():
             return ()
-        deadline = time.monotonic() + self._timeout
+        deadline, self._worked = time.monotonic() + self._timeout, []
         try:
             if self._mode == "fast":
                 return self._fast_commands(deadline)
@@ -164,12 +169,14 @@ class AdmissibleCommands:
         except OutOfTime:
             if not self._warned:
                 _LOG.warning(
-                    "admissible commands of story %s (%s) took longer than %.1f s; none given",
+                    "admissible commands of story %s (%s) took longer than %g s; such a list "
+                    "is None, and `partial_commands` in `extra` has what was found",
                     self._md5,
                     self._mode,
                     self._timeout,
                 )
             self._warned = True
+            self.partial = self._found_so_far()
             return None
 
     def names(self) -> tuple[str, ...]:
@@ -181,6 +188,14 @@ class AdmissibleCommands:
     def objects(self) -> Any:
         """Return the present world's objects (``Probe.objects``)."""
         return self._probe.objects()
+
+    def _found_so_far(self) -> Names:
+        """Return a command for each effect of the unfinished search, and the exits."""
+        exits = [t.text for t in self._story.templates if beyond.DIRECTION.fullmatch(t.text)]
+        tries = list(dict.fromkeys([*exits, *self._worked]))
+        with self._probe.remembered():
+            outcomes = dict(self._outcomes(tries, math.inf))
+        return tuple(self._plainest(outcomes).values())
 
     def _place(self, objects: Any) -> int:
         return int(objects[0, self._frotz.player_obj_num]) if objects.size else 0
@@ -391,7 +406,15 @@ class AdmissibleCommands:
         for start in range(0, len(commands), BATCH):
             _check_time(deadline)
             batch = commands[start : start + BATCH]
-            yield from zip(batch, self._probe.attempt(batch), strict=True)
+            yield from zip(batch, self._try_batch(batch), strict=True)
+
+    def _try_batch(self, commands: Sequence[str]) -> list[Outcome]:
+        """Try commands, and keep those with an effect in case time runs out."""
+        outcomes = self._probe.attempt(commands)
+        for command, outcome in zip(commands, outcomes, strict=True):
+            if outcome.effect:
+                self._worked.append(command)
+        return outcomes
 
     def _effects(
         self,
@@ -411,7 +434,7 @@ class AdmissibleCommands:
         for batch in batches(templates, in_reach, refusals, only):
             _check_time(deadline)
             commands = [fill_text(template.text, names) for template, names in batch]
-            outcomes = self._probe.attempt(commands)
+            outcomes = self._try_batch(commands)
             self._tries += len(commands)
             for (template, names), command, outcome in zip(batch, commands, outcomes, strict=True):
                 effect, refused, reply = outcome

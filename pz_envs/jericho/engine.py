@@ -35,6 +35,8 @@ _KEYS = {"enter": "", "return": "", "space": " "}
 _KEY_COMMANDS = ("enter", "q")
 _IDLE_COMMANDS = ("wait", "yes", "no")
 """Listed where nothing has an effect: the game then waits for time to pass, or for an answer."""
+_UNSEARCHED = ("north", "south", "east", "west", "up", "down", "wait")
+"""Stands for the commands found so far where a search has found none."""
 _LONGEST_READ = 10_000
 _LONGEST_TEXT = 8192  # the interpreter's buffer for a game's answer
 _FIRST_SEED = 1000
@@ -61,7 +63,8 @@ class Report(NamedTuple):
 
     ``accepted`` is False when the input rules or the game's parser refused the command. ``expert``
     is the walkthrough's next command while the episode follows it. ``commands`` is None unless the
-    engine was asked to list them and had the time.
+    engine was asked to list them and had the time. If it had not, ``partial`` has those that it
+    found.
     """
 
     text: str
@@ -71,6 +74,7 @@ class Report(NamedTuple):
     accepted: bool
     expert: str | None
     commands: tuple[str, ...] | None
+    partial: tuple[str, ...] | None = None
 
 
 class Engine:
@@ -149,6 +153,7 @@ class Engine:
         self._over = self._won = False
         self._followed: int | None = None
         self._commands: tuple[str, ...] | None = None
+        self._partial: tuple[str, ...] | None = None
 
     @functools.cached_property
     def _quick(self) -> Any:
@@ -242,6 +247,7 @@ class Engine:
             commands: all that ``step`` was given since.
         """
         lister, self._lister, self._commands = self._lister, None, None
+        self._partial = None if lister is None else _UNSEARCHED
         try:
             report = self.load(origin) if isinstance(origin, bytes) else self.start(*origin)
             for command in commands:
@@ -362,6 +368,7 @@ class Engine:
         if self._lister is not None:
             commands = self._search_commands(self._lister)
             self._commands = _IDLE_COMMANDS if commands == () and not self._over else commands
+            self._partial = (self._lister.partial or _UNSEARCHED) if commands is None else None
 
     def _search_commands(self, lister: Any) -> tuple[str, ...] | None:
         if self._over:
@@ -373,9 +380,8 @@ class Engine:
         return commands
 
     def _report(self, text: str, *, accepted: bool) -> Report:
-        return Report(
-            text, self._score, self._over, self._won, accepted, self._expert(), self._commands
-        )
+        lists = self._commands, self._partial
+        return Report(text, self._score, self._over, self._won, accepted, self._expert(), *lists)
 
 
 def _read(refused: RefusedVerbs, text: str) -> tuple[str, str | None, bool]:

@@ -23,7 +23,7 @@ from pz_envs.jericho._verbatim import VerbatimEngine
 from pz_envs.jericho.engine import HALTED, Engine, Report
 from pz_envs.jericho.games import MIT_ZORK1_MD5, find_game
 from pz_envs.process import Worker
-from pz_envs.textenv import Outcome, ReplyFormat, TextEnv, World
+from pz_envs.textenv import PARTIAL_COMMANDS, Outcome, ReplyFormat, TextEnv, World
 
 _LOG = logging.getLogger(__name__)
 
@@ -118,10 +118,10 @@ class InterpreterEnv(TextEnv):
 
     def _outcome_of(self, report: Report, before: float) -> Outcome:
         """Return the outcome of a report after a score of ``before``."""
-        text, score, over, won, accepted, self._expert, commands = report
+        text, score, over, won, accepted, self._expert, commands, partial = report
         listed = None if commands is None else tuple(commands)
-        reward = score - before
-        return Outcome(text, float(score), reward, over, won, accepted, listed, self._extra)
+        extra = self._extra if partial is None else {**self._extra, PARTIAL_COMMANDS: [*partial]}
+        return Outcome(text, float(score), score - before, over, won, accepted, listed, extra)
 
 
 class JerichoEnv(InterpreterEnv):
@@ -132,7 +132,8 @@ class JerichoEnv(InterpreterEnv):
     death that it announces. ``info["extra"]["engine_restarts"]`` counts the engines that were lost.
     An error in the story file ends the episode too: then the text says so, and
     ``info["extra"]["halted"]`` is True. An isolated engine that is lost while it lists commands
-    costs that list alone.
+    costs that list alone. Such a list is None, as is one that takes too long, and
+    ``info["extra"]["partial_commands"]`` has the commands that were found so far.
 
     The expert is certified for ``reset(options={"expert": True})``, which plays with the seed that
     the walkthrough was recorded with; luck may break it elsewhere.

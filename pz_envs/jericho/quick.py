@@ -262,6 +262,7 @@ class QuickCommands(AdmissibleCommands):
                     continue
                 if _times(command) > 1 and effect == idle(_times(command)):
                     continue
+                self._worked.append(command)
                 if command.isdigit():  # what was said leaves no trace in the world
                     effects[command.encode()] = (command, *batch[command])
                 elif effect not in effects or plainness(command) < plainness(effects[effect][0]):

@@ -18,7 +18,7 @@ from pz_envs.jericho.grammar import ALL, read_templates
 
 jericho = pytest.importorskip("jericho")
 
-from pz_envs.jericho.admissible import AdmissibleCommands, Refusals  # noqa: E402
+from pz_envs.jericho.admissible import AdmissibleCommands, OutOfTime, Refusals  # noqa: E402
 from pz_envs.jericho.cache import CommandCache  # noqa: E402
 from pz_envs.jericho.commands import refusal, refused_verbs  # noqa: E402
 from pz_envs.jericho.probe import Probe, load_loop  # noqa: E402
@@ -208,6 +208,17 @@ def test_a_game_that_is_over_has_no_commands(game):
     game.frotz_lib.set_narrative_text(b"****  You have died  ****")
     assert game.game_over()
     assert lister(game).commands() == ()
+
+
+def test_a_search_that_runs_out_of_time_keeps_what_it_has_found(game, monkeypatch):
+    whole, hasty = lister(game).commands(), lister(game)
+
+    def give_up(*arguments):
+        raise OutOfTime
+
+    monkeypatch.setattr(hasty, "_beyond", give_up)
+    assert hasty.commands() is None
+    assert sorted(hasty.partial) == sorted(whole)
 
 
 def test_out_of_time_gives_none_once_logged_and_caches_nothing(game, tmp_path, caplog):

@@ -34,6 +34,7 @@ from pz_agents.types import Action, Trajectory, Turn
 from pz_envs._formats import NewerFormatError
 from pz_envs.errors import DataError, PzError
 from pz_envs.seeding import generator
+from pz_envs.textenv import known_commands
 
 gives_verdict = contextvars.ContextVar("gives_verdict", default=True)
 """Whether a run without `verdict_episodes` gets a verdict. A timed run turns this off."""
@@ -229,6 +230,8 @@ class Judge:
         played = self._played
         if failed := sum(episode.status == "failed" for episode in played):
             yield f"{failed:,} episodes of the trained player failed and count as the worst."
+        if partial := sum("partial_list" in step.notes for e in played for step in e.steps):
+            yield f"In {partial:,} turns of the trained player, the list of commands took too long."
         if clipped := sum(map(is_clipped, played)):
             yield (
                 f"{clipped:,} episodes scored below 0 or above the game's maximum (`_max_score`), "
@@ -268,7 +271,7 @@ class _RandomPlayer(RandomAgent):
     def act(self, turns: Sequence[Turn]) -> list[Action]:
         if self.lists_commands is None:
             env = turns[0].episode.env
-            self.lists_commands = bool(turns[0].info["admissible_commands"])
+            self.lists_commands = bool(known_commands(turns[0].info))
             self.is_defined = self.lists_commands or (
                 env is not None and env.random_action(generator(0)) is not None
             )
