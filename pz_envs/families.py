@@ -153,6 +153,8 @@ class Family:
     files: returns the data files that are played with these arguments, by name: their paths, or
         the hash itself where that is known without the file. None: every file counts that is named
         in the arguments or lies in the data folder.
+    has_rooms: its games are text adventures, whose texts say which room the player is in.
+    stop_command: a command that leaves its games as they are and takes none of their turns.
     """
 
     name: str
@@ -171,3 +173,5 @@ class Family:
     _edition: Callable[[Kwargs, Mapping[str, Path | str]], _Edition | None] | None = None
     # Returns what downloads the freely licensed files of these arguments; None if there are none.
     _free_download: Callable[[Kwargs], Callable[[], None] | None] | None = None
+    has_rooms: bool = False
+    stop_command: str | None = None

@@ -99,6 +99,11 @@ class BaseActor:
         """The commands that a checkpoint must keep for this actor, by number."""
         return ()
 
+    @property
+    def turn_limit(self) -> int:
+        """The most turns of an episode, as of the last whole step."""
+        return self._play.max_turns
+
     def note_step(self, slot: int, env: TextEnv | None, reward: float) -> None:
         """Note a slot's environment and its last reward, before ``position`` is called."""
 

@@ -98,9 +98,9 @@ class _Live:
 class _Quota:
     """Hands out the episodes of a step, or with `turns_per_step` its turns."""
 
-    def __init__(self, settings: PlaySettings) -> None:
+    def __init__(self, settings: PlaySettings, max_turns: int) -> None:
         self.most_episodes = settings.turns_per_step or settings.episodes_per_step
-        self._counts_turns, self._max_turns = settings.turns_per_step > 0, settings.max_turns
+        self._counts_turns, self._max_turns = settings.turns_per_step > 0, max_turns
         self._left = self.most_episodes
 
     def reserve(self, *, is_alone: bool) -> int:
@@ -175,7 +175,7 @@ class Collector:
         self, actor: BaseActor, count: EpisodeCount | Sequence[int]
     ) -> list[Trajectory]:
         """Play the first ``count`` held-out episodes, or those of these numbers, in their order."""
-        settings, turns = self._settings, self._settings.max_turns
+        settings, turns = self._settings, self.actor.turn_limit
         agent = ActorAgent(actor.texts, lambda env: actor, slots=settings.slots)
         played = play_held_out(
             agent,
@@ -194,7 +194,7 @@ class Collector:
     def collect(self, step: int) -> list[Played]:
         """Play the episodes of a step and return them in their order."""
         settings, slots = self._settings, self._collecting.idle
-        quota, self.collected_tasks = _Quota(settings), set()
+        quota, self.collected_tasks = _Quota(settings, self.actor.turn_limit), set()
         while len(slots) < min(settings.slots, quota.most_episodes):
             slots.append(self._new_slot())
         played: list[Played] = []

@@ -17,6 +17,7 @@ from pz_agents.acting.collector import (
 )
 from pz_agents.acting.evaluation import evaluate
 from pz_agents.acting.settings import PlaySettings
+from pz_agents.policy_records.play import record_of_settings, write_play_record
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import load_function
@@ -66,6 +67,12 @@ class CollectingTrainer(Trainer):
     def undo_step(self) -> bool:
         """Return whether the step failed before it changed anything."""
         return self._is_unchanged
+
+    def _record_turn_limit(self, settings: PlaySettings, policy: Path) -> None:
+        """Store with a policy the turn limit that it needs, if that has grown."""
+        turns = max(game.actor.turn_limit for game in self.games)
+        if turns > settings.max_turns:
+            write_play_record(policy, record_of_settings(settings.resolved() | {"max_turns": turns}))
 
     @property
     def _played(self) -> list[Played]:
@@ -136,6 +143,7 @@ class ActingTrainer(CollectingTrainer):
         texts = self.texts.strings()[: self._whole_texts]
         write_json(folder / "run.json", {"counters": self.counters, "texts": texts})
         write_json(folder / "policy/config.json", self.settings.resolved(), indent=1)
+        self._record_turn_limit(self.settings, folder / "policy")
 
     def close(self) -> None:
         """Close the environments."""

@@ -18,7 +18,7 @@ from pz_agents.policy_records.play import (
     PlayRecord,
     describe_differences,
     read_play_record,
-    read_run_record,
+    read_player_record,
     spell_setting,
 )
 from pz_agents.policy_records.runs import read_run_settings
@@ -64,7 +64,7 @@ def find_record(agent: str, model: str, agent_kwargs: Mapping[str, Any]) -> tupl
     if agent not in TRAINERS and needs_model(agent):
         return model, read_play_record(model)
     folder = str(agent_kwargs.get("folder", "")) if agent in TRAINERS else ""
-    return folder, read_run_record(folder) if folder else PlayRecord()
+    return folder, read_player_record(folder) if folder else PlayRecord()
 
 
 def default_env(record: PlayRecord, policy: str = "") -> str:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.acting.actor import BaseActor, Choice, Position
-from pz_agents.go_explore.explorer import Explorer, has_rooms
+from pz_agents.go_explore.explorer import HORIZON, Explorer, has_rooms
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.latent.sections import ExploreSettings
 
@@ -22,6 +22,12 @@ class GraphActor(BaseActor):
         self._graph, self._exploring, self._by_room = graph, settings, has_rooms(env)
         self._returns = returns
         self._explorers: dict[int, Explorer] = {}
+
+    @property
+    def turn_limit(self) -> int:
+        """`max_turns` or, up to `grow_to`, what leaves room to explore behind the best path."""
+        first, most = super().turn_limit, self._exploring.grow_to
+        return first if most <= first else min(max(first, self._graph.route_turns + HORIZON), most)
 
     def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
         """Choose where the episode returns to."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from pz_agents.go_explore.novelty import Novelty, kinds_of
+from pz_agents.go_explore.novelty import WAYS_BACK, Novelty, gets_rid, kinds_of
 from pz_agents.go_explore.places import Outcomes, Place
 from pz_agents.go_explore.states import News, State, is_dark
 from pz_agents.go_explore.visits import Visit
@@ -14,12 +14,12 @@ class Experience:
     """The map of a game, what each command has done, and which are still untried.
 
     Args:
-        prior_power: see ``Novelty``.
+        prior_power, undo_weight: see ``Novelty``.
     """
 
-    def __init__(self, prior_power: float) -> None:
+    def __init__(self, prior_power: float, undo_weight: float = 1.0) -> None:
         self.places: dict[str, Place] = {}
-        self.novelty = Novelty(prior_power)
+        self.novelty = Novelty(prior_power, undo_weight)
         self._news = News()
         self._tried_beside: dict[str, set[str]] = defaultdict(set)
 
@@ -57,10 +57,12 @@ class Experience:
         place = self.places.setdefault(state.place, Place())
         for command in state.commands:
             if command not in place.outcomes:
-                place.outcomes[command] = Outcomes(
-                    place, kinds_of(command, state, self._news.things)
-                )
+                kinds = kinds_of(command, state, self._news.things)
+                place.outcomes[command] = Outcomes(place, kinds, undoes=gets_rid(command))
             place.outcomes[command].on_entry += visit.episode not in place.episodes
+        back = place.outcomes.get(WAYS_BACK.get(visit.command, ""))
+        if back and not back.tries and visit.before and visit.before.state.place != state.place:
+            back.undoes = True
         place.episodes.add(visit.episode)
         place.brought |= state.held
 

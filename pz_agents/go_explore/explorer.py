@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.acting.actor import Position
+from pz_agents.go_explore.counters import hide_counters
 from pz_agents.go_explore.goal_selection import Return, choose_return
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.novelty import NOVEL
@@ -17,22 +18,24 @@ from pz_agents.go_explore.values import ActionValues
 from pz_agents.go_explore.visits import Ending, Visit
 from pz_agents.latent.sections import ExploreSettings
 from pz_agents.search.tree import Floats
-from pz_envs.catalog import find
+from pz_envs.catalog import find, find_family
 
-FAMILIES_WITH_ROOMS = ("jericho", "textworld")
-_HORIZON = 50
+HORIZON = 50
 """Turns by which an episode may be longer than the best path, as in XTX (Tuyls et al., 2022)."""
 
 
 def has_rooms(env: str) -> bool:
     """Return whether an environment is a text adventure, which prints headings of rooms."""
-    return find(env).family in FAMILIES_WITH_ROOMS
+    return find_family(find(env).family).has_rooms
 
 
-def state_of(position: Position, *, by_room: bool) -> State:
-    """Return a position's state. Places of tasks with different instructions are different."""
+def state_of(position: Position, *, by_room: bool, counters: Sequence[str] = ()) -> State:
+    """Return a position's state. Places of tasks with different instructions are different.
+
+    A place that is the whole text ignores the numbers that ``counters`` names.
+    """
     moment = position.moment
-    place = (by_room and position.room) or moment.observation
+    place = (by_room and position.room) or hide_counters(moment.observation, counters)
     task = zlib.crc32(moment.instruction.encode())
     return State(f"{task:08x} {place}", position.score, moment.commands)
 
@@ -63,7 +66,8 @@ class Explorer:
     ) -> None:
         self._graph, self._known = graph, graph.known
         self._patience, self._by_room = settings.patience, by_room
-        start = state_of(position, by_room=by_room)
+        self._counters = graph.counters.found
+        start = state_of(position, by_room=by_room, counters=self._counters)
         self.is_new = start not in graph.goals
         chosen = choose_return(graph, settings, start, turns, random) if returns else Return([], [])
         moves, self._path, edit = chosen
@@ -73,7 +77,7 @@ class Explorer:
         self._news = News()
         self._news.read(start)
         best = graph.last_reward(start)
-        self._limit = max(best.depth if best else 0, len(moves)) + _HORIZON
+        self._limit = max(best.depth if best else 0, len(moves)) + HORIZON
         self._dull_turns = 0
         self._follower = Follower(moves)
         self.recorded_command = self._follower.command(start)
@@ -86,7 +90,8 @@ class Explorer:
 
     def arrive(self, position: Position, command: str, *, terminated: bool, won: bool) -> None:
         """Record where ``command`` led."""
-        origin, state = self._visit.state, state_of(position, by_room=self._by_room)
+        origin = self._visit.state
+        state = state_of(position, by_room=self._by_room, counters=self._counters)
         ending: Ending = ""
         if terminated:
             ending = "end" if won or state.score > origin.score else "death"
@@ -101,7 +106,7 @@ class Explorer:
         self._visit = Visit(self._visit, command, state, position.state, ending, opened, missed)
         self._graph.add(self._visit)
         if self._visit.reward:
-            self._limit = max(self._limit, self._visit.depth + _HORIZON)
+            self._limit = max(self._limit, self._visit.depth + HORIZON)
         self._values.arrive(command, state)
 
     def wants_advice(self) -> bool:

@@ -65,7 +65,8 @@ class Exploring(GraphMethod):
         settings, graph = self.settings, self.graphs[env]
         search = self._search.collecting_actor(model, texts, env, **kwargs)
         assert isinstance(search, SearchActor)
-        self._backups[env] = Backups(graph, settings.learner.discount, settings.max_turns)
+        horizon = max(settings.max_turns, self._exploring.grow_to)
+        self._backups[env] = Backups(graph, settings.learner.discount, horizon)
         self._best[env] = best_commands(graph)
         return ExploringActor(search, settings, env, graph, kwargs.get("prior"))
 

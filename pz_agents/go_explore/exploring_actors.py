@@ -10,12 +10,13 @@ import numpy as np
 from pz_agents.acting.actor import Choice, Position, PriorActor
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.go_explore.actor import GraphActor
-from pz_agents.go_explore.explorer import FAMILIES_WITH_ROOMS, state_of
+from pz_agents.go_explore.explorer import state_of
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.states import State
 from pz_agents.latent.method import Root, SearchActor
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.search.mcts import add_noise, softmax
+from pz_envs.catalog import find_family
 
 _CONCENTRATION = 1.0
 """Sum of the parameters of the Dirichlet noise."""
@@ -107,11 +108,9 @@ class LoopAvoidingActor(PriorActor):
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Count the commands that led here, and search from all positions."""
+        by_room = find_family(self.game.family).has_rooms
         for position in positions:
-            slot, state = (
-                position.slot,
-                state_of(position, by_room=self.game.family in FAMILIES_WITH_ROOMS),
-            )
+            slot, state = position.slot, state_of(position, by_room=by_room)
             if position.before is None:
                 self._loops[slot] = defaultdict(float)
             else:

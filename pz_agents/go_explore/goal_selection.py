@@ -25,6 +25,8 @@ _FEWEST_TURNS = 10
 """Turns to explore that a return must leave, or a third of a short episode."""
 _MOST_DIRECT = 6
 """Tries of a direct path to a goal whose own path leaves fewer turns."""
+_DIRECT_LENGTH = 0.75
+"""Where a direct path is not needed, it is taken if it has at most this share of the turns."""
 _FLOOR = 0.03
 """The novelty of a state in which everything was tried."""
 _GREED = 1.5
@@ -90,6 +92,10 @@ def choose_return(
         if len(moves) < turns:
             return Return(moves, [], _direct(goal))
         goal = _draw_goal(graph, near, random)
+    elif goal and settings.direct_returns and not graph.edits[_direct(goal)]:
+        moves = editor.direct(goal)
+        if 0 < len(moves) <= _DIRECT_LENGTH * goal.depth:
+            return Return(moves, [], _direct(goal))
     return _path_to(graph, editor, goal, random) if goal else Return([], [])
 
 

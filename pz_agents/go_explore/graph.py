@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from pz_agents.go_explore.counters import Counters
 from pz_agents.go_explore.experience import Experience
 from pz_agents.go_explore.novelty import NOVEL
 from pz_agents.go_explore.places import Outcomes
@@ -33,9 +34,11 @@ class StateGraph:
 
     Args:
         prior_power: how much a language model's advice counts at first.
+        undo_weight: the factor on the novelty of a command that undoes something.
 
     Attributes:
         known: what the visits say about places and commands.
+        counters: the numbers in the text that places ignore.
         goals: by start, score and place, the visit that is best to return to.
         rewards: by start and name, the visit that earned a reward soonest.
         arrivals: visits by score and place.
@@ -43,17 +46,20 @@ class StateGraph:
         replays: whether the game has been deterministic so far.
         best_scores: of each best path that does not finish the game, by its first place, as of the
             last whole step.
+        route_turns: the turns of the longest best path, as of the last whole step.
         death_cost: the most points that a death has lost.
     """
 
-    def __init__(self, prior_power: float = 0.0) -> None:
-        self.known = Experience(prior_power)
+    def __init__(self, prior_power: float = 0.0, undo_weight: float = 1.0) -> None:
+        self.known = Experience(prior_power, undo_weight)
+        self.counters = Counters()
         self.goals: dict[State, dict[tuple[float, str], Visit]] = {}
         self.rewards: dict[State, dict[str, Visit]] = defaultdict(dict)
         self.arrivals: Counter[tuple[float, str]] = Counter()
         self.edits: Counter[str] = Counter()
         self.replays = Replays()
         self.best_scores: dict[str, float] = {}
+        self.route_turns = 0
         self.death_cost = 0.0
         self._visits: list[Visit] = []
         self._committed = 0
@@ -75,6 +81,7 @@ class StateGraph:
         visit.episode = visit.before.episode if visit.before else visit.index
         self._visits.append(visit)
         self.replays.add(visit)
+        self.counters.add(visit)
         self.known.add(visit)
         if visit.before is None:
             self.edits[visit.edit] += 1
@@ -104,7 +111,11 @@ class StateGraph:
 
         The first has the highest expected score, so a path that took luck loses to a sure one.
         """
-        return [self._best_ends(start) for start in self._ends]
+        # Episodes from before a counter was found have recorded the same start under another name.
+        rivals: defaultdict[State, list[list[Visit]]] = defaultdict(list)
+        for start in self._ends:
+            rivals[self.counters.hide(start)].append(self._best_ends(start))
+        return [max(same, key=lambda ends: self._rank(ends[0])) for same in rivals.values()]
 
     def last_reward(self, start: State) -> Visit | None:
         """Return the visit at which the best episode of a start earned its last reward."""
@@ -114,8 +125,9 @@ class StateGraph:
     def commit(self) -> None:
         """Note that a step is whole: a checkpoint stores no visit after these."""
         self._committed = len(self._visits)
-        ends = (end for end, *_ in self.best_ends() if end.ending != "end")
-        self.best_scores = {end.start.place: end.state.score for end in ends}
+        ends = [end for end, *_ in self.best_ends()]
+        self.best_scores = {end.start.place: end.state.score for end in ends if end.ending != "end"}
+        self.route_turns = max((end.depth for end in ends), default=0)
 
     def metrics(self) -> dict[str, float]:
         """Return what a run logs of the graph."""

@@ -25,7 +25,12 @@ class GraphMethod(LatentMethod):
     @cached_property
     def graphs(self) -> dict[str, StateGraph]:
         """The graph of each game, by id."""
-        return {find(env).id: StateGraph(self._prior_power) for env in self.settings.games}
+        section = self.settings.exploring or self.settings.frontier
+        assert section is not None
+        return {
+            find(env).id: StateGraph(self._prior_power, section.undo_weight)
+            for env in self.settings.games
+        }
 
     def after_collection(
         self, episodes: Sequence[Played], learner: WorldModelLearner

@@ -25,6 +25,23 @@ _PSEUDO_FINDS = 4.0
 """Pseudo-count of the finds that the language model expects."""
 _FIRST_NOVELTY = 0.5
 
+_OPPOSITES = (
+    *(("north", "south"), ("east", "west"), ("up", "down"), ("in", "out")),
+    *(("northeast", "southwest"), ("northwest", "southeast"), ("ne", "sw"), ("nw", "se")),
+)
+WAYS_BACK = {
+    prefix + there: prefix + back
+    for pair in _OPPOSITES
+    for there, back in (pair, pair[::-1])
+    for prefix in ("", "go ")
+}
+_RIDDING_VERBS = ("drop", "discard", "put", "insert", "throw", "close")
+
+
+def gets_rid(command: str) -> bool:
+    """Return whether a command gives up a thing or closes it."""
+    return command.partition(" ")[0] in _RIDDING_VERBS
+
 
 def kinds_of(command: str, state: State, things: Container[str]) -> tuple[str, ...]:
     """Return a command's groups, widest first. In the dark they are other groups.
@@ -45,10 +62,11 @@ class Novelty:
     Args:
         prior_power: the advice to this power is the factor on a novelty at first. The factor then
             follows what commands with similar advice have found, so bad advice does little harm.
+        undo_weight: the factor on the novelty of a command that undoes something.
     """
 
-    def __init__(self, prior_power: float) -> None:
-        self._power = prior_power
+    def __init__(self, prior_power: float, undo_weight: float = 1.0) -> None:
+        self._power, self._undo_weight = prior_power, undo_weight
         self._tries: Counter[str] = Counter()
         self._finds: Counter[str] = Counter()
         self._deaths: Counter[str] = Counter()
@@ -58,7 +76,7 @@ class Novelty:
 
     def __call__(self, outcomes: Outcomes) -> float:
         """Return the chance of a find."""
-        chance, _ = self._estimate(outcomes.kinds)
+        chance = self._estimate(outcomes.kinds)[0] * (self._undo_weight if outcomes.undoes else 1)
         if outcomes.advice is None:
             return chance
         grade = _grade(outcomes.advice)

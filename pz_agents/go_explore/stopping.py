@@ -18,21 +18,19 @@ from pz_agents.acting.settings import PlaySettings
 from pz_agents.go_explore.explorer import state_of
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.training._run_files import read_json, write_json
-from pz_envs.catalog import find
-
-STOP = "quit"
+from pz_envs.catalog import find, find_family
 
 _FILE = "stop_scores.json"
 
 
-def can_stop(env: str) -> bool:
-    """Return whether ``STOP`` leaves an environment's game as it is."""
-    return find(env).family == "jericho"
+def find_stop_command(env: str) -> str | None:
+    """Return the command that leaves an environment's game as it is, if its family has one."""
+    return find_family(find(env).family).stop_command
 
 
 def find_stop_scores(graphs: Mapping[str, StateGraph]) -> dict[str, float]:
     """Return the best path's score by its first place, from the graphs of a run's games."""
-    stoppable = [graph for env, graph in graphs.items() if can_stop(env)]
+    stoppable = [graph for env, graph in graphs.items() if find_stop_command(env)]
     return {place: score for graph in stoppable for place, score in graph.best_scores.items()}
 
 
@@ -61,6 +59,7 @@ class StoppingActor(PriorActor):
         super().__init__(search.texts, settings, slots, prior)
         self._search, self._stop_scores = search, stop_scores
         self._targets: dict[int, float] = {}
+        self._stop = next(filter(None, map(find_stop_command, settings.games)))
 
     def choose(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
@@ -75,5 +74,5 @@ class StoppingActor(PriorActor):
             [positions[n] for n in playing], [streams[n] for n in playing]
         )
         choices = dict(zip(playing, searched, strict=True))
-        stop = Choice(self._texts.intern(STOP), np.zeros(0), 0.0)
+        stop = Choice(self._texts.intern(self._stop), np.zeros(0), 0.0)
         return [choices.get(number, stop) for number in range(len(positions))]

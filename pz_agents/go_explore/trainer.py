@@ -24,7 +24,7 @@ from pz_agents.go_explore.graph import StateGraph, load_graphs, save_graphs
 from pz_agents.go_explore.imitation import shown_path
 from pz_agents.go_explore.paths import Follower, Move, moves_of
 from pz_agents.go_explore.states import State
-from pz_agents.go_explore.stopping import STOP, can_stop
+from pz_agents.go_explore.stopping import find_stop_command
 from pz_agents.latent.sections import ExploreSettings
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.worldmodel.texts import Texts
@@ -42,17 +42,23 @@ class GraphSettings(PlaySettings):
 
 
 class PathActor(BaseActor):
-    """Follows the path that begins in an episode's first state."""
+    """Follows the path that begins in an episode's first state; its places ignore ``counters``."""
 
     def __init__(
-        self, texts: Texts, settings: PlaySettings, slots: int, paths: Sequence[Sequence[Move]]
+        self,
+        texts: Texts,
+        settings: PlaySettings,
+        slots: int,
+        paths: Sequence[Sequence[Move]],
+        counters: Sequence[str] = (),
     ) -> None:
         super().__init__(texts, settings, slots)
+        self._counters = counters
         self._paths: Mapping[State, Sequence[Move]] = {path[0][0]: path for path in paths}
         # The same task may be played with another kind of list than in training.
         self._by_place = {path[0][0].place: path for path in paths}
         self._by_room = has_rooms(settings.env)
-        self._stop = STOP if can_stop(settings.env) else None
+        self._stop = find_stop_command(settings.env)
         self._followers: dict[int, Follower] = {}
 
     def choose(
@@ -61,7 +67,7 @@ class PathActor(BaseActor):
         """Return each path's next command; without one, stop or play at random."""
         choices = []
         for position, stream in zip(positions, streams, strict=True):
-            state = state_of(position, by_room=self._by_room)
+            state = state_of(position, by_room=self._by_room, counters=self._counters)
             if position.before is None:
                 path = self._paths.get(state) or self._by_place.get(state.place, ())
                 self._followers[position.slot] = Follower(path)
@@ -79,10 +85,10 @@ class GraphTrainer(ActingTrainer):
     settings: GraphSettings
 
     def __init__(self, settings: GraphSettings, folder: Path, resumed: Path | None) -> None:
-        self.graph = StateGraph()
+        self.graph = StateGraph(undo_weight=settings.frontier.undo_weight)
         if resumed:
             load_graphs({"": self.graph}, resumed)
-        self._paths = self._best_paths()
+        self._keep_best_paths()
         super().__init__(settings, folder, resumed, Texts())
 
     @staticmethod
@@ -90,33 +96,41 @@ class GraphTrainer(ActingTrainer):
         """Return the agent that follows the paths in a run's or a policy's folder."""
         policy = policy_folder(folder, _PATHS)
         settings, texts = read_settings(policy), Texts()
+        stored = read_json(policy / _PATHS)
         paths = [
             [
                 (State(place, score, tuple(listed)), command)
                 for (place, score, listed), command in path
             ]
-            for path in read_json(policy / _PATHS)["ways"]
+            for path in stored["ways"]
         ]
-        return ActorAgent(texts, lambda env: PathActor(texts, settings, slots, paths), slots=slots)
+        counters = stored.get("counters", ())
+        return ActorAgent(
+            texts, lambda env: PathActor(texts, settings, slots, paths, counters), slots=slots
+        )
 
     def save(self, folder: Path) -> None:
         """Also write the graph, and its best paths as the policy."""
         super().save(folder)
         save_graphs({"": self.graph}, folder)
-        write_json(folder / "policy" / _PATHS, {"ways": self._paths})
+        write_json(folder / "policy" / _PATHS, {"ways": self._paths, "counters": self._counters})
 
     def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:
         settings = self.settings
         if not explore:
-            return PathActor(self.texts, settings, settings.slots, self._paths)
+            return PathActor(self.texts, settings, settings.slots, self._paths, self._counters)
         actor = GraphActor(self.texts, settings, settings.slots)
         actor.use_graph(self.graph, settings.frontier, settings.env)
         return actor
 
     def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
         self.graph.commit()
-        self._paths = self._best_paths()
+        self._keep_best_paths()
         return self.graph.metrics()
 
-    def _best_paths(self) -> list[list[Move]]:
-        return [moves_of(shown_path(self.graph, ends[0])) for ends in self.graph.best_ends()]
+    def _keep_best_paths(self) -> None:
+        """Note each start's best path, and the counters that its places ignore."""
+        graph = self.graph
+        paths = (moves_of(shown_path(graph, ends[0])) for ends in graph.best_ends())
+        self._paths = [[(graph.counters.hide(at), move) for at, move in path] for path in paths]
+        self._counters = graph.counters.found

@@ -17,6 +17,18 @@ class ExploreSettings(Settings):
     """Highest chance that an episode adds a known reward to the best path; and, if it does not,
     that it shortens or confirms that path."""
 
+    undo_weight: float = Field(default=1.0, gt=0, le=1)
+    """Factor on the novelty of the way back (`south` after `north`), and of commands that drop,
+    put, throw or close a thing."""
+
+    direct_returns: bool = False
+    """The first return to a state leaves out the detours for rewards, if that saves a quarter of
+    its turns. False: only where the recorded path leaves no turns to explore."""
+
+    grow_to: int = Field(default=0, ge=0)
+    """The turn limit grows from `max_turns` up to this, so that it is 50 turns beyond the best
+    path. Evaluation and the stored policy have that limit too. 0: it does not grow."""
+
 
 class FrontierSettings(ExploreSettings):
     """How episodes return and explore, and what the networks do beside the graph."""

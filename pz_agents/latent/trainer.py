@@ -228,6 +228,7 @@ class LatentTrainer(CollectingTrainer):
         write_json(folder / "run.json", state | self.method.save(folder, self.texts, count))
         policy = folder / "policy"
         write_json(policy / "config.json", self.settings.resolved(), indent=1)
+        self._record_turn_limit(self.settings, policy)
         torch.save(self.learner.player.state_dict(), policy / "model.pt")
         listed = {env: list(map(self.texts.string, texts)) for env, texts in commands.items()}
         write_atomic(policy / "commands.json", json.dumps(listed))

@@ -230,11 +230,25 @@ def read_play_record(model: str | Path | None) -> PlayRecord:
     if folder is None:
         return PlayRecord()
     if (folder / FILE).is_file():
-        values = read_config(folder / FILE)
-        check_format(values.pop(FORMAT_KEY, None), folder / FILE)
-        return parse_settings(PlayRecord, values, str(folder / FILE))
+        return _read_file(folder / FILE)
     is_of_run = folder.name == "policy" or folder.name.startswith("merged-")
     return read_run_record(folder.parent) if is_of_run else PlayRecord()
+
+
+def read_player_record(folder: str) -> PlayRecord:
+    """Return how a run, or its policy, plays that chooses from lists of commands.
+
+    Its settings say that, unless its turn limit has grown: then the policy has a record.
+    """
+    path = Path(folder).expanduser()
+    stored = [file for file in (path / FILE, path / "policy" / FILE) if file.is_file()]
+    return _read_file(stored[0]) if stored else read_run_record(folder)
+
+
+def _read_file(path: Path) -> PlayRecord:
+    values = read_config(path)
+    check_format(values.pop(FORMAT_KEY, None), path)
+    return parse_settings(PlayRecord, values, str(path))
 
 
 def read_run_record(folder: str | Path) -> PlayRecord:

@@ -85,4 +85,6 @@ FAMILY = Family(
     files=_played_files,
     _edition=_edition,
     _free_download=_free_download,
+    has_rooms=True,
+    stop_command="quit",
 )

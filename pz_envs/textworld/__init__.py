@@ -34,6 +34,7 @@ FAMILY = Family(
     ),
     success="The game declares its end as won.",
     position=5,
+    has_rooms=True,
     rows=(
         *(
             replace(
