@@ -75,6 +75,13 @@ def _of(node: np.void, pool: Floats, what: int) -> Floats:
     return pool[begin : begin + node["count"]]
 
 
+@_compiled
+def _copy(source: Floats, target: Floats) -> None:
+    """Fill ``target`` from the start of ``source``; assigning a slice takes seconds to compile."""
+    for at in range(len(target)):
+        target[at] = source[at]
+
+
 @_compiled_finite
 def _highest(values: Floats) -> float:
     top: float = values[0]
@@ -265,8 +272,8 @@ def plant(
         root["seen"], root["closed"], root["is_open"], root["q_sum"] = 0, 0, 1, 0.0
         root["reward"], root["discount"], root["value"] = 0.0, 1.0, values[number]
         root["visits"], root["value_sum"] = 1.0, values[number]
-        _of(root, pool, PRIOR)[:] = prior[used : used + counts[number]]
-        _of(root, pool, SHARE)[:] = prior[used : used + counts[number]]
+        _copy(prior[used:], _of(root, pool, PRIOR))
+        _copy(prior[used:], _of(root, pool, SHARE))
         _of(root, pool, Q)[:] = 0.0
         _of(root, pool, VISITS)[:] = 0.0
         used += counts[number]
@@ -440,4 +447,4 @@ def conclude(
             chosen[number] = _gumbel_root(root, pool, perturbed, scores, visits[best])
             _completed(root, pool, scores)
             _improve(root, pool, scores)
-            found[SHARE, first : first + count] = scores[:count]
+            _copy(scores, found[SHARE, first : first + count])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -19,6 +19,15 @@ Rows = Any
 """[M, N] numbers: a tensor or, of a ``CompiledModel``, an array."""
 
 Layer = Callable[[Rows], Rows]
+
+
+class Imagined(NamedTuple):
+    """What M commands lead to: reward and value [M], and the likeliest next commands [M, count]."""
+
+    reward: Floats
+    value: Floats
+    logits: Floats
+    offered: np.ndarray
 
 
 class FrozenModel:
@@ -59,9 +68,36 @@ class FrozenModel:
         """Return the rows of all parts."""
         return torch.cat(parts)
 
-    def linear(self, weight: Rows) -> Layer:
-        """Return the product with ``weight`` [O, I]."""
-        return partial(functional.linear, weight=weight)
+    def new_caches(self, *shape: int) -> Sequence[Rows]:
+        """Return room of this shape for the keys and values of each block."""
+        return [self.zeros(*shape) for _ in self._blocks]
+
+    def set_keys(self, keys: Rows) -> None:
+        """Take the policy's keys [K, E] of the commands that may be offered."""
+        self._logits: Layer = partial(functional.linear, weight=keys)
+
+    def logits(self, known: Rows) -> Floats:
+        """Return the policy's logits [M, K] of what is known after M observations."""
+        return torch.as_tensor(self._logits(self.policy(known))).cpu().double().numpy()
+
+    @torch.inference_mode()
+    def imagine(
+        self, commands: Rows, caches: Sequence[Rows], windows: np.ndarray, count: int
+    ) -> Imagined:
+        """Return what follows from the commands' tokens [M, E], with ``count`` next commands.
+
+        ``windows`` [2, M, window] are those of the commands, and of the latents that they lead to.
+        """
+        acted = self.run_blocks(commands + self.kind[1], caches, windows[0])
+        latents = self.normalise(self.latent(acted))
+        known = self.run_blocks(latents + self.kind[0], caches, windows[1])
+        logits, offered = torch.as_tensor(self._logits(self.policy(known))).topk(count, dim=1)
+        return Imagined(
+            self.expectation(self.reward(acted)),
+            self.expectation(self.value(known)),
+            logits.cpu().double().numpy(),
+            offered.cpu().numpy(),
+        )
 
     def expectation(self, logits: Rows) -> Floats:
         """Return the numbers [M] that the value's or the reward's logits stand for."""
@@ -122,9 +158,13 @@ class CompiledModel(FrozenModel):
         """Return the rows of all parts."""
         return np.concatenate(parts)
 
-    def linear(self, weight: Rows) -> Layer:
-        """Return the product with ``weight`` [O, I]."""
-        return kernels.freeze_linear(torch.from_numpy(weight), None)
+    def set_keys(self, keys: Rows) -> None:
+        """Take the policy's keys [K, E] of the commands that may be offered."""
+        self._logits = kernels.freeze_linear(torch.from_numpy(keys), None)
+
+    def logits(self, known: Rows) -> Floats:
+        """Return the policy's logits [M, K] of what is known after M observations."""
+        return np.asarray(self._logits(self.policy(known)), np.float64)
 
     def expectation(self, logits: Rows) -> Floats:
         """Return the numbers [M] that the value's or the reward's logits stand for."""

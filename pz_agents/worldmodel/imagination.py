@@ -7,7 +7,8 @@ slides exactly. What has happened in an episode is kept by the caller's slot num
 the admissible commands are unknown: a node offers the most likely of the commands seen so far.
 Keys and values are on the model's device; the trees and the row numbers stay on the CPU.
 
-On an x86 CPU, products are in 16-bit integers (``kernels.py``). Given the commands seen so far, the
+On a CPU, a narrow network takes one compiled call a simulation (``fused.py``). On an x86 CPU, the
+products of the others are in 16-bit integers (``kernels.py``). Given the commands seen so far, the
 result of a root is then the same, bit for bit, whichever roots are searched with it.
 """
 
@@ -23,6 +24,7 @@ from pz_agents.cpu.features import has_fast_integers
 from pz_agents.search.mcts import Expansion, Leaves, Roots, softmax
 from pz_agents.search.tree import Floats
 from pz_agents.worldmodel.frozen import CompiledModel, FrozenModel, Rows
+from pz_agents.worldmodel.fused import FusedModel, can_fuse
 from pz_agents.worldmodel.network import WorldModel, product_dtype
 from pz_agents.worldmodel.texts import Texts
 
@@ -39,7 +41,8 @@ class Imagination:
         slots: episodes alive at once.
         nodes_per_tree: the planner's.
         branching: commands offered below the root.
-        dtype: of products; None: int16 on an x86 CPU, else bfloat16 if there is one.
+        dtype: of products; None: float32 for a narrow network on a CPU, else int16 on an x86 CPU,
+            else bfloat16 if there is one.
     """
 
     def __init__(
@@ -57,19 +60,14 @@ class Imagination:
         self._model, self._texts = model, texts
         self._window, self._width = settings.window, settings.embed
         self._per_tree, self._branching, self._discount = nodes_per_tree, branching, discount
-        kind = model.device.type
-        integers = kind == "cpu" and has_fast_integers()
-        dtype = dtype or (torch.int16 if integers else product_dtype(kind))
-        self._freeze: Callable[[WorldModel], FrozenModel] = (
-            CompiledModel if dtype is torch.int16 else partial(FrozenModel, dtype=dtype)
-        )
+        self._freeze = _choose_layers(model, dtype)
         self._frozen = self._freeze(model)
         zeros = self._frozen.zeros
         # Rows of slot s: a ring of the last `window` tokens, then two for every node but the root.
         self._per_slot = self._window + 2 * (nodes_per_tree - 1)
         rows = slots * self._per_slot
         shape = (rows, 2, settings.heads, self._width // settings.heads)
-        self._caches = [zeros(*shape) for _ in model.blocks]
+        self._caches = self._frozen.new_caches(*shape)
         self._seen = np.zeros(slots, np.int64)
         self._known = zeros(slots, self._width)
         # Row numbers of each node's window, the newest last; -1 where there was nothing yet.
@@ -112,7 +110,7 @@ class Imagination:
         self._vocabulary |= {command: len(self._tokens) + n for n, command in enumerate(new)}
         self._tokens = frozen.join([self._tokens, tokens])
         self._policy_keys = frozen.join([self._policy_keys, keys])
-        self._logits = frozen.linear(self._policy_keys / self._width**0.5)
+        frozen.set_keys(self._policy_keys / self._width**0.5)
 
     @torch.inference_mode()
     def observe(
@@ -154,7 +152,7 @@ class Imagination:
         self._bonuses = [None] * len(lists)
         frozen, known = self._frozen, self._known[self._trees]
         values = frozen.expectation(frozen.value(known))
-        logits = torch.as_tensor(self._logits(frozen.policy(known))).cpu().double().numpy()
+        logits = frozen.logits(known)
         policies = [softmax(logits[tree, offered]) for tree, offered in enumerate(self._lists)]
         trees = np.arange(len(self._trees)) * self._per_tree
         self._windows[trees] = self._contexts(np.array(self._trees, np.int64))
@@ -164,34 +162,29 @@ class Imagination:
         """Add a bonus [A] to the predicted rewards of each root's commands, until new ``roots``."""
         self._bonuses = bonuses
 
-    @torch.inference_mode()
     def step(self, leaves: Leaves) -> Expansion:
         """Imagine each leaf from its parent."""
-        parents = leaves.parent
-        commands, bonuses = np.empty(len(parents), np.int64), np.zeros(len(parents))
-        for number, (tree, parent, action, _) in enumerate(np.transpose(leaves).tolist()):
-            is_root = parent % self._per_tree == 0
+        size, per_tree = len(leaves.tree), self._per_tree
+        commands, bonuses = np.empty(size, np.int64), np.zeros(size)
+        windows = np.empty((2, size, self._window), np.int64)
+        columns = (column.tolist() for column in leaves)
+        for number, (tree, parent, action, node) in enumerate(zip(*columns, strict=True)):
+            is_root = parent % per_tree == 0
             commands[number] = (self._lists[tree] if is_root else self._offered[parent])[action]
             if is_root and (bonus := self._bonuses[tree]) is not None:
                 bonuses[number] = bonus[action]
-        bases = np.array([self._trees[tree] for tree in leaves.tree.tolist()]) * self._per_slot
-        rows = bases + self._window + 2 * (leaves.node % self._per_tree - 1)
-        windows = np.concatenate([self._windows[parents], rows[:, None], rows[:, None] + 1], axis=1)
-        self._windows[leaves.node] = windows[:, 2:]
-        frozen, caches = self._frozen, self._caches
-        acted = frozen.run_blocks(self._tokens[commands] + frozen.kind[1], caches, windows[:, 1:-1])
-        latents = frozen.normalise(frozen.latent(acted))
-        known = frozen.run_blocks(latents + frozen.kind[0], caches, windows[:, 2:])
-        logits = torch.as_tensor(self._logits(frozen.policy(known)))
-        count = min(self._branching, logits.shape[1])
-        best, which = logits.topk(count, dim=1)
-        self._offered[leaves.node, :count] = which.cpu().numpy()
-        size = len(parents)
+            row = self._trees[tree] * self._per_slot + self._window + 2 * (node % per_tree - 1)
+            rows = [*self._windows[parent].tolist(), row, row + 1]
+            windows[0, number] = rows[1:-1]
+            windows[1, number] = self._windows[node] = rows[2:]
+        count = min(self._branching, len(self._tokens))
+        imagined = self._frozen.imagine(self._tokens[commands], self._caches, windows, count)
+        self._offered[leaves.node, :count] = imagined.offered
         return Expansion(
-            reward=frozen.expectation(frozen.reward(acted)) + bonuses,
+            reward=imagined.reward + bonuses,
             discount=np.full(size, self._discount),
-            value=frozen.expectation(frozen.value(known)),
-            logits=best.flatten().cpu().double().numpy(),
+            value=imagined.value,
+            logits=imagined.logits.ravel(),
             counts=np.full(size, count, np.int64),
         )
 
@@ -217,3 +210,14 @@ class Imagination:
         places = self._seen[slots][:, None] + np.arange(-self._window, 0)
         rows = slots[:, None] * self._per_slot + places % self._window
         return np.where(places < 0, -1, rows)
+
+
+def _choose_layers(
+    model: WorldModel, dtype: torch.dtype | None
+) -> Callable[[WorldModel], FrozenModel]:
+    """Return what freezes a model for products in ``dtype``; None: the quickest."""
+    kind = model.device.type
+    if dtype is None and kind == "cpu" and can_fuse(model.settings):
+        return FusedModel
+    dtype = dtype or (torch.int16 if kind == "cpu" and has_fast_integers() else product_dtype(kind))
+    return CompiledModel if dtype is torch.int16 else partial(FrozenModel, dtype=dtype)

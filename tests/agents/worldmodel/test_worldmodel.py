@@ -232,17 +232,20 @@ def search_rooms(world, rooms, dtype=None):
     return np.c_[result.prior.reshape(-1, 5), result.visits.reshape(-1, 5), result.values]
 
 
-@pytest.mark.parametrize("norm", ["layernorm", "simnorm"])
-def test_a_root_has_the_same_bits_alone_and_among_others(norm):
-    world = model(SMALL.model_copy(update={"embed": 136, "latent_norm": norm}))
+@pytest.mark.parametrize(
+    ("norm", "embed"), [("layernorm", 136), ("simnorm", 136), ("layernorm", 64)]
+)
+def test_a_root_has_the_same_bits_alone_and_among_others(norm, embed):
+    world = model(SMALL.model_copy(update={"embed": embed, "latent_norm": norm}))
     together = search_rooms(world, range(70))
     for rooms in ([0], [69], [66, 3, 17, 40, 5]):
         np.testing.assert_array_equal(search_rooms(world, rooms), together[rooms])
 
 
-def test_the_search_in_integers_finds_what_that_in_floats_finds():
-    rounded, exact = (search_rooms(model(), range(4), dtype) for dtype in (None, torch.float32))
-    np.testing.assert_allclose(rounded, exact, rtol=2e-3)
+@pytest.mark.parametrize(("dtype", "error"), [(torch.int16, 2e-3), (None, 2e-4)])
+def test_the_search_in_integers_or_in_one_call_finds_what_torch_finds(dtype, error):
+    rounded, exact = (search_rooms(model(), range(4), kind) for kind in (dtype, torch.float32))
+    np.testing.assert_allclose(rounded, exact, rtol=error)
     assert not np.array_equal(rounded, exact)
 
 
