@@ -131,6 +131,7 @@ class Collector:
         env: its full id.
         name: its short name, for metrics.
         actor: plays while collecting.
+        held_out: the environments that evaluations keep open.
         collected_tasks, evaluated_tasks: the keys of the last collection's and evaluation's tasks.
     """
 
@@ -150,7 +151,7 @@ class Collector:
         self._make_env = partial(
             catalog.make_env, purpose="train", admissible_commands=True, **settings.env_kwargs
         )
-        self._collecting, self._held_out = KeptSlots(), KeptSlots()
+        self._collecting, self.held_out = KeptSlots(), KeptSlots()
         self.actor = make_actor(explore=True, commands=commands)
         self.collected_tasks: set[str] = set()
         self.evaluated_tasks: set[str] = set()
@@ -163,7 +164,7 @@ class Collector:
     def close(self) -> None:
         """Close the environments."""
         self._collecting.close()
-        self._held_out.close()
+        self.held_out.close()
 
     def evaluate(self, actor: BaseActor) -> list[Trajectory]:
         """Play the held-out episodes, the same ones every time."""
@@ -186,7 +187,7 @@ class Collector:
             limits=Limits(turns=turns, invalid_streak=turns, repeats=turns),
             seed=settings.seed,
             concurrency=settings.slots,
-            kept=self._held_out,
+            kept=self.held_out,
             together=True,  # a resumed run must number new texts in the same order
         )
         return sorted(played, key=lambda trajectory: int(trajectory.key))

@@ -18,6 +18,7 @@ from pz_agents.acting.collector import (
 from pz_agents.acting.evaluation import evaluate
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.policy_records.play import record_of_settings, write_play_record
+from pz_agents.rollout.episode import KeptSlots
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import load_function
@@ -49,6 +50,10 @@ class CollectingTrainer(Trainer):
         for env in settings.games:
             find(env)
 
+    def held_out_slots(self, env: str) -> KeptSlots | None:
+        """Return the open environments of evaluations in ``env``."""
+        return next((game.held_out for game in self.games if game.env == env), None)
+
     def collect(self, step: int) -> None:
         """Play the step's episodes.
 
@@ -72,7 +77,9 @@ class CollectingTrainer(Trainer):
         """Store with a policy the turn limit that it needs, if that has grown."""
         turns = max(game.actor.turn_limit for game in self.games)
         if turns > settings.max_turns:
-            write_play_record(policy, record_of_settings(settings.resolved() | {"max_turns": turns}))
+            write_play_record(
+                policy, record_of_settings(settings.resolved() | {"max_turns": turns})
+            )
 
     @property
     def _played(self) -> list[Played]:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
+from pz_agents.rollout.episode import KeptSlots
 from pz_agents.training.weights_once import clone_tree
 from pz_agents.types import Trajectory
 from pz_envs.catalog import find
@@ -110,6 +111,10 @@ class Trainer:
             HeldOutGame(find(env).id, settings.env_kwargs, settings.max_turns, slots)
             for env in getattr(settings, "games", [settings.env])
         ]
+
+    def held_out_slots(self, env: str) -> KeptSlots | None:
+        """Return the open environments of evaluations in ``env``, if random play may use them."""
+        return None
 
     def collect(self, step: int) -> None:
         """Play the episodes of a step. A signal may end this, so it changes no saved state."""

@@ -185,6 +185,11 @@ class AdmissibleCommands:
             in_reach, _ = self._things(self._surroundings(), time.monotonic() + self._timeout)
         return (*in_reach, ALL)
 
+    def state_key(self) -> bytes:
+        """Return a hash of all that a list of the mode ``fast`` depends on."""
+        state = self._probe.memory() + self._probe.call_stack()
+        return hashlib.sha256(f"{self._md5} {self._mode}".encode() + state).digest()
+
     def objects(self) -> Any:
         """Return the present world's objects (``Probe.objects``)."""
         return self._probe.objects()
@@ -264,9 +269,8 @@ class AdmissibleCommands:
         interpreter: Any = type(self._frotz)
         with _SCREENING_LOCK:
             screening, lists = _screening(interpreter, self._story, f"{self._md5} {self._engine}")
-        memory = self._probe.memory()
-        key = hashlib.sha256(memory + self._probe.call_stack()).digest()
-        if (commands := lists.get(key)) is None:
+        if (commands := lists.get(key := self.state_key())) is None:
+            memory = self._probe.memory()
             with self._probe.remembered():
                 commands = self._screened_search(screening, memory, deadline)
             if len(lists) >= _KEPT_LISTS:

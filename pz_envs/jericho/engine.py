@@ -58,13 +58,20 @@ HALTED = "[The game stopped because of an error in its story file. This is no en
 """The last line of a turn in which the interpreter halted."""
 
 
+class Listing(NamedTuple):
+    """The admissible commands; or, if their search took too long, None and those that it found."""
+
+    commands: tuple[str, ...] | None = None
+    partial: tuple[str, ...] | None = None
+
+
 class Report(NamedTuple):
     """What a start, a command or a load led to.
 
     ``accepted`` is False when the input rules or the game's parser refused the command. ``expert``
     is the walkthrough's next command while the episode follows it. ``commands`` is None unless the
     engine was asked to list them and had the time. If it had not, ``partial`` has those that it
-    found.
+    found. An engine that defers its lists gives the state's ``list_key`` in place of both.
     """
 
     text: str
@@ -75,6 +82,7 @@ class Report(NamedTuple):
     expert: str | None
     commands: tuple[str, ...] | None
     partial: tuple[str, ...] | None = None
+    list_key: bytes | None = None
 
 
 class Engine:
@@ -86,6 +94,7 @@ class Engine:
         commands: list the admissible commands in every report, in this mode; None does not.
         timeout_s: seconds after which listing the commands gives up.
         fixed_seed: every episode has jericho's default seed for the game.
+        defers_lists: leave a list that depends on the state alone to a call of ``search_list``.
 
     Raises:
         ConfigError: jericho is not installed.
@@ -100,6 +109,7 @@ class Engine:
         commands: Literal["fast", "exact", "quick", "survey"] | None = None,
         timeout_s: float = 30.0,
         fixed_seed: bool = False,
+        defers_lists: bool = False,
     ) -> None:
         rom = Path(story).read_bytes()
         if hashlib.md5(rom).hexdigest() != md5:
@@ -152,8 +162,9 @@ class Engine:
         self._moves = 0
         self._over = self._won = False
         self._followed: int | None = None
-        self._commands: tuple[str, ...] | None = None
-        self._partial: tuple[str, ...] | None = None
+        self._defers_lists = defers_lists and commands == "fast"
+        self._listing = Listing()
+        self._list_key: bytes | None = None
 
     @functools.cached_property
     def _quick(self) -> Any:
@@ -246,8 +257,8 @@ class Engine:
             origin: a saved state, or the arguments of ``start``.
             commands: all that ``step`` was given since.
         """
-        lister, self._lister, self._commands = self._lister, None, None
-        self._partial = None if lister is None else _UNSEARCHED
+        lister, self._lister, self._list_key = self._lister, None, None
+        self._listing = Listing(partial=None if lister is None else _UNSEARCHED)
         try:
             report = self.load(origin) if isinstance(origin, bytes) else self.start(*origin)
             for command in commands:
@@ -297,6 +308,13 @@ class Engine:
     def list_commands(self) -> tuple[str, ...] | None:
         """Return the admissible commands now, by the quick mode; None when time ran out."""
         return self._search_commands(self._quick)
+
+    def search_list(self) -> Listing:
+        """Return the present state's list, in the engine's own mode."""
+        commands = self._search_commands(self._lister)
+        if commands is None:
+            return Listing(partial=self._lister.partial or _UNSEARCHED)
+        return Listing(commands if commands or self._over else _IDLE_COMMANDS)
 
     def commands_memory(self, memory: bytes | None = None) -> bytes:
         """Return what ``list_commands`` found in this episode, after it was given a ``memory``."""
@@ -365,10 +383,12 @@ class Engine:
             interruptible(self._lister.survey)
 
     def _list_commands(self) -> None:
-        if self._lister is not None:
-            commands = self._search_commands(self._lister)
-            self._commands = _IDLE_COMMANDS if commands == () and not self._over else commands
-            self._partial = (self._lister.partial or _UNSEARCHED) if commands is None else None
+        if self._lister is None:
+            return
+        if self._defers_lists and not (self._over or self.awaits_key):
+            self._listing, self._list_key = Listing(), self._lister.state_key()
+        else:
+            self._listing, self._list_key = self.search_list(), None
 
     def _search_commands(self, lister: Any) -> tuple[str, ...] | None:
         if self._over:
@@ -380,7 +400,7 @@ class Engine:
         return commands
 
     def _report(self, text: str, *, accepted: bool) -> Report:
-        lists = self._commands, self._partial
+        lists = *self._listing, self._list_key
         return Report(text, self._score, self._over, self._won, accepted, self._expert(), *lists)
 
 

@@ -18,9 +18,10 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 
 from pz_envs.errors import ConfigError, InfraError
+from pz_envs.jericho._shared_lists import find_or_search
 from pz_envs.jericho._stories import find_story_and_engine
 from pz_envs.jericho._verbatim import VerbatimEngine
-from pz_envs.jericho.engine import HALTED, Engine, Report
+from pz_envs.jericho.engine import HALTED, Engine, Listing, Report
 from pz_envs.jericho.games import MIT_ZORK1_MD5, find_game
 from pz_envs.process import Worker
 from pz_envs.textenv import PARTIAL_COMMANDS, Outcome, ReplyFormat, TextEnv, World
@@ -118,7 +119,7 @@ class InterpreterEnv(TextEnv):
 
     def _outcome_of(self, report: Report, before: float) -> Outcome:
         """Return the outcome of a report after a score of ``before``."""
-        text, score, over, won, accepted, self._expert, commands, partial = report
+        text, score, over, won, accepted, self._expert, commands, partial, _ = report
         listed = None if commands is None else tuple(commands)
         extra = self._extra if partial is None else {**self._extra, PARTIAL_COMMANDS: [*partial]}
         return Outcome(text, float(score), score - before, over, won, accepted, listed, extra)
@@ -192,6 +193,7 @@ class JerichoEnv(InterpreterEnv):
                 "commands": admissible_mode if admissible_commands else None,
                 "timeout_s": timeout_s,
                 "fixed_seed": fixed_seed,
+                "defers_lists": isolated,
             },
             isolated=isolated,
             timeout_s=timeout_s * 2 + 5 if admissible_commands else timeout_s,
@@ -235,14 +237,17 @@ class JerichoEnv(InterpreterEnv):
         try:
             result = super()._call(method, *arguments)
         except InfraError as error:
-            if not (method == "list_commands" or (moves_on and self._lists_commands)):
+            only_lists = method in ("list_commands", "search_list")
+            if not (only_lists or (moves_on and self._lists_commands)):
                 raise
             self._record(method, arguments)
             if self._origin is None:
                 raise
             report = self._worker.call("replay", self._origin, self._played)
             self._extra["engine_restarts"] = self._worker.restarts
-            _LOG.warning("%s: no commands are listed in this turn: %s", self._task_id, error)
+            _LOG.warning("%s: this turn's list of commands is lost: %s", self._task_id, error)
+            if method == "search_list":
+                return Listing(partial=Report(*report).partial)
             return report if moves_on else None
         self._record(method, arguments)
         return result
@@ -255,6 +260,9 @@ class JerichoEnv(InterpreterEnv):
             self._origin, self._played = arguments if method == "start" else arguments[0], []
 
     def _outcome_of(self, report: Report, before: float) -> Outcome:
+        if report.list_key is not None:
+            listing = find_or_search(report.list_key, lambda: Listing(*self._call("search_list")))
+            report = report._replace(commands=listing.commands, partial=listing.partial)
         outcome = super()._outcome_of(report, before)
         if report.over and report.text.endswith(HALTED):
             return replace(outcome, extra={**self._extra, "halted": True})

@@ -1,6 +1,8 @@
 """The mode `fast`, which knows no walkthrough, and the fixed seed."""
 
+import os
 import random
+import signal
 
 import pytest
 
@@ -9,10 +11,11 @@ from pz_envs.jericho.env import JerichoEnv
 from pz_envs.jericho.games import GAMES, find_game
 from pz_envs.jericho.grammar import Surroundings, Vocabulary, things
 from pz_envs.jericho.objects import PARENT, ObjectTable
+from pz_envs.process import Worker
 
 jericho = pytest.importorskip("jericho")
 
-from pz_envs.jericho import _survey, admissible, engine  # noqa: E402
+from pz_envs.jericho import _shared_lists, _survey, admissible, engine  # noqa: E402
 from pz_envs.jericho.probe import Probe, load_loop  # noqa: E402
 
 
@@ -54,9 +57,37 @@ def test_lists_are_the_same_without_the_walkthrough_the_cache_and_the_past(monke
         assert other.expert_action() is None
         for snapshot, listed in reversed(seen):
             other.restore(snapshot)
-            assert other._engine._commands == listed
+            assert other._engine._listing.commands == listed
     finally:
         forget_lists()
+
+
+@pytest.mark.data
+def test_isolated_engines_search_a_state_once_and_a_lost_search_costs_one_list(monkeypatch):
+    expected = make("detective")
+    options = {"admissible_commands": True, "admissible_mode": "fast"}
+    monkeypatch.setattr(_shared_lists, "_lists", {})
+    searches, call = [], Worker.call
+
+    def watch(worker, method, *arguments, **keywords):
+        if method == "search_list":
+            searches.append(worker)
+            if len(searches) == 3:
+                os.kill(worker.pid, signal.SIGKILL)
+        return call(worker, method, *arguments, **keywords)
+
+    def lists(env):
+        infos = [env.reset(seed=0)[1], env.step("take paper")[4]]
+        return [info["admissible_commands"] for info in infos]
+
+    monkeypatch.setattr(Worker, "call", watch)
+    with JerichoEnv("detective", **options) as first, JerichoEnv("detective", **options) as second:
+        assert lists(first) == lists(second) == lists(expected)
+        assert searches == [first._worker] * 2
+        info = second.step("west")[4]
+        assert info["admissible_commands"] is None
+        assert "north" in info["extra"]["partial_commands"]
+        assert "drop paper" in second.step("look")[4]["admissible_commands"]
 
 
 @pytest.mark.data

@@ -216,6 +216,7 @@ class Judge:
     def _play_game(self, agent: RandomAgent, game: HeldOutGame, numbers: range) -> list[Trajectory]:
         limits = Limits(turns=game.turns, invalid_streak=game.turns, repeats=game.turns)
         options: dict[str, Any] = {"limits": limits, "seed": 0, "concurrency": game.concurrency}
+        options["kept"] = self._trainer.held_out_slots(game.env)
         return list(play_held_out(agent, game.env, numbers, env_kwargs=game.env_kwargs, **options))
 
     def _tabulate(self, played: Sequence[Trajectory]) -> _Figures:

@@ -131,3 +131,18 @@ def test_the_turn_limit_grows_with_the_best_path_also_for_the_policy(tmp_path, g
     for folder in (tmp_path, policy):
         _, play = find_record("graph", "", {"folder": folder})
         assert play.in_env(env).max_turns == turns
+
+
+def test_random_play_and_evaluation_share_their_environments(tmp_path, monkeypatch):
+    players, start = set(), Road._start
+
+    def note(env, seed, options):
+        players.add(env)
+        return start(env, seed, options)
+
+    monkeypatch.setattr(Road, "_start", note)
+    sizes = {"steps": 1, "turns_per_step": 5, "max_turns": 5, "slots": 1, "verdict_episodes": 3}
+    pz_agents.train(
+        algorithm="go-explore", env=f"{__name__}:Road", out=tmp_path, plan=False, **sizes
+    )
+    assert len(players) == 2  # one collects, and one plays all held-out episodes
