@@ -1,10 +1,11 @@
 """Tells from the text, the commands played and the exits which room the player is in.
 
 Most games print a heading when the player enters a room: a title, or a few words in brackets. In a
-game without headings, the first sentence after a move names the room. Several rooms may share a
+game without headings, a sentence after a move names the room. Several rooms may share a
 heading, so the first line of the description belongs to a room's name. Many games leave that out on
 a second visit, and may print a message in its place. The room is then the one that the same move
-led to before, or the known one with the most similar exits.
+led to before, or the known one with the most similar exits. Where a listed move leads to the
+same name and exits, as in a desert, the steps are counted.
 """
 
 from __future__ import annotations
@@ -15,10 +16,16 @@ from typing import NamedTuple
 
 DARKNESS = "Darkness"
 
-_TITLE = re.compile(r"(?!(An?|Some) [a-z])[<=\- ]*[A-Z0-9][^\n:/]{0,58}[A-Za-z0-9)>=\-]")
+_TITLE = re.compile(
+    r"(?!(An?|Some) [a-z]|\d+\. )[<=\- ]*[A-Z0-9](?:[^\n:/]|(?<=[NSEW])/){0,58}[A-Za-z0-9)>=\-]"
+    r'|[A-Z]\w* "\w+"'
+)
 _BRACKETED = re.compile(r"[(\[*](?!first |\w+ing )[^.!?:]{2,40}[)\]*]")
 _NO_TITLE = re.compile(r"(?i)[^<]*>|you (?:are|can|have)\b.*|.*\b(?:any key|y(?:es)? or no?)\b.*")
 """Prompts, and the first half of a sentence that goes on in the next line."""
+_ENDS_SENTENCE = re.compile(r""".*[.!?)\]]["']?""")
+_WORD = re.compile(r"[a-z]{3,}")
+_COMMON_WORDS = frozenset(("you", "are", "the", "back", "again", "now", "standing"))
 _DARK = re.compile(r"pitch[ -](black|dark)", re.IGNORECASE)
 _OBJECT_LINE = re.compile(r"[^.]{0,80}\bhere\b[^.]{0,30}\.")
 _DESCRIPTION = re.compile(
@@ -29,6 +36,8 @@ _COMPASS = re.compile(r"(?:north|south)(?:east|west)?|east|west")
 _EXIT = re.compile(rf"{_COMPASS.pattern}|up|down")
 _MOVE = re.compile(rf"(?:{_EXIT.pattern}|[ns]?[ew]|[nsud]|in|out)$|(?:go|enter|exit|leave|climb)\b")
 _NAME_CHARS, _MAZE_CHARS = 120, 50
+_MOST_STEPS = 5
+"""Steps are counted up to this far from where they began, so a desert has no endless places."""
 
 
 class _Room(NamedTuple):
@@ -42,7 +51,8 @@ class Rooms:
 
     Attributes:
         current: the room's name, empty until one was read.
-        place: the same, with the exits where rooms of that name adjoin, as in a maze.
+        place: the same, with the exits where rooms of that name adjoin, as in a maze, and with
+            the steps where they have the same exits too.
     """
 
     def __init__(self) -> None:
@@ -50,6 +60,8 @@ class Rooms:
         self._mazes: set[str] = set()
         self._exits: frozenset[str] = frozenset()
         self._seen: dict[str, list[_Room]] = {}
+        self._described: list[_Room] = []
+        self._came_from, self._steps = "", (0, 0)
         self._map: dict[tuple[str, str], str] = {}
         self._has_compass = self._has_headings = self._is_brief = False
 
@@ -59,9 +71,9 @@ class Rooms:
         exits = frozenset(filter(_EXIT.fullmatch, commands))
         self._has_compass |= any(map(_COMPASS.fullmatch, exits))
         has_moved = self._has_compass and _MOVE.match(played) is not None
-        at = _find_heading(lines, has_moved=has_moved)
+        at = self._find_heading(lines, played, has_moved=has_moved)
         if at is not None and lines[at] != DARKNESS:
-            self._has_headings = True
+            self._has_headings |= has_moved
             heading = lines[at].partition(" (")[0]
             name = self._name(heading, lines[at + 1 :], exits, (self.place, played))
             self._enter(name, exits, played)
@@ -69,8 +81,53 @@ class Rooms:
             if not self.current.startswith(DARKNESS):
                 self.current = self.place = f"{DARKNESS} near {self.current}"
         elif has_moved and not self._has_headings:
-            self._enter(observation.strip().partition(".")[0][:_NAME_CHARS], exits, played)
+            self._enter_without_heading(" ".join(observation.split()), exits, played)
         self._exits = exits
+
+    def _find_heading(self, lines: Sequence[str], played: str, *, has_moved: bool) -> int | None:
+        """Return the number of the last title or, after a move, of a first line in brackets.
+
+        Letters, signs and menus have titles too. So after another command than a move, a new title
+        must begin a paragraph that goes on with a sentence.
+        """
+        is_sure = not played or _MOVE.match(played) is not None
+        titles = [
+            number
+            for number, (before, line, after) in enumerate(
+                zip(["", *lines], lines, [*lines[1:], ""], strict=False)
+            )
+            if _TITLE.fullmatch(line)
+            and not _NO_TITLE.fullmatch(line)
+            and not before.endswith(":")  # the contents of something
+            and not (self._described and after[:1].islower())  # a sentence in two lines
+            and (
+                is_sure
+                or line.partition(" (")[0] in self._seen
+                or (_ENDS_SENTENCE.fullmatch(before or ".") and _ENDS_SENTENCE.fullmatch(after))
+            )
+        ]
+        is_bracketed = has_moved and lines and _BRACKETED.fullmatch(lines[0])
+        return max(titles, default=0 if is_bracketed else None)
+
+    def _enter_without_heading(self, text: str, exits: frozenset[str], played: str) -> None:
+        """Enter the room that a sentence describes, which may be a short form of a known one."""
+        sentences = [sentence.strip() for sentence in text.split(".")]
+        described = next(filter(_DESCRIPTION.match, sentences), None)
+        if described is None and self._seen and not self._described:
+            return  # the game began with a title, so this may be a move that failed
+        name = (described or sentences[0])[:_NAME_CHARS]
+        words = _read_words(name)
+        same = [room for room in self._described if room.name == name] or [
+            room
+            for room in self._described
+            if words and room.exits == exits and words <= _read_words(room.text)
+        ]
+        if same:
+            expected = self._map.get((self.place, played))
+            name = max(same, key=lambda room: room.name == expected).name
+        else:
+            self._described.append(_Room(name, text, exits))
+        self._enter(name, exits, played)
 
     def _enter(self, name: str, exits: frozenset[str], played: str) -> None:
         short = name[:_MAZE_CHARS]
@@ -79,8 +136,14 @@ class Rooms:
             self._mazes.add(short)
         if played and is_walk:
             self._map[self.place, played] = name
+        if name != self.current or exits != self._exits:
+            self._came_from, self._steps = self.current[:_MAZE_CHARS], (0, 0)
+        elif played in exits and _COMPASS.fullmatch(played):
+            self._steps = _walk(self._steps, played)
         self.current = name
         self.place = " ".join([short, *sorted(exits)]) if short in self._mazes else name
+        if any(self._steps):
+            self.place += " ({} east, {} north of {})".format(*self._steps, self._came_from)
 
     def _name(
         self, heading: str, lines: Sequence[str], exits: frozenset[str], move: tuple[str, str]
@@ -109,14 +172,13 @@ class Rooms:
         return known[-1].name
 
 
-def _find_heading(lines: Sequence[str], *, has_moved: bool) -> int | None:
-    """Return the number of the last title or, after a move, of a first line in brackets."""
-    titles = [
-        number
-        for number, line in enumerate(lines)
-        if _TITLE.fullmatch(line)
-        and not _NO_TITLE.fullmatch(line)
-        and not (number and lines[number - 1].endswith(":"))  # the contents of something
-    ]
-    is_bracketed = has_moved and lines and _BRACKETED.fullmatch(lines[0])
-    return max(titles, default=0 if is_bracketed else None)
+def _read_words(text: str) -> set[str]:
+    """Return the words that may tell a room, without a plural's s."""
+    return {word.removesuffix("s") for word in _WORD.findall(text.lower())} - _COMMON_WORDS
+
+
+def _walk(steps: tuple[int, int], way: str) -> tuple[int, int]:
+    """Return the steps to the east and to the north after one more in a compass direction."""
+    east = steps[0] + way.endswith("east") - way.endswith("west")
+    north = steps[1] + way.startswith("north") - way.startswith("south")
+    return (east, north) if max(abs(east), abs(north)) <= _MOST_STEPS else steps

@@ -13,6 +13,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from pz_agents._legacy.old_paths import RenamingFollower
 from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
 from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import policy_folder, read_settings
@@ -51,9 +52,10 @@ class PathActor(BaseActor):
         slots: int,
         paths: Sequence[Sequence[Move]],
         counters: Sequence[str] = (),
+        follower: type[Follower] = Follower,
     ) -> None:
         super().__init__(texts, settings, slots)
-        self._counters = counters
+        self._counters, self._follower = counters, follower
         self._paths: Mapping[State, Sequence[Move]] = {path[0][0]: path for path in paths}
         # The same task may be played with another kind of list than in training.
         self._by_place = {path[0][0].place: path for path in paths}
@@ -70,7 +72,7 @@ class PathActor(BaseActor):
             state = state_of(position, by_room=self._by_room, counters=self._counters)
             if position.before is None:
                 path = self._paths.get(state) or self._by_place.get(state.place, ())
-                self._followers[position.slot] = Follower(path)
+                self._followers[position.slot] = self._follower(path)
             command = self._followers[position.slot].command(state) or self._stop
             command = command or state.commands[stream.integers(len(state.commands))]
             choices.append(Choice(self._texts.intern(command), np.zeros(0), 0.0))
@@ -104,9 +106,9 @@ class GraphTrainer(ActingTrainer):
             ]
             for path in stored["ways"]
         ]
-        counters = stored.get("counters", ())
+        reading = (stored["counters"], Follower) if "counters" in stored else ((), RenamingFollower)
         return ActorAgent(
-            texts, lambda env: PathActor(texts, settings, slots, paths, counters), slots=slots
+            texts, lambda env: PathActor(texts, settings, slots, paths, *reading), slots=slots
         )
 
     def save(self, folder: Path) -> None:

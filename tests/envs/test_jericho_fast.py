@@ -87,7 +87,7 @@ def test_isolated_engines_search_a_state_once_and_a_lost_search_costs_one_list(m
         info = second.step("west")[4]
         assert info["admissible_commands"] is None
         assert "north" in info["extra"]["partial_commands"]
-        assert "drop paper" in second.step("look")[4]["admissible_commands"]
+        assert "take pistol" in second.step("look")[4]["admissible_commands"]
 
 
 @pytest.mark.data

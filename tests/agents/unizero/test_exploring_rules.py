@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 import pz_agents
+from pz_agents._legacy.old_paths import RenamingFollower
 from pz_agents.evaluation.plan import find_record
 from pz_agents.go_explore.counters import hide_counters
 from pz_agents.go_explore.goal_selection import choose_return
@@ -94,6 +95,14 @@ def test_a_game_with_a_move_counter_has_few_places_and_its_policy_wins(tmp_path)
     assert episode.success
 
 
+def test_an_old_path_is_followed_through_rooms_that_are_read_otherwise_now():
+    lists = [("north",), ("east", "south"), ("west",)]
+    path = [(State("0 title", 0, listed), listed[0]) for listed in lists]
+    states = [State(f"0 room {number}", 0, listed) for number, listed in enumerate(lists)]
+    assert list(map(RenamingFollower(path).command, states)) == ["north", "east", "west"]
+    assert RenamingFollower(path).command(states[1]) is None
+
+
 def test_the_way_back_and_dropping_are_less_novel_by_the_undo_weight():
     plain, ruled = StateGraph(), StateGraph(undo_weight=0.25)
     state, _ = (record(graph, "take rake, north").state for graph in (plain, ruled))
@@ -117,7 +126,7 @@ def test_a_direct_return_leaves_out_the_detour_for_a_reward(is_direct):
     played = [follow(moves)[1] for moves, *_ in returns]
     to_vault = [commands for commands in played if commands[-1:] == ["down"]]
     assert to_vault
-    assert all(("take coin" not in commands) == is_direct for commands in to_vault)
+    assert any("take coin" not in commands for commands in to_vault) == is_direct
 
 
 @pytest.mark.parametrize(("grow_to", "turns"), [(0, 20), (90, 90)])

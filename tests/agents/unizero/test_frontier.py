@@ -91,6 +91,41 @@ def test_without_headings_the_first_sentence_after_a_move_names_a_room():
     assert rooms_of(("A grid.", "up,down,left"), ("You moved.", "up,left", "up")) == ["", ""]
 
 
+def test_a_banner_is_no_sign_of_headings_and_a_short_description_names_a_known_room():
+    _, flowers, vegetables, again, path = rooms_of(
+        ("The Hut\nWelcome.", "north"),
+        ("A gate shuts.\nYou are in a garden of red\nflowers.", "north,south", "north"),
+        ("You are in a garden of vegetables.", "north,south", "north"),
+        ("You are in the flower garden.", "north,south", "south"),
+        ("You are on a path.\nA gust of wind comes\ndown the hill.", "north", "south"),
+    )
+    assert flowers == again == "You are in a garden of red flowers"
+    assert (vegetables, path) == ("You are in a garden of vegetables", "You are on a path")
+
+
+def test_a_title_in_a_letter_or_a_menu_is_no_room_and_one_with_a_slash_or_quotes_is():
+    hall, letter, menu, canyon, rock, cell = rooms_of(
+        ("Hall\nYou are in a hall.", "north"),
+        ("It reads:\n\nCome soon.\nYour Aunt\nCastle Road 4", "north", "read letter"),
+        ("[1] Hello.\n\nSelect an option", "north", "talk to man"),
+        ("Sloping E/W Canyon\nYou are in a canyon.", "south,east", "north"),
+        ('At "Y2"\nYou are by a rock.', "west", "east"),
+        ("You faint.\n\nCell\nYou are locked in.", "", "touch rock"),
+    )
+    assert hall == letter == menu
+    assert len({hall, canyon, rock, cell}) == 4
+
+
+def test_steps_are_counted_where_a_listed_move_leads_to_the_same_text_and_exits():
+    rooms, places, ways = Rooms(), [], ("north", "south", "east", "west")
+    rooms.read("Camp\nYou are in the camp.", ways)
+    for played in ("east", "east", "north", "south", "up", *["east"] * 8):
+        rooms.read("Desert\nYou are in the sand.", ways, played)
+        places.append(rooms.place)
+    assert places[1] == places[3] == places[4] not in (places[0], places[2])
+    assert len(set(places)) == 7
+
+
 def test_a_message_is_no_description():
     hall, yard, _, thirsty, *_, changed = rooms_of(
         ("Hall\nYou are in a hall.", "north"),
