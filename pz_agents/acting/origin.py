@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -31,6 +31,10 @@ class Origin:
     env_seed: int = 0
     observations: tuple[str, ...] = ()
     game: GameKind = field(default_factory=GameKind)
+
+    def rename(self, games: Mapping[str, str]) -> Origin:
+        """Return the origin with the id that ``games`` has for its game, whose file may move."""
+        return replace(self, env=games.get(self.env, self.env))
 
     def plain(self) -> list[Any]:
         """Return plain objects and tensors, for torch.save."""

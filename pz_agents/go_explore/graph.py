@@ -237,7 +237,7 @@ def save_graphs(graphs: Mapping[str, StateGraph], folder: Path) -> None:
 
 
 def load_graphs(graphs: Mapping[str, StateGraph], folder: Path) -> None:
-    """Fill empty graphs from a checkpoint."""
+    """Fill empty graphs from a checkpoint, in order: a game's id changes when its file moves."""
     stored = read_json(folder / FILE)["games"] if graphs else {}
-    for env, graph in graphs.items():
-        graph.restore(stored[env])
+    for graph, values in zip(graphs.values(), stored.values(), strict=True):
+        graph.restore(values)

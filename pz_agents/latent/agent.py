@@ -70,12 +70,20 @@ class TrainedAgent(ActorAgent):
 
     def _actor_of(self, env: str) -> BaseActor:
         """Return who plays a game; a game that was not trained on has no commands yet."""
+        moved = (stored for stored in self._commands if _has_moved(stored, env))
+        commands = self._commands.get(env) or self._commands.get(next(moved, env), ())
         return self._method.actor(
             self._model,
             self._texts,
             slots=self._most,
             explore=False,
-            commands=[self._texts.intern(command) for command in self._commands.get(env, ())],
+            commands=[self._texts.intern(command) for command in commands],
             prior=self._prior,
             alone=self._alone,
         )
+
+
+def _has_moved(stored: str, env: str) -> bool:
+    """Return whether the id ``stored`` is of a file that is gone, and ``env`` has its name."""
+    file = Path(stored.rpartition(":")[0])
+    return file.suffix == ".py" and not file.exists() and Path(stored).name == Path(env).name

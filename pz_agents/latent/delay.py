@@ -40,10 +40,11 @@ class DelayedBatches:
             "sizes": [len(batch) for batch in self._batches],
         }
 
-    def load_state(self, state: Mapping[str, Any]) -> None:
-        """Replace the waiting batches by those that ``state`` returned."""
+    def load_state(self, state: Mapping[str, Any], renamed: Mapping[str, str] = {}) -> None:
+        """Replace the waiting batches by those that ``state`` returned, of ``renamed`` games."""
         replay = self._empty_replay()
-        replay.load_state(state["segments"], [Origin.of(*origin) for origin in state["margins"]])
+        origins = [Origin.of(*origin).rename(renamed) for origin in state["margins"]]
+        replay.load_state(state["segments"], origins)
         segments = iter(replay.segments)
         self._batches = deque(list(itertools.islice(segments, size)) for size in state["sizes"])
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -14,10 +14,13 @@ from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
 
 
-def load_replay(replay: Replay, folder: Path) -> Any:
-    """Fill ``replay`` from a checkpoint; return the state of the batches that wait to enter it."""
+def load_replay(replay: Replay, folder: Path, renamed: Mapping[str, str] = {}) -> Any:
+    """Fill ``replay`` from a checkpoint; return the state of the batches that wait to enter it.
+
+    ``renamed`` has today's id of each game by its stored one.
+    """
     saved = read_tensors(folder / "memory.pt")
-    origins = [Origin.of(*origin) for origin in saved["margins"]]
+    origins = [Origin.of(*origin).rename(renamed) for origin in saved["margins"]]
     replay.load_state(read_tensors(folder / "replay.pt"), origins)
     return saved.get("waiting")
 

@@ -239,11 +239,13 @@ class LatentTrainer(CollectingTrainer):
         state = read_json(resumed / "run.json")
         self.method.load(resumed, state, self.texts)
         self.texts.vectors.update(torch.load(resumed / "vectors.pt", weights_only=True))
-        waiting = load_replay(self.replay, resumed)
+        # A user's game has its file's path in its id, so games are matched by their order.
+        games = dict.fromkeys(find(env).id for env in self.settings.games)
+        renamed = dict(zip(state["commands"], games, strict=False))
+        waiting = load_replay(self.replay, resumed, renamed)
         if self.settings.off_policy:
-            self.delayed.load_state(waiting)
+            self.delayed.load_state(waiting, renamed)
         names = [*self.counters, *({PARTIAL_LISTS} & state["counters"].keys())]
         self.counters |= {name: state["counters"][name] for name in names}
         self.schedule.load_state(state["owed"])
-        commands: Mapping[str, Sequence[int]] = state["commands"]
-        return commands
+        return {game: state["commands"][stored] for stored, game in renamed.items()}
