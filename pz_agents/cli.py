@@ -18,7 +18,7 @@ import logging
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -36,6 +36,9 @@ from pz_agents.commands.shared import (
 )
 from pz_agents.evaluation.cli import evaluate
 from pz_agents.pretraining.cli import pretrain, teach_prior
+
+if TYPE_CHECKING:
+    from pz_agents.training.settings import RunSettings
 
 app = typer.Typer(
     cls=WarningGroup,
@@ -204,6 +207,9 @@ def train(
     print_config: Annotated[
         bool, typer.Option("--print-config", help="Print all settings and stop.")
     ] = False,
+    why: Annotated[
+        bool, typer.Option("--why", help="As --print-config, with the origin of each value.")
+    ] = False,
     no_plan: Annotated[
         bool, typer.Option("--no-plan", help="Start even if the memory plan says it cannot fit.")
     ] = False,
@@ -213,9 +219,10 @@ def train(
     Settings come from presets, then --config, then the other options, then --set; the last wins.
     """
     from pz_agents.algorithms import load_trainer
-    from pz_agents.commands.train_options import explain_unknown_word
+    from pz_agents.commands.train_options import choose_settings, explain_unknown_word
     from pz_agents.commands.train_start import check_memory, choose_run
     from pz_agents.llm_rl.default_engine import add_default_engine
+    from pz_agents.training.configure.remarks import explain_settings
     from pz_envs.errors import ConfigError
 
     if context.args:
@@ -226,6 +233,9 @@ def train(
     if mode is Mode.both:
         chosen = add_default_engine(chosen)
     trainer = load_trainer(chosen.algorithm)
+    if why:
+        say("\n".join(explain_settings(chosen)))
+        return
     if print_config:
         typer.echo(json.dumps(chosen.resolved(), indent=1))
         return
@@ -246,19 +256,25 @@ def train(
             if not no_plan:
                 check_memory(chosen, report, override="--no-plan", plays=mode is Mode.both)
             typer.echo(_start_line(chosen, folder), err=True)
+            is_asked = resume == "auto" and sys.stdin.isatty() and sys.stderr.isatty()
+            if is_asked and _begins_anew(folder, chosen.steps):
+                resume = "never"  # so nothing is kept of the stored run's settings
+                chosen, _ = choose_settings({**context.params, "resume": resume}, folder, from_run)
+                chosen = add_default_engine(chosen) if mode is Mode.both else chosen
             _train_with_progress(chosen, folder, mode, resume)
 
 
-def _start_line(settings: Any, folder: Path) -> str:
+def _start_line(settings: RunSettings, folder: Path) -> str:
     """Return what is about to be trained, and where."""
     from pz_agents.algorithms import short_name
     from pz_agents.methods import method_name
+    from pz_agents.training.configure.remarks import describe_language_model
 
-    model = getattr(getattr(settings, "language", settings), "model", None) or "none"
+    model = describe_language_model(settings)
     further = (getattr(share, "env", share) for share in getattr(settings, "envs", ()))
     envs = ", ".join(dict.fromkeys((settings.env, *further)))
     return (
-        f"{short_name(method_name(settings.resolved()))} on {envs} | language model {model} | "
+        f"{short_name(method_name(settings.resolved()))} on {envs} | {model} | "
         f"presets {settings.preset or 'none'} | steps {settings.steps} | folder {folder}"
     )
 
@@ -298,9 +314,6 @@ def _train_with_progress(settings: Any, out: Path, mode: Mode, resume: str) -> N
     if not torch.cuda.device_count():  # garbage may hold a GPU's scarce memory
         collect_rarely()
     run = train_only if mode is Mode.train else train_both
-    asked = resume == "auto" and sys.stdin.isatty() and sys.stderr.isatty()
-    if asked and _begins_anew(out, settings.steps):
-        resume = "never"
     with StepConsole(settings).opened() as console:
         policy = run(settings, out, resume=resume, on_progress=console.show_step)
     show_result(settings, out, policy)
@@ -433,12 +446,8 @@ def tune(
     """
     from pz_agents.commands.train_options import parse_assignments
     from pz_agents.runtime import ray_runtime
-    from pz_agents.training.configure.presets import (
-        merge_settings,
-        names_auto,
-        read_config,
-        resolve,
-    )
+    from pz_agents.training.configure.presets import merge_settings, names_auto, read_config
+    from pz_agents.training.configure.sources import resolve
     from pz_agents.tune import TABLE, parse_draw, table
     from pz_agents.tune import tune as run_search
 

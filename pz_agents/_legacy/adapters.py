@@ -159,9 +159,9 @@ def _read_known_presets(settings: Any) -> dict[str, Any]:
 
 
 def _read_foundation(settings: Any) -> Any:
-    from pz_agents.training.configure.presets import merge_presets
+    from pz_agents.training.configure.presets import list_preset_sources
 
-    return merge_presets((), _algorithm(settings))
+    return dict(list_preset_sources((), _algorithm(settings))[0].values)
 
 
 def _algorithm(settings: Any) -> str:

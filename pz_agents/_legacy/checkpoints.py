@@ -17,12 +17,6 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 
-def settings_path(checkpoint: Path) -> Path:
-    """Return a checkpoint's ``config.json``; runs with a world model had it only in ``policy/``."""
-    path = checkpoint / "config.json"
-    return path if path.is_file() else checkpoint / "policy" / "config.json"
-
-
 def upgrade_updater_state(
     saved: Mapping[str, Any], module: Any, model_folder: Path
 ) -> Mapping[str, Any]:

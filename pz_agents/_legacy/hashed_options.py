@@ -10,6 +10,7 @@ import functools
 import inspect
 import json
 import operator
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
@@ -22,10 +23,9 @@ _NEW_IN_0_5 = ("divergence", "scored")
 
 def find_substitutes(value: Any, *, as_of_0_4: bool) -> Iterator[tuple[Any, Any]]:
     """Yield the parts of options, or of their class, each with what is hashed in its place."""
-    if as_of_0_4 and type(value).__module__ == "pz_agents.algorithms.parts":
-        from pz_agents.algorithms import distill, grpo
-
-        yield distill.loss, grpo.loss  # it had no loss of its own
+    distill = sys.modules.get("pz_agents.algorithms.distill")  # else nothing has its loss
+    if as_of_0_4 and distill and type(value).__module__ == "pz_agents.algorithms.parts":
+        yield distill.loss, distill.grpo.loss  # it had no loss of its own
     kind: Any = value if isinstance(value, type) else type(value)
     if pydantic.BaseModel not in kind.__mro__ or not (inherited := _list_inherited(kind)):
         return

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from pz_agents.algorithms import load_algorithm
 from pz_envs.errors import ConfigError
 
 LOSS_SETTINGS = (
@@ -13,8 +14,18 @@ LOSS_SETTINGS = (
 )
 """Settings of `learner` that release 85e0d64 had in the section `learner.loss`."""
 
-MERGED_SETTINGS = frozenset({"plateau_patience", "kl_horizon"})
-"""Settings of release 85e0d64 that are now a part of `schedule` and `kl_target`."""
+_GUIDANCE = {"guidance": "system"}
+
+LEGACY_OPTIONS: Mapping[str, Mapping[str, Any]] = {
+    "r3l": {**_GUIDANCE, "meta_weight": 0.1, "reflection_temperature": 0.7},
+    "r3l-trinity-fork": _GUIDANCE,
+    "r3l-trinity-release": _GUIDANCE,
+}
+"""By algorithm, the defaults of releases 85e0d64 and bd5dc47 that `options.defaults=legacy` names.
+
+Those releases put guidance into the first system message, and believed a report's outcome. `r3l`
+also took the weight of meta rows and the temperature of reflections from a draft of the paper.
+"""
 
 
 def merge_schedule_settings(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -46,6 +57,38 @@ def flatten_loss_section(values: Mapping[str, Any]) -> dict[str, Any]:
                 "one setting and differ; leave one out"
             )
     return {**values, "learner": {**rest, **loss}}
+
+
+def fill_legacy_defaults(algorithm: str, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options that a user gave, over the earlier defaults if they name those."""
+    if options.get("defaults") != "legacy" or algorithm not in LEGACY_OPTIONS:
+        return dict(options)
+    return {**LEGACY_OPTIONS[algorithm], "outcome": "report", **options}
+
+
+def options_for_id(algorithm: str, options: Mapping[str, Any], max_turns: int) -> dict[str, Any]:
+    """Return a user's options as a cell's id has them: as changes to the earlier defaults."""
+    if algorithm == "distill" and options.get("divergence") != "reverse":
+        # The exact loss is marked as a correction; see ``pz_bench.cell.changes``.
+        return {name: value for name, value in options.items() if name != "divergence"}
+    if algorithm not in LEGACY_OPTIONS:
+        return dict(options)
+    values = dict(options)
+    if values.pop("defaults", None) != "legacy":
+        changed = set(LEGACY_OPTIONS[algorithm])
+        if values.get("reflector") == "expert":
+            changed.discard("reflection_temperature")
+        if "meta" in values:  # it decides the weight where none is given
+            changed.discard("meta_weight")
+        values = load_algorithm(algorithm).defaults.model_dump(include=changed) | values
+    # In an episode of one turn every pivot is 0.
+    if values.get("guidance") == "system" or max_turns == 1:
+        values.pop("guidance", None)
+    if values.get("report") == "auto":
+        del values["report"]
+    if values.get("outcome") == "report":  # `game` as a default is marked as a correction
+        del values["outcome"]
+    return values
 
 
 def spell_options_as_stored(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -101,22 +144,3 @@ def spell_ppo_as_stored(
         "use_llm_prior_in_mcts": settings.root.mode != "off",
         "llm_prior_weight": settings.root.llm_prior_weight,
     }
-
-
-def keep_trained_prior(saved: Mapping[str, Any], settings: Any) -> Any:
-    """Return ``settings`` for a run that is older than `search_prior`: its prior is trained."""
-    if "search_prior" in saved or not hasattr(settings, "search_prior"):
-        return settings
-    return settings.model_copy(update={"search_prior": "trained"})
-
-
-def keep_partial_credit(saved: Mapping[str, Any], settings: Any) -> Any:
-    """Return ``settings`` for a planner that is older than `tuning.drop_partial_credit`."""
-    name, tuning = "drop_partial_credit", getattr(settings, "tuning", None)
-    if tuning is None or not hasattr(tuning, name):
-        return settings
-    if name in saved.get("tuning", {}) and (
-        saved["tuning"][name] or name in tuning.model_fields_set
-    ):
-        return settings
-    return settings.model_copy(update={"tuning": tuning.model_copy(update={name: False})})

@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from pz_agents._legacy.checkpoints import settings_path
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
 from pz_agents.training.settings import TrainSettings
@@ -38,7 +37,7 @@ def keep_stored_loss(
     for candidate in checkpoint.candidates(folder, resume):
         with contextlib.suppress(PzError, OSError):  # resuming reports a damaged checkpoint
             now, before = settings.resolved()["options"], earlier.resolved()["options"]
-            stored = before | read_json(settings_path(candidate)).get("options", {})
+            stored = before | read_json(checkpoint.settings_path(candidate)).get("options", {})
             changed = {name: value for name, value in before.items() if now[name] != value}
             if not changed or any(stored[name] != value for name, value in changed.items()):
                 break

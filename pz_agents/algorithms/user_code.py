@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from pz_agents._legacy.r3l_defaults import keep_sampled_divergence
+from pz_agents._legacy.sampled_divergence import keep_sampled_divergence
 from pz_agents._user_code import is_pz_module, is_pz_object
 from pz_agents.algorithms.parts import Algorithm, Credit
 from pz_agents.algorithms.rows import TrainRow

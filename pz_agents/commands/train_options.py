@@ -78,13 +78,16 @@ def choose_settings(
     Raises:
         ConfigError: a setting does not exist or has a wrong value.
     """
-    from pz_agents._legacy.stored_play import keep_last_env
+    from pz_agents._legacy.last_env import keep_last_env
     from pz_agents.policy_records.play import PlayRecord
     from pz_agents.training.configure.loading import build_settings, change_settings, read_settings
+    from pz_agents.training.resuming import keep_stored_values
 
+    resume = options.get("resume", "auto")
     goes_on = from_run is None and names_no_tasks(options)
     if out is not None and goes_on and (saved := read_settings(out)):
-        return change_settings(saved, _read_options(options, data_split="both")), out
+        changed = change_settings(saved, _read_options(options, data_split="both"))
+        return keep_stored_values(changed, out, resume), out
     options = keep_last_env(options, out)
     source = str(options["config"] or "train")
     given = _read_options(options, data_split="both")
@@ -101,7 +104,7 @@ def choose_settings(
                 whole = _read_options(options, data_split="train")
                 whole.pop("out", None)
                 given = whole if build(whole, record=PlayRecord()).datasets == began else given
-    return build(given, folder=folder), folder
+    return build(given, folder=folder, resume=resume), folder
 
 
 def names_no_tasks(options: Mapping[str, Any]) -> bool:

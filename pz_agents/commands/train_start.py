@@ -14,8 +14,9 @@ from pz_agents.errors import WrongModelError
 from pz_agents.learner import memory
 from pz_agents.learner.workload import find_workload
 from pz_agents.models.prices import parse_price
-from pz_agents.training.configure.loading import list_remarks
+from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.inputs import find_working_folder
+from pz_agents.training.settings import RunSettings
 from pz_agents.training.spending import meter_run
 from pz_envs.errors import ConfigError
 
@@ -43,7 +44,7 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
             resume = resume if resume in ("auto", "never", "must") else os.path.abspath(resume)
             report(f"working in {home}, where the run's relative paths lead")
             stack.enter_context(contextlib.chdir(home))
-        settings, folder = choose_settings(options, out, from_run)
+        settings, folder = choose_settings({**options, "resume": resume}, out, from_run)
         prices = dict(map(parse_price, options.get("prices") or ()))
         stack.enter_context(meter_run(folder, options.get("max_usd"), prices))
         for remark in list_remarks(settings):
@@ -54,7 +55,7 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
 
 
 def check_memory(
-    settings: Any, report: Callable[[str], None], *, override: str, plays: bool = True
+    settings: RunSettings, report: Callable[[str], None], *, override: str, plays: bool = True
 ) -> None:
     """Refuse a run that cannot fit this machine; where it has GPUs, ``report`` gets the plan.
 
@@ -63,7 +64,7 @@ def check_memory(
     """
     if find_workload(settings) is None:
         return
-    if not plays and not settings.colocate_all:
+    if not plays and not getattr(settings, "colocate_all", False):
         settings = settings.model_copy(update={"workers": 0, "engines": 0})
     try:
         planned = memory.plan_memory(settings, memory.Machine.here())

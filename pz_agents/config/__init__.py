@@ -83,19 +83,22 @@ EpisodeCount = Annotated[int | Literal["all"], pydantic.PlainValidator(_check_ep
 """How many episodes to evaluate; `all` plays each task of a finite set once."""
 
 
-def parse_settings(kind: type[AnySettings], values: Mapping[str, Any], source: str) -> AnySettings:
+def parse_settings(
+    kind: type[AnySettings], values: Mapping[str, Any], source: str, context: Any = None
+) -> AnySettings:
     """Check ``values`` against ``kind``.
 
     Args:
         kind: the settings model.
         values: what was read.
         source: where from, for the message (a path, or ``"--set"``).
+        context: for the validators of ``kind``.
 
     Raises:
         ConfigError: one line a problem, each with its path, value and what is allowed.
     """
     try:
-        return kind.model_validate(dict(values))
+        return kind.model_validate(dict(values), context=context)
     except pydantic.ValidationError as error:
         problems = error.errors()
         # A list with a broken part is also reported as too short, by what is left without it.

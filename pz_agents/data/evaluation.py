@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from pz_agents._legacy.data_files import upgrade_datasets
+from pz_agents._legacy.stored_runs import upgrade_datasets
 from pz_agents.data.env import make_source
 from pz_agents.data.layouts import WholeChatError
 from pz_agents.data.mixture import Mixture
@@ -60,7 +60,7 @@ def plan_evaluation(model: str | None, arguments: Mapping[str, Any]) -> Evaluati
     run = read_run(model)
     if selection.total and any(_trains_on_all(entry, path) for entry in run.get("datasets") or ()):
         lines.append(f"{model} was trained on all of {path}, so the score is on training data")
-    stored = upgrade_datasets(run).get("datasets") or ()
+    stored = upgrade_datasets(run)
     if any(not entry.get("join_columns", True) for entry in stored) and source.join_columns:
         unjoined = source.model_copy(update={"join_columns": False})
         with contextlib.suppress(DataError):

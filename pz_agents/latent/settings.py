@@ -151,7 +151,6 @@ class LatentSettings(PlaySettings):
         fields = LearnerSettings.model_fields
         return [name for name in _TERMS if getattr(self.learner, name) != fields[name].default]
 
-    @pydantic.model_validator(mode="before")
     @classmethod
-    def _read_loss(cls, values: Any) -> Any:
-        return flatten_loss_section(values) if isinstance(values, Mapping) else values
+    def _read_given(cls, values: Mapping[str, Any]) -> dict[str, Any]:
+        return flatten_loss_section(super()._read_given(values))

@@ -20,7 +20,8 @@ from pz_agents.errors import EngineFailureError, EngineStartError, WrongModelErr
 from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.learner.workload import find_workload
 from pz_agents.models import model_folder
-from pz_agents.training.settings import TrainSettings
+from pz_agents.training.configure.origins import DEFAULT, MACHINE
+from pz_agents.training.settings import AnyRun, RunSettings, TrainSettings
 from pz_envs.errors import PzError
 
 LEAST_PARAMETERS = 5e7
@@ -39,13 +40,13 @@ _Train = TypeVar("_Train", bound=Callable[..., Path])
 _logger = logging.getLogger(__name__)
 
 
-def add_default_engine(settings: Any, machine: Machine | None = None) -> Any:
+def add_default_engine(settings: AnyRun, machine: Machine | None = None) -> AnyRun:
     """Return ``settings`` with one engine that shares the learner's GPU, where that can work.
 
     vLLM's build for GPUs must be installed, and engine and learner must fit the memory plan of
     ``machine`` (None: this one). Otherwise, and with ``engines=0`` given, nothing changes.
     """
-    if settings.model_fields_set & _PLACEMENT:
+    if any(settings.origin_of(name) != DEFAULT for name in _PLACEMENT):
         return settings
     workload = find_workload(settings)
     # A prior of the user's may need the network in its own process.
@@ -59,17 +60,18 @@ def add_default_engine(settings: Any, machine: Machine | None = None) -> Any:
     if not machine.gpus:
         return settings
     placed, longest = settings, 0
-    for share in (settings.engine_memory,) if settings.engine_memory else _SHARES:
+    given = workload.training.engine_memory
+    for share in (given,) if given else _SHARES:
         change = {"engines": 1, "colocate_all": True, "engine_memory": share}
+        changed = settings.model_copy(update=change, origin=MACHINE)
         try:
-            plan = plan_memory(settings.model_copy(update=change), machine)
+            plan = plan_memory(changed, machine)
         except WrongModelError:
             break
         if not plan.fits or plan.shape.parameters < LEAST_PARAMETERS:
             continue
         if plan.engine_context > longest:
-            placed, longest = settings.model_copy(update=change), plan.engine_context
-            placed.model_fields_set.discard("engines")  # so `_is_default` knows who set it
+            placed, longest = changed, plan.engine_context
     return placed
 
 
@@ -80,13 +82,13 @@ def survive_default_engine(train: _Train) -> _Train:
     """
 
     @functools.wraps(train)
-    def run(settings: Any, folder: Path, **options: Any) -> Path:
+    def run(settings: RunSettings, folder: Path, **options: Any) -> Path:
         try:
             return train(settings, folder, **options)
         except PzError as error:
             # Where memory ran out, the engine's error is the cause of one with advice.
             failure = _engine_failure(error) or _engine_failure(error.__cause__)
-            if not (failure and _is_default(settings)):
+            if not (failure and settings.origin_of("engines") == MACHINE):
                 raise
         _logger.warning(
             "the vLLM engine that pz added has failed, so transformers samples, which is slower. "
@@ -94,7 +96,7 @@ def survive_default_engine(train: _Train) -> _Train:
             failure,
         )
         gc.collect()  # the first attempt's model
-        alone = settings.model_copy(update={"engines": 0, "colocate_all": False})
+        alone = settings.model_copy(update={"engines": 0, "colocate_all": False}, origin=MACHINE)
         return train(alone, folder, **{**options, "resume": "auto"})
 
     return cast(_Train, run)
@@ -102,10 +104,6 @@ def survive_default_engine(train: _Train) -> _Train:
 
 def _engine_failure(error: BaseException | None) -> str:
     return str(error) if isinstance(error, EngineStartError | EngineFailureError) else ""
-
-
-def _is_default(settings: Any) -> bool:
-    return bool(getattr(settings, "engines", 0)) and "engines" not in settings.model_fields_set
 
 
 def _suits_vllm(settings: TrainSettings, is_described: bool) -> bool:

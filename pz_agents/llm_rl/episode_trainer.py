@@ -38,6 +38,7 @@ from pz_agents.llm_rl.modes import BENCH_EPISODES, train_both
 from pz_agents.llm_rl.trl_arguments import TRACKING, adapter_setting, settings_from_arguments
 from pz_agents.training.checkpoint import last_step, steps_in, write_folder
 from pz_agents.training.configure.loading import parse_run_settings
+from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.training.trainer import AfterStep, Collect, Learn
 from pz_envs.errors import ConfigError
@@ -167,10 +168,13 @@ class EpisodeTrainer(trl.GRPOTrainer):  # type: ignore[misc]
             raise ConfigError(f"EpisodeTrainer.train takes no {', '.join(unused)}; leave it out")
         kinds = {None: "auto", True: "must", False: "never"}
         resume = kinds.get(resume_from_checkpoint, str(resume_from_checkpoint))  # type: ignore[arg-type]
-        before = self.updater.updates
         folder = Path(self.args.output_dir)
         self._choose_loss(folder, resume)
-        self._saved_step = last_step(folder)
+        if (kept := keep_stored_values(self.settings, folder, resume)) != self.settings:
+            callbacks = self.callback_handler.callbacks
+            self._load(kept, folder, self.args)  # the models were loaded for the other values
+            self.callback_handler.callbacks = callbacks
+        before, self._saved_step = self.updater.updates, last_step(folder)
         policy = train_both(self.settings, folder, resume=resume, loop=self)
         self._announce_checkpoint()  # of a run that was stopped between two
         if self.updater.updates == before:

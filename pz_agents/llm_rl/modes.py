@@ -25,14 +25,8 @@ from pz_agents.training import checkpoint
 from pz_agents.training.metrics import (
     plot_bench,
 )
-from pz_agents.training.moves import check_stored
-from pz_agents.training.run import (
-    OnProgress,
-    _with_stored_defaults,
-    train,
-    train_with,
-    write_settings,
-)
+from pz_agents.training.resuming import check_stored, keep_stored_values, write_settings
+from pz_agents.training.run import OnProgress, train, train_with
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.verdict import PolicyPath
 from pz_envs.errors import ConfigError
@@ -118,7 +112,7 @@ def explore(
     folder = Path(folder)
     checkpoint.check_formats(folder)
     if (folder / "config.json").is_file():
-        settings = _with_stored_defaults(settings, folder, "auto")
+        settings = keep_stored_values(settings, folder, "auto")
         check_stored(folder / "config.json", settings, folder)
     else:
         write_settings(folder, settings)

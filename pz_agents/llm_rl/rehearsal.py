@@ -40,6 +40,7 @@ from pz_agents.rollout.episode import EpisodeSpec
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.rollout.programs import single
 from pz_agents.sdk.loading import is_program, load_agent, load_object
+from pz_agents.training.configure.origins import DEFAULT
 from pz_agents.training.settings import TrainSettings, algorithm_options, count_ranks
 from pz_agents.types import Trajectory
 from pz_envs.catalog import find, missing, split_kwargs
@@ -294,7 +295,7 @@ def _as_evaluation(settings: TrainSettings, model: StandIn) -> TrainSettings:
     """Return the settings with held-out tasks, and with a prompted agent's own reply limit."""
     held_out = split_kwargs(find(settings.env), "eval")
     changes: dict[str, Any] = {"env_kwargs": {**held_out, **settings.env_kwargs}}
-    if "max_new_tokens" not in settings.model_fields_set:
+    if settings.origin_of("max_new_tokens") == DEFAULT:
         changes["max_new_tokens"] = ZeroShot(model, template=settings.template)._max_new_tokens
     return settings.model_copy(update=changes)
 

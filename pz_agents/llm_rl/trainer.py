@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pz_agents._legacy.checkpoints import settings_path, upgrade_updater_state
+from pz_agents._legacy.checkpoints import upgrade_updater_state
 from pz_agents.algorithms import imitates
 from pz_agents.cluster.fleet import Fleet, capacity
 from pz_agents.cluster.placement import reserve_resources
@@ -41,7 +41,7 @@ from pz_agents.runtime import open_runtime
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_tensors, write_tensors
 from pz_agents.training.configure.default_rate import warn_of_high_rate
-from pz_agents.training.moves import check_stored
+from pz_agents.training.resuming import check_stored
 from pz_agents.training.run_notes import RolloutSample
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.trainer import AfterStep, Collect, HeldOutGame, Learn, Trainer
@@ -470,7 +470,10 @@ class LanguageModelTrainer(Trainer):
         if self.critic is not None:
             self.critic.load(resumed, state["critic"])
         budget = self.settings.max_tokens_per_microbatch
-        if read_json(settings_path(resumed)).get("max_tokens_per_microbatch", budget) != budget:
+        if (
+            read_json(checkpoint.settings_path(resumed)).get("max_tokens_per_microbatch", budget)
+            != budget
+        ):
             for updater in self.updaters:
                 updater.budget = budget  # in place of the checkpoint's, which may have been halved
         _logger.info("resumed from step %d", self.done)

@@ -10,7 +10,7 @@ import pydantic
 from pz_agents._legacy.run_settings import spell_ppo_as_stored
 from pz_agents.algorithms import load_algorithm
 from pz_agents.algorithms.ppo import CriticSettings
-from pz_agents.config import Settings, accept_names, accepted_names
+from pz_agents.config import Settings, accepted_names
 from pz_agents.learner.workload import Workload
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.prior import LanguagePrior
@@ -117,12 +117,11 @@ class PpoSettings(CriticSettings, PolicySettings, GuidedSettings):
             )
         return values
 
-    @pydantic.model_validator(mode="before")
     @classmethod
-    def _check_given(cls, values: Any) -> Any:
-        if isinstance(values, Mapping):
-            _refuse_idle(accept_names(cls.own_algorithm, values))
-        return values
+    def _read_given(cls, values: Mapping[str, Any]) -> dict[str, Any]:
+        given = super()._read_given(values)
+        _refuse_idle(given)
+        return given
 
     @pydantic.model_validator(mode="after")
     def _check_language(self) -> Self:

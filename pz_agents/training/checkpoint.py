@@ -39,7 +39,7 @@ _DIGESTS = ".digests.json"
 _RUN_FILES = (
     *("checkpoints", "logs", "policy", "weights", "tensorboard", "wandb", "trackio"),
     *("config.json", "experience.db*", "*.jsonl", "bench.*", "training_metrics*", "ppo_metrics*"),
-    *("memory.json", "inputs.json", "verdict.json", "spending.json", "replies"),
+    *("memory.json", "inputs.json", "origins.json", "verdict.json", "spending.json", "replies"),
     FINISH,
 )
 """What a run writes into its folder."""
@@ -258,6 +258,12 @@ def last_step(run: Path) -> int:
 def step_of(folder: Path) -> int:
     """Return the step that a checkpoint folder is named after."""
     return int(folder.name.removeprefix("step_"))
+
+
+def settings_path(folder: Path) -> Path:
+    """Return a checkpoint's ``config.json``: its own, or else that of its policy."""
+    path = folder / "config.json"
+    return path if path.is_file() else folder / "policy" / "config.json"
 
 
 def check_formats(run: Path) -> None:

@@ -15,9 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.training import checkpoint
-from pz_agents.training._run_files import read_json, read_versioned_json
+from pz_agents.training._run_files import read_json
 from pz_agents.training.inputs import INPUTS, hash_input
-from pz_agents.training.settings import check_resumable
 from pz_envs.errors import PzError
 
 _NAME = re.compile(r"((?:vllm:|supervised:)*)(.*\.py(?=:[\w.]+$)|[^?]+)(.*)", re.DOTALL)
@@ -40,8 +39,8 @@ def find_moved(saved: Mapping[str, Any], run: Path) -> dict[str, Any]:
     return dict(_map_texts(saved, None, find))
 
 
-def check_stored(config: Path, settings: Any, run: Path) -> None:
-    """Do ``check_resumable`` with the settings in the file ``config``; inputs may have moved."""
+def align_paths(saved: Mapping[str, Any], now: Mapping[str, Any], run: Path) -> dict[str, Any]:
+    """Return a run's stored settings, with the path in ``now`` where that has the same input."""
 
     def align(setting: str, old: str, new: Any) -> str:
         before, now = _NAME.fullmatch(old), _NAME.fullmatch(new if isinstance(new, str) else "")
@@ -53,8 +52,7 @@ def check_stored(config: Path, settings: Any, run: Path) -> None:
         digest = _stored_hashes(run).get(setting)
         return now[0] if is_same_place or (digest and hash_input(setting, new) == digest) else old
 
-    saved = find_moved(read_versioned_json(config), run)
-    check_resumable(_map_texts(saved, settings.resolved(), align), settings, str(run))
+    return dict(_map_texts(saved, now, align))
 
 
 def _candidates(path: Path, run: Path) -> Iterator[Path]:

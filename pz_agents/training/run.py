@@ -3,10 +3,11 @@
 The run holds the lock, chooses the checkpoint and writes the policy. ``steps.py`` evaluates, saves
 and stops at the right steps. What is learned is a ``Trainer``'s business: see ``trainer.py``.
 
-The folder holds ``config.json``, ``metrics.jsonl``, ``timings.jsonl``, ``checkpoints/``, ``logs/``,
-and at the end ``policy/``, ``verdict.json`` and ``training_metrics.png``. What a step does follows
-from the state before it and (run seed, step) alone, and a checkpoint is that whole state. So a run
-that was killed and called again ends with the same bytes as one that was not.
+The folder holds ``config.json``, ``origins.json``, ``metrics.jsonl``, ``timings.jsonl``,
+``checkpoints/``, ``logs/``, and at the end ``policy/``, ``verdict.json`` and
+``training_metrics.png``. What a step does follows from the state before it and (run seed, step)
+alone, and a checkpoint is that whole state. So a run that was killed and called again ends with the
+same bytes as one that was not.
 """
 
 from __future__ import annotations
@@ -22,26 +23,21 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pz_agents._legacy.checkpoints import settings_path
-from pz_agents._legacy.resuming import keep_earlier_defaults
-from pz_agents.algorithms import load_trainer, pin_algorithm, short_name
+from pz_agents.algorithms import load_trainer, pin_algorithm
 from pz_agents.errors import EngineMemoryError, ModelError, PassTooLargeError, is_out_of_memory
 from pz_agents.interrupt import Interrupt
 from pz_agents.runtime import LostError
 from pz_agents.training import checkpoint
-from pz_agents.training._run_files import (
-    check_json_format,
-    read_versioned_json,
-    write_json,
-)
-from pz_agents.training.configure.loading import keep_auto_choices
+from pz_agents.training._run_files import check_json_format
 from pz_agents.training.configure.loading import settings_of as settings_of
 from pz_agents.training.full_disk import explain_full_disk
 from pz_agents.training.inputs import Inputs, write_working_folder
 from pz_agents.training.metrics import log_to, plot_metrics, read_metrics
-from pz_agents.training.moves import check_stored
 from pz_agents.training.progress import Progress
+from pz_agents.training.resuming import check_stored, keep_stored_values
+from pz_agents.training.resuming import write_settings as write_settings
 from pz_agents.training.run_notes import store_warnings
+from pz_agents.training.settings import RunSettings
 from pz_agents.training.spending import meter_run
 from pz_agents.training.steps import OnProgress as OnProgress
 from pz_agents.training.steps import Steps
@@ -62,7 +58,7 @@ draws_plots = contextvars.ContextVar("draws_plots", default=True)
 
 
 def train(
-    settings: Any,
+    settings: RunSettings,
     folder: Path,
     *,
     resume: str = "auto",
@@ -97,7 +93,7 @@ def train(
 
 
 def train_with(
-    settings: Any,
+    settings: RunSettings,
     folder: Path,
     resume: str,
     on_progress: OnProgress | None,
@@ -115,7 +111,7 @@ def train_with(
 
 
 def _train_metered(
-    settings: Any,
+    settings: RunSettings,
     folder: Path,
     resume: str,
     on_progress: OnProgress | None,
@@ -123,7 +119,7 @@ def _train_metered(
     plays_ahead: bool,
 ) -> PolicyPath:
     trainer = load_trainer(settings.algorithm)
-    settings = _with_stored_defaults(settings, folder, resume)
+    settings = keep_stored_values(settings, folder, resume)
     trainer.check_folder(settings, folder, resume, **parts)
     _check_resume(settings, folder, resume)
     with _alone_in(folder), pin_algorithm(settings.algorithm), contextlib.ExitStack() as stack:
@@ -148,26 +144,12 @@ def _train_metered(
             gc.collect()  # the model, before it is loaded again
 
 
-def _with_stored_defaults(settings: Any, folder: Path, resume: str) -> Any:
-    """Return ``settings`` with the algorithm's defaults that the run to resume began with."""
-    if resume == "never":
-        return settings
-    stored = [*map(settings_path, checkpoint.candidates(folder, resume)), folder / "config.json"]
-    for path in filter(Path.is_file, stored):
-        with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
-            saved = read_versioned_json(path)
-            if short_name(str(saved.get("algorithm"))) != short_name(settings.algorithm):
-                break
-            return keep_earlier_defaults(saved, keep_auto_choices(saved, settings))
-    return settings
-
-
-def _check_resume(settings: Any, folder: Path, resume: str) -> None:
+def _check_resume(settings: RunSettings, folder: Path, resume: str) -> None:
     """Refuse settings that do not fit the checkpoint to resume, before the folder is changed."""
     for candidate in checkpoint.candidates(folder, resume):
         check_json_format(candidate / checkpoint.MANIFEST)
         try:
-            check_stored(settings_path(candidate), settings, folder)
+            check_stored(checkpoint.settings_path(candidate), settings, folder)
         except PzError:
             # Hashing a checkpoint is slow, so it is done only to see whether this one counts.
             if not checkpoint.problems(candidate):
@@ -188,7 +170,7 @@ def _alone_in(folder: Path) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _explain_memory(kind: type[Trainer], settings: Any) -> Iterator[None]:
+def _explain_memory(kind: type[Trainer], settings: RunSettings) -> Iterator[None]:
     """Turn memory that ran out, in this process or another, into an error with advice."""
     try:
         yield
@@ -231,7 +213,7 @@ def _describe_saved(folder: Path) -> str:
 
 def _train(
     kind: type[Trainer],
-    settings: Any,
+    settings: RunSettings,
     folder: Path,
     resume: str,
     on_progress: OnProgress | None,
@@ -241,7 +223,7 @@ def _train(
     with explain_full_disk(folder):
         newest = checkpoint.choose(folder, resume)
     if newest:
-        check_stored(settings_path(newest), settings, folder)
+        check_stored(checkpoint.settings_path(newest), settings, folder)
     policy = folder / "policy"
     with (
         _note_what_is_saved(folder),
@@ -273,7 +255,7 @@ def _write_policy(kind: type[Trainer], folder: Path, newest: Path | None) -> Non
 
 def _take_steps(
     kind: type[Trainer],
-    settings: Any,
+    settings: RunSettings,
     folder: Path,
     resumed: Path | None,
     interrupt: Interrupt,
@@ -320,11 +302,6 @@ def _warn_of_changes(inputs: Inputs, resumed: Path, result: str) -> None:
             changes,
             result,
         )
-
-
-def write_settings(folder: Path, settings: Any) -> None:
-    """Write the run's ``config.json``."""
-    write_json(folder / "config.json", settings.resolved(), indent=1)
 
 
 def _draw(folder: Path) -> None:

@@ -7,20 +7,15 @@ Those of the algorithms with a world model are made of the same parts; they are 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping
-from typing import Annotated, Any, ClassVar, Literal
+from collections.abc import Callable, Mapping
+from typing import Annotated, Any, ClassVar, Literal, Self, TypeVar
 
 import pydantic
 
-from pz_agents._legacy.data_files import upgrade_datasets
-from pz_agents._legacy.r3l_defaults import (
-    fill_legacy_defaults,
-    keep_stored_defaults,
-    options_for_id,
-)
 from pz_agents._legacy.run_settings import (
-    MERGED_SETTINGS,
+    fill_legacy_defaults,
     merge_schedule_settings,
+    options_for_id,
     spell_options_as_stored,
 )
 from pz_agents.algorithms import (
@@ -30,13 +25,11 @@ from pz_agents.algorithms import (
     is_algorithm,
     load_algorithm,
     name_algorithm,
-    short_name,
 )
 from pz_agents.config import (
     EpisodeCount,
     Settings,
     accept_names,
-    accepted_names,
     has_section,
     parse_settings,
 )
@@ -44,7 +37,20 @@ from pz_agents.data.mixture import run_mixture
 from pz_agents.data.settings import DATA_ENV, DataSource, hold_out_for_evaluation
 from pz_agents.policy_records.play import Choose
 from pz_agents.rollout.store import Policy
-from pz_agents.training.configure.presets import fill_from_presets
+from pz_agents.training.configure.origins import (
+    DEFAULT,
+    DERIVED,
+    USER,
+    Merged,
+    Origin,
+    Origins,
+    SettingPath,
+    find_origin,
+    merge_sources,
+    replace_origins,
+    replace_value,
+)
+from pz_agents.training.configure.sources import list_sources
 from pz_agents.training.monitors import MonitorName
 from pz_agents.training.schedules import EarlyStopping
 from pz_envs._formats import FORMAT_KEY, check_format
@@ -59,6 +65,8 @@ _WHOLE_VOCABULARY = {"top_p": (1,), "top_k": (0, -1), "min_p": (0,)}
 
 class RunSettings(Settings):
     """What every run has, whatever it trains: tasks, length, checkpoints and evaluation."""
+
+    __slots__ = ("_origins",)  # not a private attribute, which would be compared and pickled
 
     own_algorithm: ClassVar[str] = ""
     """The algorithm that these settings belong to; empty: all that train a language model alone."""
@@ -130,23 +138,68 @@ class RunSettings(Settings):
     def _name_algorithm(cls, value: Any) -> Any:
         return name_algorithm(value) if isinstance(value, str | Algorithm) else value
 
-    @pydantic.model_validator(mode="before")
+    @pydantic.model_validator(mode="wrap")
     @classmethod
-    def _fill_from_preset(cls, values: Any) -> Any:
+    def _merge_sources(
+        cls, values: Any, parse: Callable[[Any], Self], info: pydantic.ValidationInfo
+    ) -> Self:
+        """Fill in the presets that ``values`` name, unless they come merged, with their origins."""
         if not isinstance(values, Mapping):
-            return values
+            return parse(values)
+        if (origins := (info.context or {}).get("origins")) is None:
+            given, whole = cls._read_given(values), cls._list_whole()
+            values, origins = merge_sources(list_sources(given, cls.own_algorithm, whole=whole))
+        return parse(cls._complete(dict(values)))._with_origins(origins)
+
+    @classmethod
+    def _read_given(cls, values: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the user's own settings under the names and in the places that they have here."""
         given = accept_names(cls.own_algorithm, values)
         check_format(given.pop(FORMAT_KEY, None), "the configuration")  # a run's config.json has it
         for name, neutral in _WHOLE_VOCABULARY.items():
             if given.get(name) in neutral:
                 del given[name]
-        sections = {name for name in cls.model_fields if has_section(cls, name)}
-        return cls._complete(fill_from_presets(given, cls.own_algorithm, sections))
+        return given
+
+    @classmethod
+    def _list_whole(cls) -> list[str]:
+        """Return the settings that have no settings of their own in them."""
+        return [name for name in cls.model_fields if not has_section(cls, name)]
 
     @classmethod
     def _complete(cls, values: dict[str, Any]) -> dict[str, Any]:
         """Return ``values``, presets included, with what follows from them."""
         return values
+
+    def _with_origins(self, origins: Origins) -> Self:
+        object.__setattr__(self, "_origins", origins)
+        return self
+
+    @property
+    def origins(self) -> Origins:
+        """What has set each value that is no default; after pickling, all count as the user's."""
+        return getattr(self, "_origins", {(): USER})
+
+    def origin_of(self, *path: str) -> Origin:
+        """Return what has decided a setting, e.g. ``origin_of("learner", "learning_rate")``."""
+        part: Any = self
+        for key in path:
+            if isinstance(part, pydantic.BaseModel):
+                if key not in part.model_fields_set:
+                    return DEFAULT
+                part = getattr(part, key)
+            elif isinstance(part, tuple):
+                part = part[int(key)]
+            else:
+                return find_origin(self.origins, path) or DEFAULT
+        return find_origin(self.origins, path) or DERIVED
+
+    def model_copy(
+        self, *, update: Mapping[str, Any] | None = None, deep: bool = False, origin: Origin = USER
+    ) -> Self:
+        """Return a copy with the values of ``update``, which come from ``origin``."""
+        origins = replace_origins(self.origins, {(name,): origin for name in update or ()})
+        return super().model_copy(update=update, deep=deep)._with_origins(origins)
 
     def resolved(self) -> dict[str, Any]:
         """Return every setting as a plain value."""
@@ -155,6 +208,27 @@ class RunSettings(Settings):
     def identity(self) -> dict[str, Any]:
         """Return the settings that weights depend on; ids of benchmark cells are made of them."""
         return self.model_dump(mode="json", exclude=set(self.free))
+
+
+AnyRun = TypeVar("AnyRun", bound=RunSettings)
+
+
+def parse_merged(kind: type[AnyRun], merged: Merged, source: str) -> AnyRun:
+    """Do ``parse_settings`` with settings to which no preset is to be added."""
+    return parse_settings(kind, merged.values, source, {"origins": merged.origins})
+
+
+def change_values(settings: AnyRun, values: Mapping[SettingPath, Any], origins: Origins) -> AnyRun:
+    """Return ``settings`` with other ``values``, which have these ``origins``, validated again.
+
+    Raises:
+        ConfigError: the values do not go together.
+    """
+    changed: Any = settings
+    for path, value in values.items():
+        changed = replace_value(changed, path, value)
+    merged = Merged(changed, replace_origins(settings.origins, origins))
+    return parse_merged(type(settings), merged, "settings") if values else settings
 
 
 class WeightSettings(Settings):
@@ -450,6 +524,16 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
                 remarks.setdefault(f"options.{option}", remark)
         return remarks
 
+    def origin_of(self, *path: str) -> Origin:
+        """Return what has decided a setting, e.g. ``origin_of("options", "beta")``."""
+        origin = super().origin_of(*path)
+        if path == ("steps",):
+            return self.origins.get(("epochs",), origin)
+        if origin == DEFAULT and path[0] == "options" and path[1:]:
+            usual = getattr(load_algorithm(self.algorithm).defaults, path[1], None)
+            return origin if getattr(algorithm_options(self), path[1], None) == usual else DERIVED
+        return origin
+
     def resolved(self) -> dict[str, Any]:
         """Return every setting and every option of the algorithm as plain values."""
         options = algorithm_options(self).model_dump(mode="json")
@@ -473,7 +557,7 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
 
     @pydantic.model_validator(mode="wrap")
     @classmethod
-    def _steps_of_epochs(cls, values: Any, parse: Callable[[Any], TrainSettings]) -> TrainSettings:
+    def _steps_of_epochs(cls, values: Any, parse: Callable[[Any], Self]) -> Self:
         if not isinstance(values, Mapping) or "epochs" not in values:
             return parse(values)
         values = dict(values)
@@ -631,55 +715,3 @@ def algorithm_options(settings: TrainSettings) -> Settings:
             "count it twice. Set one of them to 0"
         )
     return options
-
-
-def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str) -> None:
-    """Compare the settings a run was started with to those it is to go on with.
-
-    ``steps`` may grow while the learning rate does not depend on them.
-
-    Raises:
-        ConfigError: a setting that weights depend on has changed; the message names it.
-    """
-    now = settings.resolved()
-    then: dict[str, Any] = {"algorithm": saved.get("algorithm")}
-    if short_name(str(then["algorithm"])) == short_name(settings.algorithm):  # a file may move
-        kind = type(settings)
-        known = {*kind.model_fields, *accepted_names(kind.own_algorithm), *MERGED_SETTINGS}
-        values = {key: value for key, value in upgrade_datasets(saved).items() if key in known}
-        if "options" in values:
-            values["options"] = keep_stored_defaults(saved, values["options"])
-        same = {"preset": "", "algorithm": settings.algorithm}
-        then = parse_settings(kind, values | same, folder).resolved()
-    free = {*settings.free, "max_tokens_per_microbatch", "max_env_steps"}  # cell ids have these
-    free.add("language_learner.max_tokens_per_microbatch")
-    if "drop_partial_credit" not in saved.get("tuning", {}):  # see `keep_partial_credit`
-        free.add("tuning.drop_partial_credit")
-    if now.get("schedule") not in ("linear", "cosine") and settings.steps >= then.get("steps", 0):
-        free.add("steps")
-    for path, old, new in _changes(then, now):
-        if path == "steps" and "steps" not in free and new > old:
-            raise ConfigError(
-                f"`steps` was {old} when the run in {folder} began and is {new} now, and the "
-                f"{now['schedule']} `schedule` depends on it; set it back, or train on in another "
-                f"folder with --from {folder}."
-            )
-        if free.isdisjoint({path, path.partition(".")[0]}):
-            raise ConfigError(
-                f"`{path}` was {old!r} when the run in {folder} began and is "
-                f"{new!r} now; set it back, or train into another folder."
-            )
-
-
-def _changes(
-    old: Mapping[str, Any], new: Mapping[str, Any], prefix: str = ""
-) -> Iterator[tuple[str, Any, Any]]:
-    """Yield the dotted name, the old and the new value of what differs."""
-    for key in sorted(old.keys() | new.keys()):
-        before, after = old.get(key), new.get(key)
-        if before == after:
-            continue
-        if isinstance(before, Mapping) and isinstance(after, Mapping):
-            yield from _changes(before, after, f"{prefix}{key}.")
-        else:
-            yield prefix + key, before, after

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from pz_agents.training.configure.loading import list_remarks
+from pz_agents.training.configure.remarks import list_remarks
 from pz_bench import store
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.cell.changes import CHANGES, Effect

@@ -475,7 +475,7 @@ def test_a_search_run_names_itself_takes_own_metrics_and_gives_its_episodes(
     assert "has no checkpoint" in run("episodes", str(tmp_path)).stderr
     words = ["train", "--algorithm", "priorzero", "--env", "pz/NumberLine-v0", "--steps", "1"]
     done = run(*words, "--out", str(tmp_path), "--set", f"eval_metrics={tmp_path}/own.py:count")
-    assert "priorzero on pz/NumberLine-v0 | language model tiny | presets debug" in done.stderr
+    assert "priorzero on pz/NumberLine-v0 | language model tiny, trained | presets" in done.stderr
     assert json.loads((tmp_path / "metrics.jsonl").read_text())["evaluator_step/count"] == 1
     _, episode = map(json.loads, run("episodes", str(tmp_path)).stdout.splitlines())
     env = make_env(episode["env"], purpose="train")

@@ -6,9 +6,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from stored_samples import store_config
 
-from pz_agents._legacy.resuming import keep_earlier_defaults
 from pz_agents.sdk.object_names import name_of
+from pz_agents.training.resuming import keep_stored_values
 from pz_bench import report, runner, store
 from pz_bench._legacy import old_cells
 from pz_bench.cell import CellSpec, cell_id, identity, training_settings
@@ -200,15 +201,17 @@ def test_a_notebooks_game_that_was_sent_numbers_loses_its_rank(tmp_path, monkeyp
     assert "sent numbers" in store_old(tmp_path / "runs", spec).misplayed
 
 
-def test_a_planner_of_0_5_is_found_and_resumed_with_its_partial_credit():
+def test_a_planner_of_0_5_is_found_and_resumed_with_its_partial_credit(tmp_path):
     spec = CellSpec(algorithm="planner", env="pz/Sokoban-v0")
     old, settings = identity(spec), training_settings(spec)
     saved = settings.model_dump(mode="json")
-    assert keep_earlier_defaults(saved, settings).tuning.drop_partial_credit
+    store_config(tmp_path, saved)
+    assert keep_stored_values(settings, tmp_path, "auto").tuning.drop_partial_credit
     for values in (old["spec"]["train"], saved):
         del values["tuning"]["drop_partial_credit"]
     for _ in range(2):
-        saved = keep_earlier_defaults(saved, settings).model_dump(mode="json")
+        store_config(tmp_path, saved)
+        saved = keep_stored_values(settings, tmp_path, "auto").model_dump(mode="json")
         assert not saved["tuning"]["drop_partial_credit"]
     kept = spec.model_copy(update={"train": {"tuning": {"drop_partial_credit": False}}})
     assert kept.id == cell_id(old) != spec.id

@@ -113,15 +113,17 @@ def test_imports_in_functions_and_for_type_checkers_count():
 
 def test_files_import_each_other_in_no_circle():
     paths = {module_of(path): path for path in SOURCES}
-    modules = {name for name in paths if "._legacy" not in name}
+    modules = set(paths)
     graph = {name: files_imported(paths[name].read_text(), modules) - {name} for name in modules}
     order = list(graphlib.TopologicalSorter(graph).static_order())  # raises CycleError
     assert order.index("pz_agents.learner.updater") < order.index("pz_agents.llm_rl.trainer")
 
 
-def test_the_old_commands_do_not_import_the_command_line_that_adds_them():
-    source = (ROOT / "pz_bench" / "_legacy" / "cli.py").read_text()
-    assert not files_imported(source, {"pz_bench.cli"})
+def test_at_most_two_files_merge_presets():
+    callers = [
+        path for path in SOURCES if re.search(r"(?<!def )\bmerge_presets\(", path.read_text())
+    ]
+    assert len(callers) <= 2, callers
 
 
 @pytest.mark.parametrize("package", ["pz_agents", "pz_bench"])

@@ -3,10 +3,11 @@
 import json
 
 import pytest
+from stored_samples import store_config
 
 from pz_agents.data import QUESTIONS_ENV
-from pz_agents.training.run import _with_stored_defaults, settings_of
-from pz_agents.training.settings import check_resumable
+from pz_agents.training.resuming import check_resumable, keep_stored_values
+from pz_agents.training.run import settings_of
 from pz_envs import make_env
 
 COLOURS = ["red", "green", "blue"]
@@ -72,8 +73,8 @@ def test_a_run_goes_on_with_the_prompts_that_it_began_with(tmp_path, version, jo
     saved = given.model_dump(mode="json") | {"format_version": version}
     del saved["datasets"][0]["join_columns"]
     for _ in range(2):  # the second time, this release has stored the run
-        (tmp_path / "config.json").write_text(json.dumps(saved))
-        resumed = _with_stored_defaults(given, tmp_path, "auto")
+        store_config(tmp_path, saved)
+        resumed = keep_stored_values(given, tmp_path, "auto")
         assert resumed.datasets[0].join_columns == joins
         check_resumable(saved, resumed, "run")
         saved = resumed.model_dump(mode="json") | {"format_version": 4}

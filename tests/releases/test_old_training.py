@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 import torch
+from stored_samples import store_config
 from transformers import AutoModelForCausalLM, TrainerCallback
 from trl import GRPOConfig
 
-from pz_agents._legacy.preset_rates import keep_stored_rate
 from pz_agents.llm_rl.episode_trainer import EpisodeTrainer
 from pz_agents.models import load_model, merge_adapter, model_folder, model_identity
 from pz_agents.training.configure.loading import settings_of
-from pz_agents.training.configure.presets import resolve
+from pz_agents.training.resuming import keep_stored_values
 
 REWARD = "def pay(completions, **_): return [n % 2 for n in range(len(completions))]"
 SMALL = {"env": "pz/NumberLine-v0", "max_turns": 1, "reward_function": "reward.py:pay"}
@@ -69,12 +69,22 @@ def test_an_adapter_on_a_bundled_model_loads_in_transformers_and_after_a_move(ar
     assert scores(merge_adapter(path.parent)) == pytest.approx(trained, abs=1e-3)
 
 
-@pytest.mark.parametrize(("stored", "is_kept"), [(4e-4, True), (3e-4, False)])
-def test_imitation_by_a_large_model_goes_on_at_the_earlier_default_rate(stored, is_kept):
-    settings = settings_of(resolve({**SMALL, "algorithm": "sft", "model": "lab/big-8b"}), "")
+def test_imitation_by_a_large_model_goes_on_at_the_earlier_default_rate(tmp_path):
+    settings = settings_of({**SMALL, "algorithm": "sft", "model": "lab/big-8b"})
     assert settings.learning_rate == 1e-5
-    resumed = keep_stored_rate({"learning_rate": stored}, settings)
-    assert resumed.learning_rate == (stored if is_kept else 1e-5)
+    store_config(tmp_path, settings.resolved() | {"learning_rate": 4e-4})
+    assert keep_stored_values(settings, tmp_path, "auto").learning_rate == 4e-4
+
+
+def test_a_script_loads_its_models_again_for_a_value_that_its_run_keeps(arguments):
+    given = SMALL | {"schedule": "constant"}
+    EpisodeTrainer("tiny", arguments(max_steps=1), lora_rank=2, **given).train()
+    Path("run/origins.json").unlink()
+    trainer = EpisodeTrainer("tiny", arguments(max_steps=2), **given)
+    trainer.add_callback(callback := TrainerCallback())
+    assert trainer.train().global_step == 2
+    assert hasattr(trainer.model, "peft_config")
+    assert callback in trainer.callback_handler.callbacks
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from pz_agents.commands.train_options import choose_settings
 from pz_agents.models import tiny_folder
 from pz_agents.policy_records.play import PlayRecord, write_play_record
 from pz_agents.training import run
-from pz_agents.training.moves import check_stored
+from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.report.content.namesakes import tell_apart, with_folders
@@ -57,7 +57,7 @@ def test_a_script_resumes_a_run_that_took_nothing_from_its_models_record(caplog)
     write_play_record(Path("start"), PlayRecord(choose=True, temperature=0.5, environments=play))
     today = run.settings_of(values)
     assert (today.choose, today.max_turns, today.env_kwargs) == (True, 3, {"max_position": 9})
-    resumed = run._with_stored_defaults(today, Path("run"), "auto")
+    resumed = keep_stored_values(today, Path("run"), "auto")
     check_stored(Path("run/config.json"), resumed, Path("run"))
     assert resumed.resolved() == began.resolved()
     assert "`choose`" in caplog.text

@@ -1,5 +1,6 @@
-"""Finds the samples that ``tests/releases/make_samples.py`` wrote."""
+"""Finds the samples that ``tests/releases/make_samples.py`` wrote, and makes small ones."""
 
+import json
 from pathlib import Path
 
 SAMPLES = Path(__file__).parents[1] / "releases"
@@ -10,3 +11,10 @@ def list_formats(part):
     archives = sorted(SAMPLES.glob(f"{part}-format-*.tar.xz"))
     assert archives
     return [path.name.removeprefix(f"{part}-").removesuffix(".tar.xz") for path in archives]
+
+
+def store_config(run, values):
+    """Give ``run`` a checkpoint's ``config.json`` alone, as earlier releases had no origins."""
+    path = Path(run, "checkpoints", "step_000001", "config.json")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(json.dumps(values))

@@ -203,15 +203,7 @@ def _size_run(parameters: float, turns: int, reply_tokens: int, has_gpu: bool) -
     return min(max(128 // cost // 8 * 8, 8), 128), 20
 
 
-def stored_choices(saved: Mapping[str, Any], settings: Any) -> dict[str, Any]:
-    """Return what `auto` chose for the stored run ``saved``, if ``settings`` are of that run."""
-    now = settings.model_dump(mode="json", include={"env", "env_kwargs", "model"})
-    if any(saved.get(name) != value for name, value in now.items()):
-        return {}
-    return {name: saved[name] for name in saved.get("auto_chosen") or () if name in saved}
-
-
-def describe_choices(settings: Any) -> str:
+def describe_choices(settings: TrainSettings) -> str:
     """Return one line with what `auto` chose; empty if it chose nothing."""
     values = settings.model_dump(mode="json")
     words = [

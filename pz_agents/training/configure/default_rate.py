@@ -39,20 +39,6 @@ def reinforcement_rate(parameters: float, *, adapter: bool) -> float:
     return max(rate, _ADAPTER_RATE) if adapter else rate
 
 
-def describe_low_rate(settings: Any) -> str:
-    """Return a line if nothing has set the rate of a model that hardly learns at the default."""
-    if settings.own_algorithm or "learning_rate" in settings.model_fields_set:
-        return ""
-    parameters = count_parameters(settings.model)
-    usual = reinforcement_rate(parameters, adapter=bool(settings.lora_rank))
-    if not parameters or usual <= 10 * settings.learning_rate:
-        return ""
-    return (
-        f"`learning_rate` is its default, {settings.learning_rate:g}, at which {settings.model} "
-        f"hardly learns. Set it, e.g. to {usual:g}, or take the preset `auto`"
-    )
-
-
 def count_parameters(model: str) -> float:
     """Return about how many weights any model has; 0 if that is not known."""
     from pz_agents.models.weights.loading import base_folder

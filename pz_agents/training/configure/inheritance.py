@@ -4,54 +4,45 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import imitates
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.policy_records.play import PlayRecord, describe_differences
-from pz_agents.training._run_files import read_json
+from pz_agents.training.configure.origins import Origin, Source
 from pz_agents.training.settings import TrainSettings
+
+PLAY_RECORD = Origin("model", "the model's play record")
 
 _logger = logging.getLogger(__name__)
 
 
-def inherit_play(
-    record: PlayRecord, settings: TrainSettings, chosen: Mapping[str, Any], folder: Path | None
-) -> dict[str, Any]:
+def inherit_play(record: PlayRecord, settings: TrainSettings, chosen: Mapping[str, Any]) -> Source:
     """Return the settings that a run takes over from its starting model.
 
     Args:
         record: how that model plays.
         settings: of the run, before it has taken over anything.
         chosen: the user's own settings and those of the named presets. They stay.
-        folder: of the run. One that has begun there keeps what it began with.
     """
-    recorded = settings_of_record(record, settings)
-    if not recorded:
-        return {}
-    if folder is not None and (folder / "config.json").is_file():
-        began = read_json(folder / "config.json")
-        recorded = {name: began[name] for name in recorded if name in began}
+    recorded = _settings_of_record(record, settings)
     inherited = {name: value for name, value in recorded.items() if name not in chosen}
-    inherited["env_kwargs"] = {
-        **settings.env_kwargs,
-        **recorded.get("env_kwargs", {}),
-        **chosen.get("env_kwargs", {}),
-    }
-    return inherited
+    if recorded:
+        arguments, fixed = recorded.get("env_kwargs", {}), chosen.get("env_kwargs", {})
+        inherited["env_kwargs"] = {key: arguments[key] for key in arguments if key not in fixed}
+    return Source(PLAY_RECORD, inherited)
 
 
 def warn_of_other_play(
     record: PlayRecord, settings: TrainSettings, chosen: Mapping[str, Any]
 ) -> None:
     """Warn once if ``chosen`` settings differ from how the starting model was trained to play."""
-    recorded = settings_of_record(record, settings)
+    recorded = _settings_of_record(record, settings)
     if line := describe_differences(settings.model, _flatten(recorded), _flatten(chosen)):
         _logger.warning("%s", line)
 
 
-def settings_of_record(record: PlayRecord, settings: TrainSettings) -> dict[str, Any]:
+def _settings_of_record(record: PlayRecord, settings: TrainSettings) -> dict[str, Any]:
     """Return the settings of a run that ``record`` decides."""
     on_file = bool(settings.datasets) or settings.env == QUESTIONS_ENV
     recites = bool(settings.datasets) and imitates(settings.algorithm)  # always bare

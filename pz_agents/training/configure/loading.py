@@ -1,47 +1,60 @@
 """The one way from what a user gave to the settings of a run, and the settings of a stored run.
 
-The command line, Python and the cells of a matrix all call ``build_settings``. Later sources win:
-presets that match, the choices of `auto`, how the starting model was trained to play, presets that
-are named, and the user's own settings. Nested settings merge key by key.
+The command line, Python and the cells of a matrix all call ``build_settings``. It lists the sources
+(``sources.py`` has their order), merges them and validates the result. The play record and `auto`
+need validated settings, so each adds a source, and the list is merged again.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import TRAINERS, Algorithm, load_trainer, name_algorithm
-from pz_agents.config import has_place, parse_settings, set_nested
+from pz_agents.config import has_place, merge_settings, parse_settings, set_nested
 from pz_agents.methods import LEARN, METHODS, method_name, select_trainer
 from pz_agents.models import merge_adapter
 from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.sdk.object_names import name_of
-from pz_agents.training._run_files import read_json
-from pz_agents.training.configure.auto import choose_automatically, describe_choices, stored_choices
-from pz_agents.training.configure.default_rate import describe_low_rate
-from pz_agents.training.configure.inheritance import inherit_play, warn_of_other_play
+from pz_agents.training.configure.auto import choose_automatically
+from pz_agents.training.configure.inheritance import PLAY_RECORD, inherit_play, warn_of_other_play
+from pz_agents.training.configure.origins import (
+    DEFAULT,
+    DERIVED,
+    USER,
+    Merged,
+    Origin,
+    SettingPath,
+    Source,
+    merge_sources,
+    replace_origins,
+)
 from pz_agents.training.configure.presets import (
-    CPU,
+    AUTO,
     PLANNER,
-    find_family,
-    merge_presets,
-    merge_settings,
+    list_preset_sources,
     names_auto,
     preset_names,
-    resolve,
 )
-from pz_agents.training.moves import find_moved
-from pz_agents.training.settings import EnvShare, TrainSettings
+from pz_agents.training.configure.remarks import list_remarks
+from pz_agents.training.configure.sources import list_sources, resolve
+from pz_agents.training.resuming import keep_stored_values, read_stored_run
+from pz_agents.training.settings import (
+    AnyRun,
+    RunSettings,
+    TrainSettings,
+    change_values,
+    parse_merged,
+)
 from pz_envs.errors import ConfigError
 
 _logger = logging.getLogger(__name__)
 
 _CODE = ("env", "agent", "reward_function", "eval_metrics")
-
-_CPU_WIDTH = 64
-"""Width of the latent world model in the preset `cpu`."""
+_AUTO, _FROM = Origin("preset", AUTO), Origin("user", "--from")
 
 
 def settings_of(values: Mapping[str, Any], source: str = "settings") -> Any:
@@ -60,52 +73,6 @@ def settings_of(values: Mapping[str, Any], source: str = "settings") -> Any:
     return settings
 
 
-def list_remarks(settings: Any) -> list[str]:
-    """Return what to tell the user about settings that they did not give."""
-    if isinstance(settings, TrainSettings):
-        return list(filter(None, (describe_choices(settings), describe_low_rate(settings))))
-    if method_name(settings.resolved()) in ("unizero", "priorzero"):
-        return list(filter(None, [_describe_mcts_size(settings), _advise_on_jericho(settings)]))
-    is_auto = names_auto(settings.preset)
-    return [f"preset auto chose: algorithm={settings.algorithm}, with its defaults"] * is_auto
-
-
-def _describe_mcts_size(settings: Any) -> str:
-    """Return a line that names the preset `cpu` to a run that has it or needs it."""
-    import torch
-
-    names = set(preset_names(settings.preset, settings.own_algorithm))
-    if CPU in names:
-        return f"preset {CPU}: small sizes that learn on a CPU. The paper's: --preset standard"
-    has_gpu = settings.device != "cpu" and torch.cuda.device_count()
-    is_large = settings.network.embed > _CPU_WIDTH and "smoke" not in names
-    sentences = []
-    if is_large and not settings.preset:
-        sentences.append(
-            f"--steps without --preset chose the paper's sizes and loss (the preset standard), "
-            f"not the default {CPU}"
-        )
-    if is_large and not has_gpu:
-        sentences.append(
-            f"{settings.algorithm} learns slowly without a GPU in these sizes. Take --preset {CPU}"
-        )
-    return ". ".join(sentences)
-
-
-def _advise_on_jericho(settings: Any) -> str:
-    """Return a line that names the preset `exploring`, or the fast lists, to a run in Jericho."""
-    if "jericho" not in map(find_family, settings.games):
-        return ""
-    if not settings.exploring and CPU in preset_names(settings.preset, settings.own_algorithm):
-        return f"{CPU} seldom finds the rare rewards of a Jericho game. Take --preset exploring"
-    if settings.exploring and "admissible_mode" not in settings.env_kwargs:
-        return (
-            "Jericho's exact lists of commands will take most of this run's time. For faster ones: "
-            "--set env_kwargs.admissible_mode=fast"
-        )
-    return ""
-
-
 def build_settings(
     given: Mapping[str, Any],
     source: str,
@@ -113,6 +80,7 @@ def build_settings(
     from_run: Path | None = None,
     folder: Path | None = None,
     record: PlayRecord | None = None,
+    resume: str = "auto",
 ) -> Any:
     """Return the settings of a run, of the kind that its algorithm has.
 
@@ -120,35 +88,74 @@ def build_settings(
         given: all that the user set.
         source: names ``given`` in errors.
         from_run: a finished run whose policy this one begins with.
-        folder: of this run. One that has begun there keeps what it inherited.
+        folder: of this run. One that resumes there keeps every value that is not given.
         record: how the starting model plays. None: its stored record, with a warning where the
             user's settings differ from it.
+        resume: what the run in ``folder`` goes on from, as for ``train``.
 
     Raises:
         ConfigError: a setting does not exist or has a wrong value, or there is no environment.
     """
-    given = choose_algorithm(name_objects(given), from_run)
-    kind = load_trainer(str(given.get("algorithm", ""))).Settings
-    if from_run is None and "model" in given and has_place(kind, "language.model"):
+    own = name_objects(given)
+    given = choose_algorithm(own, from_run)
+    kind: type[RunSettings] = load_trainer(str(given.get("algorithm", ""))).Settings
+    method = Origin("method", str(own.get("algorithm", AUTO)))
+    implied = [Source(method, {name: given.pop(name) for name in list(given) if name not in own})]
+    start = []
+    if from_run is not None:
+        tasks, weights = _read_start(from_run, {**implied[0].values, **given})
+        implied, start = [*implied, tasks], [weights]
+    elif "model" in given and has_place(kind, "language.model"):
         model = given.pop("model")  # PriorZero has two models
         given = merge_settings(given, {"language": {"model": model}})
-    values = resolve(given) if from_run is None else resolve_from(from_run, given)
-    settings = parse_run_settings(values, source)
-    if not isinstance(settings, TrainSettings):
-        return settings
-    named = preset_names(str(given.get("preset") or ""))
-    chosen = merge_settings(merge_presets(named, given=given), given)
+    given = kind._read_given(given)
+    list_with = functools.partial(
+        list_sources,
+        given,
+        kind.own_algorithm,
+        matches=True,
+        whole=kind._list_whole() if kind.own_algorithm else (),
+        implied=implied,
+        start=start,
+    )
+
+    def merge(*fitted: Source) -> Any:
+        merged = merge_sources(list_with(fitted=fitted))
+        _check_tasks(merged.values)
+        return parse_merged(kind, merged, source)
+
+    settings = merge()
+    if isinstance(settings, TrainSettings):
+        named = [preset for preset in list_with() if preset.origin.kind == "preset"]
+        settings = _fit_to_model(settings, merge, given, named, record)
+    return settings if folder is None else keep_stored_values(settings, folder, resume)
+
+
+def _fit_to_model(
+    settings: TrainSettings,
+    merge: Callable[..., TrainSettings],
+    given: Mapping[str, Any],
+    named: Sequence[Source],
+    record: PlayRecord | None,
+) -> TrainSettings:
+    """Return ``settings`` with the model's play record and the choices of `auto`.
+
+    ``merge`` makes the settings again with further sources. What is ``given``, and what the
+    ``named`` presets set, stays.
+    """
+    chosen = merge_sources([*named, Source(USER, given)]).values
     if record is None:
         record = read_play_record(settings.model)
         warn_of_other_play(record, settings, chosen)
-    changes = inherit_play(record, settings, chosen, folder)
+    played = inherit_play(record, settings, chosen)
+    settings = merge(played) if played.values else settings
     if names_auto(settings.preset) and "auto_chosen" not in given:
-        settings = parse_run_settings(values | changes, source)
-        changes |= _choose_once(settings, {**chosen, **changes}, folder)
-    if settings.envs and "max_turns" not in given and "envs" not in changes:
-        turns = changes.get("max_turns", settings.max_turns)
-        changes["envs"] = _limit_environments(settings, record, turns)
-    return parse_run_settings(values | changes, source) if changes else settings
+        choices = choose_automatically(settings, {**chosen, **played.values})
+        limits = [(_AUTO, share["max_turns"]) for share in choices.pop("envs", ())]
+        settings = _limit_environments(merge(played, Source(_AUTO, choices)), limits)
+    if "max_turns" in given:
+        return settings
+    return _limit_environments(settings, _find_own_limits(settings, record))
 
 
 def choose_algorithm(given: Mapping[str, Any], from_run: Path | None = None) -> dict[str, Any]:
@@ -169,45 +176,44 @@ def _fill_auto_algorithm(given: Mapping[str, Any], from_run: Path | None) -> dic
         before = read_settings(from_run)
         own = before.own_algorithm if before else ""
         return {"algorithm": own, **given} if own else given
-    named = {*given, *merge_presets(preset_names(str(given["preset"])))}
+    named = _list_named(given)
     if named.isdisjoint({"algorithm", "model", "datasets", "agent"}):
         return given | {"algorithm": PLANNER}
     return given if "model" in named else given | {"model": "mini"}
 
 
-def _choose_once(
-    settings: TrainSettings, fixed: Mapping[str, Any], folder: Path | None
-) -> dict[str, Any]:
-    """Return the choices of `auto`: those of a run that has begun in ``folder``, or new ones."""
-    path = None if folder is None else folder / "config.json"
-    if path and path.is_file() and (stored := stored_choices(read_json(path), settings)):
-        kept = {name: stored[name] for name in stored if name == "envs" or name not in fixed}
-        return kept | {"auto_chosen": tuple(kept)}
-    return choose_automatically(settings, fixed)
+def _list_named(given: Mapping[str, Any], algorithm: str = "") -> set[str]:
+    """Return the settings that the user gives, also by naming a preset."""
+    names = preset_names(str(given.get("preset") or ""), algorithm)
+    return set(given).union(*(preset.values for preset in list_preset_sources(names, algorithm)))
 
 
-def keep_auto_choices(saved: Mapping[str, Any], settings: Any) -> Any:
-    """Return ``settings`` with what `auto` chose when the stored run ``saved`` began."""
-    if not getattr(settings, "auto_chosen", ()) or not (stored := stored_choices(saved, settings)):
-        return settings
-    values = {name: getattr(settings, name) for name in settings.model_fields_set}
-    if "lora_rank" in settings.auto_chosen or "lora_rank" in stored:  # chosen only where needed
-        values["lora_rank"] = saved["lora_rank"]
-    kept = {name: stored[name] for name in settings.auto_chosen if name in stored}
-    return parse_run_settings(values | kept, "the stored run")
-
-
-def _limit_environments(settings: TrainSettings, record: PlayRecord, turns: int) -> list[EnvShare]:
-    """Return ``envs``, each with the turn limit that it would have alone; the run has ``turns``."""
+def _find_own_limits(
+    settings: TrainSettings, record: PlayRecord
+) -> list[tuple[Origin, int | None]]:
+    """Return the turn limit that each of `envs` would have alone, where the run's is another."""
     usual = TrainSettings.model_fields["max_turns"].default
-    shares = []
+    limits = []
     for share in settings.envs:
-        if share.max_turns is None and share.env != settings.env:
-            preset = resolve({"env": share.env}) if settings.preset else {}
-            alone = record.in_env(share.env).max_turns or preset.get("max_turns", usual)
-            share = share if alone == turns else share.model_copy(update={"max_turns": alone})
-        shares.append(share)
-    return shares
+        recorded = record.in_env(share.env).max_turns
+        preset = resolve({"env": share.env}) if settings.preset else {}
+        alone = recorded or preset.get("max_turns", usual)
+        is_other = share.env != settings.env and alone != settings.max_turns
+        limits.append((PLAY_RECORD if recorded else DERIVED, alone if is_other else None))
+    return limits
+
+
+def _limit_environments(
+    settings: TrainSettings, limits: Sequence[tuple[Origin, int | None]]
+) -> TrainSettings:
+    """Return ``settings`` with ``limits`` for those of `envs` that have no turn limit."""
+    values: dict[SettingPath, int] = {}
+    origins: dict[SettingPath, Origin] = {}
+    for number, (origin, turns) in enumerate(limits):
+        if turns and settings.envs[number].max_turns is None:
+            path = ("envs", str(number), "max_turns")
+            values[path], origins[path] = turns, origin
+    return change_values(settings, values, origins)
 
 
 def parse_run_settings(values: Mapping[str, Any], source: str) -> Any:
@@ -217,12 +223,16 @@ def parse_run_settings(values: Mapping[str, Any], source: str) -> Any:
         ConfigError: a setting does not exist or has a wrong value, or there is no environment.
     """
     values = name_objects(values)
+    _check_tasks(values)
+    kind = load_trainer(str(values.get("algorithm", ""))).Settings
+    return parse_settings(kind, values, source)
+
+
+def _check_tasks(values: Mapping[str, Any]) -> None:
     if not values.get("env") and not values.get("datasets"):
         raise ConfigError(
             "no environment to train on. Name one: --env pz/Countdown-v0; all ids: pz-envs list"
         )
-    kind = load_trainer(str(values.get("algorithm", ""))).Settings
-    return parse_settings(kind, values, source)
 
 
 def name_objects(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -257,10 +267,13 @@ def read_settings(folder: Path) -> Any:
     path = folder / "config.json"
     if not path.is_file():
         return None
-    return parse_run_settings({**find_moved(read_json(path), folder), "preset": ""}, str(path))
+    values, origins = read_stored_run(path, folder)
+    stored = {key: origin._replace(is_stored=True) for key, origin in origins.items()}
+    settings = parse_run_settings({**values, "preset": ""}, str(path))
+    return settings._with_origins({(): DEFAULT._replace(is_stored=True), **stored})
 
 
-def change_settings(saved: Any, given: Mapping[str, Any]) -> Any:
+def change_settings(saved: AnyRun, given: Mapping[str, Any]) -> AnyRun:
     """Return the settings of a stored run with those that are ``given`` now, such as more steps.
 
     Whether the run can go on with them is checked when it is resumed.
@@ -268,7 +281,7 @@ def change_settings(saved: Any, given: Mapping[str, Any]) -> Any:
     Raises:
         ConfigError: a setting does not exist or has a wrong value, or the algorithm is another.
     """
-    changes, values = dict(given), saved.resolved()
+    changes, values = name_objects(given), saved.resolved()
     if not changes:
         return saved
     method = method_name(values)
@@ -280,13 +293,19 @@ def change_settings(saved: Any, given: Mapping[str, Any]) -> Any:
     if "model" in changes and has_place(type(saved), "language.model"):
         set_nested(changes, "language.model", changes.pop("model"))
     own = saved.own_algorithm
-    if names := preset_names(str(changes.pop("preset", "")), own):
-        base = merge_presets((), own)
-        named = merge_presets(names, own, values).items()
-        values = merge_settings(values, {key: new for key, new in named if new != base.get(key)})
+    names = preset_names(str(changes.pop("preset", "")), own)
+    foundation, *presets = list_preset_sources(names, own, values)
+    named = merge_sources([foundation, *presets])
+    changed = {name for name, new in named.values.items() if new != foundation.values.get(name)}
+    sources = [
+        Source(origin, {name: preset[name] for name in preset if name in changed})
+        for origin, preset in (foundation, *presets)
+    ]
     if "epochs" in changes:
         del values["steps"]
-    return parse_run_settings(merge_settings(values, changes), "train")
+    new = merge_sources([*sources, Source(USER, type(saved)._read_given(changes))])
+    merged = Merged(merge_settings(values, new.values), replace_origins(saved.origins, new.origins))
+    return parse_merged(type(saved), merged, "train")
 
 
 def resolve_from(run: Path, given: Mapping[str, Any]) -> dict[str, Any]:
@@ -297,6 +316,12 @@ def resolve_from(run: Path, given: Mapping[str, Any]) -> dict[str, Any]:
     Raises:
         ConfigError: ``run`` is not finished, a model is given too, or the algorithm cannot use it.
     """
+    tasks, weights = _read_start(run, given)
+    return merge_settings(resolve(tasks.values, given), weights.values)
+
+
+def _read_start(run: Path, given: Mapping[str, Any]) -> tuple[Source, Source]:
+    """Return what a new run takes from ``run`` unless it is given, and the policy's weights."""
     before, policy = read_settings(run), run.resolve() / "policy"
     if before is None or not policy.is_dir():
         raise ConfigError(
@@ -320,12 +345,13 @@ def resolve_from(run: Path, given: Mapping[str, Any]) -> dict[str, Any]:
     inherited = {"model": before.model} if place == "model" else {}
     if before.own_algorithm == kind.own_algorithm == LEARN:
         inherited = {name: getattr(before, name) for name in ("agent", "agent_kwargs", "model")}
-    presets = preset_names(str(given.get("preset") or ""), kind.own_algorithm)
-    named = {*given, *merge_presets(presets, kind.own_algorithm)}
+    named = _list_named(given, kind.own_algorithm)
     if not named & {"env", "datasets"} and not getattr(before, "datasets", ()):
         inherited |= {"env": before.env, "env_kwargs": before.env_kwargs}
         if place == "model" and before.envs:
             inherited["envs"] = before.resolved()["envs"]
-    values = resolve(inherited, given)
-    set_nested(values, place, str(merge_adapter(policy)))
-    return values
+    if place == "language.model" and not isinstance(given.get("language", {}), Mapping):
+        raise ConfigError(f"--from {run} gives a language model, and so does `language`; drop one")
+    weights: dict[str, Any] = {}
+    set_nested(weights, place, str(merge_adapter(policy)))
+    return Source(_FROM, inherited), Source(_FROM, weights)

@@ -1,27 +1,27 @@
 """Presets: settings that go together under a name; and files of settings.
 
-``../presets.toml`` holds them by layer. A run takes at most one of each layer; later layers win
-over earlier ones, a configuration file over presets, and the command line over all. A file of
-Trinity-RFT is answered with the nearest command.
+``../presets.toml`` holds them by layer. A run takes at most one of each layer, and later layers win
+over earlier ones; ``sources.py`` says what wins over presets. A file of Trinity-RFT is answered
+with the nearest command.
 """
 
 from __future__ import annotations
 
 import functools
-import itertools
 import os
 import tomllib
 from collections.abc import Collection, Mapping
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-from pz_agents.algorithms import TRAINERS, Algorithm, base_name, name_algorithm
+from pz_agents.algorithms import Algorithm, base_name, name_algorithm
 from pz_agents.config import merge_settings as merge_settings
 from pz_agents.config.files import read_settings_file
 from pz_agents.methods import METHODS
 from pz_agents.training.configure._trinity import explain_trinity_file
 from pz_agents.training.configure.default_rate import imitation_rate
+from pz_agents.training.configure.origins import USER, Origin, Source, merge_sources
 from pz_envs._formats import FORMAT_KEY, check_format
 from pz_envs.errors import ConfigError, did_you_mean
 
@@ -38,18 +38,25 @@ CPU = "cpu"
 """The size in which the latent MCTS learns on a CPU."""
 
 _WITH_AUTO = ("", PLANNER, METHODS[PLANNER].guided)
+_CONDITIONS = ("with", "with_critic")
+_MODEL_SIZE = Origin("model", "the model's size")
+
+
+def split_names(text: object, algorithm: str = "") -> list[str]:
+    """Return the single names in ``text``, which has commas between them. None is checked."""
+    together = _group(algorithm).get("together", {})
+    names = filter(None, map(str.strip, str(text or "").split(",")))
+    return [part for name in names for part in together.get(name, [name])]
 
 
 def names_auto(text: object) -> bool:
     """Return whether `auto` is among the preset names in ``text``."""
-    return AUTO in (name.strip() for name in str(text or "").split(","))
+    return AUTO in split_names(text)
 
 
 def names_environment(text: object) -> bool:
     """Return whether one of the presets in ``text`` sets the environment."""
-    names = [name.strip() for name in str(text or "").split(",")]
-    together = _group("").get("together", {})
-    return any(part in layers()["env"] for name in names for part in together.get(name, [name]))
+    return not layers()["env"].keys().isdisjoint(split_names(text))
 
 
 def layers(algorithm: str = "") -> Mapping[str, Mapping[str, Mapping[str, Any]]]:
@@ -67,12 +74,10 @@ def preset_names(text: str, algorithm: str = "") -> list[str]:
     Raises:
         ConfigError: there is no preset of a name, or two are of one layer.
     """
-    given = [name.strip() for name in text.split(",") if name.strip() not in ("", NONE)]
-    together = _group(algorithm).get("together", {})
-    if algorithm in _WITH_AUTO:
-        together = {AUTO: [], **together}
     taken: dict[str, str] = {}
-    for name in itertools.chain(*(together.get(name, [name]) for name in given)):
+    for name in split_names(text, algorithm):
+        if name == NONE or (name == AUTO and algorithm in _WITH_AUTO):
+            continue
         layer = _layer_of(name, algorithm)
         if layer in taken:
             _refuse_second_size(taken[layer], name, algorithm)
@@ -99,32 +104,94 @@ def all_preset_names() -> set[str]:
     return {NONE, AUTO}.union(*tables)
 
 
+class PresetChoice(NamedTuple):
+    """The presets of a run.
+
+    Attributes:
+        text: the run's setting `preset`; None: it stays unset.
+        names: the single presets, in the order of their layers.
+        matched: those of them that nobody has named.
+    """
+
+    text: str | None
+    names: list[str]
+    matched: Collection[str] = ()
+
+
+def choose_presets(given: Mapping[str, Any], algorithm: str, *, matches: bool) -> PresetChoice:
+    """Return the presets that the ``given`` settings name, imply or match.
+
+    Where an algorithm with presets of its own is given none, and the environment variable
+    ``DEBUG_MODE`` is 1 or true, it takes `debug`. Otherwise a latent MCTS that is not given `steps`
+    either takes `cpu`. With ``matches``, a layer of the common presets of which none is named takes
+    the one that matches the environment, the algorithm or the model.
+
+    Raises:
+        ConfigError: there is no preset of a name, or two are of one layer.
+    """
+    text, sizes = given.get("preset"), layers(algorithm).get("size", {})
+    if text is None and os.environ.get("DEBUG_MODE", "").lower() in ("1", "true"):
+        text = "debug" if "debug" in sizes else ""
+    if text is None and CPU in sizes and given.keys().isdisjoint({"steps", "tasks", "frontier"}):
+        text = CPU
+    named = preset_names(str(text or ""), algorithm)
+    if algorithm or not matches:
+        return PresetChoice(text, named)
+    matched: list[str] = []
+    if NONE not in split_names(text):
+        known = merge_sources([*list_preset_sources(named), Source(USER, given)]).values
+        open_layers = (layer for layer, presets in layers().items() if not presets.keys() & named)
+        matched = [name for layer in open_layers for name in _matching(layer, known)]
+    names = preset_names(",".join(named + matched))
+    return PresetChoice(",".join([AUTO] * names_auto(text) + names), names, matched)
+
+
+def list_preset_sources(
+    names: Collection[str],
+    algorithm: str = "",
+    given: Mapping[str, Any] = {},
+    matched: Collection[str] = (),
+) -> list[Source]:
+    """Return the method's defaults, the presets by layer, and last what presets adapt to the run.
+
+    Args:
+        names: single presets; one that does not exist is left out.
+        algorithm: whose presets these are.
+        given: the user's own settings, to which some presets adapt. They are not among the result.
+        matched: those of ``names`` that nobody has named.
+    """
+    presets = [
+        Source(Origin("match" if name in matched else "preset", name), _adapt_preset(preset, given))
+        for layer in layers(algorithm).values()
+        for name, preset in layer.items()
+        if name in names
+    ]
+    sources = [Source(Origin("method", algorithm), _group(algorithm).get("foundation", {}))]
+    for origin, preset in presets:
+        sources.append(Source(origin, {k: v for k, v in preset.items() if k not in _CONDITIONS}))
+    values = merge_sources(sources).values
+    known = {**values, **given}
+    for origin, preset in presets:
+        for name, settings in preset.get("with", {}).items():
+            is_preset = name in names and name not in layers()["algorithm"]
+            if is_preset or name == name_algorithm(known.get("algorithm", "grpo")):
+                sources.append(Source(origin, settings))
+    trained_by = known.get("rl_algorithm", "ppo") if algorithm else known.get("algorithm", "grpo")
+    for origin, preset in presets:
+        if "with_critic" in preset and base_name(name_algorithm(trained_by)) == "ppo":
+            sources.append(Source(origin, preset["with_critic"]))
+    adapter = bool(known.get("lora_rank"))
+    if given and "sft" in names and not algorithm and not (adapter and values.get("lora_rank")):
+        rate = imitation_rate(str(known.get("model", "")), adapter=adapter)
+        sources += [Source(_MODEL_SIZE, {"learning_rate": rate})] if rate else []
+    return sources
+
+
 def merge_presets(
     names: Collection[str], algorithm: str = "", given: Mapping[str, Any] = {}
 ) -> dict[str, Any]:
-    """Return the settings of several presets, later layers over earlier ones.
-
-    ``given`` are the user's own settings, to which some presets adapt. They are not merged in.
-    """
-    values: dict[str, Any] = dict(_group(algorithm).get("foundation", {}))
-    for presets in layers(algorithm).values():
-        for name in presets.keys() & set(names):
-            values = merge_settings(values, _adapt_preset(presets[name], given))
-    known = {**values, **given}
-    trained_by = name_algorithm(known.get("algorithm", "grpo")) if "with" in values else ""
-    for name, settings in values.pop("with", {}).items():
-        if name == trained_by or (name in names and name not in layers()["algorithm"]):
-            values = merge_settings(values, settings)
-    with_critic = values.pop("with_critic", {})
-    trained_by = known.get("rl_algorithm", "ppo") if algorithm else known.get("algorithm", "grpo")
-    if with_critic and base_name(name_algorithm(trained_by)) == "ppo":
-        values |= with_critic
-    has_adapter_rate = values.get("lora_rank") and known.get("lora_rank")
-    if given and "sft" in names and not has_adapter_rate:
-        adapter = bool(known.get("lora_rank"))
-        if rate := imitation_rate(str(known.get("model", "")), adapter=adapter):
-            values["learning_rate"] = rate
-    return values
+    """Return the settings of the sources that ``list_preset_sources`` gives for these arguments."""
+    return merge_sources(list_preset_sources(names, algorithm, given)).values
 
 
 def _adapt_preset(preset: Mapping[str, Any], given: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -144,66 +211,6 @@ def _adapt_preset(preset: Mapping[str, Any], given: Mapping[str, Any]) -> Mappin
         if name in str(env).lower():
             preset = {**preset, "max_turns": turns}
     return {key: value for key, value in preset.items() if key not in left_out}
-
-
-def fill_from_presets(
-    values: Mapping[str, Any], algorithm: str, sections: Collection[str]
-) -> dict[str, Any]:
-    """Return ``values`` over the presets that they name.
-
-    Args:
-        values: settings; ``preset`` has the names. Where an algorithm with presets of its own is
-            given none, and the environment variable ``DEBUG_MODE`` is 1 or true, it is ``debug``.
-            Otherwise a latent MCTS that is not given ``steps`` either takes ``cpu``.
-        algorithm: whose presets these are.
-        sections: settings with settings in them, which are filled one by one; others are whole.
-    """
-    text = values.get("preset")
-    if text is None and os.environ.get("DEBUG_MODE", "").lower() in ("1", "true"):
-        text = "debug" if "debug" in layers(algorithm).get("size", {}) else ""
-        values = {**values, "preset": text}
-    is_plain = text is None and values.keys().isdisjoint({"steps", "tasks", "frontier"})
-    if is_plain and CPU in layers(algorithm).get("size", {}):
-        text = CPU
-        values = {**values, "preset": text}
-    preset = merge_presets(preset_names(str(text or ""), algorithm), algorithm, values)
-    inner = {key: value for key, value in values.items() if key in sections}
-    whole = {key: value for key, value in values.items() if key not in sections}
-    return {**merge_settings(preset, inner), **whole}
-
-
-def resolve(*given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return settings with the presets that are named, or that match, filled in.
-
-    ``preset`` in the result says which. A layer of which none is named takes the one that matches
-    the environment, the algorithm or the model. Algorithms with a table of presets of their own
-    match none, and their settings fill in the named ones.
-
-    Args:
-        given: settings, later ones over earlier ones, e.g. those of a file and of the flags.
-
-    Raises:
-        ConfigError: a preset does not exist.
-    """
-    values: dict[str, Any] = {}
-    for settings in given:
-        values = merge_settings(values, settings)
-    if str(values.get("algorithm")) in TRAINERS:
-        return values
-    text = str(values.get("preset") or "")
-    names = preset_names(text)
-    if NONE not in map(str.strip, text.split(",")):
-        known = merge_settings(merge_presets(names), values)
-        for layer, presets in layers().items():
-            if not presets.keys() & set(names):
-                names += _matching(layer, known)
-        order = list(layers())
-        names.sort(key=lambda name: order.index(_layer_of(name)))
-    values["preset"] = ",".join([AUTO] * names_auto(text) + names)
-    preset = merge_presets(names, given=values)
-    if values.get("epochs") is not None:
-        preset.pop("steps", None)
-    return merge_settings(preset, values)
 
 
 def read_config(path: Path) -> dict[str, Any]:

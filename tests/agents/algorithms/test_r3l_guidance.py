@@ -1,11 +1,11 @@
 """Where R3L's guidance stands, its short reports, when it scores, and its earlier defaults."""
 
-import json
 from dataclasses import replace
 
 import numpy as np
 import pytest
 from doors import TASKS, SavedDoors, kinds, mind, options_of, play, report
+from stored_samples import store_config
 
 from pz_agents.errors import ModelError
 from pz_agents.models.scripted import ScriptedModel
@@ -14,8 +14,8 @@ from pz_agents.prompting._short_reflection import parse_short_report
 from pz_agents.prompting._short_report import AFTER, find_turn, quote_turn
 from pz_agents.prompting.reflect_retry import pivot_of, reflect_retry
 from pz_agents.rollout import Limits, RolloutContext
-from pz_agents.training.run import _with_stored_defaults
-from pz_agents.training.settings import TrainSettings, algorithm_options, check_resumable
+from pz_agents.training.resuming import check_resumable, keep_stored_values
+from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_agents.types import _UNSCORED
 from pz_envs.errors import ConfigError
 
@@ -206,16 +206,16 @@ def test_an_earlier_run_resumes_with_the_values_it_was_stored_with(algorithm, tm
     for name in ("defaults", "guidance", "report"):
         del saved["options"][name]
     for _ in range(2):  # a resumed run stores its settings anew
-        (tmp_path / "config.json").write_text(json.dumps(saved))
-        resumed = _with_stored_defaults(settings, tmp_path, "auto")
+        store_config(tmp_path, saved)
+        resumed = keep_stored_values(settings, tmp_path, "auto")
         assert changed_options(resumed) == EARLIER[algorithm]
         check_resumable(saved, resumed, "run")
         with pytest.raises(ConfigError, match="options"):
             check_resumable(saved, settings_of(algorithm, defaults="released"), "run")
         saved = resumed.resolved()
-    assert _with_stored_defaults(settings, tmp_path, "never") is settings
-    (tmp_path / "config.json").write_text(json.dumps(settings.resolved()))
-    assert _with_stored_defaults(settings, tmp_path, "auto") == settings
+    assert keep_stored_values(settings, tmp_path, "never") is settings
+    store_config(tmp_path, settings.resolved())
+    assert keep_stored_values(settings, tmp_path, "auto") == settings
 
 
 @pytest.mark.parametrize(

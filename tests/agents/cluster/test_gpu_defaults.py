@@ -12,6 +12,7 @@ import torch
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
+from stored_samples import store_config
 from transformers import Qwen2Config
 
 from pz_agents.acting.root_prior import PriorInput
@@ -32,8 +33,8 @@ from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.runtime import Resources
 from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import settings_of
-from pz_agents.training.configure.presets import resolve
-from pz_agents.training.run import _with_stored_defaults, write_settings
+from pz_agents.training.configure.sources import resolve
+from pz_agents.training.resuming import keep_stored_values
 from pz_envs.errors import ConfigError
 from tests.support.learner_cases import random_rows
 
@@ -203,12 +204,11 @@ def test_an_engine_gets_the_context_that_its_card_has_room_for(with_vllm, monkey
 
 @pytest.mark.parametrize("preset", ["gpu-lora", "gpu-8gb", "gpu-16gb"])
 def test_adapter_presets_have_an_adapters_rate_and_old_runs_keep_theirs(preset, tmp_path):
-    chosen = settings(preset=f"qwen2.5-1.5b,{preset}")
+    chosen = settings_of({"env": "pz/Countdown-v0", "preset": f"qwen2.5-1.5b,{preset}"})
     assert chosen.learning_rate == 1e-4
     assert settings(preset=f"qwen2.5-1.5b,{preset}", lora_rank=0).learning_rate == 1e-6
-    for began, goes_on in ((1e-6, 1e-6), (1e-4, 1e-4), (3e-5, 1e-4)):
-        write_settings(tmp_path, chosen.model_copy(update={"learning_rate": began}))
-        assert _with_stored_defaults(chosen, tmp_path, "auto").learning_rate == goes_on
+    store_config(tmp_path, chosen.resolved() | {"learning_rate": 1e-6})
+    assert keep_stored_values(chosen, tmp_path, "auto").learning_rate == 1e-6
 
 
 # Nodes of 8 GPUs.

@@ -22,8 +22,9 @@ from pz_agents.data.settings import DATA_ENV, DataSource
 from pz_agents.data.table import read_rows
 from pz_agents.rollout import ExperienceStore
 from pz_agents.training.metrics import read_metrics
+from pz_agents.training.resuming import check_resumable
 from pz_agents.training.run import train
-from pz_agents.training.settings import TrainSettings, check_resumable
+from pz_agents.training.settings import TrainSettings
 from pz_envs.checks import check_env
 from pz_envs.errors import ConfigError, DataError
 

@@ -1,10 +1,10 @@
 """A trained policy is played as its run played it, wherever the run is named as a model."""
 
-import json
 import random
 import shutil
 
 import pytest
+from stored_samples import store_config
 from typer.testing import CliRunner
 
 from pz_agents import cli
@@ -135,7 +135,7 @@ def test_a_run_that_starts_from_it_plays_alike_unless_told_otherwise(run, tmp_pa
 
 def test_a_run_that_began_without_inheriting_goes_on_as_it_began(run, tmp_path):
     began = resolve(tmp_path, run, "choose=false", "temperature=1")
-    (tmp_path / "config.json").write_text(json.dumps(began.resolved()))
+    store_config(tmp_path, began.resolved())
     assert resolve(tmp_path, run).resolved() == began.resolved()
 
 

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import torch
 from stopping import stop_at
+from stored_samples import store_config
 
 from pz_agents.acting.actor import ActorAgent
 from pz_agents.algorithms import load_trainer
@@ -22,7 +23,8 @@ from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.run import _with_stored_defaults, train
+from pz_agents.training.resuming import keep_stored_values
+from pz_agents.training.run import train
 from tests.support.errands import ERRANDS
 
 pytestmark = pytest.mark.timeout(280)
@@ -171,10 +173,10 @@ def check_that_the_search_kept_the_frozen_prior(tuned, given, brief, folder):
 def test_a_run_from_before_the_frozen_prior_goes_on_with_its_trained_one(tmp_path, brief):
     given = settings(brief)
     stored = {name: value for name, value in given.resolved().items() if name != "search_prior"}
-    (tmp_path / "config.json").write_text(json.dumps(stored))
+    store_config(tmp_path, stored)
     assert given.search_prior == "frozen"
-    assert _with_stored_defaults(given, tmp_path, "auto").search_prior == "trained"
-    assert _with_stored_defaults(given, tmp_path, "never").search_prior == "frozen"
+    assert keep_stored_values(given, tmp_path, "auto").search_prior == "trained"
+    assert keep_stored_values(given, tmp_path, "never").search_prior == "frozen"
 
 
 def test_a_language_model_that_was_never_taught_is_reported(tmp_path, brief, caplog):

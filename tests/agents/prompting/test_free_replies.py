@@ -5,8 +5,8 @@ import json
 import shutil
 
 import pytest
+from stored_samples import store_config
 
-from pz_agents._legacy.resuming import keep_earlier_defaults
 from pz_agents.algorithms.r3l import retry_figures
 from pz_agents.errors import ModelError
 from pz_agents.llm_rl.collector import Player
@@ -15,8 +15,9 @@ from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting import ZeroShot, find_template
 from pz_agents.prompting.conversation import for_family, system_text
 from pz_agents.prompting.reflection import FIELDS
+from pz_agents.training.resuming import check_resumable, keep_stored_values
 from pz_agents.training.run import settings_of
-from pz_agents.training.settings import algorithm_options, check_resumable
+from pz_agents.training.settings import algorithm_options
 from pz_agents.training.verdict.advice import Advice
 from pz_envs.catalog import families
 from pz_envs.errors import ConfigError
@@ -104,11 +105,13 @@ def test_only_the_original_believes_that_a_loss_was_a_success(algorithm, retries
     assert (figures["retries"], figures["reflection_perfect"]) == (retries, 1 - retries)
 
 
-def test_a_run_that_believed_its_reports_resumes_so():
+def test_a_run_that_believed_its_reports_resumes_so(tmp_path):
     settings = settings_of(LAKE | {"algorithm": "r3l"})
     saved = settings.resolved()
-    assert keep_earlier_defaults(saved, settings) == settings
+    store_config(tmp_path, saved)
+    assert keep_stored_values(settings, tmp_path, "auto") == settings
     del saved["options"]["outcome"]
-    resumed = keep_earlier_defaults(saved, settings)
+    store_config(tmp_path, saved)
+    resumed = keep_stored_values(settings, tmp_path, "auto")
     assert algorithm_options(resumed).outcome == "report"
     check_resumable(saved, resumed, "run")

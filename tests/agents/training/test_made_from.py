@@ -20,7 +20,7 @@ from pz_agents.commands.train_options import choose_settings
 from pz_agents.policy_records.trained_tasks import chat_key, count_trained, read_trained, task_key
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_tensors
-from pz_agents.training.configure.presets import resolve
+from pz_agents.training.configure.sources import resolve
 from pz_agents.training.inputs import Inputs
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train

@@ -4,15 +4,17 @@ import json
 import random
 
 import pytest
+from stored_samples import store_config
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.commands.train_options import choose_settings, explain_unknown_word
 from pz_agents.runtime._gpus import Card
 from pz_agents.training.configure import auto
-from pz_agents.training.configure.loading import list_remarks, parse_run_settings
-from pz_agents.training.run import _with_stored_defaults, settings_of, write_settings
-from pz_agents.training.settings import check_resumable
+from pz_agents.training.configure.loading import parse_run_settings
+from pz_agents.training.configure.remarks import list_remarks
+from pz_agents.training.resuming import check_resumable, keep_stored_values
+from pz_agents.training.run import settings_of, write_settings
 from pz_bench.cell import training_settings
 from pz_bench.matrix import expand, load_matrix
 
@@ -93,8 +95,8 @@ def test_a_small_model_without_a_rate_gets_a_warning(caplog):
 def test_a_run_that_took_no_matching_preset_resumes_as_it_began(tmp_path):
     values = {"env": SUMS, "envs": [BOXES], "model": "mini", "algorithm": "dapo", "steps": 2}
     began = parse_run_settings(values, "an earlier release")
-    write_settings(tmp_path, began)
-    resumed = _with_stored_defaults(settings_of(values), tmp_path, "auto")
+    store_config(tmp_path, began.resolved())
+    resumed = keep_stored_values(settings_of(values), tmp_path, "auto")
     check_resumable(began.resolved(), resumed, "run")
     assert (resumed.learning_rate, resumed.max_turns) == (1e-6, 10)
 
@@ -169,5 +171,5 @@ def test_a_resumed_run_does_not_choose_again(tmp_path, monkeypatch):
     monkeypatch.setattr(auto, "_size_run", lambda *_: (16, 7))
     assert automatic().steps == 7
     assert by_command(values, tmp_path).resolved() == began.resolved()
-    assert _with_stored_defaults(automatic(), tmp_path, "auto").resolved() == began.resolved()
+    assert keep_stored_values(automatic(), tmp_path, "auto").resolved() == began.resolved()
     assert by_command(values | {"steps": 99}, tmp_path).steps == 99

@@ -10,8 +10,8 @@ from pz_agents.training.configure.presets import (
     merge_settings,
     preset_names,
     read_config,
-    resolve,
 )
+from pz_agents.training.configure.sources import resolve
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_envs.errors import ConfigError
 

@@ -24,7 +24,7 @@ from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.search.mcts import PriorSettings, mix_prior
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.loading import list_remarks
+from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.run import train
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts

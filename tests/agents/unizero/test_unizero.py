@@ -21,7 +21,8 @@ from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
 from pz_agents.sdk.loading import load_agent
 from pz_agents.training import checkpoint
-from pz_agents.training.configure.loading import list_remarks, settings_of
+from pz_agents.training.configure.loading import settings_of
+from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import train
 from pz_agents.types import Episode

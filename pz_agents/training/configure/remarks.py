@@ -1,0 +1,132 @@
+"""What pz tells the user about a run's settings: where they come from, and what may surprise."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+from pz_agents.methods import method_name
+from pz_agents.training.configure.auto import describe_choices
+from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
+from pz_agents.training.configure.origins import DEFAULT, flatten_settings
+from pz_agents.training.configure.presets import CPU, find_family, layers, names_auto, preset_names
+from pz_agents.training.settings import RunSettings, TrainSettings
+
+_CPU_WIDTH = 64
+"""Width of the latent world model in the preset `cpu`."""
+
+_TRIAL_STEPS = 3
+"""A run of so few steps, like one of `smoke` or `debug`, only shows that everything works."""
+
+_METHOD_SETTINGS = (("phase",), ("language", "kind"), ("root", "mode"), ("language_learner", "rft"))
+"""The settings that tell the variants of PriorZero apart."""
+
+
+def explain_settings(settings: RunSettings) -> Iterator[str]:
+    """Yield a line for each setting, with its value and its origin."""
+    for path, value in flatten_settings(settings.resolved(), in_lists=True):
+        is_word = isinstance(value, str) and value and value.isprintable()
+        text = value if is_word else json.dumps(value)
+        yield f"{'.'.join(path)} = {text} ({settings.origin_of(*path)})"
+
+
+def describe_language_model(settings: RunSettings) -> str:
+    """Return the name of a run's language model, and whether the run trains it."""
+    values = settings.resolved()
+    if not (model := (values.get("language") or values).get("model")):
+        return "language model none"
+    is_trained = getattr(settings, "trains_language", isinstance(settings, TrainSettings))
+    return f"language model {model}, {'trained' if is_trained else 'frozen'}"
+
+
+def list_remarks(settings: RunSettings) -> list[str]:
+    """Return what to tell the user about settings that they did not give."""
+    if isinstance(settings, TrainSettings):
+        lines = [describe_choices(settings), _describe_low_rate(settings)]
+    elif method_name(settings.resolved()) in ("unizero", "priorzero"):
+        lines = [_describe_mcts_size(settings), _advise_on_jericho(settings)]
+    else:
+        is_auto = names_auto(settings.preset)
+        lines = [f"preset auto chose: algorithm={settings.algorithm}, with its defaults"] * is_auto
+    return list(filter(None, [*lines, _describe_override(settings), _describe_toy(settings)]))
+
+
+def _describe_toy(settings: RunSettings) -> str:
+    """Return a line if a run that is no trial has `tiny`, and nobody has asked for that."""
+    path = ("model",) if isinstance(settings, TrainSettings) else ("language", "model")
+    origin = settings.origin_of(*path)
+    is_asked = origin.is_stored or origin.kind in ("user", "preset")
+    model = dict(flatten_settings(settings.resolved())).get(path)
+    if is_asked or model != "tiny" or settings.steps <= _TRIAL_STEPS:
+        return ""
+    return (
+        "no model is named, so the language model is `tiny`, a toy for trials. Name one with "
+        "--model; `pz-agents models` lists them"
+    )
+
+
+def _describe_override(settings: RunSettings) -> str:
+    """Return a line if a later preset has changed what makes the method of an earlier one."""
+    methods = layers(settings.own_algorithm).get("method", {})
+    values = dict(flatten_settings(settings.resolved()))
+    for name in methods.keys() & preset_names(settings.preset, settings.own_algorithm):
+        changes = [
+            f"`{'.'.join(path)}` is {values[path]} ({origin}), not {meant}"
+            for path, meant in flatten_settings(methods[name])
+            if path in _METHOD_SETTINGS and values.get(path, meant) != meant
+            if (origin := settings.origin_of(*path)).kind == "preset"
+        ]
+        if changes:
+            return f"this is no longer the method of the preset {name}: {'; '.join(changes)}"
+    return ""
+
+
+def _describe_low_rate(settings: TrainSettings) -> str:
+    """Return a line if nothing has set the rate of a model that hardly learns at the default."""
+    if settings.origin_of("learning_rate") != DEFAULT:
+        return ""
+    parameters = count_parameters(settings.model)
+    usual = reinforcement_rate(parameters, adapter=bool(settings.lora_rank))
+    if not parameters or usual <= 10 * settings.learning_rate:
+        return ""
+    return (
+        f"`learning_rate` is its default, {settings.learning_rate:g}, at which {settings.model} "
+        f"hardly learns. Set it, e.g. to {usual:g}, or take the preset `auto`"
+    )
+
+
+def _describe_mcts_size(settings: RunSettings) -> str:
+    """Return a line that names the preset `cpu` to a run that has it or needs it."""
+    import torch
+
+    names, values = set(preset_names(settings.preset, settings.own_algorithm)), settings.resolved()
+    if CPU in names:
+        return f"preset {CPU}: small sizes that learn on a CPU. The paper's: --preset standard"
+    has_gpu = values["device"] != "cpu" and torch.cuda.device_count()
+    is_large = values["network"]["embed"] > _CPU_WIDTH and "smoke" not in names
+    sentences = []
+    if is_large and not settings.preset and not settings.origin_of("network", "embed").is_stored:
+        sentences.append(
+            f"--steps without --preset chose the paper's sizes and loss (the preset standard), "
+            f"not the default {CPU}"
+        )
+    if is_large and not has_gpu:
+        sentences.append(
+            f"{settings.algorithm} learns slowly without a GPU in these sizes. Take --preset {CPU}"
+        )
+    return ". ".join(sentences)
+
+
+def _advise_on_jericho(settings: RunSettings) -> str:
+    """Return a line that names the preset `exploring`, or the fast lists, to a run in Jericho."""
+    values = settings.resolved()
+    if "jericho" not in map(find_family, (settings.env, *values["envs"])):
+        return ""
+    if not values["exploring"] and CPU in preset_names(settings.preset, settings.own_algorithm):
+        return f"{CPU} seldom finds the rare rewards of a Jericho game. Take --preset exploring"
+    if values["exploring"] and "admissible_mode" not in settings.env_kwargs:
+        return (
+            "Jericho's exact lists of commands will take most of this run's time. For faster ones: "
+            "--set env_kwargs.admissible_mode=fast"
+        )
+    return ""

@@ -1,0 +1,79 @@
+"""The order in which the sources of a run's settings apply. No other file decides precedence.
+
+A stored run is the one source that is not listed here. It stands just below the user, and is
+applied to validated settings, since ``train`` may get those from a script: see ``../resuming.py``.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from pz_agents.algorithms import TRAINERS
+from pz_agents.config import merge_settings
+from pz_agents.training.configure.origins import DERIVED, USER, Source, merge_sources
+from pz_agents.training.configure.presets import choose_presets, list_preset_sources
+
+
+def list_sources(
+    given: Mapping[str, Any],
+    algorithm: str = "",
+    *,
+    matches: bool = False,
+    whole: Collection[str] = (),
+    implied: Sequence[Source] = (),
+    fitted: Sequence[Source] = (),
+    start: Sequence[Source] = (),
+) -> list[Source]:
+    """Return the sources of a run's settings; later ones win. Fields' defaults lie below all.
+
+    Args:
+        given: the user's own settings.
+        algorithm: the trainer whose presets apply; empty: that of a language model alone.
+        matches: whether a layer of which no preset is named takes the one that matches.
+        whole: settings that, where they are given, take no keys from presets.
+        implied: what the method's name stands for, and the tasks of the run in ``--from``.
+        fitted: the starting model's play record, and the choices of `auto`. They leave out what
+            the user or a named preset sets.
+        start: the weights of the run in ``--from``.
+
+    Raises:
+        ConfigError: a preset does not exist, or two are of one layer.
+    """
+    known = merge_sources([*implied, Source(USER, given)]).values
+    choice = choose_presets(known, algorithm, matches=matches)
+    replaced = known.keys() & set(whole)
+    if known.get("epochs") is not None and not algorithm:
+        replaced.add("steps")
+    presets = [
+        Source(origin, {name: value for name, value in values.items() if name not in replaced})
+        for origin, values in list_preset_sources(choice.names, algorithm, known, choice.matched)
+    ]
+    names = {} if choice.text is None else {"preset": choice.text}
+    return [
+        *presets,  # the method's defaults, then presets by layer, then what they adapt to
+        *implied,
+        *fitted,
+        Source(USER, given),
+        *start,
+        Source(USER if given.get("preset") else DERIVED, names),
+    ]
+
+
+def resolve(*given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return settings with the presets that are named, or that match, filled in.
+
+    ``preset`` in the result says which. Algorithms with presets of their own match none, and are
+    returned as they are: their settings fill in the named ones.
+
+    Args:
+        given: settings, later ones over earlier ones, e.g. those of a file and of the flags.
+
+    Raises:
+        ConfigError: a preset does not exist.
+    """
+    values: dict[str, Any] = functools.reduce(merge_settings, given, {})
+    if str(values.get("algorithm")) in TRAINERS:
+        return values
+    return merge_sources(list_sources(values, matches=True)).values

@@ -1,0 +1,233 @@
+"""A run's stored settings: how they are written and read, and what may change when it resumes.
+
+A stored run stands above presets and below the user: it keeps every value that the command does not
+give. So a preset or a default can change, and its runs go on as they began. ``origins.json`` says
+where each value of ``config.json`` came from. With it, a setting or a preset that the command had
+and now leaves out counts as a change, and is refused like any other.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from pz_agents._legacy.stored_runs import guess_origins, upgrade_run
+from pz_agents.algorithms import short_name
+from pz_agents.config import accepted_names, parse_settings
+from pz_agents.training import checkpoint
+from pz_agents.training._run_files import read_json, read_versioned_json, write_json
+from pz_agents.training.configure.origins import (
+    ABSENT,
+    DEFAULT,
+    Origin,
+    Origins,
+    SettingPath,
+    find_origin,
+    flatten_settings,
+)
+from pz_agents.training.configure.presets import CPU, split_names
+from pz_agents.training.moves import align_paths, find_moved
+from pz_agents.training.settings import AnyRun, RunSettings, change_values
+from pz_envs.errors import ConfigError, PzError
+
+ORIGINS = "origins.json"
+
+_ALSO_FREE = (
+    ("max_env_steps",),
+    ("max_tokens_per_microbatch",),
+    ("language_learner", "max_tokens_per_microbatch"),
+)
+"""Settings that a resumed run may change, though cell ids have them."""
+
+_MOST_NAMED = 8
+
+_logger = logging.getLogger(__name__)
+
+
+class StoredRun(NamedTuple):
+    """The settings of a stored run in today's format, and where each came from."""
+
+    values: dict[str, Any]
+    origins: Origins
+
+
+class _Change(NamedTuple):
+    """A setting that differs between a stored run and today's command."""
+
+    path: SettingPath
+    old: Any
+    new: Any
+
+
+def write_settings(folder: Path, settings: RunSettings) -> None:
+    """Write the run's ``config.json`` and ``origins.json``."""
+    values = settings.resolved()
+    origins = {
+        ".".join(path): f"{origin.kind} {origin.name}".strip()
+        for path, _ in flatten_settings(values, in_lists=True)
+        if (origin := settings.origin_of(*path)).kind != "default"
+    }
+    write_json(folder / ORIGINS, {"origins": origins}, indent=1)
+    write_json(folder / "config.json", values, indent=1)
+
+
+def read_stored_run(config: Path, run: Path) -> StoredRun:
+    """Return what the file ``config``, of the folder ``run`` or of a checkpoint, has stored.
+
+    Raises:
+        DataError: ``config`` cannot be read, or a later release wrote it.
+    """
+    values = upgrade_run(find_moved(read_versioned_json(config), run))
+    above = config.resolve().parents[1:3] if config.parent != run else ()
+    home = next((folder.parent for folder in above if folder.name == "checkpoints"), run)
+    try:
+        stored = read_json(home / ORIGINS)["origins"]
+        origins = {tuple(name.split(".")): Origin(*stored[name].split(" ", 1)) for name in stored}
+    except (PzError, LookupError, TypeError, AttributeError):  # a run can do without the file
+        origins = guess_origins(values)
+    return StoredRun(values, origins)
+
+
+def keep_stored_values(settings: AnyRun, folder: Path, resume: str) -> AnyRun:
+    """Return ``settings`` with what the run to resume has for all that the user does not give.
+
+    They are returned as they are where nothing is resumed, or where the user has changed what the
+    run depends on. ``check_stored`` refuses that.
+    """
+    configs = list(map(checkpoint.settings_path, checkpoint.candidates(folder, resume)))
+    if resume != "never" and (folder / ORIGINS).is_file():  # an explorer may have begun the run
+        configs.append(folder / "config.json")
+    for config in configs:
+        with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
+            return _keep_values(_read_aligned(config, settings, folder), settings)
+    return settings
+
+
+def check_stored(config: Path, settings: RunSettings, run: Path) -> None:
+    """Do ``check_resumable`` with the settings in the file ``config``; inputs may have moved."""
+    _refuse_changes(_read_aligned(config, settings, run), settings, str(run))
+
+
+def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str) -> None:
+    """Compare the settings a run was started with to those it is to go on with.
+
+    ``steps`` may grow while the learning rate does not depend on them.
+
+    Raises:
+        ConfigError: a setting that weights depend on has changed; the message names it.
+    """
+    _refuse_changes(StoredRun(upgrade_run(saved), {}), settings, folder)
+
+
+def _read_aligned(config: Path, settings: RunSettings, run: Path) -> StoredRun:
+    values, origins = read_stored_run(config, run)
+    return StoredRun(align_paths(values, settings.resolved(), run), origins)
+
+
+def _keep_values(stored: StoredRun, settings: AnyRun) -> AnyRun:
+    """Return ``settings`` with the stored values, if the run can then be resumed."""
+    changes = _list_changes(stored, settings, "the stored run")
+    kept = [change for change in changes if not _is_asked_for(change, stored, settings)]
+    if not kept:
+        return settings
+    values = {change.path: change.old for change in kept}
+    if settings.origin_of("preset").kind != "user":
+        values["preset",] = stored.values.get("preset", "")
+    if settings.origin_of("auto_chosen").kind == "preset":
+        chosen = stored.values.get("auto_chosen", ())
+        given = {name for name in chosen if settings.origin_of(name).kind == "user"} - {"envs"}
+        values["auto_chosen",] = [name for name in chosen if name not in given]
+    origins = {path: find_origin(stored.origins, path) or DEFAULT for path in values}
+    try:
+        resumed = change_values(
+            settings, values, {path: origins[path]._replace(is_stored=True) for path in values}
+        )
+        _refuse_changes(stored, resumed, "")
+    except ConfigError:
+        return settings
+    named = [f"`{'.'.join(path)}` {_show(old)} ({_show(new)})" for path, old, new in kept]
+    more = f", and {len(kept) - _MOST_NAMED} more" * (len(kept) > _MOST_NAMED)
+    _logger.warning(
+        "the run goes on with the values that it began with (a new run's in brackets): %s",
+        ", ".join(named[:_MOST_NAMED]) + more,
+    )
+    return resumed
+
+
+def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> bool:
+    """Return whether a change comes from the user: from what they give, or no longer give."""
+    then, now = (
+        find_origin(stored.origins, change.path) or DEFAULT,
+        settings.origin_of(*change.path),
+    )
+    presets_then = {origin.name for origin in stored.origins.values() if origin.is_preset}
+    presets_then.update(split_names(stored.values.get("preset")))
+    presets_now = {origin.name for origin in settings.origins.values() if origin.is_preset}
+    presets_now.update(split_names(settings.preset))
+    if settings.origin_of("preset").kind != "user":
+        presets_now.add(CPU)  # it is implied only without `steps`, and more steps are no change
+    if now.kind == "user" or now.is_stored or change.path == ("algorithm",):
+        return True
+    if now.kind == "preset" and now.name not in presets_then:
+        return True
+    if then.kind == "user":
+        return change.path != ("steps",) or change.new > change.old
+    return then.is_preset and then.name not in presets_now
+
+
+def _refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> None:
+    """Raise ConfigError for a change that a run cannot go on with; the user's own comes first."""
+
+    def rank(change: _Change) -> tuple[bool, bool]:
+        is_given = settings.origin_of(*change.path).kind == "user"
+        return not is_given, not _is_asked_for(change, stored, settings)
+
+    for path, old, new in sorted(_list_changes(stored, settings, folder), key=rank):
+        if path != ("steps",) or new < old:
+            raise ConfigError(
+                f"`{'.'.join(path)}` was {_show(old)} when the run in {folder} began and is "
+                f"{_show(new)} now; set it back, or train into another folder."
+            )
+        if (schedule := getattr(settings, "schedule", None)) in ("linear", "cosine"):
+            raise ConfigError(
+                f"`steps` was {old} when the run in {folder} began and is {new} now, and the "
+                f"{schedule} `schedule` depends on it; set it back, or train on in another "
+                f"folder with --from {folder}."
+            )
+
+
+def _list_changes(stored: StoredRun, settings: RunSettings, source: str) -> list[_Change]:
+    """Return the differences among the settings that weights depend on."""
+    kind, algorithm = type(settings), stored.values.get("algorithm")
+    if short_name(str(algorithm)) != short_name(settings.algorithm):  # a file may move
+        return [_Change(("algorithm",), algorithm, settings.algorithm)]
+    known = {*kind.model_fields, *accepted_names(kind.own_algorithm)}
+    values = {name: value for name, value in stored.values.items() if name in known}
+    then = parse_settings(kind, values | {"preset": "", "algorithm": settings.algorithm}, source)
+    return [
+        change
+        for change in _compare(then.resolved(), settings.resolved())
+        if change.path[0] not in settings.free and change.path not in _ALSO_FREE
+    ]
+
+
+def _compare(old: Any, new: Any, path: SettingPath = ()) -> Iterator[_Change]:
+    """Yield what differs, key by key, and entry by entry in lists of sections."""
+    if old == new:
+        return
+    is_pair = isinstance(old, list) and isinstance(new, list) and len(old) == len(new)
+    if is_pair and all(isinstance(entry, Mapping) for entry in old + new):
+        old, new = dict(enumerate(old)), dict(enumerate(new))
+    if not (isinstance(old, Mapping) and isinstance(new, Mapping)):
+        yield _Change(path, old, new)
+        return
+    for key in sorted(old.keys() | new.keys()):
+        if old.get(key) != new.get(key):
+            yield from _compare(old.get(key, ABSENT), new.get(key, ABSENT), (*path, str(key)))
+
+
+def _show(value: Any) -> str:
+    return "None" if value is ABSENT else repr(value)

@@ -1,0 +1,109 @@
+"""pz says where each setting comes from, what it trains, and what may surprise."""
+
+import pickle
+
+import pytest
+from settings_grid import build, write_inputs
+from typer.testing import CliRunner
+
+from pz_agents.cli import _start_line, app
+from pz_agents.training.configure.origins import USER, Origin, Source, merge_sources
+from pz_agents.training.configure.remarks import explain_settings, list_remarks
+
+LINE = "--env pz/NumberLine-v0"
+PRIORZERO = f"{LINE} --algorithm priorzero"
+
+
+@pytest.fixture(autouse=True)
+def _in_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def test_later_sources_win_key_by_key_and_are_the_origin():
+    preset = Origin("preset", "quick")
+    first = Source(preset, {"a": {"b": 1, "c": 2}, "d": {"e": 3}})
+    values, origins = merge_sources([first, Source(USER, {"a": {"b": 4}, "d": "none"})])
+    assert values == {"a": {"b": 4, "c": 2}, "d": "none"}
+    assert origins == {("a", "b"): USER, ("a", "c"): preset, ("d",): USER}
+
+
+def test_why_prints_each_value_with_its_origin():
+    words = f"train {PRIORZERO} --preset exploring --set branching=3 --print-config --why"
+    lines = CliRunner().invoke(app, words.split()).stdout.splitlines()
+    assert {
+        "root.mode = product (preset exploring)",
+        "branching = 3 (given)",
+        "language_learner.rft = clipped (default of priorzero)",
+        "seed = 0 (default)",
+    } <= set(lines)
+
+
+@pytest.mark.parametrize(
+    ("command", "line"),
+    [
+        (LINE, "learning_rate = 0.00015 (matching preset tiny)"),
+        (f"{LINE} --model mini --preset auto", "choose = whole (preset auto)"),
+        (f"{LINE} --preset auto", "algorithm = planner (default of auto)"),
+        (f"{LINE} --algorithm sft --model a/b-8b", "learning_rate = 1e-05 (the model's size)"),
+        (f"{LINE} --env pz/Sokoban-v0", "envs.0.max_turns = 50 (follows from other settings)"),
+        (f"{LINE} --set options.clipped=false", "options.surrogate = reinforce (follows from"),
+        (f"{PRIORZERO} --model mini", "language.model = mini (given)"),
+        (f"{PRIORZERO} --set overlap=true", "off_policy = 1 (follows from other settings)"),
+        ("--from played", "temperature = 0.5 (the model's play record)"),
+        ("--from played", "env = pz/NumberLine-v0 (given by --from)"),
+        ("--out played", "group_size = 8 (stored run)"),
+        ("--data sums.csv --epochs 1", "steps = 5 (given)"),
+    ],
+)
+def test_every_kind_of_source_is_named(command, line):
+    write_inputs()
+    lines = [text for text in explain_settings(build(command)) if text.startswith(line.split()[0])]
+    assert any(text.startswith(line) for text in lines), lines
+
+
+def test_origins_are_neither_compared_nor_pickled():
+    from_preset, given = build(LINE), build(f"{LINE} --set learning_rate=0.00015")
+    assert from_preset == given
+    assert b"origins" not in pickle.dumps(from_preset)
+    assert pickle.loads(pickle.dumps(from_preset)).origin_of("learning_rate") == USER
+
+
+@pytest.mark.parametrize(
+    ("command", "said"),
+    [
+        (LINE, "tiny, trained"),
+        (PRIORZERO, "mini-prior, frozen"),
+        (f"{PRIORZERO} --model mini", "mini, frozen"),
+        (f"{PRIORZERO} --model mini --preset gpu", "mini, trained"),
+        (f"{PRIORZERO} --preset pure", "none"),
+        (f"{LINE} --algorithm planner --model mini", "mini, frozen"),
+        (f"{LINE} --algorithm planner", "none"),
+    ],
+)
+def test_the_first_line_says_whether_the_language_model_is_trained(command, said):
+    assert f"| language model {said} |" in _start_line(build(command), "run")
+
+
+@pytest.mark.parametrize(
+    ("command", "warns"),
+    [
+        (LINE, True),
+        (f"{PRIORZERO} --steps 12", True),
+        (f"{PRIORZERO} --preset lora", True),
+        (f"{LINE} --model tiny", False),
+        (f"{LINE} --preset smoke", False),
+        ("--preset tiny-countdown", False),
+        (f"{PRIORZERO} --preset debug --steps 12", False),
+        (PRIORZERO, False),
+    ],
+)
+def test_a_run_that_is_no_trial_is_warned_of_the_default_toy(command, warns):
+    assert ("`tiny`, a toy" in " ".join(list_remarks(build(command)))) == warns
+
+
+def test_a_preset_that_overrides_anothers_method_is_named():
+    def remarks(words):
+        return " ".join(list_remarks(build(f"{PRIORZERO} --model mini --preset {words}")))
+
+    assert "preset paper: `language.kind` is own (preset cpu), not reason" in remarks("paper,cpu")
+    assert "no longer" not in remarks("paper,lora") + remarks("paper --set language.kind=score")

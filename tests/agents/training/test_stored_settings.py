@@ -1,0 +1,238 @@
+"""A resumed run keeps every value that the user does not give, and refuses their changes."""
+
+import copy
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+from settings_grid import build
+
+from pz_agents import train
+from pz_agents.algorithms import load_trainer
+from pz_agents.methods import TRAINER_PLACES
+from pz_agents.sdk import load_agent
+from pz_agents.training.configure import presets
+from pz_agents.training.configure.loading import read_settings
+from pz_agents.training.configure.origins import flatten_settings, replace_value
+from pz_agents.training.metrics import read_metrics
+from pz_agents.training.resuming import check_stored, keep_stored_values, write_settings
+from pz_agents.training.run import settings_of
+from pz_envs.errors import ConfigError
+
+LINE = "pz/NumberLine-v0"
+RUN = Path("new")
+CONFIG = RUN / "checkpoints" / "step_000001" / "config.json"
+
+pytestmark = pytest.mark.usefixtures("no_plots")
+
+
+@pytest.fixture(autouse=True)
+def _in_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def retune(monkeypatch):
+    """Return a function that lowers every rate, weight and other float of every preset."""
+    table = copy.deepcopy(presets._table())
+    for path, value in list(flatten_settings(table)):
+        if isinstance(value, float):
+            table = replace_value(table, path, 0.9 * value)
+    for name, group in table.items():
+        rate = {"learning_rate": 0.0123} if name in ("planner", "priorzero-planner", "drrn") else {}
+        group["foundation"] = group.get("foundation", {}) | rate
+    table["graph"]["foundation"]["max_turns"] = 99  # it has no rate
+    return lambda: monkeypatch.setattr(presets, "_table", lambda: table)
+
+
+def store(settings, run=RUN, *, has_origins=True):
+    """Write what a run's first checkpoint has of its settings; return that file."""
+    config = run / CONFIG.relative_to(RUN)
+    config.parent.mkdir(parents=True, exist_ok=True)
+    write_settings(run, settings)
+    shutil.copyfile(run / "config.json", config)
+    if not has_origins:
+        (run / "origins.json").unlink()
+    return config
+
+
+def resume(command):
+    settings = build(f"--env {LINE} {command}")
+    check_stored(CONFIG, settings, RUN)
+    return settings
+
+
+@pytest.mark.parametrize("has_origins", [True, False])
+@pytest.mark.parametrize("algorithm", ["grpo", *TRAINER_PLACES])
+def test_a_run_of_any_preset_keeps_its_values_when_all_rates_change(algorithm, has_origins, retune):
+    names = [name for layer in presets.layers(algorithm).values() for name in layer]
+    start = {"env": LINE} | ({"algorithm": algorithm} if algorithm in TRAINER_PLACES else {})
+    commands = [start, *(start | {"preset": name} for name in names if name != "hand-rule")]
+    for command in commands:
+        command |= {"model": "mini"} if command.get("preset") == "paper" else {}
+    began = [settings_of(command) for command in commands]
+    configs = [store(s, Path(str(n)), has_origins=has_origins) for n, s in enumerate(began)]
+    retune()
+    assert settings_of(start).identity() != began[0].identity()
+    for command, before, config in zip(commands, began, configs, strict=True):
+        resumed = keep_stored_values(settings_of(command), config.parents[2], "auto")
+        check_stored(config, resumed, config.parents[2])
+        assert resumed.resolved() | {"engine_memory": 0} == before.resolved() | {"engine_memory": 0}
+
+
+SHORT = {"env": LINE, "max_turns": 2, "eval_episodes": 0, "verdict_episodes": 0, "out": "run"}
+TRAINERS = {
+    "grpo": {"preset": "smoke", "max_new_tokens": 2},
+    "unizero": {"preset": "cpu,smoke"},
+    "priorzero": {"preset": "debug"},
+    "priorzero-ppo": {"preset": "debug", "groups_per_step": 2},
+    "planner": {"preset": "smoke", "width": 8, "updates": 1, "expansions": 2},
+    "priorzero-planner": {"preset": "smoke", "width": 8, "updates": 1, "expansions": 2},
+    "drrn": {"preset": "smoke"},
+    "graph": {"preset": "smoke"},
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("algorithm", TRAINERS)
+def test_each_trainer_trains_on_with_its_own_rates(algorithm, retune, caplog):
+    given = SHORT | TRAINERS[algorithm] | {"algorithm": algorithm}
+    if algorithm == "graph":
+        given |= {"preset": "quick", "turns_per_step": 4}
+        del given["max_turns"]
+    train(**given, steps=1)
+    began = json.loads(Path("run/config.json").read_text())
+    retune()
+    train(**given, steps=2)
+    assert caplog.text.count("the run goes on with the values that it began with") == 1
+    assert json.loads(Path("run/config.json").read_text()) == began | {"steps": 2}
+    assert read_metrics(Path("run/metrics.jsonl"))[-1]["step"] == 2
+    with pytest.raises(ConfigError, match="`seed` was 0"):
+        train(**given, steps=3, seed=1)
+
+
+@pytest.mark.parametrize("has_origins", [True, False])
+@pytest.mark.parametrize(
+    ("then", "now", "named"),
+    [
+        ("--set warmup_updates=3", "--set warmup_updates=4", "`warmup_updates` was 3"),
+        ("", "--set options.clipped=false", "`options.surrogate` was"),
+        ("", "--set env_kwargs.max_position=9", "`env_kwargs.max_position` was None"),
+        ("", "--model mini", "`model` was 'tiny'"),
+        ("", "--preset gpu-lora", "`learning_rate` was 0.00015"),
+        ("--preset smoke", "", "`group_size` was 2"),
+        ("--algorithm dapo", "", "`algorithm` was 'dapo'"),
+        ("--algorithm sft --steps 2", "--algorithm sft", "`steps` was 2"),
+        ("--algorithm unizero", "--algorithm unizero --preset standard", "`branching` was 6"),
+        ("--algorithm unizero --steps 2", "--algorithm unizero", "`branching` was 20"),
+        (
+            "--algorithm unizero",
+            "--algorithm unizero --set learner.loss.td_steps=7",
+            "`learner.td_steps` was 3",
+        ),
+    ],
+)
+def test_a_changed_command_is_refused_by_its_change(then, now, named, has_origins, retune):
+    store(build(f"--env {LINE} {then}"), has_origins=has_origins)
+    if "clipped" not in now:  # an option's second name is not traced to the user
+        retune()
+    with pytest.raises(ConfigError, match=named):
+        resume(now)
+
+
+def test_a_setting_that_is_left_out_later_is_refused_also_after_a_resume_by_the_folder():
+    store(build(f"--env {LINE} --set group_size=3"))
+    store(build("--out new --steps 300"))
+    with pytest.raises(ConfigError, match="`group_size` was 3"):
+        resume("")
+
+
+def test_a_resume_by_the_folder_does_not_make_the_presets_values_the_users(retune):
+    store(build(f"--env {LINE} --algorithm unizero --preset exploring"))
+    store(build("--out new --steps 300"))
+    retune()
+    resumed = resume("--algorithm unizero --preset exploring")
+    assert (resumed.learner.learning_rate, resumed.steps) == (6e-3, 300)
+    assert str(resumed.origin_of("learner", "learning_rate")) == "stored run"
+    assert build("--out new --preset exploring").learner.learning_rate == 6e-3
+
+
+def test_more_steps_keep_the_sizes_of_a_plain_run_and_free_settings_follow_the_command(caplog):
+    began = build(f"--env {LINE} --algorithm priorzero --set threads=2")
+    store(began)
+    resumed = resume("--algorithm priorzero --steps 24")
+    assert resumed.identity() == began.identity() | {"steps": 24}
+    assert (resumed.preset, resumed.threads) == ("cpu", 1)
+    assert "`branching` 6 (20)" in caplog.text
+
+
+def test_a_run_of_a_few_steps_goes_on_to_its_presets_steps():
+    store(build(f"--env {LINE} --steps 2"))
+    assert resume("").steps == 200
+
+
+def test_a_run_that_begins_anew_takes_todays_values(retune):
+    store(build(f"--env {LINE}"))
+    retune()
+    assert build(f"--env {LINE} --resume never").learning_rate == pytest.approx(1.35e-4)
+    assert build(f"--env {LINE} --set seed=1").learning_rate == pytest.approx(1.35e-4)
+    elsewhere = build(f"--env {LINE} --out other --resume {CONFIG.parent}")
+    assert elsewhere.learning_rate == 1.5e-4
+
+
+def test_settings_that_a_script_constructs_keep_the_stored_values_too(retune):
+    kind = load_trainer("unizero").Settings
+    store(kind(env=LINE, preset="quick"))
+    retune()
+    today = kind(env=LINE, preset="quick")
+    assert keep_stored_values(today, RUN, "auto").learner.learning_rate == 1e-3
+    changed = today.model_copy(update={"temperature": 0.75})
+    with pytest.raises(ConfigError, match="`temperature` was"):
+        check_stored(CONFIG, keep_stored_values(changed, RUN, "auto"), RUN)
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"origins": 3}', '{"origins": {"seed": 1}}'])
+def test_a_run_does_without_damaged_origins(text):
+    store(began := build(f"--env {LINE}"))
+    (RUN / "origins.json").write_text(text)
+    assert resume("") == began
+    assert read_settings(RUN).learning_rate == began.learning_rate
+
+
+GAMES = """
+from pz_envs.textenv import Outcome, TextEnv
+
+class Cellar(TextEnv):
+    def _start(self, seed, options):
+        self._task_id, self._max_score = "cellar", 1.0
+        return Outcome("A hall.", 0.0, admissible_commands=("dig", "wait"))
+
+    def _advance(self, command):
+        won = command == "dig"
+        return Outcome("A pit.", float(won), float(won), won, won, admissible_commands=("dig",))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"algorithm": "unizero", "preset": "exploring,smoke", "exploring": {"fit_updates": 2}},
+        {"algorithm": "priorzero-ppo", "preset": "debug", "groups_per_step": 2, "off_policy": 1},
+    ],
+    ids=lambda given: given["algorithm"],
+)
+def test_a_run_on_a_users_game_resumes_and_plays_after_its_project_has_moved(given, monkeypatch):
+    before, after = Path("before").absolute(), Path("after").absolute()
+    before.mkdir()
+    (before / "games.py").write_text(GAMES)
+    monkeypatch.chdir(before)
+    given = SHORT | given | {"env": "./games.py:Cellar"}
+    train(**given, steps=2)
+    monkeypatch.chdir(before.rename(after))
+    if given["algorithm"] == "priorzero-ppo":  # its search offers the commands that it has seen
+        assert len(load_agent("run")._actor_of(f"{after}/games.py:Cellar").commands) == 2
+    train(**given, steps=3)
+    stored = (after / "run/checkpoints/step_000003").glob("*.*")
+    assert not [path for path in stored if f"{before}/".encode() in path.read_bytes()]
