@@ -122,6 +122,7 @@ nav:
       - Settings: reference/settings.md
       - Algorithm options: reference/algorithm-options.md
       - World-model settings: reference/world-model-settings.md
+      - Presets: reference/presets.md
       - Matrix keys: reference/matrix.md
       - Commands: reference/commands.md
       - Glossary: glossary.md

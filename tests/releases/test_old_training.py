@@ -76,6 +76,7 @@ def test_imitation_by_a_large_model_goes_on_at_the_earlier_default_rate(tmp_path
     assert keep_stored_values(settings, tmp_path, "auto").learning_rate == 4e-4
 
 
+@pytest.mark.slow
 def test_a_script_loads_its_models_again_for_a_value_that_its_run_keeps(arguments):
     given = SMALL | {"schedule": "constant"}
     EpisodeTrainer("tiny", arguments(max_steps=1), lora_rank=2, **given).train()

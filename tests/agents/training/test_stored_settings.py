@@ -42,7 +42,8 @@ def retune(monkeypatch):
     for name, group in table.items():
         rate = {"learning_rate": 0.0123} if name in ("planner", "priorzero-planner", "drrn") else {}
         group["foundation"] = group.get("foundation", {}) | rate
-    table["graph"]["foundation"]["max_turns"] = 99  # it has no rate
+    for name in ("graph", "learn"):  # they have no rate
+        table[name]["foundation"]["seed"] = 7
     return lambda: monkeypatch.setattr(presets, "_table", lambda: table)
 
 
@@ -91,6 +92,7 @@ TRAINERS = {
     "priorzero-planner": {"preset": "smoke", "width": 8, "updates": 1, "expansions": 2},
     "drrn": {"preset": "smoke"},
     "graph": {"preset": "smoke"},
+    "learn": {"preset": "smoke", "model": "scripted:+"},
 }
 
 
@@ -98,9 +100,6 @@ TRAINERS = {
 @pytest.mark.parametrize("algorithm", TRAINERS)
 def test_each_trainer_trains_on_with_its_own_rates(algorithm, retune, caplog):
     given = SHORT | TRAINERS[algorithm] | {"algorithm": algorithm}
-    if algorithm == "graph":
-        given |= {"preset": "quick", "turns_per_step": 4}
-        del given["max_turns"]
     train(**given, steps=1)
     began = json.loads(Path("run/config.json").read_text())
     retune()
