@@ -200,12 +200,9 @@ class _Normalizer:
             properties |= {key: value for key in node.get("required", ()) if key not in properties}
         elif not properties.keys() >= set(node.get("required", ())):
             others = value
-        for key, inner in (
-            ("properties", properties),
-            ("patternProperties", node.get("patternProperties")),
-        ):
-            if inner:
-                node[key] = {name: self._visit(schema) for name, schema in inner.items()}
+        node["properties"] = properties
+        for key in ("properties", "patternProperties"):
+            node[key] = {name: self._visit(inner) for name, inner in node.get(key, {}).items()}
         node["additionalProperties"] = self._visit(value if others is None else others)
 
     def _list_names(self, node: Node, value: Any) -> bool:

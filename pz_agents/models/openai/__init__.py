@@ -45,7 +45,13 @@ from pz_agents.models.openai.connection import (
 )
 from pz_agents.models.openai.context import ContextLength, Trial
 from pz_agents.models.openai.pieces import PieceTokenizer
-from pz_agents.models.openai.refusals import NO_FILTERS, fill_empty, read_context
+from pz_agents.models.openai.refusals import (
+    NO_FILTERS,
+    NO_LLAMA_FILTERS,
+    fill_empty,
+    list_neutral_filters,
+    read_context,
+)
 from pz_agents.models.openai.replies import (
     Choice,
     add_vendor_fields,
@@ -262,8 +268,7 @@ class OpenAIModel(ChatModel):
                 check_request(self, checked if has_tools else request, " (option `context`)")
         if not requests:
             return []
-        # vLLM and its kin tell `max_model_len`, and fill absent fields with the model's defaults.
-        neutral = NO_FILTERS if "max_model_len" in self._connection.card else {}
+        neutral = list_neutral_filters(self._connection.card)
         trial = getattr(self._fitting, "trial", None)
 
         def complete_in_turn(request: GenerateRequest) -> Completion:
@@ -364,7 +369,9 @@ class OpenAIModel(ChatModel):
             answered = self._send("/responses", fixed, fields, record, _nest_effort)
         else:
             answered = self._stops.ask(fields, lambda now: self._send_chat(fixed, now, record))
-        answer = read_response(answered.answer) if native else answered.answer
+        answer = answered.answer
+        if native:
+            answer = read_response(answer, limit=read_token_limit(answered.sent))
         choice = self._choice(answer, "message")
         message = choice["message"]
         self._bill(answer, size, len(self.encode(_sampled_text(message))), record)
@@ -435,8 +442,8 @@ class OpenAIModel(ChatModel):
         if told and len(told) == len(ids) and ended and comparable:
             log_probs = np.asarray(told, np.float32)
         shown = ids[:-1] if finish == "stop" and by_id else ids
-        text = self.decode(shown) if len(ids) else restore_stop(choice, choice["text"], request)
-        text = self.reply_text(request.prompt_ids, text)
+        told_text = restore_stop(choice, choice["text"], request.stops, request.stops_anywhere)
+        text = self.reply_text(request.prompt_ids, self.decode(shown) if len(ids) else told_text)
         may_be_early = "stop" in sampling and finish == "stop" and not (by_id or count)
         if may_be_early and not request.stops_anywhere and not has_answer(text):
             unstopped = {name: value for name, value in sampling.items() if name != "stop"}
@@ -463,7 +470,7 @@ class OpenAIModel(ChatModel):
         is_empty = finish == "stop" and not text.strip() and not calls
         if is_empty and self._settings.enable_thinking is False:
             text, thought = thought, ""
-        text = restore_stop(choice, text, request)
+        text = restore_stop(choice, text, request.stops, request.stops_anywhere)
         if calls and not tools:
             self._warn_once(
                 "the model `%s` calls tools, though none was offered. A call is read as its move"
@@ -550,7 +557,7 @@ class OpenAIModel(ChatModel):
         else:
             adaptable = {**STATELESS, **adaptable}
             answer, sent = self._send("/responses", fixed, adaptable, record, write_request)
-            answer = read_response(answer, sent.get("stop"))
+            answer = read_response(answer, sent.get("stop"), read_token_limit(sent))
         if "chat_template_kwargs" in sent:
             record.changed = {**record.changed, **self._template_arguments}
         return Answered(answer, sent)
@@ -627,7 +634,7 @@ def _closing(record: Record) -> Iterator[Record]:
 
 def _list_changes(asked: Mapping[str, Any], sent: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields that were sent otherwise than asked for; None for one that was left out."""
-    own = {**NO_FILTERS, **STATELESS}  # what pz adds by itself may be left out
+    own = {**NO_FILTERS, **NO_LLAMA_FILTERS, **STATELESS}  # what pz adds may be left out
     changes = {
         name: sent.get(name)
         for name in sorted((asked.keys() | sent.keys()) - _NO_CHANGES)

@@ -31,6 +31,9 @@ _NOTHING = "(nothing)"
 NO_FILTERS: Mapping[str, float] = {"top_k": -1, "repetition_penalty": 1.0, "min_p": 0.0}
 """Switches off what vLLM would else take from the model's ``generation_config.json``."""
 
+NO_LLAMA_FILTERS: Mapping[str, float] = {"top_k": -1, "repeat_penalty": 1.0, "min_p": 0.0}
+"""The same for llama.cpp, whose own defaults are ``top_k`` 40 and ``min_p`` 0.05."""
+
 _NEUTRAL: Mapping[str, float] = {"temperature": 1.0, "top_p": 1.0, **NO_FILTERS}
 """Values that ask for nothing; of two fields that exclude each other, that one goes."""
 
@@ -306,6 +309,13 @@ def context_length(refusal: Refusal) -> int | None:
         if match := pattern.search(text):
             return int(match[1].replace(",", ""))
     return 0
+
+
+def list_neutral_filters(card: Mapping[str, Any]) -> Mapping[str, float]:
+    """Return the fields that switch off the sampling filters which a server applies unasked."""
+    if card.get("owned_by") == "llamacpp":
+        return NO_LLAMA_FILTERS
+    return NO_FILTERS if "max_model_len" in card else {}  # vLLM and its kin tell that
 
 
 def read_context(card: Any) -> int | None:

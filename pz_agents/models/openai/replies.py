@@ -9,7 +9,6 @@ from typing import Any
 
 from pz_agents.models.chat.message import Message, ToolCall
 from pz_agents.models.metering import Spending
-from pz_agents.models.protocol import GenerateRequest
 from pz_agents.models.stop_texts import find_stop
 from pz_agents.types import Finish
 from pz_envs._thoughts import drop_thoughts
@@ -78,12 +77,11 @@ def _text_in(value: Any) -> str:
     return value if isinstance(value, str) else ""
 
 
-def restore_stop(choice: Choice, text: str, request: GenerateRequest) -> str:
+def restore_stop(choice: Choice, text: str, stops: Sequence[str], anywhere: bool = False) -> str:
     """Return the text with the stop text that ended it, which servers cut off.
 
     It is the one that the server names or, where it names none, the end of a tag that is open.
     """
-    stops, anywhere = request.stops, request.stops_anywhere
     if read_finish(choice) == "length" or find_stop(text, stops, anywhere):
         return text
     for name in ("stop_reason", "matched_stop"):

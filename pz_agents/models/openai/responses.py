@@ -93,10 +93,10 @@ def _write_part(part: Mapping[str, Any], role: object) -> Mapping[str, Any]:
     return {**_flatten(part), "type": "input_file"} if part.get("type") == "file" else part
 
 
-def read_response(response: Any, stop: Any = None) -> Any:
+def read_response(response: Any, stop: Any = None, limit: int | None = None) -> Any:
     """Return a response as a chat completion, with its text up to the first ``stop`` text.
 
-    What is no response is returned as it is.
+    ``limit`` is the request's limit of tokens. What is no response is returned as it is.
     """
     if not (isinstance(response, Mapping) and isinstance(response.get("output"), list)):
         return response
@@ -105,7 +105,11 @@ def read_response(response: Any, stop: Any = None) -> Any:
     message = _read_message(items, commentary)
     finish = "tool_calls" if "tool_calls" in message else "stop"
     reason = (response.get("incomplete_details") or {}).get("reason")
-    if reason or response.get("status") == "incomplete":
+    usage = response.get("usage") or {}
+    # llama.cpp calls a response that it has cut `completed`, and never has the details.
+    is_full = limit is not None and usage.get("output_tokens") == max(limit, _FEWEST_TOKENS)
+    is_cut = is_full and "incomplete_details" not in response
+    if reason or is_cut or response.get("status") == "incomplete":
         finish = "content_filter" if reason == "content_filter" else "length"
     choice = {"index": 0, "message": message, "finish_reason": finish}
     choice |= {COMMENTARY: commentary} if commentary else {}
@@ -114,7 +118,6 @@ def read_response(response: Any, stop: Any = None) -> Any:
             message["content"] = message["content"].partition(text)[0]
             message.pop(OUTPUT_ITEMS, None)
             choice |= {"finish_reason": "stop", "stop_reason": text}
-    usage = response.get("usage") or {}
     return {
         "id": response.get("id"),
         "object": "chat.completion",

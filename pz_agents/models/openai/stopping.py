@@ -39,8 +39,11 @@ class StopSender:
             return send(fields)  # the server says what is wrong with it
         stops = list(filter(None, stops))
         answered = send(fields) if self._has_answered and not self._has_preamble else None
-        if answered is None or ("stop" in answered.sent and _has_lost_answer(answered.answer)):
+        is_lost = answered is not None and "stop" in answered.sent and _is_empty(answered.answer)
+        if answered is None or is_lost:
             answered = send({name: value for name, value in fields.items() if name != "stop"})
+        if is_lost and not _is_empty(answered.answer):  # llama.cpp hides leading line breaks
+            self._has_preamble = True
         if not (choices := _read_choices(answered.answer)):
             return answered
         for choice in choices:
@@ -59,7 +62,7 @@ def _read_choices(answer: Any) -> list[Choice]:
     return [choice for choice in choices if isinstance(choice.get("message"), Mapping)]
 
 
-def _has_lost_answer(answer: Any) -> bool:
+def _is_empty(answer: Any) -> bool:
     """Return whether a stop text may have ended a reply before its answer began."""
     return any(
         read_finish(choice) == "stop"

@@ -11,6 +11,7 @@ import importlib.util
 import json
 import threading
 from collections.abc import Iterator
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -325,6 +326,17 @@ def test_a_reply_ends_with_the_token_that_completes_a_stop_text(model: LanguageM
         assert reply.text == model.decode(ids[:count])
         np.testing.assert_allclose(reply.log_probs, free.log_probs[:count], atol=1e-4)
     assert other.token_ids.tolist() == ids.tolist()
+
+
+def test_a_stop_text_spares_a_thought(model: LanguageModel) -> None:
+    if not can_constrain(model):
+        pytest.skip("its reply cannot be dictated")
+    text = "<think>\na\n</think>\n\ngo\nnorth"
+    request = ask(model, new=60, stops=("\n",), grammar=Grammar.sequence(text))
+    answer, anywhere = model.generate([request, replace(request, stops_anywhere=True)])
+    assert (answer.text, answer.finish) == (text.removesuffix("north"), "stop")
+    assert len(answer.token_ids) == len(answer.log_probs) == len(answer.masks)
+    assert anywhere.text == "<think>\n"
 
 
 def test_nothing_is_sampled_behind_a_stop_text(models: dict[str, LanguageModel]) -> None:

@@ -98,14 +98,17 @@ def test_local_samplers_let_a_thought_finish(name, is_compiled, goes_on):
 
 
 def stopping_server(replies, *, parses=False):
-    """Return a server that stops anywhere, as vLLM and llama.cpp do. It may set a thought apart."""
+    """Return a server that stops anywhere, as vLLM and llama.cpp do.
+
+    One that ``parses`` sets a thought apart and drops leading white space, as llama.cpp does.
+    """
     written = {}
 
     def answer(body):
         text = written.setdefault(body.get("seed"), replies[len(written) % len(replies)])
         for stop in body.get("stop") or ():
             text = text.partition(stop)[0]
-        message = {"role": "assistant", "content": text}
+        message = {"role": "assistant", "content": text.lstrip() if parses else text}
         if parses and text.startswith("<think>"):
             thought, _, text = text.removeprefix("<think>").partition("</think>")
             message |= {"content": text or None, "reasoning_content": thought}
@@ -128,7 +131,7 @@ def test_a_protocol_plays_the_answer_and_pays_once(preamble, stop):
     for parses in (False, True):
         with stopping_server([preamble + RAMBLING], parses=parses) as server:
             assert play(load_model(server.spec), stop) == ["+"] * 3
-        assert len(server.seen) == 3
+        assert len(server.seen) == 3 + (parses and preamble == stop)
 
 
 def test_a_model_that_answers_at_once_is_stopped_by_its_server():
