@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
+from pz_agents._user_code import describe_error
+from pz_agents.errors import ModelError
 from pz_agents.models.protocol import Completion, LanguageModel, counted
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template
@@ -16,7 +20,7 @@ from pz_agents.rollout.loop import run_episodes
 from pz_agents.rollout.request_log import add_requests
 from pz_agents.types import Action, Ids, Step, Trajectory, Turn
 from pz_envs._thoughts import drop_thoughts
-from pz_envs.errors import ConfigError
+from pz_envs.errors import ConfigError, InfraError
 from pz_envs.seeding import derive_seed
 
 _RETRY_SYSTEM = """\
@@ -144,11 +148,32 @@ class Reflexion:
                 if not left:
                     break
                 reflections = self._reflect([tried[key][-1] for key in left], seed)
-                for key, lesson in zip(left, reflections, strict=True):
-                    lessons[key].append(lesson)
+                for key, lesson in zip(list(left), reflections, strict=True):
+                    if isinstance(lesson, ModelError):
+                        yield _fail(_join_attempts(left.pop(key), tried[key], lessons[key]), lesson)
+                    else:
+                        lessons[key].append(lesson)
             self._player.rules.clear()
 
-    def _reflect(self, failed: Sequence[Trajectory], seed: int) -> list[_Lesson]:
+    def _reflect(self, failed: Sequence[Trajectory], seed: int) -> Sequence[_Lesson | ModelError]:
+        """Return a lesson from each attempt, or the error of its request."""
+        fit = getattr(self._player.model, "fit_context", None)
+        if fit is None:
+            return self._sample_lessons(failed, seed)
+
+        def ask(attempt: Trajectory) -> _Lesson | ModelError:  # a server may fail any one request
+            try:
+                lesson: _Lesson = fit(partial(self._sample_lessons, [attempt], seed))[0]
+            except InfraError:
+                raise
+            except ModelError as error:
+                return error
+            return lesson
+
+        with ThreadPoolExecutor(len(failed)) as pool:
+            return list(pool.map(ask, failed))
+
+    def _sample_lessons(self, failed: Sequence[Trajectory], seed: int) -> list[_Lesson]:
         """Return a lesson from each attempt, all sampled in one call."""
         return sample_reflections(
             self._player.model,
@@ -182,6 +207,13 @@ class _Retrier(ZeroShot):
         key = turn.episode.key
         self.rules[key] = str(turn.info.get("instruction", ""))
         return self._guided_template(self.memories[key]) if key in self.memories else self.template
+
+
+def _fail(episode: Trajectory, error: ModelError) -> Trajectory:
+    """Return an episode as one that has failed, since its reflection got no reply."""
+    notes = add_requests({}, [error.record]) if error.record else None
+    failed = replace(episode, status="failed", score_norm=0.0, failure=error.failure)
+    return replace(failed, error=describe_error(error), error_notes=notes)
 
 
 def _join_attempts(

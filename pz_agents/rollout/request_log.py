@@ -179,6 +179,8 @@ def _causes(episode: EpisodeLog) -> Iterator[str]:
     for request in requests_in(episode.notes):
         if not (is_answered(request) or "error" in request):
             yield f"had a reply that was never read, and is not trained on: {UNREAD}"
+        if request.get("refusal") == "too_long" and "messages" not in request:
+            yield "had a prompt that was too long for the server, and went on with less of it"
         flaw = find_flaw(request)
         if flaw and "other_model" in request:
             name = request.get("model") or request["other_model"]
@@ -191,7 +193,6 @@ def _refusals(episode: EpisodeLog) -> Iterator[str]:
     if episode.failure in OF_REQUESTS:
         yield f"failed, because {(episode.error or '').partition(': ')[2]}"
     for request in requests_in(episode.notes):
-        # The model itself warns of a context that it has learned for a prompted agent.
         if "error" in request and ("messages" in request or find_flaw(request)):
             yield f"had a request refused, and went on: {request['error']}"
 

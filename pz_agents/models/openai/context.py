@@ -55,6 +55,7 @@ class ContextLength:
         self._name, self._look_up = name, look_up
         self._kept = Estimate(given)
         self._most_ids = self._most_tokens = 0  # of the requests that were answered
+        self._has_warned = False
         self._lock = threading.Lock()
 
     def estimate(self, trial: Trial | None = None) -> Estimate:
@@ -93,6 +94,16 @@ class ContextLength:
                     *(self._name, guess.ids),
                 )
             elif kept.measured_at < prompt <= kept.ids:
-                self._kept = Estimate(kept.tokens, max(tokens / prompt, 1.0), prompt)
+                # In a short prompt the excess may be the server's own text, which does not grow.
+                excess = max(tokens - prompt, 0) / max(prompt, (kept.tokens or _USUAL_CONTEXT) / 4)
+                self._kept = Estimate(kept.tokens, 1 + excess, prompt)
+            is_nearly_full = kept.tokens is None and prompt + reply > _SHARE_KEPT * kept.ids
+            if is_nearly_full and trial.is_rewritten and not (guess or self._has_warned):
+                self._has_warned = True
+                _logger.warning(
+                    "%s does not tell its context, so the oldest turns are dropped beyond %d "
+                    "tokens. If it has more, add ?context=N to it",
+                    *(self._name, _USUAL_CONTEXT),
+                )
             self._most_ids = max(self._most_ids, prompt + reply)
             self._most_tokens = max(self._most_tokens, tokens)

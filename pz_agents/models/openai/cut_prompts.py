@@ -5,7 +5,8 @@ that hold with every tokenizer:
 
 - The server counts fewer tokens than the prompt has words.
 - A prompt that extends an earlier one by many words is counted no higher.
-- Prompts of very different lengths all have the highest count so far.
+- Several prompts have the highest count so far, and their lengths differ much, or that count is a
+  power of two below their length.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class CutWatch:
     def __init__(self) -> None:
         self._prompts: deque[_Prompt] = deque(maxlen=_REMEMBERED)
         self._most = 0
-        self._sent_for_most: set[int] = set()
+        self._at_most: dict[int, int] = {}  # the prompts with that count: hash -> tokens
         self._lock = threading.Lock()
 
     def compare(self, body: Mapping[str, Any], read: int) -> tuple[int, int]:
@@ -63,7 +64,7 @@ class CutWatch:
         with self._lock:
             before = None if may_shrink else self._find_beginning(whole, len(shown))
             self._prompts.append(_Prompt(len(whole), whole[-_TAIL:], hash(whole), len(shown), read))
-            is_level, most = self._is_level(sent, read), self._most
+            is_level, most = self._is_level(hash(whole), sent, read), self._most
         added = _count_fewest(shown[before.shown_length :]) if before else 0
         has_stalled = before and added >= _FEWEST_ADDED and 2 * (read - before.read) < added
         is_short = read < 0.9 * sent and read < 0.9 * _count_fewest(shown)
@@ -81,14 +82,17 @@ class CutWatch:
                 return prompt
         return None
 
-    def _is_level(self, sent: int, read: int) -> bool:
-        """Note a count; return whether it is the highest, and that of prompts of many lengths."""
+    def _is_level(self, digest: int, sent: int, read: int) -> bool:
+        """Note a prompt's count; return whether it is the highest, and seems to be a limit."""
         if read > self._most:
-            self._most, self._sent_for_most = read, set()
+            self._most, self._at_most = read, {}
         if read < self._most:
             return False
-        self._sent_for_most.add(sent)
-        return len(self._sent_for_most) > 2 and sent > 1.15 * min(self._sent_for_most)
+        if len(self._at_most) < _REMEMBERED:
+            self._at_most[digest] = sent
+        is_round = read > 1000 and 1 in (read.bit_count(), (read + 1).bit_count())
+        shortest = min(*self._at_most.values(), read if is_round else sent)
+        return len(self._at_most) > 2 and sent > 1.15 * shortest
 
 
 def _messages_of(body: Mapping[str, Any]) -> list[Mapping[str, Any]]:

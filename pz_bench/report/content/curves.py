@@ -18,6 +18,7 @@ from pz_bench.report.content.names import model_name
 from pz_bench.report.content.pairs import starts_from
 from pz_bench.scores import Metric, Score, rounded
 from pz_bench.scores.decoding import how_played
+from pz_bench.scores.instances import scored_episodes
 from pz_bench.store import CellResult
 
 MOST_POINTS = 24
@@ -221,7 +222,7 @@ def _held_out(cell: CellResult, steps: Training) -> dict[float, float]:
         if (value := line.get(_HELD_OUT_POINTS)) is not None and math.isfinite(value)
     }
     if counted:
-        final = [episode.score if episode.status == "ok" else 0.0 for episode in cell.episodes]
+        final = [e.score if e.status == "ok" else 0.0 for e in scored_episodes(cell)]
         points[counted[-1]["env_steps"]] = float(np.mean(final))
     return points
 

@@ -121,6 +121,21 @@ def test_a_reply_that_takes_too_long_is_paid_for_twice_at_most():
     assert model.meter.total.requests == 2
 
 
+def test_a_servers_own_preamble_is_not_taken_for_a_dense_tokenizer():
+    with StrictServer(usage={"prompt_tokens": 1500}) as server:
+        ask(model := load_model(server.spec))
+    assert 27_000 < model.max_context < 32_768 - 1400
+
+
+def test_a_guessed_context_is_named_before_it_costs_turns(caplog):
+    with StrictServer() as server:
+        model = load_model(server.spec)
+        model.fit_context(lambda: ask(model))
+        assert not caplog.text
+        model.fit_context(lambda: ask(model, tokens=30_000))
+    assert "does not tell its context" in caplog.text
+
+
 def respond(*messages, **fields):
     output = [
         {"type": "message", "phase": phase, "content": [{"type": "output_text", "text": text}]}
@@ -185,6 +200,9 @@ def test_a_conversation_that_is_counted_no_higher_is_cut(text, per_byte):
 def test_single_prompts_are_cut_if_they_have_more_words_or_all_the_same_count():
     questions = [[f"{n} {TEXTS['prose'] * n}"] for n in (150, 170, 200)]
     assert find_cuts(questions, lambda prompt: 1024) == [0, 0, 1024]
+    alike = [[f"{n} {TEXTS['prose'] * 180}"] for n in range(3)]
+    assert find_cuts(alike, lambda prompt: 1024) == [0, 0, 1024]
+    assert not any(find_cuts(alike, lambda prompt: 1040))
     assert find_cuts([["word " * 2000]], lambda prompt: 1024) == [1024]
 
 

@@ -139,6 +139,17 @@ def test_an_agent_writes_a_refused_prompt_again(name, fault):
         played = play(agent, count=3, turns=9)
     assert [episode.success for episode in played] == [True] * 3
     assert 1024 <= agent.model.max_context <= 2000
+    assert "too long for the server" in str(list_findings(list(map(EpisodeLog.of, played))))
+
+
+def test_a_reflection_without_a_reply_fails_its_episode_alone():
+    def refuse(body):
+        text = str(body["messages"])
+        return Refused(error("away"), 502) if "A trap" in text and "w1" in text else None
+
+    with StrictServer(refuse) as server:
+        played = play(load_agent("reflexion", model=load_model(f"{server.spec}?retries=0")), 2)
+    assert [episode.failure for episode in played] == ["", "no_reply"]
 
 
 def test_a_turn_that_is_asked_again_after_its_batch_failed_has_the_same_prompt():
