@@ -94,9 +94,10 @@ def measure_selection(
 def _allow(
     runs: Path, matrix: Matrix, owed: Sequence[Job], counted: Sequence[Job], gpu_price: float
 ) -> contextlib.AbstractContextManager[Allowance | None]:
-    """Return the allowance of a run; None without limits, or if no cell can ask an API."""
+    """Return the allowance of a run; None without limits and prices, or if no cell asks an API."""
     limits = matrix.limits.model_dump(include=set(UNITS), exclude_none=True)
-    if not limits or not any(job.spec.trains or api_notes.uses_api(job) for job in owed):
+    may_ask = any(job.spec.trains or api_notes.uses_api(job) for job in owed)
+    if not (may_ask and (limits or matrix.prices)):
         return contextlib.nullcontext()
     left = find_left(runs, counted, matrix.limits, matrix.prices, gpu_price)
     return open_allowance(runs, limits, left, matrix.prices)

@@ -181,6 +181,10 @@ class CellMeter(LoggingMeter):
             time.sleep(_POLL_SECONDS)
         raise ModelError("the cell is stopped, so it sends no more requests")
 
+    def usd(self, spending: Spending) -> float | None:
+        """Return what ``spending`` costs at the matrix's price; None without one."""
+        return None if self._price == _FREE else self._price.usd(spending)
+
     def add(self, spending: Spending) -> None:
         """Count what a try has taken, in the cell's file and in the ledger."""
         with self._lock:

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from pz_agents.rollout.request_log import requests_in
+from pz_bench import store
 from pz_bench.cli import main
 from pz_bench.report.content.names import model_name
 from pz_bench.store.spending import SPENDING, read_spending
@@ -46,6 +48,10 @@ def test_a_stopped_run_reports_the_servers_dollars_and_resumes_without_paying_ag
     assert f"${asked * EACH:.4f}" in said
     assert re.search("10 moves.*max_turns=4", said)
     assert not [*Path("runs").glob(".ledger*"), *Path("runs").glob("*/replies.jsonl")]
+
+    steps = [s for cell in store.load(Path("runs")) for e in cell.episodes for s in e.steps]
+    prices = [request["usd"] for request in requests_in(step["notes"] for step in steps)]
+    assert prices == pytest.approx([EACH] * asked)
 
     assert main(["pack", "packed.tar.xz"]) == main(["merge", "packed.tar.xz", "--runs", "new"]) == 0
     assert main(["report", "--runs", "new", "--out", "tables"]) == 0
