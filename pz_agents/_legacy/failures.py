@@ -36,6 +36,16 @@ def warned_of_no_call(warnings: Iterable[str]) -> bool:
     return any("made no call to the model" in text for text in warnings)
 
 
+def warned_of_temperature(warnings: Iterable[str]) -> bool:
+    """Return whether a cell has a warning of 0.6.0 that its server refused the temperature."""
+    return any(": `temperature` is " in text for text in warnings)
+
+
+def was_taken_for_context(episode: Any) -> bool:
+    """Return whether a stored episode's passing failure made its model lower the context."""
+    return episode.failure == "no_reply" and str(episode.error).startswith("TooLongError")
+
+
 def _read_error(error: str) -> Failure:
     from pz_agents.models.openai.refusals import Refusal, classify
 

@@ -16,6 +16,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
+from pz_agents._legacy.failures import warned_of_temperature, was_taken_for_context
 from pz_agents.algorithms import base_name, imitates
 from pz_agents.errors import ModelError
 from pz_agents.models import find_recipe_model, model_folder
@@ -54,6 +55,8 @@ class _Stored(Protocol):
     def changes(self) -> Sequence[str]: ...
     @property
     def findings(self) -> Sequence[str]: ...
+    @property
+    def warnings(self) -> Sequence[str]: ...
 
 
 class Change(NamedTuple):
@@ -190,6 +193,12 @@ def _hides_refusals(cell: _Stored) -> bool:
     return is_program and not any(e.replies or e.score for e in cell.episodes)
 
 
+def _hides_temperature(cell: _Stored) -> bool:
+    """Return whether a refusal or an option of an API model may have replaced the temperature."""
+    options = (cell.spec.model or "").partition("?")[2]
+    return "temperature" in options or warned_of_temperature(cell.warnings)
+
+
 MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
 
 # Add rows at the end: ids hold the names in this order.
@@ -261,5 +270,14 @@ CHANGES = (
     Change("stop-in-thought", "0.7.0", MARK, "stop texts also ended a model's thought",
            stored=lambda cell: bool(cell.spec.protocol.get("prompt", {}).get("stop"))
            and not any(episode.score for episode in cell.episodes)),
+    Change("passing-failure", "0.7.0", MARK,
+           "a server's passing failure shortened the prompts of later episodes",
+           stored=lambda cell: any(map(was_taken_for_context, cell.episodes))),
+    Change("commentary", "0.7.0", MARK, "a response's commentary was joined to its answer",
+           stored=lambda cell: "api=responses" in (cell.spec.model or "")
+           and any(episode.invalid for episode in cell.episodes)),
+    Change("sent-temperature", "0.7.0", MARK,
+           "the temperature was stored as it was asked for, not as it was sent",
+           stored=_hides_temperature),
 )
 # fmt: on

@@ -11,6 +11,7 @@ import pytest
 from pz_agents.data import QUESTIONS_ENV
 from pz_bench import report, store
 from pz_bench.cell import CellSpec, identity
+from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.layout import PublishedRow
 from pz_bench.protocol.schema import Game, Reference
 from pz_bench.report.prose.findings import opening
@@ -162,3 +163,22 @@ def test_a_row_with_hardly_a_usable_reply_says_so_where_it_is_placed(make_cell, 
     for board in (build(bad, is_protocol=True), report.build([good, bad], "s")):
         sentence = opening(board)[0]
         assert (words in sentence, DOUBT in sentence) == (True, bool(words))
+
+
+@pytest.mark.parametrize(
+    ("options", "facts", "name"),
+    [
+        ("", {"warnings": ("m at http://h: `temperature` is at least 0.01",)}, "sent-temperature"),
+        ("?leave_out=temperature", {}, "sent-temperature"),
+        ("?api=responses", {}, "commentary"),
+        ("", {"error": "TooLongError: status 504", "failure": "no_reply"}, "passing-failure"),
+        ("", {}, None),
+    ],
+)
+def test_a_cell_of_0_6_that_its_server_may_have_spoilt_is_marked(make_cell, options, facts, name):
+    cell = make_cell("zeroshot", "pz/NumberLine-v0", [1], model=f"openai:m@http://h{options}")
+    if "error" in facts:
+        facts = {"episodes": (replace(cell.episodes[0], **facts),)}
+    for release, names in (("0.6.0", [name] * bool(name)), ("0.7.0", [])):
+        changes = list_changes(replace(cell, release=release, **facts), Effect.MARK)
+        assert [change.name for change in changes] == names

@@ -145,8 +145,9 @@ def test_an_agent_writes_a_refused_prompt_again(name, fault):
 def test_a_reflection_without_a_reply_fails_its_episode_alone():
     def refuse(body):
         text = str(body["messages"])
-        return Refused(error("away"), 502) if "A trap" in text and "w1" in text else None
+        return Refused(error("away"), 502) if "A trap" in text and word in text else None
 
+    word = Halls().reset(seed=1)[1]["task_id"]
     with StrictServer(refuse) as server:
         played = play(load_agent("reflexion", model=load_model(f"{server.spec}?retries=0")), 2)
     assert [episode.failure for episode in played] == ["", "no_reply"]
