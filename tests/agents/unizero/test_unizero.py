@@ -12,6 +12,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
+from sweeps import sweep
 
 from pz_agents.acting.collector import MAX_EMPTY_COLLECTIONS
 from pz_agents.errors import AgentError
@@ -57,7 +58,7 @@ def settings(**changes):
 
 
 LEARNING = {
-    "steps": 45,
+    "steps": 35,
     "slots": 16,
     "episodes_per_step": 16,
     "replay_ratio": 1.0,
@@ -66,6 +67,9 @@ LEARNING = {
         "batch_windows": 16,
         "precision": "fp32",
         "latent_weight": 1.0,
+        # A wrong door ends the game. Without these, the search reads untrained values behind it.
+        "absorbing": True,
+        "imagined_weight": 1.0,
     },
     "eval_episodes": 0,
     "save_every": 100,
@@ -90,9 +94,10 @@ def greedy_score(folder):
 
 
 @pytest.mark.slow
-def test_it_learns_a_house_that_chance_does_not_leave(tmp_path):
+@pytest.mark.parametrize("seed", [0, *sweep(1, 2, 3, 4)])
+def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, seed):
     folder = tmp_path / "run"
-    train(settings(**LEARNING), folder)
+    train(settings(**LEARNING, seed=seed), folder)
     random = list(
         run_episodes(
             load_agent("random"),
