@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import subprocess
 
 import pytest
 import typer.main
@@ -9,6 +10,8 @@ import typer.main
 from pz_agents.algorithms import load_trainer
 from pz_agents.cli import app
 from pz_agents.commands.train_start import choose_run
+from pz_agents.data.settings import DATA_ENV
+from pz_envs.catalog import find, missing
 from pz_envs.errors import PzError
 from tests.docs.test_snippets import PAGES, ROOT, command, snippets
 
@@ -24,7 +27,7 @@ def list_commands():
 
 
 def run(name, words):
-    """Call a command with its own parser; return the error of pz that it raises, or None."""
+    """Call a command with its own parser; return what stops it, or None."""
     parsed = typer.main.get_command(app).commands[name].make_context(name, list(words))
     try:
         if name == "plan":
@@ -32,6 +35,9 @@ def run(name, words):
         else:
             with choose_run(parsed.params, print) as chosen:
                 load_trainer(chosen.settings.algorithm).check(chosen.settings)
+                return (
+                    None if chosen.settings.env == DATA_ENV else missing(find(chosen.settings.env))
+                )
     except PzError as error:
         return error
     return None
@@ -45,8 +51,13 @@ def run(name, words):
 def test_a_command_is_rehearsed_as_it_starts(page, line, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     for snippet in snippets(page) if page else ():
-        if snippet.language != "diff":
-            command(snippet, tmp_path)  # writes the page's files
+        words = command(snippet, tmp_path)  # writes the files that the page names
+        if (
+            words
+            and not snippet.how
+            and not re.search(r"\bpz|import (?!json)|^def ", snippet.text, re.M)
+        ):
+            subprocess.run(words, capture_output=True)  # it may write some more
     words = [
         word
         for word in shlex.split(line.replace("\\\n", " "), comments=True)
