@@ -13,7 +13,6 @@ import os
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 
 from pz_bench import store
@@ -22,17 +21,18 @@ GAMES = ("NumberLine", "Countdown", "Sokoban", "FrozenLake", "Vault")
 SEEDS = 10
 
 
-def measure(checkout: Path) -> tuple[float, dict[str, list[object]]]:
-    """Return the seconds that a checkout takes, and each cell's turns."""
+def measure(checkout: Path) -> tuple[dict[str, float], dict[str, list[object]]]:
+    """Return the seconds that a checkout takes on the clock and on the CPU, and each cell's turns."""
     games = ",".join(f"pz/{game}-v0" for game in GAMES)
     words = f"run -a random -e {games} -n 5 -j 1 --seeds {','.join(map(str, range(SEEDS)))}"
     variables = os.environ | {"PYTHONPATH": str(checkout.resolve())}
     with tempfile.TemporaryDirectory() as folder:
         command = [sys.executable, "-m", "pz_bench.cli", *words.split()]
-        began = time.monotonic()
+        began = os.times()
         subprocess.run(command, cwd=folder, env=variables, check=True, capture_output=True)
-        seconds = time.monotonic() - began
+        _, _, user, system, clock = (b - a for a, b in zip(began, os.times(), strict=True))
         cells = store.load(Path(folder, "runs"))
+    seconds = {"clock": clock, "CPU": user + system}
     return seconds, {cell.id: [episode.steps for episode in cell.episodes] for cell in cells}
 
 
@@ -42,8 +42,10 @@ def main() -> None:
     parser.add_argument("other", type=Path, help="a checkout of another release")
     before, old = measure(parser.parse_args().other)
     now, new = measure(Path(__file__).parents[2])
-    print(f"{len(new)} cells: {before:.1f} s with the other checkout, {now:.1f} s with this one")
-    print(f"ratio {now / before:.2f}; the episodes are {'the same' if old == new else 'DIFFERENT'}")
+    for name, seconds in now.items():
+        ratio = seconds / before[name]
+        print(f"{name}: {before[name]:.1f} s there, {seconds:.1f} s here, ratio {ratio:.2f}")
+    print(f"the episodes of {len(new)} cells are {'the same' if old == new else 'DIFFERENT'}")
 
 
 if __name__ == "__main__":

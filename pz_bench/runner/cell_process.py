@@ -95,7 +95,9 @@ class Progress:
             return
         self._last = now
         values = {"phase": phase, "done": done, "total": total, "from": self._from}
-        write_atomic(self._path, json.dumps(values | {"seconds": round(now - self._began, 3)}))
+        temporary = self._path.with_suffix(".new")  # not synced: it is of no use after a crash
+        temporary.write_text(json.dumps(values | {"seconds": round(now - self._began, 3)}), "ascii")
+        temporary.replace(self._path)
 
 
 def measure(folder: Path) -> int:
@@ -132,8 +134,7 @@ def measure(folder: Path) -> int:
                 with collect_warnings() as warnings:
                     with collect_api_models() as loaded:
                         agent, model = _player(spec, folder)
-                    play = describe_play(spec, agent, store.parent_folder(folder, "trained_on"))
-                    store.write_cell(folder, replace(store.read_cell(folder), play=play))
+                    _store_play(spec, agent, folder)
                     others = {m: loaded[m] for m in other_api_models(spec) if m in loaded}
                     is_users = ":" in spec.algorithm and not spec.is_trained
                     with (
@@ -321,6 +322,11 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
     if spec.algorithm == TEMPLATED:
         kwargs = {"prompt": spec.protocol.get("prompt"), **kwargs}
     return load_agent(spec.algorithm, model=model, kwargs=kwargs), model
+
+
+def _store_play(spec: CellSpec, agent: Agent, folder: Path) -> None:
+    if play := describe_play(spec, agent, store.parent_folder(folder, "trained_on")):
+        store.write_cell(folder, replace(store.read_cell(folder), play=play))
 
 
 def _evaluate(
