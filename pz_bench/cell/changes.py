@@ -199,6 +199,14 @@ def _hides_temperature(cell: _Stored) -> bool:
     return "temperature" in options or warned_of_temperature(cell.warnings)
 
 
+def _reads_rooms(cell: _Stored) -> bool:
+    """Return whether a cell's training read the player's room from a story file's text."""
+    train = cell.identity.get("spec", {}).get("train", {})
+    reads = any(map(train.get, ("read_room", "exploring", "frontier")))
+    has_story = any(re.search(r"\.z\d$", name) for name in cell.identity.get("data", ()))
+    return has_story and (reads or cell.spec.algorithm in ("graph", "go-explore"))
+
+
 MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
 
 # Add rows at the end: ids hold the names in this order.
@@ -279,5 +287,7 @@ CHANGES = (
     Change("sent-temperature", "0.7.0", MARK,
            "the temperature was stored as it was asked for, not as it was sent",
            stored=_hides_temperature),
+    Change("rooms", "0.7.0", MARK, "rooms were read less exactly from a text adventure",
+           stored=_reads_rooms),
 )
 # fmt: on

@@ -13,7 +13,7 @@ from pz_agents.training.resuming import keep_stored_values
 from pz_bench import report, runner, store
 from pz_bench._legacy import old_cells
 from pz_bench.cell import CellSpec, cell_id, identity, training_settings
-from pz_bench.cell.changes import CHANGES, Effect, is_before
+from pz_bench.cell.changes import CHANGES, Effect, is_before, list_changes
 from pz_bench.commands.notes import list_stale
 from pz_bench.matrix import Matrix, changes
 from pz_bench.matrix.suites import update_suite
@@ -226,3 +226,10 @@ def test_a_cell_that_stop_texts_may_have_silenced_is_marked(release, score, is_m
     cell = make_cell("templated", "pz/NumberLine-v0", [score], model=API, protocol=protocol)
     board = report.build([replace(cell, release=release)], "m")
     assert ("stop texts" in str(board.warnings)) == is_marked
+
+
+@pytest.mark.parametrize(("file", "names"), [("zork1.z5", ["rooms"]), ("tasks.jsonl", [])])
+def test_a_cell_that_read_rooms_from_a_story_is_marked(file, names, make_cell):
+    parts = {"spec": {"train": {"read_room": True}}, "data": {file: "0"}}
+    cell = replace(make_cell("unizero", "pz/Zork1-v0", [1]), identity=parts, release="0.6.0")
+    assert [change.name for change in list_changes(cell, Effect.MARK)] == names

@@ -273,7 +273,7 @@ def test_an_unfinished_cell_goes_on_with_its_own_defaults(upgrade, retune, monke
     cell, stored = store.read_cell(folder), json.loads((folder / "train/config.json").read_text())
     assert (cell.status, cell.train_metrics["steps"]) == ("done", 2)
     assert stored["learning_rate"] == job.parts["spec"]["train"]["learning_rate"]
-    assert "other libraries" in cell.warnings[0]
+    assert "other libraries" in " ".join(cell.warnings)
 
 
 def test_a_kept_policy_plays_as_it_was_trained(tmp_path):
