@@ -22,7 +22,7 @@ SEEDS = 10
 
 
 def measure(checkout: Path) -> tuple[dict[str, float], dict[str, list[object]]]:
-    """Return the seconds that a checkout takes on the clock and on the CPU, and each cell's turns."""
+    """Return a checkout's seconds on the clock and on the CPU, and each cell's turns."""
     games = ",".join(f"pz/{game}-v0" for game in GAMES)
     words = f"run -a random -e {games} -n 5 -j 1 --seeds {','.join(map(str, range(SEEDS)))}"
     variables = os.environ | {"PYTHONPATH": str(checkout.resolve())}
