@@ -529,9 +529,9 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
         origin = super().origin_of(*path)
         if path == ("steps",):
             return self.origins.get(("epochs",), origin)
-        if origin == DEFAULT and path[0] == "options" and path[1:]:
+        if path[0] == "options" and path[1:] and path[1] not in self.options:
             usual = getattr(load_algorithm(self.algorithm).defaults, path[1], None)
-            return origin if getattr(algorithm_options(self), path[1], None) == usual else DERIVED
+            return DEFAULT if getattr(algorithm_options(self), path[1], None) == usual else DERIVED
         return origin
 
     def resolved(self) -> dict[str, Any]:
