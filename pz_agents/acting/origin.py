@@ -23,6 +23,7 @@ class Origin:
     env, env_seed: the game's id and what decided the episode, so that it can be played again.
     observations: [L] what the environment said before each turn; empty in replays of formats 0, 1.
     game: the environment's family and reply tag; stored since format 3.
+    played_as: the game's id when the episode was played, if the game's file has moved since.
     """
 
     instruction: str
@@ -31,10 +32,14 @@ class Origin:
     env_seed: int = 0
     observations: tuple[str, ...] = ()
     game: GameKind = field(default_factory=GameKind)
+    played_as: str = ""
 
     def rename(self, games: Mapping[str, str]) -> Origin:
         """Return the origin with the id that ``games`` has for its game, whose file may move."""
-        return replace(self, env=games.get(self.env, self.env))
+        env = games.get(self.env, self.env)
+        if env == self.env:
+            return self
+        return replace(self, env=env, played_as=self.played_as or self.env)
 
     def plain(self) -> list[Any]:
         """Return plain objects and tensors, for torch.save."""
@@ -42,7 +47,8 @@ class Origin:
             None if ids is None else torch.from_numpy(np.asarray(ids)) for ids in self.prefixes
         ]
         observations, game = list(self.observations), list(map(sys.intern, self.game))
-        return [self.instruction, prefixes, self.env, self.env_seed, observations, game]
+        moved = [self.played_as] if self.played_as else []
+        return [self.instruction, prefixes, self.env, self.env_seed, observations, game, *moved]
 
     @staticmethod
     def of(
@@ -52,10 +58,17 @@ class Origin:
         env_seed: int = 0,
         observations: Sequence[str] = (),
         game: Sequence[str] = (),
+        played_as: str = "",
     ) -> Origin:
         """Rebuild an origin from the values of ``plain``; earlier releases saved fewer of them."""
         thoughts = tuple(None if ids is None else ids.numpy() for ids in prefixes or ())
         texts = tuple(map(sys.intern, observations))
         return Origin(
-            sys.intern(instruction), thoughts or None, env, env_seed, texts, GameKind(*game)
+            sys.intern(instruction),
+            thoughts or None,
+            env,
+            env_seed,
+            texts,
+            GameKind(*game),
+            played_as,
         )

@@ -51,7 +51,7 @@ def read_episodes(run: Path) -> Iterator[dict[str, Any]]:
     load_replay(replay, newest)
     for segment in replay.segments:
         yield {
-            "env": segment.origin.env,
+            "env": segment.origin.played_as or segment.origin.env,
             "seed": segment.origin.env_seed,
             "states": [strings[state] for state in segment.observations],
             "actions": [strings[action] for action in segment.actions],

@@ -10,6 +10,7 @@ from settings_grid import build
 
 from pz_agents import train
 from pz_agents.algorithms import load_trainer
+from pz_agents.latent.replay_files import read_episodes
 from pz_agents.methods import TRAINER_PLACES
 from pz_agents.sdk import load_agent
 from pz_agents.training.configure import presets
@@ -233,5 +234,6 @@ def test_a_run_on_a_users_game_resumes_and_plays_after_its_project_has_moved(giv
     if given["algorithm"] == "priorzero-ppo":  # its search offers the commands that it has seen
         assert len(load_agent("run")._actor_of(f"{after}/games.py:Cellar").commands) == 2
     train(**given, steps=3)
-    stored = (after / "run/checkpoints/step_000003").glob("*.*")
-    assert not [path for path in stored if f"{before}/".encode() in path.read_bytes()]
+    train(**given, steps=4)
+    games = [episode["env"] for episode in read_episodes(Path("run"))]
+    assert list(dict.fromkeys(games)) == [f"{home}/games.py:Cellar" for home in (before, after)]
