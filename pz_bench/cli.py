@@ -145,7 +145,16 @@ def run(
     _warn(notes.list_stale(cells))
     _warn(notes.list_problems(runs, cells))
     if as_json:
-        names = ("id", "state", "reason", "command", "changed", "stale", "outdated")
+        names = (
+            "id",
+            "state",
+            "reason",
+            "command",
+            "changed",
+            "stale",
+            "outdated",
+            "other_defaults",
+        )
         listed = [
             {"title": cell.spec._json_title(cell.title)} | {n: getattr(cell, n) for n in names}
             for cell in cells

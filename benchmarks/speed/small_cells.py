@@ -1,6 +1,7 @@
 """Time 50 cells of `random` with this checkout and with another, and compare their episodes.
 
-The time is that of the whole command `pz-bench run` with one process at a time, tables included.
+It times the whole command `pz-bench run` with one process at a time, and the cells alone: that is
+the same less the time of `pz-bench report`, which writes the tables.
 
     git worktree add ../pz-0.6.0 94474ac
     python benchmarks/speed/small_cells.py ../pz-0.6.0
@@ -21,23 +22,31 @@ GAMES = ("NumberLine", "Countdown", "Sokoban", "FrozenLake", "Vault")
 SEEDS = 10
 
 
+def time_command(checkout: Path, folder: str, words: str) -> tuple[float, float]:
+    """Return the seconds of a command of pz-bench, on the clock and on the CPU."""
+    command = [sys.executable, "-m", "pz_bench.cli", *words.split()]
+    variables = os.environ | {"PYTHONPATH": str(checkout.resolve())}
+    began = os.times()
+    subprocess.run(command, cwd=folder, env=variables, check=True, capture_output=True)
+    _, _, user, system, clock = (b - a for a, b in zip(began, os.times(), strict=True))
+    return clock, user + system
+
+
 def measure(checkout: Path) -> tuple[dict[str, float], dict[str, list[object]]]:
-    """Return a checkout's seconds on the clock and on the CPU, and each cell's turns."""
+    """Return a checkout's seconds by name, and each cell's turns."""
     games = ",".join(f"pz/{game}-v0" for game in GAMES)
     words = f"run -a random -e {games} -n 5 -j 1 --seeds {','.join(map(str, range(SEEDS)))}"
-    variables = os.environ | {"PYTHONPATH": str(checkout.resolve())}
     with tempfile.TemporaryDirectory() as folder:
-        command = [sys.executable, "-m", "pz_bench.cli", *words.split()]
-        began = os.times()
-        subprocess.run(command, cwd=folder, env=variables, check=True, capture_output=True)
-        _, _, user, system, clock = (b - a for a, b in zip(began, os.times(), strict=True))
+        whole, tables = (time_command(checkout, folder, text) for text in (words, "report"))
         cells = store.load(Path(folder, "runs"))
-    seconds = {"clock": clock, "CPU": user + system}
+    seconds = {}
+    for name, total, part in zip(("clock", "CPU"), whole, tables, strict=True):
+        seconds |= {f"whole command, {name}": total, f"cells alone, {name}": total - part}
     return seconds, {cell.id: [episode.steps for episode in cell.episodes] for cell in cells}
 
 
 def main() -> None:
-    """Print both times and their ratio."""
+    """Print both checkouts' times and their ratios."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("other", type=Path, help="a checkout of another release")
     before, old = measure(parser.parse_args().other)

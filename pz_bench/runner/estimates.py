@@ -632,6 +632,7 @@ def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
             "reason": line.job.reason,
             "command": line.job.command,
             "changed": line.job.changed,
+            "other_defaults": line.job.other_defaults,
             "title": line.job.spec._json_title(line.job.title),
             "algorithm": line.job.spec.player,
             "env": line.job.spec.env,

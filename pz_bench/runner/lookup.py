@@ -18,7 +18,7 @@ from pz_agents.training.configure.loading import read_settings
 from pz_bench import store
 from pz_bench._legacy.old_cells import adopt_files, inspect_cell
 from pz_bench.cell import CellSpec, canonical, cell_id, identity
-from pz_bench.cell.changes import CHANGES, find_corrections, is_before
+from pz_bench.cell.changes import CHANGES, find_change, find_corrections, is_before
 from pz_bench.cell.given import (
     PARENTS,
     join_differences,
@@ -117,7 +117,8 @@ class Lookup:
         if cell.spec.trains and cell.release != VERSION:
             with contextlib.suppress(PzError):  # what its settings name may be gone
                 trained = read_settings(self._folder(cell) / store.TRAIN)
-                needed.update(find_corrections(cell.spec, trained))
+                names = find_corrections(cell.spec, trained)
+                needed.update(n for n in names if is_before(cell.release, find_change(n).release))
         return not needed.issubset(cell.identity.get("corrections", ()))
 
     def _has_work(self, cell: store.CellResult) -> bool:

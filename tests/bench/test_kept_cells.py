@@ -102,6 +102,7 @@ def test_a_finished_matrix_outlasts_new_libraries_a_move_and_a_new_default(
     def pending():
         assert main(["plan", "--matrix", "m.json", "--json"]) == 0
         cells = json.loads(capsys.readouterr().out)["cells"]
+        assert cells[0]["other_defaults"] or cells[0]["state"] == "owed"
         return [Path(cell["algorithm"]).name for cell in cells if cell["state"] == "owed"]
 
     Path("mine.py").write_text(AGENT)
