@@ -69,6 +69,7 @@ nav:
       - A small model: guides/small-model.md
       - A node of GPUs: guides/gpu-node.md
       - Rehearse a run: guides/rehearsal.md
+      - PriorZero on your own game: guides/priorzero.md
       - PriorZero on GPUs: guides/priorzero-gpus.md
       - Other trainers: guides/other-trainers.md
   - Environments:

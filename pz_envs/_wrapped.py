@@ -64,6 +64,7 @@ class WrappedEnv(TextEnv):
         for name in ("family", "reply_tag", "can_snapshot", "can_copy", "task_range"):
             setattr(self, name, getattr(inner, name))
         vars(self)["fully_observed"] = inner.fully_observed
+        vars(self)["command_templates"] = inner.command_templates
         self._begun: tuple[int, Mapping[str, Any]] = (0, {})
         self._replies: list[str] = []
         self._bare_start = ""  # the snapshot without wrappers that the episode began at, in hex

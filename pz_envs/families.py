@@ -155,6 +155,7 @@ class Family:
         in the arguments or lies in the data folder.
     has_rooms: its games are text adventures, whose texts say which room the player is in.
     stop_command: a command that leaves its games as they are and takes none of their turns.
+    lists_commands: False if its games never list their admissible commands.
     """
 
     name: str
@@ -175,3 +176,4 @@ class Family:
     _free_download: Callable[[Kwargs], Callable[[], None] | None] | None = None
     has_rooms: bool = False
     stop_command: str | None = None
+    lists_commands: bool = True

@@ -26,12 +26,20 @@ def upgrade_run(saved: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(values.get("datasets"), list):
         values["datasets"] = upgrade_datasets(saved)
     if algorithm in ("priorzero", "priorzero-ppo"):
-        values.setdefault("search_prior", "trained")
+        values = {"search_prior": "trained", **upgrade_proposals(values)}
     if algorithm in ("planner", "priorzero-planner"):
         values["tuning"] = {"drop_partial_credit": False, **values.get("tuning", {})}
     if isinstance(values.get("options"), Mapping):
         values["options"] = _find_earlier_options(algorithm, values["options"]) | values["options"]
     return values
+
+
+def upgrade_proposals(saved: Mapping[str, Any]) -> dict[str, Any]:
+    """Return stored settings in which a prior from before 0.7.0 writes no query in the shop."""
+    language, games = saved.get("language"), (saved.get("env"), *(saved.get("envs") or ()))
+    if not isinstance(language, Mapping) or not any("webshop" in str(x).lower() for x in games):
+        return dict(saved)
+    return {**saved, "language": {"propose": "never", **language}}
 
 
 def upgrade_datasets(saved: Mapping[str, Any]) -> list[dict[str, Any]]:

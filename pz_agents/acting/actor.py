@@ -9,7 +9,15 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 
 from pz_agents.acting._rooms import Rooms
-from pz_agents.acting.root_prior import ActionScores, GameKind, PriorInput, RootPrior
+from pz_agents.acting.root_prior import (
+    OFFER,
+    ActionScores,
+    Arrival,
+    GameKind,
+    ListProposer,
+    PriorInput,
+    RootPrior,
+)
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.errors import AgentError
 from pz_agents.search.mcts import (
@@ -26,6 +34,9 @@ Mode = Literal["wm", "both", "llm"]
 
 
 _NO_COMMANDS = ("look",)
+
+_IDLE_NATS = 10.0
+"""What a proposal's score loses in a state where it has changed nothing."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -78,7 +89,10 @@ class BaseActor:
 
     Attributes:
         game: the kind of the environment; whoever steps that sets it.
+        proposer: whoever steps the environment lets it complete each ``info`` for ``position``.
     """
+
+    proposer: ListProposer | None = None
 
     def __init__(self, texts: Texts, settings: PlaySettings, slots: int, history: int = 0) -> None:
         self._texts, self._play, self._history = texts, settings, history
@@ -125,7 +139,7 @@ class BaseActor:
             observation = f"{rooms.current}\nScore {score:g}\n{observation}"
         if self._play.read_instruction:
             observation = f"{info['instruction']}\n{observation}"
-        state = self._texts.intern(state_text(observation, commands))
+        state = self._texts.intern(write_state(observation, moment))
         numbers = tuple(map(self._texts.intern, commands))
         return Position(slot, state, numbers, before, moment, rooms.place, score)
 
@@ -153,7 +167,8 @@ class BaseActor:
         if listed is None:
             raise AgentError(
                 f"{self._play.algorithm} chooses from a list of commands, and this environment "
-                "names none in `admissible_commands`; play a family that does"
+                "names none in `admissible_commands`; play a family that does, or take priorzero, "
+                "whose language model proposes commands"
             )
         commands = tuple(dict.fromkeys(listed)) or _NO_COMMANDS
         past, lists, score = self._past[slot], self._lists[slot], float(info["score"])
@@ -174,7 +189,21 @@ class BaseActor:
             turn=len(past),
             past_lists=tuple(lists[first:-1]),
             game=self.game,
+            offer=info.get(OFFER),
         )
+
+
+def write_state(observation: str, moment: PriorInput) -> str:
+    """Return what a world model reads of a state. Its key stands in place of the proposals."""
+    if (offer := moment.offer) is None:
+        return state_text(observation, moment.commands)
+    return f"{state_text(observation, offer.commands[: offer.listed])}\nState {offer.key}"
+
+
+def find_idle(moment: PriorInput) -> Floats:
+    """Return [A] 1 for each proposal that has changed nothing in this state, and else 0."""
+    idle = () if moment.offer is None else moment.offer.idle
+    return np.array([float(command in idle) for command in moment.commands])
 
 
 class PriorActor(BaseActor):
@@ -196,7 +225,7 @@ class PriorActor(BaseActor):
             replace(position.moment, seed=int(stream.integers(2**31)))
             for position, stream in zip(positions, streams, strict=True)
         ]
-        return self._prior.score_actions(moments)
+        return list(map(_lower_idle, moments, self._prior.score_actions(moments)))
 
     def choose(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
@@ -208,6 +237,12 @@ class PriorActor(BaseActor):
         """Return the ids that the commands were scored behind, if the prior has reasoned."""
         reasons = self._prior is not None and self._prior.settings.reasoning
         return opinion.prefix_ids if reasons and opinion.scores is not None else None
+
+
+def _lower_idle(moment: PriorInput, opinion: ActionScores) -> ActionScores:
+    if moment.offer is None or opinion.scores is None:
+        return opinion
+    return replace(opinion, scores=opinion.scores - _IDLE_NATS * find_idle(moment))
 
 
 def _choose_alone(position: Position, opinion: ActionScores, stream: np.random.Generator) -> Choice:
@@ -271,10 +306,10 @@ class ActorAgent:
                 actor.position(
                     self._slot_of(turn.episode.key),
                     turn.observation,
-                    turn.info,
+                    info,
                     self._before.get(turn.episode.key),
                 )
-                for turn in asked
+                for turn, info in zip(asked, self._infos(actor, asked), strict=True)
             ]
             choices = actor.choose(positions, [generator(turn.seed, "search") for turn in asked])
             for turn, position, choice in zip(asked, positions, choices, strict=True):
@@ -294,6 +329,17 @@ class ActorAgent:
         slot = self._slots.pop(trajectory.key, None)
         if slot is not None:
             self._free.append(slot)
+
+    def _infos(self, actor: BaseActor, turns: Sequence[Turn]) -> Sequence[Mapping[str, Any]]:
+        """Return each turn's ``info``, with the proposals if the actor has any."""
+        if actor.proposer is None:
+            return [turn.info for turn in turns]
+        arrivals = []
+        for turn in turns:
+            key, env = turn.episode.key, turn.episode.env
+            command = self._texts.string(self._before[key]) if key in self._before else None
+            arrivals.append(Arrival(self._slot_of(key), env, turn.observation, turn.info, command))
+        return actor.proposer.complete_lists(arrivals)
 
     def _slot_of(self, key: str) -> int:
         if key not in self._slots:

@@ -17,7 +17,7 @@ from queue import Empty
 from typing import Any
 
 from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
-from pz_agents.acting.root_prior import GameKind
+from pz_agents.acting.root_prior import Arrival, GameKind
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.config import EpisodeCount
 from pz_agents.policy_records.trained_tasks import episode_key, task_key
@@ -148,9 +148,8 @@ class Collector:
         self.env, self.name = row.id, row.id.rpartition("/")[2].partition("-v")[0]
         self.metric = row.metric
         self._number, self._settings, self._texts = number, settings, texts
-        self._make_env = partial(
-            catalog.make_env, purpose="train", admissible_commands=True, **settings.env_kwargs
-        )
+        kwargs = {"admissible_commands": True, **settings.env_kwargs}
+        self._make_env = partial(catalog.make_env, purpose="train", **kwargs)
         self._collecting, self.held_out = KeptSlots(), KeptSlots()
         self.actor = make_actor(explore=True, commands=commands)
         self.collected_tasks: set[str] = set()
@@ -213,6 +212,7 @@ class Collector:
                     return [replace(episode, reward=sum(episode.rewards)) for episode in played]
                 return played
             answers = self._gather(live)
+            answers |= self._add_proposals(live, answers)
             for place, episode in sorted(live.items()):
                 reserved = episode.turns
                 ended = self._take(place, episode, answers[place])
@@ -255,6 +255,29 @@ class Collector:
             slots[place] = self._new_slot()
             answers[place] = None
         return answers
+
+    def _add_proposals(
+        self, live: Mapping[int, _Live], answers: Mapping[int, Finished | None]
+    ) -> dict[int, Finished]:
+        """Return the answers that did not fail, with the actor's proposals in their lists."""
+        if self.actor.proposer is None:
+            return {}
+        whole = {n: one for n in sorted(live) if (one := answers[n]) and one.error is None}
+        arrivals = []
+        for place, answer in whole.items():
+            command, terminated = None, False
+            if choices := live[place].choices:
+                observation, _, terminated, _, info = answer.value
+                command = self._texts.string(choices[-1].command)
+            else:
+                observation, info, _ = answer.value
+            arrivals.append(Arrival(place, answer.slot.env, observation, info, command, terminated))
+        for arrival, info in zip(
+            arrivals, self.actor.proposer.complete_lists(arrivals), strict=True
+        ):
+            value = [info if part is arrival.info else part for part in whole[arrival.slot].value]
+            whole[arrival.slot] = replace(whole[arrival.slot], value=value)
+        return whole
 
     def _take(self, place: int, live: _Live, answer: Finished | None) -> Played | None:
         """Note what came of the last turn; returns the episode when it is over.

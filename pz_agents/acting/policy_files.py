@@ -8,6 +8,7 @@ from typing import Any
 
 import torch
 
+from pz_agents._legacy.stored_runs import upgrade_proposals
 from pz_agents.algorithms import load_trainer
 from pz_agents.config import parse_settings
 from pz_agents.training import checkpoint
@@ -42,7 +43,7 @@ def policy_folder(folder: Path, file: str = "model.pt") -> Path:
 
 def read_settings(policy: Path) -> Any:
     """Return the settings of the run that trained a policy."""
-    saved = read_part(policy, "config.json")
+    saved = upgrade_proposals(read_part(policy, "config.json"))
     kind = load_trainer(saved.get("algorithm", "unizero")).Settings
     return parse_settings(kind, {**saved, "preset": ""}, str(policy))
 

@@ -10,6 +10,10 @@ import numpy as np
 
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids
+from pz_envs.textenv import TextEnv
+
+OFFER = "offer"
+"""The key under which a proposer puts a state's ``Offer`` into its ``info``."""
 
 
 class GameKind(NamedTuple):
@@ -20,6 +24,38 @@ class GameKind(NamedTuple):
 
 
 _ANY_GAME = GameKind()
+
+
+class Offer(NamedTuple):
+    """A state's list of commands with a language model's proposals in it.
+
+    key: names the state, whatever was proposed there. place: its room, or else its first text.
+    commands: [A] the game's own ``listed`` ones first. It only grows, at its end.
+    votes: [A] how strongly the model has proposed each.
+    idle: the proposals that left the state as it was when they were last tried.
+    requests: for proposals, so far. turns: played here since the last, against ``patience``.
+    """
+
+    key: str
+    place: str
+    commands: tuple[str, ...]
+    listed: int
+    votes: tuple[float, ...]
+    idle: tuple[str, ...] = ()
+    requests: int = 0
+    turns: float = 0.0
+    patience: int = 0
+
+
+class Arrival(NamedTuple):
+    """What a slot's game has answered to ``command``, which is None at an episode's start."""
+
+    slot: int
+    env: TextEnv | None
+    observation: str
+    info: Mapping[str, Any]
+    command: str | None
+    has_ended: bool = False
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -33,6 +69,7 @@ class PriorInput:
     turn: how many turns the episode has had; ``history`` may hold only the last of them.
     past_lists: the admissible commands at each turn of ``history``; empty where they are unknown.
     game: the kind of the environment.
+    offer: where a language model proposes commands in this state, what is known of them.
     """
 
     observation: str
@@ -43,6 +80,7 @@ class PriorInput:
     turn: int = 0
     past_lists: tuple[tuple[str, ...], ...] = ()
     game: GameKind = _ANY_GAME
+    offer: Offer | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -71,3 +109,10 @@ class RootPrior(Protocol):
 
     def score_actions(self, moments: Sequence[PriorInput]) -> list[ActionScores]:
         """Return the scores of each input's commands, in order."""
+
+
+class ListProposer(Protocol):
+    """Adds commands to a game's lists; see ``priorzero.proposals.Proposer``."""
+
+    def complete_lists(self, arrivals: Sequence[Arrival]) -> list[Mapping[str, Any]]:
+        """Return each arrival's ``info``, with a longer list and an ``OFFER`` where it proposes."""

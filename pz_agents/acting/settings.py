@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pydantic
 
+from pz_agents.methods import method_name
 from pz_agents.training.settings import RunSettings
+from pz_envs.catalog import find, find_family
 
 
 class PlaySettings(RunSettings):
@@ -31,3 +33,21 @@ class PlaySettings(RunSettings):
     def games(self) -> tuple[str, ...]:
         """All games, each once."""
         return (self.env,)
+
+    @property
+    def proposes(self) -> bool:
+        """Whether a language model writes commands where a game lists none."""
+        return False
+
+    def explain_refusal(self) -> str | None:
+        """Return why the run cannot be trained, if that is known without loading anything."""
+        is_hidden = self.env_kwargs.get("admissible_commands") is False
+        for row in () if self.proposes else map(find, self.games):
+            if is_hidden or not find_family(row.family).lists_commands:
+                return (
+                    f"{method_name(self.resolved())} chooses from a list of commands, and "
+                    f"{row.name} lists none{' with admissible_commands=false' * is_hidden}. "
+                    "priorzero's language model can propose commands, and grpo with --model mini "
+                    "writes its own."
+                )
+        return None

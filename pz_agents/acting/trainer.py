@@ -25,6 +25,7 @@ from pz_agents.training.user_functions import load_function
 from pz_agents.types import Trajectory
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import find
+from pz_envs.errors import ConfigError
 
 
 class CollectingTrainer(Trainer):
@@ -44,11 +45,13 @@ class CollectingTrainer(Trainer):
 
     @staticmethod
     def check(settings: Any, *, plays: bool = True) -> None:
-        """Raise where an environment or the function `eval_metrics` does not exist."""
+        """Raise where a game or the function `eval_metrics` does not exist, or a run is refused."""
         if settings.eval_metrics:
             load_function(settings.eval_metrics)
         for env in settings.games:
             find(env)
+        if refusal := settings.explain_refusal():
+            raise ConfigError(refusal)
 
     def held_out_slots(self, env: str) -> KeptSlots | None:
         """Return the open environments of evaluations in ``env``."""

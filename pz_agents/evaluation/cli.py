@@ -4,13 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import json
+import tempfile
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from pz_agents.commands.shared import DATA_HELP, MODEL_HELP, JsonOption, interruptible, say
+from pz_agents.commands.shared import (
+    DATA_HELP,
+    MODEL_HELP,
+    JsonOption,
+    MaxUsdOption,
+    PricesOption,
+    interruptible,
+    say,
+)
 
 if TYPE_CHECKING:
     from pz_agents.data.mixture import Mixture
@@ -65,6 +75,8 @@ def evaluate(
         ),
     ] = [],  # noqa: B006
     as_json: JsonOption = False,
+    max_usd: MaxUsdOption = None,
+    prices: PricesOption = None,
 ) -> None:
     """Play held-out episodes of an environment or a file, and print the results.
 
@@ -84,6 +96,11 @@ def evaluate(
     if env is not None and data is not None:
         raise ConfigError("eval needs one of --env and --data, e.g. --env pz/Countdown-v0")
     kwargs, env_kwargs = parse_assignments(settings), parse_assignments(env_settings)
+    if agent == "mcts" and model != "tiny":
+        raise ConfigError(
+            "mcts searches the true game and takes no language model. Leave --model out, or train "
+            "a search with it as the prior: pz-agents train --algorithm priorzero --model MODEL"
+        )
     if is_run(agent):
         run, model = read_run_settings(agent) or {}, agent
         agent = run["algorithm"] if run["algorithm"] in TRAINERS else run_agent(model)
@@ -115,11 +132,30 @@ def evaluate(
     for line in plan.lines:
         say(line, err=True)
     concurrency = concurrency or _default_concurrency(model)
-    player = _load_player(agent, model, record, plan.agent_kwargs, kwargs, max(concurrency, _SLOTS))
-    if agent == "tools" and (names := getattr(player, "tool_names", ())):
-        say(f"tools: {', '.join(names)}", err=True)
-    played = _play(player, env, count, plan, seed=seed, concurrency=concurrency)
+    with _meter(max_usd, prices or ()):
+        slots = max(concurrency, _SLOTS)
+        player = _load_player(agent, model, record, plan.agent_kwargs, kwargs, slots)
+        if agent == "tools" and (names := getattr(player, "tool_names", ())):
+            say(f"tools: {', '.join(names)}", err=True)
+        played = _play(player, env, count, plan, seed=seed, concurrency=concurrency)
     _report(played, policy, as_json)
+
+
+@contextlib.contextmanager
+def _meter(max_usd: float | None, prices: Sequence[str]) -> Iterator[None]:
+    """Hold the API models that are loaded in the block to ``max_usd``, and state their bill."""
+    from pz_agents.models.prices import parse_price
+    from pz_agents.training.spending import check_no_refusal, meter_run, read_bill
+
+    with tempfile.TemporaryDirectory(prefix="pz-eval-") as name:
+        folder = Path(name)
+        try:
+            with meter_run(folder, max_usd, dict(map(parse_price, prices))):
+                yield
+        finally:
+            if (bill := read_bill(folder)).models or prices:
+                say(f"API total: {bill.describe()}", err=True)
+        check_no_refusal(folder)
 
 
 def _default_concurrency(model: str) -> int:

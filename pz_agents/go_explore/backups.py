@@ -39,9 +39,11 @@ class Backups:
         self._read = 0
         self._numbers: dict[State, int] = {}
         self._by_text: dict[int, State] = {}
+        # Each state with its longest list: proposals may have been added at its end.
+        self._states: list[State] = []
         # The commands of all states lie one after another, from these places on.
-        self._offsets = [0]
-        self._outcomes: Counter[tuple[int, int, float]] = Counter()
+        self._offsets = np.zeros(1, np.int64)
+        self._outcomes: Counter[tuple[int, int, int, float]] = Counter()
         self._q = self._values = np.zeros(0)
         self._policies: dict[State, Floats] = {}
         self._best_score = 0.0
@@ -67,7 +69,7 @@ class Backups:
         for segment in imitated:
             for text, shares in zip(segment.observations, segment.visits, strict=False):
                 state = self._by_text[text]
-                targets[state] = shares * targets.get(state, shares)
+                targets[state] = shares * _resize(targets.get(state, shares), len(shares))
         self._policies |= targets
 
     def has_reward_ahead(self, state: State) -> bool:
@@ -85,7 +87,9 @@ class Backups:
         for state in states:
             if state not in self._policies:
                 self._policies[state] = self._policy(state)
-        return replace(segment, visits=tuple(self._policies[state] for state in states))
+        pairs = zip(states, segment.lists, strict=True)
+        visits = (_resize(self._policies[state], len(listed)) for state, listed in pairs)
+        return replace(segment, visits=tuple(visits))
 
     def _add(self, visit: Visit) -> None:
         state = visit.state
@@ -93,16 +97,19 @@ class Backups:
             self._by_text[visit.text] = state
             if state not in self._numbers:
                 self._numbers[state] = len(self._numbers)
-                self._offsets.append(self._offsets[-1] + len(state.commands))
+                self._states.append(state)
+            elif len(state.commands) > len(self._states[self._numbers[state]].commands):
+                self._states[self._numbers[state]] = state
         if visit.before is not None:
             origin = visit.before.state
-            edge = self._offsets[self._numbers[origin]] + origin.commands.index(visit.command)
+            edge = self._numbers[origin], origin.commands.index(visit.command)
             after = _END if visit.ending else self._numbers[state]
-            self._outcomes[edge, after, state.score - origin.score] += 1
+            self._outcomes[*edge, after, state.score - origin.score] += 1
 
     def _iterate(self) -> None:
-        edges, after, rewards = map(np.array, zip(*self._outcomes, strict=True))
-        counts, offsets = np.array([*self._outcomes.values()]), np.array(self._offsets)
+        origins, played, after, rewards = map(np.array, zip(*self._outcomes, strict=True))
+        offsets = self._offsets = np.cumsum([0, *(len(state.commands) for state in self._states)])
+        counts, edges = np.array([*self._outcomes.values()]), offsets[origins] + played
         chances = counts / np.bincount(edges, counts)[edges]
         values = np.zeros(len(offsets))
         for _ in range(self._horizon):
@@ -114,6 +121,7 @@ class Backups:
     def _policy(self, state: State) -> Floats:
         """Return the policy's target; all 0 leaves the state to the network's generalisation."""
         number = self._numbers[state]
+        state = self._states[number]
         value, q = self._values[number], self._q[self._offsets[number] : self._offsets[number + 1]]
         if abs(value) > _NEGLIGIBLE:
             return softmax(q, _TEMPERATURE * abs(value))
@@ -123,3 +131,8 @@ class Backups:
         outcomes = [self._graph.known.outcomes(state, command) for command in state.commands]
         safety = np.array([x.safety * (1.0 if x.tries and not x.target else 0.1) for x in outcomes])
         return _SAFE_WEIGHT * softmax(2 * np.log(safety))
+
+
+def _resize(shares: Floats, count: int) -> Floats:
+    """Return the targets of a state's first ``count`` commands; later proposals have 0."""
+    return shares if len(shares) == count else np.append(shares, np.zeros(count))[:count]

@@ -12,7 +12,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Collection
 
-from pz_agents.go_explore.states import State
+from pz_agents.go_explore.states import KeyedState, State
 from pz_agents.go_explore.visits import Visit
 
 _NUMBER = re.compile(r"(?:([^\W\d]+)[^\w.!?\n]*)?(\d+(?:[:.,]\d+)*)(?=[ %]*([^\W\d]*))")
@@ -33,7 +33,7 @@ class Counters:
 
     def add(self, visit: Visit) -> None:
         """Compare a visit's numbers with those before it in its episode."""
-        if visit.ending:
+        if visit.ending or isinstance(visit.state, KeyedState):
             return
         text = visit.state.place.partition(" ")[2]
         for label, match in _find_numbers(text).items():
@@ -50,6 +50,8 @@ class Counters:
 
     def hide(self, state: State) -> State:
         """Return a state as it is read now, which may have been recorded before a find."""
+        if isinstance(state, KeyedState):
+            return state
         task, space, text = state.place.partition(" ")
         return state._replace(place=task + space + hide_counters(text, self.found))
 

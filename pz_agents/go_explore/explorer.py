@@ -13,7 +13,7 @@ from pz_agents.go_explore.goal_selection import Return, choose_return
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.novelty import NOVEL
 from pz_agents.go_explore.paths import Follower
-from pz_agents.go_explore.states import News, State
+from pz_agents.go_explore.states import KeyedState, News, State
 from pz_agents.go_explore.values import ActionValues
 from pz_agents.go_explore.visits import Ending, Visit
 from pz_agents.latent.sections import ExploreSettings
@@ -35,8 +35,11 @@ def state_of(position: Position, *, by_room: bool, counters: Sequence[str] = ())
     A place that is the whole text ignores the numbers that ``counters`` names.
     """
     moment = position.moment
-    place = (by_room and position.room) or hide_counters(moment.observation, counters)
     task = zlib.crc32(moment.instruction.encode())
+    if offer := moment.offer:
+        place = f"{task:08x} {offer.place}"
+        return KeyedState(place, position.score, moment.commands, offer.key, offer.listed)
+    place = (by_room and position.room) or hide_counters(moment.observation, counters)
     return State(f"{task:08x} {place}", position.score, moment.commands)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from pz_agents.acting.actor import Choice, Position, PriorActor
+from pz_agents.acting.actor import Choice, Position, PriorActor, find_idle
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.go_explore.actor import GraphActor
 from pz_agents.go_explore.explorer import state_of
@@ -24,6 +24,8 @@ _VALUE_SHARE = 0.2
 """A bonus grows with this share of the root's value, as the errors of its Q-values do."""
 _DOUBT = 0.1
 """Share of the uniform distribution in a prior, so that it rules out no command."""
+_IDLE_FACTOR = 0.01
+"""On the chance of a proposal that has changed nothing in this state."""
 _NATS_PER_LOOP = 3.0
 _MOVE, _STAY = 0.5, 0.125
 """What a command counts towards a loop: if it changed the state, and if not, as a missed blow."""
@@ -80,7 +82,8 @@ class ExploringActor(GraphActor, PriorActor):
         if root.scores is not None:
             liking = softmax(root.scores, settings.root.temperature) * len(advice)
             advice = _DOUBT + (1 - _DOUBT) * liking
-        novelty = explorer.chances(advice**self._section.prior_power)
+        damping = _IDLE_FACTOR ** find_idle(position.moment)
+        novelty = explorer.chances(damping * advice**self._section.prior_power)
         noise = stream.dirichlet(_CONCENTRATION * novelty + 1e-6)
         return root._replace(
             prior=root.prior + settings.root.noise_weight * (noise - root.prior),

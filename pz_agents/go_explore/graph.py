@@ -16,7 +16,7 @@ from pz_agents.go_explore.counters import Counters
 from pz_agents.go_explore.experience import Experience
 from pz_agents.go_explore.novelty import NOVEL
 from pz_agents.go_explore.places import Outcomes
-from pz_agents.go_explore.states import State, is_dark
+from pz_agents.go_explore.states import State, is_dark, read_state, write_state
 from pz_agents.go_explore.visits import Edge, Replays, Visit
 from pz_agents.training._run_files import read_json, write_json
 
@@ -140,26 +140,27 @@ class StateGraph:
     def stored(self) -> dict[str, Any]:
         """Return the visits of whole steps as plain values."""
         visits = self._visits[: self._committed]
-        states = {state: n for n, state in enumerate(dict.fromkeys(v.state for v in visits))}
+        plain = [write_state(visit.state) for visit in visits]
+        states = {state: n for n, state in enumerate(dict.fromkeys(plain))}
         rows = [
             (
                 _index(v.before),
                 _index(v.missed),
-                states[v.state],
+                states[state],
                 v.command,
                 v.text,
                 v.ending,
                 v.opened,
                 v.edit,
             )
-            for v in visits
+            for v, state in zip(visits, plain, strict=True)
         ]
         advice = [row for row in self._advice if row[0] <= self._committed]
         return {"states": list(states), "visits": rows, "advice": advice}
 
     def restore(self, stored: Mapping[str, Any]) -> None:
         """Add what ``stored`` returned to an empty graph."""
-        states = [State(place, score, tuple(listed)) for place, score, listed in stored["states"]]
+        states = list(map(read_state, stored["states"]))
         advice_after = defaultdict(list)
         for count, index, advice in stored["advice"]:
             advice_after[count].append((index, advice))

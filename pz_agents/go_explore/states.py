@@ -5,8 +5,8 @@ from __future__ import annotations
 import functools
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from typing import NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, Self
 
 from pz_agents.acting._rooms import DARKNESS
 
@@ -32,14 +32,19 @@ class State(NamedTuple):
     commands: tuple[str, ...]
 
     @property
+    def listed(self) -> tuple[str, ...]:
+        """The commands that the game itself has listed."""
+        return self.commands
+
+    @property
     def held(self) -> frozenset[str]:
         """The things that a command drops, in any wording."""
-        return _read_list(self.commands).held
+        return _read_list(self.listed).held
 
     @property
     def lying(self) -> Mapping[str, str]:
         """The things that can be taken, each with the first command that takes it."""
-        return _read_list(self.commands).lying
+        return _read_list(self.listed).lying
 
     @property
     def shares(self) -> Mapping[str, float]:
@@ -48,6 +53,50 @@ class State(NamedTuple):
         Their number grows with the square of the things in reach, and would drown the rest.
         """
         return _read_list(self.commands).shares
+
+
+class KeyedState(State):
+    """A state with a language model's proposals behind the first ``own`` of its commands.
+
+    It is known by its ``key``, so it stays the same state when more is proposed. Its commands then
+    begin with those that it had before.
+    """
+
+    key: str
+    own: int
+
+    def __new__(
+        cls, place: str, score: float, commands: tuple[str, ...], key: str = "", own: int = 0
+    ) -> Self:
+        """Return the state; the tuple itself has only the fields of ``State``."""
+        state = super().__new__(cls, place, score, commands)
+        state.key, state.own = key, own
+        return state
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, KeyedState) and (self.key, self.place) == (other.key, other.place)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash(self.key)
+
+    @property
+    def listed(self) -> tuple[str, ...]:
+        """The commands that the game itself has listed."""
+        return self.commands[: self.own]
+
+
+def write_state(state: State) -> tuple[Any, ...]:
+    """Return all of a state as a row of plain values."""
+    return (*state, state.key, state.own) if isinstance(state, KeyedState) else tuple(state)
+
+
+def read_state(row: Sequence[Any]) -> State:
+    """Return the state of a stored row."""
+    place, score, commands, *keyed = row
+    return (KeyedState if keyed else State)(place, score, tuple(commands), *keyed)
 
 
 class _Reading(NamedTuple):
@@ -80,14 +129,17 @@ class News:
         self.things = {_ALL}
 
     def read(self, state: State) -> bool:
-        """Note a state; return whether it has a new word, held thing, or command of its place."""
+        """Note a state; return whether it has a new word, held thing, or command of its place.
+
+        Proposals say nothing of the game. So where it lists no command, every new state is news.
+        """
         if state in self._states or is_dark(state.place):
             return False
         self._states.add(state)
         held = words_of(state.held)
-        is_news = not self.things >= held
+        is_news = not (self.things >= held and state.listed)
         self.things |= held
-        for command in state.commands:
+        for command in state.listed:
             if (state.place, command) not in self._listed:
                 self._listed.add((state.place, command))
                 words = command.split(" ")

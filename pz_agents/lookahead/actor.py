@@ -16,7 +16,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from pz_agents.acting.actor import Choice, Position, PriorActor, prior_metrics
+from pz_agents.acting.actor import Choice, Position, PriorActor, prior_metrics, write_state
 from pz_agents.acting.hand_rule import hand_rule
 from pz_agents.acting.root_prior import ActionScores, RootPrior
 from pz_agents.errors import ModelError
@@ -30,7 +30,7 @@ from pz_agents.lookahead.relations import (
 )
 from pz_agents.search.mcts import entropy, mix_prior, visit_policy
 from pz_agents.search.tree import Floats
-from pz_agents.worldmodel.texts import Texts, state_text
+from pz_agents.worldmodel.texts import Texts
 
 _MIN_PROBABILITY = 1e-30
 
@@ -86,7 +86,7 @@ class TaskActor(PriorActor):
             for command, features in zip(commands, described, strict=True)
         }
         features = describe_state(observation, described, episode.past)
-        state = texts.intern(state_text(observation, commands), texts.hash(features))
+        state = texts.intern(write_state(observation, moment), texts.hash(features))
         episode.states.append(state)
         return Position(slot, state, tuple(episode.options), before, moment, score=info["score"])
 

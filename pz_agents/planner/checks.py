@@ -12,7 +12,7 @@ from pz_envs.textenv import TextEnv, known_commands
 
 def check_environment(name: str, settings: PlannerSettings) -> None:
     """Raise a ``ConfigError`` if the game ``name`` lists no commands, or may not be searched."""
-    made = make_env(name, purpose="train", admissible_commands=True, **settings.env_kwargs)
+    made = make_env(name, purpose="train", **{"admissible_commands": True, **settings.env_kwargs})
     with contextlib.closing(made) as env:
         if known_commands(env.reset(seed=0)[1]) is None:
             raise ConfigError(

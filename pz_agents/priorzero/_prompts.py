@@ -7,6 +7,7 @@ import math
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from typing import Any
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
@@ -54,6 +55,14 @@ _RANK = (
     "the valid actions, the best first, one a line, word for word, in this form:\n"
     "1. action\n2. action\nWrite nothing after the list."
 )
+
+_PROPOSE = (
+    "Think briefly about what brings the task forward. Then list the {top} best commands or "
+    "answers to send next, the best first, one a line, each exactly as it is typed, in this "
+    "form:\n1. command\n2. command\nWrite nothing after the list."
+)
+
+_BEYOND_LIST = " You may go beyond the valid actions. Replace a <blank> with your own words."
 
 
 def drop_reply_format(moment: PriorInput) -> str:
@@ -133,7 +142,12 @@ def _abridge(observation: str, chars: int) -> str:
 
 
 def messages_of(
-    moment: PriorInput, *, compact: bool = False, reasoning: bool = False, top: int = 0
+    moment: PriorInput,
+    *,
+    compact: bool = False,
+    reasoning: bool = False,
+    top: int = 0,
+    proposes: bool = False,
 ) -> list[Message]:
     """Return the messages that ask for the next command.
 
@@ -142,13 +156,17 @@ def messages_of(
         compact: for models that take no more than the last commands and the observation.
         reasoning: the reply begins with thoughts.
         top: the reply is a ranked list of so many commands; 0: it is one command.
+        proposes: the reply need not keep to the listed commands.
     """
     observation = moment.observation.strip()
     if compact:
         past = [f"> {command}" for _, command, _ in moment.history[-_COMPACT_HISTORY:]]
         return [{"role": "user", "content": "\n".join([*past, observation])}]
-    action = "one of the valid actions, word for word" if moment.commands else "your next command"
-    answer = (_RANK if top else _THINK if reasoning else _ANSWER).format(top=top, action=action)
+    is_free = proposes or not moment.commands
+    action = "your next command" if is_free else "one of the valid actions, word for word"
+    listing = _PROPOSE if proposes else _RANK
+    answer = (listing if top else _THINK if reasoning else _ANSWER).format(top=top, action=action)
+    answer += _BEYOND_LIST if proposes and moment.commands else ""
     system = f"{drop_reply_format(moment) or _RULES}\n\n{answer}"
     parts = []
     if moment.history:
@@ -160,25 +178,25 @@ def messages_of(
     parts.append(f"=== CURRENT OBSERVATION ===\n{observation}")
     if moment.commands:
         parts.append("[Valid Actions] " + "; ".join(moment.commands))
+    if proposes and moment.offer and moment.offer.idle:
+        parts.append("[Tried here, without effect] " + "; ".join(moment.offer.idle))
     return [
         {"role": "system", "content": system},
         {"role": "user", "content": "\n\n".join(parts)},
     ]
 
 
-def prompt_ids(
-    model: LanguageModel, moment: PriorInput, *, room: int, reasoning: bool = False, top: int = 0
-) -> Ids:
+def prompt_ids(model: LanguageModel, moment: PriorInput, *, room: int, **form: Any) -> Ids:
     """Return the ids of the longest prompt that leaves ``room`` tokens for what comes after it.
 
-    The model's template decides the form; ``reasoning`` and ``top`` are those of ``messages_of``.
+    ``form`` is for ``messages_of``; the model's template decides whether it is ``compact``.
 
     Raises:
         ModelError: not even a prompt without an observation fits.
     """
     compact = model.template == "compact"
     for part in shorten(moment, _COMPACT_CHARS if compact else None):
-        ids = model.render(messages_of(part, compact=compact, reasoning=reasoning, top=top))
+        ids = model.render(messages_of(part, compact=compact, **form))
         if len(ids) <= model.max_context - room:
             return ids
     raise ModelError(

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.search.tree import Floats
+from pz_envs._thoughts import drop_thoughts
 
 _FLOOR = 1e-9
 """The share of a command that a ranked list leaves out."""
@@ -15,6 +16,11 @@ _FLOOR = 1e-9
 _RANKED = re.compile(r"^\s*(\d+)\s*[.):]\s*(\S.*?)\s*$", re.MULTILINE)
 
 _REMARK = re.compile(r" [-\u2013\u2014] |[:(]")
+
+_DASH = re.compile(r" [\u2013\u2014] | - (?=[A-Za-z]{2,} [A-Za-z]{2})")
+"""Begins a remark behind a proposal. A minus, a colon or a bracket may be part of an answer."""
+
+_MARKED = re.compile(r'(?:\*\*)?`(.+?)`|\*\*(.+?)\*\*|"(.+?)"|<(?:action|answer)>(.+?)</')
 
 _FILLERS = frozenset({"the", "a", "an", "go", "walk"})
 
@@ -28,20 +34,37 @@ def read_ranking(text: str, commands: Sequence[str]) -> Floats | None:
     named weighs next to nothing. Thoughts may be numbered too, so the last list that names a
     command counts.
     """
-    lists: list[list[int]] = []
+    for lines in reversed(_split_lists(text)):
+        places = dict.fromkeys(_match_command(line, commands) for line in lines)
+        if ranked := [place for place in places if place is not None]:
+            weights = np.zeros(len(commands))
+            weights[ranked] = np.arange(len(ranked), 0, -1)
+            return np.asarray(np.log(weights / weights.sum() + _FLOOR))
+    return None
+
+
+def read_listed_commands(text: str) -> list[str]:
+    """Return the commands in the last numbered list of a reply, without marks and remarks."""
+    lists = _split_lists(drop_thoughts(text)[0])
+    return [_bare_command(line) for line in (lists[-1] if lists else ())]
+
+
+def _bare_command(line: str) -> str:
+    if marked := _MARKED.match(line):
+        return "".join(marked.groups(""))
+    return _DASH.split(line)[0].removesuffix(".")
+
+
+def _split_lists(text: str) -> list[list[str]]:
+    """Return the lines of each numbered list in a text."""
+    lists: list[list[str]] = []
     previous = 0.0
     for number, line in _RANKED.findall(text):
         if not lists or float(number) <= previous:
             lists.append([])
-        previous, place = float(number), _match_command(line, commands)
-        if place is not None and place not in lists[-1]:
-            lists[-1].append(place)
-    ranked = next(filter(None, reversed(lists)), None)
-    if not ranked:
-        return None
-    weights = np.zeros(len(commands))
-    weights[ranked] = np.arange(len(ranked), 0, -1)
-    return np.asarray(np.log(weights / weights.sum() + _FLOOR))
+        previous = float(number)
+        lists[-1].append(line)
+    return lists
 
 
 def _match_command(line: str, commands: Sequence[str]) -> int | None:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.latent.agent import TrainedAgent
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.models import load_model
 from pz_agents.priorzero.learned_prior import LearnedPrior
 from pz_agents.priorzero.model_files import trained_model
+from pz_agents.priorzero.prior import LanguagePrior
+from pz_agents.priorzero.proposals import make_proposer, read_memory
 from pz_agents.priorzero.settings import GuidedSettings
 
 
@@ -17,16 +20,29 @@ class PriorZeroAgent(TrainedAgent):
     """Plays what a run learned: by the world model, by the language model, or by both.
 
     The arguments are ``folder``, ``mode``, ``simulations`` and ``slots``; see ``TrainedAgent``.
+    Where the run played with proposals, the language model proposes in every mode. Alone, it gets
+    none of those that the run has kept.
     """
+
+    _writer: LanguagePrior | None = None
 
     def _load_prior(self, settings: LatentSettings, policy: Path, mode: str) -> RootPrior | None:
         if not isinstance(settings, GuidedSettings) or settings.language is None:
             return None
-        if mode == "wm" or (mode == "both" and settings.root.mode == "off"):
+        is_asked = mode == "llm" or (mode == "both" and settings.root.mode != "off")
+        self._memory, self._run = read_memory(None if mode == "llm" else policy), settings
+        if not (is_asked or self._memory.states):
             return None
         if settings.language.is_learned:
             learned = LearnedPrior(settings.language)
             learned.load_policy(policy)
             return learned
-        trained = None if mode == "both" and settings.has_frozen_copy else trained_model(policy)
-        return settings.prior(load_model(str(trained or settings.language.model)))
+        trained = None if mode != "llm" and settings.has_frozen_copy else trained_model(policy)
+        self._writer = settings.prior(load_model(str(trained or settings.language.model)))
+        return self._writer if is_asked else None
+
+    def _actor_of(self, env: str) -> BaseActor:
+        actor = super()._actor_of(env)
+        if self._writer is not None:
+            actor.proposer = make_proposer(self._writer, self._memory, self._run, is_shared=False)
+        return actor

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from pz_agents.acting.collector import Played
 from pz_agents.errors import ModelError
+from pz_agents.priorzero.served import is_served
 from pz_agents.priorzero.settings import GuidedSettings
 
 _WARNING_SHARE, _FAILED_SHARE = 0.5, 0.9
@@ -35,7 +36,8 @@ class PriorFailures:
         text = f"the prior of {settings.guide.model} failed in {failed} of {asked} turns"
         advice = "The first warning about the prior names the cause"
         if ranks:
-            advice = "If it writes no ranked list, take a larger model or language.kind=score"
+            advice = "If it writes no ranked list, raise language.max_new_tokens, or take a larger "
+            advice += "model" if is_served(settings.guide.model) else "model or language.kind=score"
         limit = settings.max_failed_collections
         if limit is not None and self._streak >= limit:
             raise ModelError(f"{text}, in {self._streak} collections in a row. {advice}")

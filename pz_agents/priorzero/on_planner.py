@@ -93,6 +93,8 @@ class GuidedPlannerSettings(PlannerSettings):
     def _check_teaching(self) -> Self:
         if self.trains_language and len(self.games) > 1:
             raise ConfigError("`language_learner` teaches one game. Leave `envs` out")
+        if self.language.propose == "always":
+            raise ConfigError("the planner takes no proposals. Take --algorithm priorzero")
         return self
 
 

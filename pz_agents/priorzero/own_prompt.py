@@ -16,8 +16,15 @@ from pz_agents.models._specs import TAUGHT_PRIORS
 from pz_agents.models.files.folders import read_config
 from pz_agents.models.protocol import Completion, LanguageModel, begin_reply, close_reply
 from pz_agents.policy_records.play import read_play_record
-from pz_agents.prompting.conversation import Conversation, Template, find_template, write_command
+from pz_agents.prompting.conversation import (
+    Conversation,
+    Template,
+    find_template,
+    spell_command,
+    write_command,
+)
 from pz_agents.types import Episode, Ids, Turn
+from pz_envs.replies import parse_reply
 from pz_envs.textenv import TextEnv
 
 _LIVE_CONVERSATIONS = 512
@@ -45,6 +52,12 @@ class OwnPrompt:
     def replies(self, moment: PriorInput) -> tuple[str, ...]:
         """Return the text of the reply that plays each command."""
         return _write_replies(self.template, moment.game.reply_tag, moment.commands)
+
+    def read(self, reply: str, moment: PriorInput) -> str:
+        """Return the command that a reply plays; empty if it has none."""
+        tag = moment.game.reply_tag
+        spelled = spell_command(self.template, reply, tag, moment.commands)
+        return parse_reply(spelled, tag).command or ""
 
     def encode(self, reply: str) -> Ids:
         """Return the ids of a whole reply."""

@@ -13,15 +13,15 @@ which reads other prompts, is in ``trials.py``.
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import logging
 import sys
 import time
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self, TypeVar, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -33,6 +33,7 @@ from pz_agents.acting.root_prior import ActionScores, PriorInput
 from pz_agents.config import Settings
 from pz_agents.errors import EngineStartError, ModelError
 from pz_agents.models._scoring import score_batch
+from pz_agents.models.openai import OpenAIModel
 from pz_agents.models.protocol import (
     Completion,
     GenerateRequest,
@@ -48,20 +49,34 @@ from pz_agents.priorzero._prompts import fit_transcript, recent_turns, transcrip
 from pz_agents.priorzero._prompts import messages_of as messages_of
 from pz_agents.priorzero._prompts import prompt_ids as prompt_ids
 from pz_agents.priorzero._prompts import shorten as shorten
+from pz_agents.priorzero._ranked_lists import read_listed_commands
 from pz_agents.priorzero._ranked_lists import read_ranking as read_ranking
 from pz_agents.priorzero.own_prompt import OwnPrompt, reads_transcripts
+from pz_agents.priorzero.served import ServedModel, is_chat_only, is_served
 from pz_agents.search.mcts import entropy, softmax
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids, LogProbs
 from pz_envs.catalog import load_object
-from pz_envs.errors import ConfigError
+from pz_envs.errors import ConfigError, InfraError
 from pz_envs.seeding import derive_seed
 
 AUTO, LEARNED, RANDOM_WEIGHTS = "auto", "learned", "learned-random"
 """The kinds that are no ``LanguagePrior``; see ``short_look.py`` and ``learned_prior.py``."""
 
+_SCORING = ("score", "reason", "transcript", "own")
+"""The kinds that need log-probs of given tokens."""
+
 _MOST_REMEMBERED = 2**16
 """Most states whose scores a prior keeps, and most commands whose token ids it keeps."""
+
+_SERVED_REPLY = 4096
+"""Tokens for the ranked list of a served model, which may reason at length before it."""
+
+_COMMAND_TOKENS = 48
+"""Most tokens of a proposal that is written without a thought."""
+
+_UNPROPOSED = 0.01
+"""The weight of a command that a served model did not propose; those of one reply add up to 1."""
 
 _THOUGHT_ENDS = ("\n\n", LABEL)
 
@@ -85,13 +100,15 @@ class LanguageSettings(Settings):
     that the taught priors know; ``own`` asks a model as it plays, by its play record, and sets
     `reduction` and `history` itself; ``learned`` trains a head on the frozen model's vectors, and
     ``learned-random`` is its control with random weights; ``auto``, for the planner, takes ``own``
-    or ``learned`` after a short look; ``path/file.py:Name`` is a prior of yours."""
+    or ``learned`` after a short look; ``path/file.py:Name`` is a prior of yours. A server
+    that cannot score is asked by ``generate``."""
     reduction: Literal["mean", "sum"] = "mean"
     """A command's score: the mean of its tokens' log-probs, terminator included, or their sum."""
     history: int = Field(default=25, ge=0)
     """Most past turns that the prompt shows; fewer where they do not fit."""
     max_new_tokens: int = Field(default=256, ge=1)
-    """Most tokens of a ranked list or of a line of reasoning."""
+    """Most tokens of a ranked list or of a line of reasoning. At this default, a server that cannot
+    score gets up to 4,096, unless `kind` names ``generate``."""
     top: int = Field(default=5, ge=1)
     """Length of the ranked list that kind ``generate`` asks for."""
     tries: int = Field(default=3, ge=1)
@@ -103,6 +120,16 @@ class LanguageSettings(Settings):
     reads only what is new. 13 suits a history of 25."""
     list_commands: bool = True
     """Whether prompts of ``score``, ``reason`` and ``generate`` list the admissible commands."""
+    propose: Literal["auto", "always", "never"] = "auto"
+    """When the model writes commands that join the list at the root. ``auto``: in a state without a
+    list; and, with the tree search, to fill in a command's blank, such as WebShop's query. The
+    planner takes no proposals."""
+    proposals: int = Field(default=8, ge=1, le=256)
+    """Commands that the model is asked for at a time: as one ranked list with kind ``generate``,
+    and else as so many samples."""
+    keep_replies: bool = True
+    """Keep a served model's replies in pz's cache, and reuse them in every run that sends the same
+    request."""
 
     @property
     def reasoning(self) -> bool:
@@ -115,13 +142,21 @@ class LanguageSettings(Settings):
         return self.kind in (LEARNED, RANDOM_WEIGHTS)
 
     def as_asked(self) -> LanguageSettings:
-        """Return these settings with what kind ``own`` decides for the model."""
+        """Return these settings with what kind ``own``, or a chat API, decides for the model."""
+        if self.kind in _SCORING and is_chat_only(self.model):
+            return self._as_ranking()
         if self.kind != "own":
             return self
         asked = {"reduction": "sum", "history": sys.maxsize, "history_jump": 1}
         if reads_transcripts(self.model):
             asked |= {"kind": "transcript", "history": 2}
         return self.model_copy(update=asked)
+
+    def _as_ranking(self) -> LanguageSettings:
+        """Return the settings for a server that cannot score."""
+        is_default = self.max_new_tokens == type(self).model_fields["max_new_tokens"].default
+        tokens = _SERVED_REPLY if is_default else self.max_new_tokens
+        return self.model_copy(update={"kind": "generate", "max_new_tokens": tokens})
 
     @model_validator(mode="before")
     @classmethod
@@ -215,6 +250,47 @@ class LanguagePrior:
             judged.append(replace(opinion, statistics={**statistics, **opinion.statistics}))
         return judged
 
+    def propose(self, moments: Sequence[PriorInput]) -> list[dict[str, float]]:
+        """Return the commands that the model writes for each state, with weights that add up to 1.
+
+        A moment's ``commands`` are the game's own. What fails, or is cut off, proposes nothing.
+        """
+        requests, owners = [], []
+        for number, moment in enumerate(moments):
+            if request := self._catch(self._request_proposal, moment):
+                before = moment.offer.requests if moment.offer else 0
+                seeds = [self._seed(moment, before, n) for n in range(self._samples)]
+                requests += [replace(request, seed=seed) for seed in seeds]
+                owners += [number] * len(seeds)
+        votes: list[Counter[str]] = [Counter() for _ in moments]
+        for number, request, reply in zip(owners, requests, self._generate(requests), strict=True):
+            if reply and (reply.finish != "length" or any(x in reply.text for x in request.stops)):
+                written = self._read_proposals(reply.text, moments[number])
+                commands = [" ".join(text.split()) for text in written[: self.settings.proposals]]
+                for weight, command in enumerate(filter(None, reversed(commands)), start=1):
+                    votes[number][command] += weight
+        return [{text: n / one.total() for text, n in one.most_common()} for one in votes]
+
+    @property
+    def _samples(self) -> int:
+        """The replies that make up one answer of ``propose``."""
+        return self.settings.proposals
+
+    def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
+        """Return the request that lets the model write a command; ``propose`` sets its seed."""
+        thinks = self.settings.reasoning
+        opening = begin_reply(self.model, REASONING) if thinks else self._label
+        tokens = min(self._reply_tokens, _COMMAND_TOKENS) + thinks * self._reply_tokens
+        prompt = self._prompt(moment, tokens + len(opening), proposes=True)
+        stops = () if thinks else ("\n",)
+        return GenerateRequest(np.concatenate([prompt, opening]), tokens, 0, stops=stops)
+
+    def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
+        """Return the commands in a reply to ``_request_proposal``, the best first."""
+        if self.settings.reasoning:
+            reply = reply.partition(LABEL)[2]
+        return [reply.partition("\n")[0]]
+
     def clear_caches(self) -> None:
         """Forget all scores, and what the model has read."""
         self._remembered.clear()
@@ -282,14 +358,14 @@ class LanguagePrior:
             requests = [
                 GenerateRequest(
                     ids,
-                    self.settings.max_new_tokens,
-                    seed=derive_seed(moments[number].seed, "prior", attempt) % 2**31,
+                    self._reply_tokens,
+                    seed=self._seed(moments[number], attempt),
                     stops=_THOUGHT_ENDS if self.settings.reasoning else (),
                     stops_anywhere=True,
                 )
                 for number, ids in prompts.items()
             ]
-            replies = self._catch(self.model.generate, requests) or replies
+            replies = self._generate(requests)
         roots = {
             number: (ids, self.replies(moments[number]), reply)
             for (number, ids), reply in zip(prompts.items(), replies, strict=True)
@@ -297,8 +373,7 @@ class LanguagePrior:
         }
         if hasattr(self.model, "score_batch"):
             # After a failure each root is scored alone, so that it costs the others nothing.
-            with contextlib.suppress(ModelError):
-                self._score_together(roots.values())
+            self._catch(self._score_together, roots.values(), warns=False)
         opinions = [ActionScores()] * len(moments)
         for number, root in roots.items():
             opinions[number] = self._catch(self._read, *root) or ActionScores()
@@ -316,18 +391,41 @@ class LanguagePrior:
         for key, log_probs in zip(missing, answers, strict=True):
             self._remember(key, log_probs)
 
-    def _catch(self, call: Callable[..., _Result], *arguments: Any) -> _Result | None:
+    @property
+    def _reply_tokens(self) -> int:
+        """The limit of a reply. A server's context is known only now, and half of it stays free."""
+        most = self.settings.max_new_tokens
+        return min(most, self.model.max_context // 2) if self._served else most
+
+    @property
+    def _served(self) -> ServedModel | None:
+        model: object = self.model
+        return model if isinstance(model, ServedModel) else None
+
+    def _seed(self, moment: PriorInput, *attempt: int) -> int:
+        """Return a request's seed. A server gets the same in all runs, so kept replies fit."""
+        return derive_seed(0 if self._served else moment.seed, "prior", *attempt) % 2**31
+
+    def _generate(self, requests: Sequence[GenerateRequest]) -> Sequence[Completion | None]:
+        """Return the reply to each request, or None where it failed."""
+        if self._served:
+            return [self._catch(future.result) for future in self._served.submit(requests)]
+        return self._catch(self.model.generate, requests) or [None] * len(requests)
+
+    def _catch(
+        self, call: Callable[..., _Result], *arguments: Any, warns: bool = True
+    ) -> _Result | None:
         """Return what ``call`` returns, None where the model fails; the first failure is logged."""
         try:
             return call(*arguments)
-        except EngineStartError:
+        except (EngineStartError, InfraError):
             raise
         except ModelError as error:
-            if not self._has_warned:
+            if warns and not self._has_warned:
+                self._has_warned = True
                 _logger.warning(
                     "the prior of %s failed, counted from now on: %s", self.model.name, error
                 )
-            self._has_warned = True
             return None
 
     def _ask(self, moment: PriorInput) -> Ids:
@@ -392,9 +490,9 @@ class LanguagePrior:
             self._remembered.clear()
             self._version = self.model.version
 
-    def _prompt(self, moment: PriorInput, room: int, top: int = 0) -> Ids:
+    def _prompt(self, moment: PriorInput, room: int, **form: Any) -> Ids:
         shown = self._shown(moment if self.settings.list_commands else replace(moment, commands=()))
-        return prompt_ids(self.model, shown, room=room, reasoning=self.settings.reasoning, top=top)
+        return prompt_ids(self.model, shown, room=room, reasoning=self.settings.reasoning, **form)
 
     def _shown(self, moment: PriorInput) -> PriorInput:
         return recent_turns(moment, self.settings.history, self.settings.history_jump)
@@ -412,9 +510,7 @@ class RankingPrior(LanguagePrior):
 
     def prefix(self, moment: PriorInput) -> Ids:
         """Return the ids of the prompt; see ``LanguagePrior``."""
-        opening = begin_reply(self.model, "")
-        room = self.settings.max_new_tokens + len(opening)
-        return np.concatenate([self._prompt(moment, room, top=self.settings.top), opening])
+        return self._list_prompt(moment, top=self.settings.top)
 
     def candidates(self, commands: Sequence[str]) -> list[Ids]:
         """Return the ids of each command as the first line of a list."""
@@ -435,6 +531,29 @@ class RankingPrior(LanguagePrior):
             advantage=advantage,
             ranking=close_reply(self.model, self.model.encode(lines)) if best else None,
         )
+
+    @property
+    def _samples(self) -> int:
+        return 1
+
+    def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
+        prompt = self._list_prompt(moment, top=self.settings.proposals, proposes=True)
+        return GenerateRequest(prompt, self._reply_tokens, 0)
+
+    def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
+        return read_listed_commands(reply)
+
+    def _list_prompt(self, moment: PriorInput, **form: Any) -> Ids:
+        opening = begin_reply(self.model, "")
+        prompt = self._prompt(moment, self._reply_tokens + len(opening), **form)
+        return np.concatenate([prompt, opening])
+
+    def _attempt(self, moments: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
+        """A served model's proposals are its ranking too, so that a state costs one request."""
+        offers = [moment.offer if self._served else None for moment in moments]
+        rest = [moment for moment, offer in zip(moments, offers, strict=True) if offer is None]
+        ranked = iter(super()._attempt(rest, attempt))
+        return [next(ranked) if offer is None else _score_votes(offer.votes) for offer in offers]
 
     def _score_together(self, roots: Iterable[_Root]) -> None:
         """Score nothing: the list that the model wrote is read instead."""
@@ -459,6 +578,11 @@ class TranscriptPrior(LanguagePrior):
         room = self.model.max_context - self._longest(moment.commands)
         return fit_transcript(self.model, self._shown(moment), room)[1]
 
+    def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
+        tokens = min(self._reply_tokens, _COMMAND_TOKENS)
+        _, ids = fit_transcript(self.model, self._shown(moment), self.model.max_context - tokens)
+        return GenerateRequest(ids, tokens, 0, stops=("\n",))
+
     def _encode_commands(self, commands: Sequence[str]) -> list[Ids]:
         return transcript_lines(self.model, commands)
 
@@ -478,8 +602,22 @@ class OwnPromptPrior(LanguagePrior):
         """Return each command as the template has the model write it."""
         return self.writer.replies(moment)
 
+    def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
+        tokens = min(self._reply_tokens, self.model.max_context // 4)
+        return GenerateRequest(self.writer.prompt_ids(moment, tokens), tokens, 0)
+
+    def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
+        return [self.writer.read(reply, moment)]
+
     def _encode_commands(self, commands: Sequence[str]) -> list[Ids]:
         return list(map(self.writer.encode, commands))
+
+
+def _score_votes(votes: Sequence[float]) -> ActionScores:
+    """Return the log shares of proposals' weights; a failure where nothing was proposed."""
+    if not any(votes):
+        return ActionScores()
+    return ActionScores(np.log(np.array(votes) / sum(votes) + _UNPROPOSED))
 
 
 def _warn_of_other_prompt(model: LanguageModel, settings: LanguageSettings) -> None:
@@ -514,14 +652,22 @@ PRIORS: Mapping[str, type[LanguagePrior]] = {
 
 
 def make_prior(model: LanguageModel, settings: LanguageSettings) -> LanguagePrior:
-    """Return the prior that ``settings.kind`` names.
+    """Return the prior that ``settings.kind`` names, or that a server can answer.
 
     Raises:
+        WrongModelError: a server answers no kind of prior.
         ConfigError: it is in a file or module, and not to be found there; or only a run makes it.
     """
     if settings.is_learned or settings.kind == AUTO:
         raise ConfigError(f"a prior of kind `{settings.kind}` exists only in a training run")
     settings = settings.as_asked()
+    if isinstance(model, OpenAIModel) and is_served(settings.model) and settings.kind in PRIORS:
+        served = ServedModel(model, settings.model, keeps=settings.keep_replies)
+        scores = settings.kind in _SCORING
+        if not served.check(scores=scores) and scores:
+            _logger.warning("%s gives no scores: taking language.kind=generate", model.name)
+            settings = settings._as_ranking()
+        model = cast(LanguageModel, served)
     prior: LanguagePrior = (PRIORS.get(settings.kind) or load_object(settings.kind))(
         model, settings
     )

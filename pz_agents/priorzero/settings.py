@@ -17,6 +17,7 @@ from pz_agents.learner.workload import Workload
 from pz_agents.models import KINDS
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.prior import AUTO, LanguagePrior, LanguageSettings, make_prior
+from pz_agents.priorzero.served import is_served
 from pz_agents.training.settings import FleetSettings, RankSettings, TrainSettings, WeightSettings
 from pz_envs.errors import ConfigError
 
@@ -141,6 +142,22 @@ class GuidedSettings(FleetSettings, RankSettings, LatentSettings):
     def trains_language(self) -> bool:
         """Whether the language model learns at all."""
         return self.language is not None and not self.language.is_learned and self.wm_llm_ratio < 1
+
+    @property
+    def proposes(self) -> bool:
+        """Whether the language model writes commands where a game lists none."""
+        language = self.language
+        return language is not None and not language.is_learned and language.propose != "never"
+
+    def explain_refusal(self) -> str | None:
+        """Also refuse to train a served model."""
+        if self.trains_language and is_served(self.guide.model):
+            return (
+                f"{self.algorithm} trains its language model with these settings, and a served one "
+                "cannot be trained. Freeze it: set wm_llm_ratio=1, or take priorzero with the "
+                "preset exploring or cpu."
+            )
+        return super().explain_refusal()
 
     @property
     def has_frozen_copy(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -25,6 +26,7 @@ from pz_agents.priorzero.model_files import FOLDER, copy_policy, first_model
 from pz_agents.priorzero.phases import Phases, advise_more_updates, forecast_updates
 from pz_agents.priorzero.prior import LanguagePrior, OwnPromptPrior
 from pz_agents.priorzero.prior_trainer import PriorTrainer, SearchPriorTrainer
+from pz_agents.priorzero.proposals import Proposer, make_proposer, read_memory
 from pz_agents.priorzero.replay_view import ReplayView
 from pz_agents.priorzero.ruin_check import RuinCheck
 from pz_agents.priorzero.settings import GuidedSettings, PriorZeroSettings
@@ -68,6 +70,8 @@ class PriorZeroTrainer(LatentTrainer):
                     stack.callback(runtime.close)
                 reserve_resources(settings.training(), runtime)  # before CUDA starts here
             self._runtime, self._failures = runtime, PriorFailures(settings)
+            self._proposed = read_memory(resumed / "policy" if resumed else None)
+            self._proposers: list[Proposer] = []
             super().__init__(settings, folder, resumed, **parts)
             stack.enter_context(self._opened)
             if self._background is not None:
@@ -122,7 +126,21 @@ class PriorZeroTrainer(LatentTrainer):
             self._remember_order()
         if self.prior_trainer is not None:
             self._check_language(is_last=step == self.settings.steps or self.has_converged())
-        return metrics
+        return metrics | self._proposal_metrics()
+
+    def _proposal_metrics(self) -> dict[str, float]:
+        """Return what the step's collection did with proposals; nothing if it had none."""
+        counts: Counter[str] = Counter()
+        for proposer in self._proposers:
+            counts += proposer.counts
+            proposer.counts.clear()
+        if not counts["turns"]:
+            return {}
+        return {
+            "proposals/asked": float(counts["asked"]),
+            "proposals/idle": counts["idle"] / counts["turns"],
+            "proposals/states": float(len(self._proposed.states)),
+        }
 
     def undo_step(self) -> bool:
         """Return whether the step failed before it changed anything."""
@@ -137,9 +155,27 @@ class PriorZeroTrainer(LatentTrainer):
             self._background.wait()
 
     def _collecting_actor(self, env: str, **kwargs: Any) -> BaseActor:
-        return (self._background.actor if self._background else super()._collecting_actor)(
-            env, **kwargs
-        )
+        make = self._background.actor if self._background else super()._collecting_actor
+        actor = make(env, **kwargs)
+        if proposer := make_proposer(self.prior, self._proposed, self.settings, is_shared=True):
+            self._proposers.append(proposer)
+            actor.proposer = proposer
+        return actor
+
+    def _actor(self, texts: Texts | None = None, **kwargs: Any) -> BaseActor:
+        return self._let_propose(super()._actor(texts, **kwargs), alone=kwargs.get("alone", False))
+
+    def _let_propose(self, actor: BaseActor, *, alone: bool) -> BaseActor:
+        """Give an evaluating actor proposals; the language model ``alone`` gets no kept ones."""
+        prior = (alone and self.lone_prior) or self.prior
+        memory = read_memory(None) if alone else self._proposed
+        actor.proposer = make_proposer(prior, memory, self.settings, is_shared=False)
+        return actor
+
+    def _remember_order(self) -> None:
+        """Also note the proposals of whole steps: an interrupted one must not change them."""
+        super()._remember_order()
+        self._whole_proposed = self._proposed.copy()
 
     def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play as UniZero does. Scores of other batches are rounded otherwise, so none is kept."""
@@ -201,12 +237,14 @@ class PriorZeroTrainer(LatentTrainer):
         settings, scores = self.settings, []
         for game in self.games:
             actor = PriorActor(Texts(), settings, settings.slots, self.lone_prior or self.prior)
+            self._let_propose(actor, alone=True)
             scores += [played.score for played in game.play_held_out(actor, episodes)]
         return scores
 
     def save(self, folder: Path) -> None:
         """Write UniZero's state and the language model."""
         super().save(folder)
+        self._whole_proposed.save(folder / "policy")
         if isinstance(self.prior, LearnedPrior):
             self.prior.save(folder)
         if self.prior_trainer is not None:

@@ -192,6 +192,12 @@ class AnswerPrior(LanguagePrior):
         formed = _FORM.fullmatch(reply) is not None and len(_TAG.findall(reply)) == 3
         return Answer(command or None, formed)
 
+    def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
+        return GenerateRequest(self.prompt(moment)[1], self.reply_tokens, 0, stops=self.stops)
+
+    def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
+        return [self.read(reply, moment.commands).command or ""]
+
     def _text(self, moment: PriorInput) -> str:
         import jinja2
 
@@ -302,10 +308,10 @@ class RewardSettings(Settings):
     """Reward for a command that raises the score."""
 
     valid: float = 0.1
-    """Reward for an admissible command."""
+    """Reward for a listed command, or for another that the game accepts and that has an effect."""
 
     invalid: float = -0.5
-    """Reward for a missing or inadmissible command."""
+    """Reward for any other command, and for a reply without one."""
 
     format: float = 0.1
     """Reward for a closed thought followed by exactly one answer."""
@@ -314,22 +320,11 @@ class RewardSettings(Settings):
     """Reward for a command, times its probability under the search's policy in that state."""
 
 
-def is_valid(command: str | None, commands: Sequence[str]) -> bool:
-    """Return whether a command is one of the list, letter for letter but for case."""
-    return command is not None and command.casefold() in set(map(str.casefold, commands))
-
-
-def reward_terms(
-    answer: Answer, commands: Sequence[str], gain: float, rewards: RewardSettings
-) -> dict[str, float]:
-    """Return what a reply is paid, by term; its reward is their sum.
-
-    ``commands`` are the state's, ``gain`` is that of the game's score by the answer's command.
-    """
-    valid = is_valid(answer.command, commands)
+def reward_terms(answer: Answer, outcome: Outcome, rewards: RewardSettings) -> dict[str, float]:
+    """Return what a reply is paid, by term; its reward is their sum."""
     return {
-        "reward_score_gain": rewards.score_gain if gain > 0 else 0.0,
-        "reward_valid": rewards.valid if valid else rewards.invalid,
+        "reward_score_gain": rewards.score_gain if outcome.gain > 0 else 0.0,
+        "reward_valid": rewards.valid if outcome.valid else rewards.invalid,
         "reward_format": rewards.format if answer.well_formed else 0.0,
     }
 
@@ -357,12 +352,17 @@ class State:
 
 
 class Outcome(NamedTuple):
-    """What came of a command: what was seen, the gain in score, and the environment's info."""
+    """What came of a command: what was seen, the gain in score, and the environment's info.
+
+    It is ``valid`` if the game lists it, or says so. Many games never say otherwise, so unless the
+    search had that command, it must also have changed the state or the score.
+    """
 
     observation: str
     gain: float
     info: Info
     terminated: bool
+    valid: bool = False
 
 
 class Trials:
@@ -430,7 +430,7 @@ class Trials:
         temperature, choices = self._settings.llm_temperature, self._choices(state)
         for number, (reply, text, answer) in enumerate(zip(replies, texts, answers, strict=True)):
             outcome = outcomes[answer.command]
-            terms = reward_terms(answer, state.commands, outcome.gain, self._settings.rewards)
+            terms = reward_terms(answer, outcome, self._settings.rewards)
             if weight := self._settings.rewards.search:
                 shares = dict(zip(state.commands, state.shares, strict=True))
                 terms["reward_search"] = weight * shares.get(answer.command or "", 0.0)
@@ -439,7 +439,7 @@ class Trials:
                 action=text,
                 reward=sum(terms.values()),
                 score=float(outcome.info["score"]),
-                valid=is_valid(answer.command, state.commands),
+                valid=outcome.valid,
                 format_error=not answer.well_formed,
                 sample=training_sample(state.prompt_ids, reply, temperature, choices),
                 notes={
@@ -463,6 +463,8 @@ class Trials:
         seen, info = _reach(env, state)
         saved = env.snapshot() if env.can_snapshot and commands else None
         outcomes: dict[str | None, Outcome] = {None: Outcome(seen, 0.0, info, False)}
+        listed = set(map(str.casefold, info["admissible_commands"] or ()))
+        searched, key = set(map(str.casefold, state.commands)), env.state_key()
         for number, command in enumerate(commands):
             if number and saved is not None:
                 env.restore(saved)
@@ -470,7 +472,9 @@ class Trials:
                 _reach(env, state)
             observation, _, terminated, _, after = env.step(command)
             gain = float(after["score"] - info["score"])
-            outcomes[command] = Outcome(observation, gain, after, terminated)
+            counts = command.casefold() in searched or gain != 0 or env.state_key() != key
+            valid = command.casefold() in listed or (bool(after["valid"]) and counts)
+            outcomes[command] = Outcome(observation, gain, after, terminated, valid)
         return outcomes
 
 

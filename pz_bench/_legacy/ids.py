@@ -17,6 +17,12 @@ import pydantic
 ID_VERSION = "0.1.0"
 """Stands for the version of pz's own packages in every id. Changing it makes all cells new."""
 
+_LATER = {
+    "language": ("propose", "proposals", "keep_replies"),
+    "frontier": ("grow_to", "direct_returns", "undo_weight"),
+}
+"""Later settings in sections that trainers have too which ``id_settings.json`` does not list."""
+
 
 def drop_new_defaults(values: dict[str, Any], settings: Any) -> None:
     """Remove from ``values`` each setting that is newer than bd5dc47 and has its default.
@@ -27,6 +33,11 @@ def drop_new_defaults(values: dict[str, Any], settings: Any) -> None:
     """
     if (known := _known_settings().get(settings.own_algorithm)) is not None:
         _drop(values, settings, frozenset(known), "")
+    for section, names in _LATER.items():
+        part: Any = getattr(settings, section, None)
+        for name in names if part is not None else ():
+            if getattr(part, name) == type(part).model_fields[name].default:
+                values[section].pop(name, None)
     if values.get("tuning", {}).get("drop_partial_credit") is False:  # as planners were up to 0.5.0
         del values["tuning"]["drop_partial_credit"]
 

@@ -183,6 +183,26 @@ def _is_silent_program(cell: _Stored) -> bool:
     return bool(is_program and cell.episodes) and not any(e.replies for e in cell.episodes)
 
 
+def _writes_unlisted_commands(settings: Any) -> bool:
+    """Return whether `priorzero-ppo` replies freely in a game that takes more than its list."""
+    if settings.algorithm != "priorzero-ppo" or settings.language.kind != "score":
+        return False
+    with_parser = ("webshop", "jericho", "textworld", "scienceworld")
+    rows = map(find, settings.games)
+    return any(row.family in with_parser or not row.id.startswith("pz/") for row in rows)
+
+
+def _searched_by_template(cell: _Stored) -> bool:
+    """Return whether PriorZero's tree search was trained in WebShop."""
+    spec = cell.identity.get("spec", {})
+    train = spec.get("train", {})
+    is_shop = spec.get("env") == "pz/WebShop-v0" and train.get("language")
+    is_other = spec.get("algorithm") == "priorzero-planner" or any(
+        map(train.get, ("tasks", "frontier"))
+    )
+    return bool(is_shop) and not is_other
+
+
 def _hides_refusals(cell: _Stored) -> bool:
     """Return whether 0.5.0 refused a program's requests, or held `tools` to a guessed context."""
     if cell.release != "0.5.0" or not cell.episodes:
@@ -289,5 +309,10 @@ CHANGES = (
            stored=_hides_temperature),
     Change("rooms", "0.7.0", MARK, "rooms were read less exactly from a text adventure",
            stored=_reads_rooms),
+    Change("ppo-valid", "0.7.0", NEW_ID,
+           "`priorzero-ppo` now asks the game whether an unlisted command was valid",
+           training=_writes_unlisted_commands),
+    Change("shop-queries", "0.7.0", MARK, "PriorZero wrote no query of its own in the shop",
+           stored=_searched_by_template),
 )
 # fmt: on

@@ -9,12 +9,15 @@ from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.store import CellResult
 from pz_envs.families import EnvRow
 
-Listing = Literal["prompt", "agent", "no"]
+Listing = Literal["prompt", "agent", "no", "proposed"]
 
 
 def how_listed(cell: CellResult, row: EnvRow) -> Listing:
     """Return who got the list of a game that has one; ``agent`` if pz does not know the prompt."""
     spec = cell.spec
+    steps = (cell.train_metrics or {}).get("first", {}), (cell.train_metrics or {}).get("last", {})
+    if any("proposals/states" in metrics for metrics in steps):
+        return "proposed"
     is_hidden = spec.protocol and not spec.protocol.get("list_commands")
     if is_hidden or spec.env_kwargs.get("admissible_commands") is False:
         return "no"

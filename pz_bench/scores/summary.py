@@ -79,7 +79,8 @@ class Score:
     ``searched`` is the share of moves that a planner's search chose; None for other players.
     ``usd``, ``requests``, ``cached_tokens`` and ``reasoning_tokens`` are what an API model has
     billed, summed over the seeds and with unfinished episodes. Without a price ``usd`` is None.
-    ``commands`` says who got the admissible commands: the ``prompt``, the ``agent``, or ``no`` one.
+    ``commands`` says who got the admissible commands: the ``prompt``, the ``agent``, or ``no`` one;
+    ``proposed``: a language model added its own.
     ``changes`` say where the requests to an API differed from what the agent asked for, and
     ``doubts`` why the value may not measure the model.
     ``training_usd`` is what API models billed while all seeds trained; it is no part of ``usd``.

@@ -45,6 +45,7 @@ FAMILY = Family(
     success="The answer uses every number exactly once and equals the target exactly.",
     position=1,
     turns="Attempts",
+    lists_commands=False,
     rows=(
         EnvRow(
             id="pz/Countdown-v0",

@@ -89,6 +89,7 @@ FAMILY = Family(
     ),
     position=8,
     turns="Attempts",
+    lists_commands=False,
     module="math_verify",
     rows=(
         _GENERATED,

@@ -81,6 +81,7 @@ class WebShopEnv(TextEnv):
     family: ClassVar[str] = "webshop"
     reply_tag: ClassVar[str] = "action"
     can_snapshot: ClassVar[bool] = True
+    command_templates: ClassVar[tuple[str, ...]] = (SEARCH_PLACEHOLDER,)
     can_copy = False
 
     def __init__(

@@ -35,6 +35,20 @@ def test_a_method_starts_with_its_name_and_an_environment(name, tmp_path):
     assert settings_of({"algorithm": name, "env": LINE, "preset": "smoke"}).steps == 2
 
 
+@pytest.mark.parametrize(
+    ("name", "size"),
+    [
+        *(("priorzero", size) for size in ("standard", "paper", "v1", "quick", "frontier")),
+        *(("priorzero-ppo", size) for size in ("standard", "grpo", "tasks", "frontier")),
+    ],
+)
+def test_smoke_is_small_and_reaches_the_language_model(name, size):
+    given = {"algorithm": name, "env": LINE, "model": "tiny", "preset": f"{size},smoke"}
+    settings = settings_of(given)
+    assert (settings.network.embed, settings.turns_per_update) == (32, 2)
+    assert "language model up to" in load_trainer(name).describe_schedule(settings)
+
+
 def test_an_algorithm_for_a_language_model_needs_no_more():
     for name in ALGORITHMS:
         assert settings_of({"algorithm": name, "env": LINE, "model": "tiny"}).algorithm == name

@@ -40,6 +40,11 @@ LINE, BOXES, SUMS, ZORK = (
 REFUSED = {"refused": True}
 
 
+def pair_layers(presets):
+    """Return all pairs of layers, without a later preset that would shift which pairs are taken."""
+    return itertools.combinations([[x for x in names if x != "grid"] for names in presets], 2)
+
+
 def list_language_commands():
     """Yield each group's name with commands of the algorithms that train a language model alone."""
     presets = {layer: list(names) for layer, names in layers().items()}
@@ -52,7 +57,7 @@ def list_language_commands():
     names = [*itertools.chain(*presets.values()), "none", "tiny-countdown", "smollm2-babyai"]
     for start in ("", f"--env {SUMS}", f"--algorithm ppo --env {ZORK} --model mini --steps 7"):
         yield "presets", [f"{start} --preset {name}" for name in names]
-    for first, second in itertools.combinations(presets.values(), 2):
+    for first, second in pair_layers(presets.values()):
         pairs = list(itertools.product(first, second))[::5]
         yield "pairs", [f"--env {LINE} --preset {','.join(pair)}" for pair in pairs]
     changes = ("lora_rank=0", "lora_rank=4", "engines=2", "max_staleness=1", "colocate_all=false")
@@ -75,7 +80,7 @@ def list_method_commands():
             yield algorithm, [f"{start} {name} {more}" for name in names]
         if algorithm == own:
             yield algorithm, [f"{algorithm}: --env {LINE} {name}" for name in names]
-            layer_pairs = itertools.combinations(presets, 2)
+            layer_pairs = pair_layers(presets)
             pairs = [pair for two in layer_pairs for pair in itertools.product(*two)][::3]
             start += " --model mini" * ("priorzero" in own)
             yield algorithm, [f"{start} --preset {','.join(pair)}" for pair in pairs]

@@ -103,7 +103,7 @@ def _describe_mcts_size(settings: RunSettings) -> str:
     if CPU in names:
         return f"preset {CPU}: small sizes that learn on a CPU. The paper's: --preset standard"
     has_gpu = values["device"] != "cpu" and torch.cuda.device_count()
-    is_large = values["network"]["embed"] > _CPU_WIDTH and "smoke" not in names
+    is_large = values["network"]["embed"] > _CPU_WIDTH
     sentences = []
     if is_large and not settings.preset and not settings.origin_of("network", "embed").is_stored:
         sentences.append(
@@ -124,7 +124,8 @@ def _advise_on_jericho(settings: RunSettings) -> str:
         return ""
     if not values["exploring"] and CPU in preset_names(settings.preset, settings.own_algorithm):
         return f"{CPU} seldom finds the rare rewards of a Jericho game. Take --preset exploring"
-    if values["exploring"] and "admissible_mode" not in settings.env_kwargs:
+    is_listed = settings.env_kwargs.get("admissible_commands", True)
+    if values["exploring"] and is_listed and "admissible_mode" not in settings.env_kwargs:
         return (
             "Jericho's exact lists of commands will take most of this run's time. For faster ones: "
             "--set env_kwargs.admissible_mode=fast"

@@ -21,6 +21,7 @@ _LISTS = {
     "prompt": "listed in the prompt where the game has a list",
     "agent": "available to the agent where the game has a list",
     "no": "not listed",
+    "proposed": "proposed by the language model, beside any list, with the game's state key",
 }
 _MOST_COLUMNS = 12
 _MOST_ROWS = 16

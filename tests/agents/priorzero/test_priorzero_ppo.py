@@ -18,6 +18,7 @@ from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.priorzero.trials import (
     Answer,
     AnswerPrior,
+    Outcome,
     RewardSettings,
     State,
     Trials,
@@ -304,7 +305,9 @@ def test_the_prior_scores_answers_behind_the_prompt_that_is_trained(micro):
 )
 def test_what_a_reply_is_paid(command, gain, well_formed, paid):
     answer = Answer(command, well_formed)
-    terms = reward_terms(answer, LIST, gain, RewardSettings())
+    known = command is not None and command.casefold() in LIST
+    outcome = Outcome("", gain, {}, False, valid=known)
+    terms = reward_terms(answer, outcome, RewardSettings())
     assert sum(terms.values()) == pytest.approx(paid)
     for name, term in (
         ("score_gain", "reward_score_gain"),
@@ -312,8 +315,7 @@ def test_what_a_reply_is_paid(command, gain, well_formed, paid):
         ("valid", "reward_valid"),
         ("invalid", "reward_valid"),
     ):
-        off = reward_terms(answer, LIST, gain, RewardSettings(**{name: 0.0}))
-        known = command is not None and command.casefold() in LIST
+        off = reward_terms(answer, outcome, RewardSettings(**{name: 0.0}))
         switched = {**terms, term: 0.0} if name not in ("valid", "invalid") else dict(terms)
         if name == ("valid" if known else "invalid"):
             switched[term] = 0.0
@@ -376,12 +378,28 @@ def test_a_command_is_tried_in_the_true_game(game, path, scoring):
         later["score"],
         later["score"] - info["score"],
     )
-    listed = scoring in commands
-    assert good.reward == same.reward == pytest.approx(1.1 + (0.1 if listed else -0.5))
+    assert good.reward == same.reward == pytest.approx(1.2)
     assert (bad.score, bad.reward) == (info["score"], pytest.approx(-0.4))
     assert none.reward == -0.5
     assert none.final_observation == seen
     assert reply_metrics(played)["score_gain"] == 0.5
+
+
+@pytest.mark.parametrize(
+    ("game", "replies", "valid"),
+    [
+        ("pz/WebShop-v0", ("search[red shoes]", "search[<query>]", "click[nothing]"), [1, 1, 0]),
+        (HOUSE, ("Open Red Door", "fly"), [1, 0]),  # this game calls every command valid
+    ],
+)
+def test_the_game_says_whether_a_command_was_valid(game, replies, valid):
+    before, seen, info = walked(game, ()) if game != HOUSE else ((), "You are in the cellar.", {})
+    commands = info.get("admissible_commands", ["open red door"])
+    model = ScriptedModel(lambda text, seed: f"</think> <answer>{replies[seed]}</answer>")
+    trials = Trials(settings(generate_max_len=64), model)
+    played = trials.play([state_of(game, before, seen, commands, len(replies))])
+    trials.close()
+    assert [item.steps[0].valid for item in played] == valid
 
 
 def test_a_state_is_played_again_where_the_engine_takes_no_snapshot():

@@ -205,7 +205,8 @@ def test_backups_average_luck_join_episodes_and_prefer_the_shorter_way():
     ]:
         graph.add(first := Visit(None, "", start, numbers[start]))
         graph.add(Visit(first, command, state, numbers[state], "" if state.commands else "end"))
-    segment = Segment((0, 1, 2), (0, 0), (0, 10), (), (), True)
+    lists = tuple(state.commands for state in numbers)[:2]
+    segment = Segment((0, 1, 2), (0, 0), (0, 10), lists, (), True)
     for discount, value, best in [(0.9, 9, 1), (0.2, 3, 0)]:
         backups = Backups(graph, discount, horizon=9)
         backups.update({})

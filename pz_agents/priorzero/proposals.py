@@ -1,0 +1,322 @@
+"""Lets a language model propose a state's commands, where the game lists none or too few.
+
+The proposals join the game's list, as the sampled actions of Sampled MuZero (Hubert et al., 2021).
+From there on they are scored, searched and learned from as listed commands are. None is tried
+outside an episode, so every try is a step.
+
+- A state is known by the game's ``state_key`` and score, whatever was proposed in it. Its list only
+  grows, at its end, so that recorded paths and targets stay valid.
+- A proposal that left its state as it was is idle there, until the model proposes it again.
+- A new state of a place also gets the proposals that had an effect there, and the newest untried
+  ones. In a game of rooms it gets the ten directions.
+- The model is asked again in a state whose turns pile up, each time after twice as many.
+"""
+
+from __future__ import annotations
+
+import logging
+import zlib
+from collections import ChainMap, Counter
+from collections.abc import Iterable, Mapping, MutableMapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from pz_agents.acting._rooms import Rooms
+from pz_agents.acting.root_prior import OFFER, Arrival, GameKind, Offer, PriorInput
+from pz_agents.latent.settings import LatentSettings
+from pz_agents.priorzero.prior import LanguagePrior
+from pz_agents.training._run_files import read_json, write_json
+from pz_envs.catalog import find_family
+from pz_envs.seeding import derive_seed
+from pz_envs.textenv import known_commands
+
+FILE = "proposals.json"
+
+DIRECTIONS = (
+    *("north", "south", "east", "west", "up", "down"),
+    *("northeast", "northwest", "southeast", "southwest"),
+)
+
+_PATIENCE = 4
+"""Idle turns in a state before the model is asked a second time."""
+
+_EFFECTIVE_TURN = 0.25
+"""What any other turn counts towards that."""
+
+_MOST_EFFECTIVE = 24
+"""Commands with an effect that a place hands on to a new state."""
+
+_MOST_FAILURES = 8
+"""Requests in a row without a proposal, after which the user is warned."""
+
+_FALLBACK = "look"
+
+_logger = logging.getLogger(__name__)
+
+
+class Memory(NamedTuple):
+    """What was proposed so far. Values are replaced and never changed, so copies are cheap.
+
+    states: by key.
+    places: by task and place, the proposals to hand on: True had an effect, False is untried.
+    """
+
+    states: MutableMapping[str, Offer]
+    places: MutableMapping[str, Mapping[str, bool]]
+
+    def copy(self) -> Memory:
+        """Return what is known now."""
+        return Memory(dict(self.states), dict(self.places))
+
+    def save(self, policy: Path) -> None:
+        """Write it into a policy's folder, unless nothing was proposed."""
+        if self.states:
+            rows = {"states": list(self.states.values()), "places": self.places}
+            write_json(policy / FILE, rows)
+
+
+def read_memory(policy: Path | None) -> Memory:
+    """Return what ``Memory.save`` wrote into ``policy``; an empty one where there is nothing."""
+    if policy is None or not (policy / FILE).is_file():
+        return Memory({}, {})
+    stored = read_json(policy / FILE)
+    offers = (
+        Offer._make(tuple(part) if isinstance(part, list) else part for part in row)
+        for row in stored["states"]
+    )
+    return Memory({offer.key: offer for offer in offers}, stored["places"])
+
+
+@dataclass(slots=True)
+class _Episode:
+    """What a proposer follows of an episode. Its history leaves the idle turns out."""
+
+    memory: Memory
+    rooms: Rooms = field(default_factory=Rooms)
+    history: list[tuple[str, str, float]] = field(default_factory=list)
+    lists: list[tuple[str, ...]] = field(default_factory=list)
+    observation: str = ""
+    listed: tuple[str, ...] = ()
+    score: float = 0.0
+    key: str = ""
+    task: str = ""
+
+
+class Proposer:
+    """Adds the proposals of ``prior`` to the lists of an actor's episodes.
+
+    Args:
+        run: the run's settings.
+        is_shared: episodes add to ``memory``, as in training. Otherwise each only reads it, so
+            that no held-out episode learns from another.
+
+    Attributes:
+        counts: since they were last cleared, the ``turns`` that were played from a list with
+            proposals, the ``idle`` ones among them, and how often a state was ``asked`` about.
+    """
+
+    def __init__(
+        self, prior: LanguagePrior, memory: Memory, run: LatentSettings, *, is_shared: bool
+    ) -> None:
+        self._prior, self._memory, self._seed, self._is_shared = prior, memory, run.seed, is_shared
+        self._is_always = prior.settings.propose == "always"
+        self._fills_blanks = not (self._is_always or run.tasks or run.frontier)
+        self._episodes: dict[int, _Episode] = {}
+        self._failures = 0
+        self.counts: Counter[str] = Counter()
+
+    def complete_lists(self, arrivals: Sequence[Arrival]) -> list[Mapping[str, Any]]:
+        """Return each arrival's ``info`` with the proposals in its list, asked in one batch."""
+        episodes = list(map(self._follow, arrivals))
+        due = {}
+        for arrival, episode in zip(arrivals, episodes, strict=True):
+            if episode.key and _is_due(episode.memory.states[episode.key]):
+                due[id(episode.memory), episode.key] = arrival, episode
+        self._ask(list(due.values()))
+        infos: list[Mapping[str, Any]] = []
+        for arrival, episode in zip(arrivals, episodes, strict=True):
+            offer = episode.memory.states[episode.key] if episode.key else None
+            added = {} if offer is None else {"admissible_commands": offer.commands, OFFER: offer}
+            infos.append({**arrival.info, **added})
+        return infos
+
+    def _follow(self, arrival: Arrival) -> _Episode:
+        """Note what a turn has done, and enter its state in the memory if that is new."""
+        if arrival.command is None:
+            memory = self._memory
+            if not self._is_shared:
+                memory = Memory(ChainMap({}, memory.states), ChainMap({}, memory.places))
+            task = f"{zlib.crc32(arrival.info['instruction'].encode()):08x}"
+            self._episodes[arrival.slot] = _Episode(memory, task=task)
+        episode, score = self._episodes[arrival.slot], float(arrival.info["score"])
+        listed = tuple(dict.fromkeys(known_commands(arrival.info) or ()))
+        key = self._read_key(arrival, episode, listed) if self._proposes(arrival) else ""
+        is_idle = bool(key) and key == episode.key
+        if arrival.command is not None and episode.key:
+            self._note_turn(episode, arrival.command, is_idle=is_idle)
+        if not is_idle:
+            if arrival.command is not None:
+                episode.history.append(
+                    (episode.observation, arrival.command, score - episode.score)
+                )
+                episode.lists.append(episode.listed)
+            episode.observation, episode.listed = arrival.observation, listed
+        episode.key, episode.score = key, score
+        if key and key not in episode.memory.states:
+            episode.memory.states[key] = self._first_offer(arrival, episode)
+        return episode
+
+    def _proposes(self, arrival: Arrival) -> bool:
+        is_wanted = self._is_always or known_commands(arrival.info) is None
+        return not arrival.has_ended and (is_wanted or bool(self._templates(arrival)))
+
+    def _templates(self, arrival: Arrival) -> list[str]:
+        """Return the listed commands with a blank, if proposals are only to fill that in."""
+        templates = arrival.env.command_templates if arrival.env and self._fills_blanks else ()
+        return [text for text in templates if text in (known_commands(arrival.info) or ())]
+
+    def _read_key(self, arrival: Arrival, episode: _Episode, listed: tuple[str, ...]) -> str:
+        """Return the key of an arrival's state. A refused command leaves the state as it was."""
+        score = float(arrival.info["score"])
+        is_refused = not arrival.info.get("valid", True)
+        if is_refused and episode.key and (score, listed) == (episode.score, episode.listed):
+            return episode.key
+        if _has_rooms(arrival):
+            episode.rooms.read(arrival.observation, listed or DIRECTIONS, arrival.command or "")
+        env = arrival.env
+        world = arrival.observation if env is None else env.state_key()
+        # Of a game that knows no key but its text, the way here may matter too.
+        is_whole = world != arrival.observation or (env is not None and env.fully_observed)
+        way = () if is_whole else (episode.key, arrival.command or "")
+        return f"{derive_seed(episode.task, world, repr(score), *way, *listed):x}"
+
+    def _first_offer(self, arrival: Arrival, episode: _Episode) -> Offer:
+        """Return a new state's list, before the model is asked."""
+        place = episode.rooms.place or arrival.observation
+        kept = episode.memory.places.get(f"{episode.task} {place}", {})
+        effective = [command for command in kept if kept[command]][-_MOST_EFFECTIVE:]
+        untried = [command for command in kept if not kept[command]]
+        directions = DIRECTIONS if _has_rooms(arrival) and not episode.listed else ()
+        added = [*directions, *effective, *untried[-self._prior.settings.proposals :]]
+        commands = _join(episode.listed, added)
+        return Offer(episode.key, place, commands, len(episode.listed), (0.0,) * len(commands))
+
+    def _note_turn(self, episode: _Episode, command: str, *, is_idle: bool) -> None:
+        """Record what a command has done in the episode's last state, and in its place."""
+        states, places = episode.memory
+        offer = states[episode.key]
+        self.counts.update(turns=1, idle=int(is_idle))
+        idle = tuple(other for other in offer.idle if other != command)
+        if command not in offer.commands[: offer.listed]:
+            place = f"{episode.task} {offer.place}"
+            kept = dict(places.get(place, {}))
+            if kept.pop(command, False) or not is_idle:
+                kept[command] = True
+            places[place] = kept
+            idle += (command,) * is_idle
+        turns = offer.turns + (1.0 if is_idle else _EFFECTIVE_TURN)
+        states[offer.key] = offer._replace(idle=idle, turns=turns)
+
+    def _ask(self, due: list[tuple[Arrival, _Episode]]) -> None:
+        """Add new proposals to these states; one that got none is asked about again."""
+        for _ in range(self._prior.settings.tries):
+            if not due:
+                return
+            answers = self._prior.propose([self._moment(*pair) for pair in due])
+            pairs = zip(due, answers, strict=True)
+            due = [pair for pair, answer in pairs if not self._add(*pair, answer)]
+        for _, episode in due:
+            offer = episode.memory.states[episode.key]
+            if not offer.commands:
+                episode.memory.states[offer.key] = offer._replace(commands=(_FALLBACK,), votes=(0,))
+
+    def _moment(self, arrival: Arrival, episode: _Episode) -> PriorInput:
+        offer, env = episode.memory.states[episode.key], arrival.env
+        first = max(len(episode.history) - self._prior.settings.history, 0)
+        return PriorInput(
+            episode.observation,
+            arrival.info["instruction"],
+            episode.listed,
+            tuple(episode.history[first:]),
+            seed=derive_seed(self._seed, offer.key),
+            turn=len(episode.history),
+            past_lists=tuple(episode.lists[first:]),
+            game=GameKind() if env is None else GameKind(env.family, env.reply_tag),
+            offer=offer,
+        )
+
+    def _add(self, arrival: Arrival, episode: _Episode, answer: Mapping[str, float]) -> bool:
+        """Add an answer's commands and weights to a state; return whether it had any."""
+        states, places = episode.memory
+        offer = states[episode.key]
+        templates = self._templates(arrival)
+        spellings = {command.casefold(): command for command in offer.commands}
+        weights: dict[str, float] = {}
+        for written, weight in answer.items():
+            command = _spell_move(written) if _has_rooms(arrival) else written
+            command = spellings.get(command.casefold(), command)
+            if not templates or command in offer.commands or _fills(command, templates):
+                weights[command] = weights.get(command, 0.0) + weight
+        commands = _join(offer.commands, weights)
+        old = dict(zip(offer.commands, offer.votes, strict=True))
+        votes = tuple(old.get(command, 0.0) + weights.get(command, 0.0) for command in commands)
+        idle = tuple(command for command in offer.idle if command not in weights)
+        states[offer.key] = offer._replace(
+            commands=commands,
+            votes=votes,
+            idle=idle,
+            requests=offer.requests + 1,
+            turns=0.0,
+            patience=2 * offer.patience if offer.turns else offer.patience or _PATIENCE,
+        )
+        place = f"{episode.task} {offer.place}"
+        kept, new = places.get(place, {}), commands[len(offer.commands) :]
+        places[place] = {**kept, **{command: kept.get(command, False) for command in new}}
+        self.counts["asked"] += 1
+        self._note_answer(has_commands=bool(weights))
+        return bool(weights)
+
+    def _note_answer(self, *, has_commands: bool) -> None:
+        """Warn once where the model has long proposed nothing."""
+        if self._failures < _MOST_FAILURES:
+            self._failures = 0 if has_commands else self._failures + 1
+            if self._failures == _MOST_FAILURES and self._is_shared:
+                _logger.warning(
+                    "%s proposed no command in %d requests in a row: its replies were cut off or "
+                    "could not be read. Raise language.max_new_tokens, or take a larger model",
+                    *(self._prior.model.name, _MOST_FAILURES),
+                )
+
+
+def make_proposer(
+    prior: object, memory: Memory, run: LatentSettings, *, is_shared: bool
+) -> Proposer | None:
+    """Return a ``Proposer``; None where there is no prior that writes and may propose."""
+    if not isinstance(prior, LanguagePrior) or prior.settings.propose == "never":
+        return None
+    return Proposer(prior, memory, run, is_shared=is_shared)
+
+
+def _is_due(offer: Offer) -> bool:
+    return offer.turns >= offer.patience
+
+
+def _has_rooms(arrival: Arrival) -> bool:
+    return arrival.env is not None and find_family(arrival.env.family).has_rooms
+
+
+def _fills(command: str, templates: Sequence[str]) -> bool:
+    """Return whether a command is one of the templates with other text for its ``<blank>``."""
+    ends = ((text.partition("<")[0], text.rpartition(">")[2]) for text in templates)
+    return any(command.startswith(head) and command.endswith(tail) for head, tail in ends)
+
+
+def _spell_move(command: str) -> str:
+    """Return a command of a text adventure in lower case, and ``go north`` as ``north``."""
+    short = command.lower().removeprefix("go ")
+    return short if short in DIRECTIONS else command.lower()
+
+
+def _join(commands: Iterable[str], added: Iterable[str]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys((*commands, *added)))

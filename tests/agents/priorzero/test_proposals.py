@@ -1,0 +1,227 @@
+"""The language model proposes commands: its replies, the lists that they make, and whole runs."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from pz_agents._legacy.stored_runs import upgrade_run
+from pz_agents.acting.root_prior import OFFER, Arrival
+from pz_agents.models import load_model
+from pz_agents.models.scripted import ScriptedModel
+from pz_agents.priorzero._ranked_lists import read_listed_commands
+from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.prior import LanguageSettings, make_prior
+from pz_agents.priorzero.proposals import DIRECTIONS, make_proposer, read_memory
+from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.training.metrics import read_metrics
+from pz_agents.training.run import settings_of, train
+from pz_envs.catalog import make_env
+from pz_envs.errors import ConfigError
+from tests.support.chat_prior import ESCAPE, SCENES, SOLUTION, ChatPrior, Escape, small_run
+
+pytestmark = pytest.mark.usefixtures("no_plots")
+
+
+class Player:
+    """Plays one game with a proposer whose model replies with ``lists``, one after another."""
+
+    def __init__(self, env, *lists, is_shared=True, **language):
+        self.env, self.prompts, replies = env, [], iter(lists)
+
+        def reply(prompt, seed):
+            self.prompts.append(prompt)
+            return "\n".join(f"{n}. {text}" for n, text in enumerate(next(replies, ()), start=1))
+
+        model = ScriptedModel(reply, template="chat")
+        prior = make_prior(model, LanguageSettings(kind="generate", **language))
+        run = settings_of(small_run("tiny"))
+        self.proposer = make_proposer(prior, read_memory(None), run, is_shared=is_shared)
+
+    def play(self, command=None):
+        if command is None:
+            text, info = self.env.reset(seed=0)
+        else:
+            text, *_, info = self.env.step(command)
+        [info] = self.proposer.complete_lists([Arrival(0, self.env, text, info, command)])
+        return info.get(OFFER)
+
+
+@pytest.mark.parametrize(
+    ("reply", "commands"),
+    [
+        (
+            "1. Look first.\n2. Then act.\n\n1. open safe\n2) **take key**",
+            ["open safe", "take key"],
+        ),
+        ("1. `north` (to explore)\n2. east - it may lead on", ["north", "east"]),
+        ("1. (8 - 3) * 2\n2. <answer>7 - x</answer>\n3. 0.5", ["(8 - 3) * 2", "7 - x", "0.5"]),
+        ("<think>1. west</think>I do not know.", []),
+    ],
+)
+def test_a_list_of_proposals_loses_its_marks_and_keeps_its_formulas(reply, commands):
+    assert read_listed_commands(reply) == commands
+
+
+def test_a_state_keeps_its_proposals_and_the_model_is_asked_again_after_idle_turns():
+    player = Player(Escape(), ["sing", "jump"], ["open safe", "jump"])
+    first = player.play()
+    assert first.commands == ("sing", "jump")
+    idle = player.play("sing")
+    assert (idle.key, idle.idle, len(player.prompts)) == (first.key, ("sing",), 1)
+    *_, longer = map(player.play, ["jump", "sing", "jump"])
+    assert (longer.key, longer.commands) == (first.key, ("sing", "jump", "open safe"))
+    assert longer.idle == ("sing",)  # `jump` was proposed again
+    assert SCENES[0] in player.prompts[1]
+    assert "without effect] sing; jump" in player.prompts[1]
+    assert "Nothing happens" not in player.prompts[1]
+    assert player.play().commands == longer.commands
+    assert len(player.prompts) == 2
+
+
+def test_held_out_episodes_learn_nothing_from_each_other():
+    player = Player(Escape(), ["sing"], ["jump"], is_shared=False)
+    assert [player.play().commands, player.play().commands] == [("sing",), ("jump",)]
+
+
+class Hints(Escape):
+    def state_key(self):
+        return self._outcome.observation
+
+
+def test_equal_texts_are_different_states_in_a_game_without_a_key():
+    player = Player(Hints(), ["50"], ["25"], ["12"])
+    offers = [player.play(), player.play("50"), player.play("25")]
+    assert [offer.commands[-1] for offer in offers] == ["50", "25", "12"]
+    assert len({offer.key for offer in offers}) == 3
+
+
+class Room(Escape):
+    family = "textworld"
+
+    def _start(self, seed, options):
+        return replace(super()._start(seed, options), observation="-= Vault =-\nYou are in it.")
+
+
+def test_a_room_offers_the_directions_and_hands_on_all_but_its_idle_proposals():
+    player = Player(Room(), ["Go North", "sing", "open safe", "take key"], ["jump"])
+    first = player.play()
+    assert set(first.commands) == {*DIRECTIONS, "sing", "open safe", "take key"}
+    player.play("sing")
+    player.play("west")
+    opened = player.play("open safe")
+    assert (opened.place, opened.idle) == (first.place, ())
+    assert set(opened.commands) == {*DIRECTIONS, "open safe", "take key", "jump"}
+
+
+def test_a_list_is_left_alone_unless_proposals_are_asked_for():
+    line = make_env("pz/NumberLine-v0")
+    assert Player(line, ["jump"]).play() is None
+    assert Player(line, propose="never").proposer is None
+    offer = Player(line, ["jump", "-"], propose="always").play()
+    assert (offer.commands, offer.listed) == (("-", "+", "jump"), 2)
+    assert offer.votes == pytest.approx((1 / 3, 0, 2 / 3))
+
+
+def test_in_the_shop_only_queries_are_proposed():
+    with make_env("pz/WebShop-v0", admissible_commands=True) as shop:
+        player = Player(shop, ["search[red shoes]", "click[buy now]"])
+        offer = player.play()
+        assert offer.commands[offer.listed :] == ("search[red shoes]",)
+        assert player.play("search[red shoes]") is None
+
+
+@pytest.mark.parametrize(
+    ("kind", "reply"),
+    [
+        ("score", " open safe\nmore"),
+        ("reason", " It is shut.\nAction: open safe"),
+        ("transcript", " open safe\n"),
+        ("own", "<think>It is shut.</think><action>open safe</action>"),
+    ],
+)
+def test_a_prior_that_scores_samples_its_proposals(kind, reply):
+    seeds = []
+    model = ScriptedModel(lambda prompt, seed: seeds.append(seed) or reply, template="chat")
+    prior = make_prior(model, LanguageSettings(kind=kind, proposals=3))
+    proposer = make_proposer(prior, read_memory(None), settings_of(small_run("x")), is_shared=True)
+    env = Escape()
+    [info] = proposer.complete_lists([Arrival(0, env, *env.reset(seed=0), None)])
+    assert (info["admissible_commands"], len(set(seeds))) == (("open safe",), 3)
+
+
+def late_guess(body):
+    """Propose nonsense, and the right command only once told that the nonsense did nothing."""
+    prompt = body["messages"][-1]["content"]
+    if "without effect" not in prompt:
+        return "1. sing\n2. jump"
+    scene = prompt.partition("CURRENT OBSERVATION")[2]
+    return next(
+        f"1. {right}" for seen, right in zip(SCENES, SOLUTION, strict=False) if seen in scene
+    )
+
+
+def test_exploring_returns_along_growing_lists_and_resumes_exactly(tmp_path):
+    def stop(step, steps, metrics):
+        if step == 2:
+            raise KeyboardInterrupt
+
+    changes = {"env": ESCAPE, "steps": 3, "turns_per_step": 40, "max_turns": 20}
+    with ChatPrior(late_guess) as server:
+        settings = settings_of(small_run(server.spec, **changes, exploring={"fit_updates": 40}))
+        policy = train(settings, tmp_path / "whole")
+        with pytest.raises(KeyboardInterrupt):
+            train(settings, tmp_path / "cut", on_progress=stop)
+        resumed = train(settings, tmp_path / "cut")
+        [episode] = play_held_out(PriorZeroAgent(folder=str(policy)), ESCAPE, 1)
+    for name in ("model.pt", "proposals.json"):
+        assert (policy / name).read_bytes() == (resumed / name).read_bytes()
+    assert episode.success
+    graph = json.loads(next((tmp_path / "whole").glob("checkpoints/*3/graphs.json")).read_text())
+    [stored] = graph["games"].values()
+    assert len({state[3] for state in stored["states"] if len(state) > 3}) == len(SOLUTION)
+    assert read_metrics(tmp_path / "whole/metrics.jsonl")[-1]["proposals/states"] == len(SOLUTION)
+
+
+@pytest.mark.parametrize("algorithm", ["priorzero", "priorzero-ppo"])
+def test_a_model_learns_from_its_own_proposals_in_countdown(algorithm, tmp_path):
+    given = {"algorithm": algorithm, "env": "pz/Countdown-v0", "preset": "smoke", "model": "mini"}
+    policy = train(settings_of(given), tmp_path)
+    assert read_metrics(tmp_path / "metrics.jsonl")[-1]["train/llm_updates"] >= 1
+    offers = read_memory(policy).states.values()
+    assert all(len(offer.commands) > 1 for offer in offers)
+    assert load_model(str(policy / "language"))
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"algorithm": "unizero", "env": "pz/Countdown-v0"},
+        {"algorithm": "priorzero", "env": "pz/Math-v0", "language": {"propose": "never"}},
+        {
+            "algorithm": "planner",
+            "env": "pz/NumberLine-v0",
+            "env_kwargs": {"admissible_commands": False},
+        },
+    ],
+)
+def test_a_method_without_proposals_is_refused_where_there_is_no_list(given, tmp_path):
+    with pytest.raises(ConfigError, match=r"lists none.*can propose"):
+        train(settings_of(given | {"preset": "smoke"}), tmp_path / "run")
+    assert not (tmp_path / "run").exists()
+
+
+def test_a_run_of_an_earlier_release_keeps_the_shops_template():
+    stored = {"algorithm": "priorzero", "env": "pz/WebShop-v0", "language": {"model": "mini"}}
+    assert upgrade_run(stored)["language"]["propose"] == "never"
+    assert "propose" not in upgrade_run(stored | {"env": "pz/Zork1-v0"})["language"]
+
+
+@pytest.mark.parametrize("algorithm", ["priorzero", "priorzero-ppo"])
+def test_a_taught_model_gets_its_own_prompt_unless_a_kind_is_named(algorithm):
+    def kind(**language):
+        given = {"algorithm": algorithm, "env": ESCAPE, "preset": "debug", "language": language}
+        return settings_of(given).language.kind
+
+    assert {kind(model=name) for name in ("mini", "mini-prior", "recipe:math")} == {"own"}
+    assert kind(model="tiny") == kind(model="mini", kind="score") == "score"

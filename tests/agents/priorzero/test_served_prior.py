@@ -1,0 +1,149 @@
+"""A model behind a server as the prior: one flag, requests side by side, and each paid once."""
+
+import json
+import threading
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+from pz_agents.acting.root_prior import PriorInput
+from pz_agents.cli import app
+from pz_agents.errors import NoAccessError, WrongModelError
+from pz_agents.models import load_model, tiny_folder
+from pz_agents.priorzero.prior import LanguageSettings, make_prior
+from pz_agents.training.metrics import read_metrics
+from pz_agents.training.run import settings_of, train
+from pz_envs.errors import ConfigError
+from tests.support.chat_prior import ChatPrior, small_run
+from tests.support.strict_server import Refused, error
+
+pytestmark = pytest.mark.usefixtures("no_plots")
+
+MOMENTS = [PriorInput(f"Room {number}.", "", ("+", "-")) for number in range(4)]
+
+
+def ranks(body):
+    return "1. +\n2. -"
+
+
+def prior_of(spec, **language):
+    return make_prior(load_model(spec), LanguageSettings(model=spec, **language))
+
+
+def distinct(requests):
+    return {json.dumps(body, sort_keys=True) for body in requests}
+
+
+@pytest.mark.parametrize("kind", ["score", "reason", "own", "transcript", "generate"])
+def test_a_chat_api_ranks_the_commands_whatever_the_kind(kind):
+    with ChatPrior(ranks) as server:
+        [opinion] = prior_of(server.spec, kind=kind).score_actions(MOMENTS[:1])
+    assert np.exp(opinion.scores) == pytest.approx([2 / 3, 1 / 3])
+
+
+def scores(body):
+    told = [None, *({str(token): {"logprob": -1.0}} for token in body["prompt"][1:])]
+    return Refused({"choices": [{"text": "", "prompt_logprobs": told}]}, 200)
+
+
+def writes_only(body):
+    return Refused({"choices": [{"text": "1. -", "finish_reason": "stop"}]}, 200)
+
+
+@pytest.mark.parametrize(("answer", "kind"), [(scores, "score"), (writes_only, "generate")])
+def test_a_server_with_token_ids_scores_if_it_can_and_is_not_asked_twice(answer, kind):
+    with ChatPrior(answer) as server:
+        spec = f"{server.spec}?tokenizer={tiny_folder()}"
+        prior = prior_of(spec)
+        first, asked = prior.score_actions(MOMENTS), len(server.seen)
+        again = prior_of(spec).score_actions(MOMENTS)
+    assert prior.settings.kind == kind
+    assert len(server.seen) - asked == 2 * (kind == "generate")  # it may score by now
+    assert [list(one.scores) for one in again] == [list(one.scores) for one in first]
+
+
+def test_a_server_that_answers_nothing_is_refused_before_the_first_turn():
+    with (
+        ChatPrior(lambda body: Refused(error("no such route"), 400)) as server,
+        pytest.raises(WrongModelError, match=r"leave `\?tokenizer=` out.*generate"),
+    ):
+        prior_of(f"{server.spec}?tokenizer={tiny_folder()}")
+
+
+def test_the_states_of_a_search_are_asked_about_together_and_equal_ones_once():
+    together = threading.Barrier(len(MOMENTS), timeout=60)
+
+    def wait_for_all(body):
+        if "Room" in str(body):
+            together.wait()
+        return ranks(body)
+
+    with ChatPrior(wait_for_all) as server:
+        prior = prior_of(server.spec, keep_replies=False)
+        assert all(one.scores is not None for one in prior.score_actions(MOMENTS * 2))
+        assert len(server.seen) == 1 + len(MOMENTS)
+        prior.score_actions(MOMENTS)
+    assert len(server.seen) == 1 + 2 * len(MOMENTS)
+
+
+def test_a_failed_request_costs_the_others_nothing_and_a_lost_key_ends_the_run():
+    statuses = {"Room 0": 400, "Room 9": 401}
+
+    def answer(body):
+        failed = [status for room, status in statuses.items() if room in str(body)]
+        return Refused(error("no"), failed[0]) if failed else ranks(body)
+
+    with ChatPrior(answer) as server:
+        prior = prior_of(server.spec)
+        assert [one.scores is None for one in prior.score_actions(MOMENTS)] == [1, 0, 0, 0]
+        assert sum("Room 1" in str(body) for body in server.seen) == 1
+        with pytest.raises(NoAccessError):
+            prior.score_actions([PriorInput("Room 9.", "", ("+",))])
+
+
+def test_a_lost_run_resumes_without_paying_twice_and_another_seed_pays_less(tmp_path):
+    def lose_the_step(step, steps, metrics):
+        raise KeyboardInterrupt
+
+    with ChatPrior(ranks) as server:
+        settings = settings_of(small_run(server.spec, language={"history": 1}))
+        with pytest.raises(KeyboardInterrupt):
+            train(settings, tmp_path / "lost", on_progress=lose_the_step)
+        # Another folder has neither a checkpoint nor a log, as after a kill in the first step.
+        train(settings, tmp_path / "first")
+        first = len(server.seen)
+        train(settings.model_copy(update={"seed": 1}), tmp_path / "second")
+    assert len(distinct(server.seen)) == len(server.seen)
+    assert 0 < len(server.seen) - first < first
+    assert read_metrics(tmp_path / "first/metrics.jsonl")[-1]["failed_priors"] == 0
+
+
+def test_a_preset_that_trains_its_prior_refuses_a_served_one(tmp_path):
+    given = {"algorithm": "priorzero", "env": "pz/NumberLine-v0", "preset": "debug"}
+    with ChatPrior(ranks) as server, pytest.raises(ConfigError, match="wm_llm_ratio=1"):
+        train(settings_of(given | {"model": server.spec}), tmp_path)
+    assert not server.seen
+
+
+def evaluate(*words):
+    return CliRunner().invoke(app, ["eval", "--env", "pz/NumberLine-v0", *map(str, words)])
+
+
+def test_eval_states_and_limits_what_the_prior_costs(tmp_path):
+    with ChatPrior(ranks) as server:
+        train(settings_of(small_run(server.spec, steps=1)), tmp_path)
+        words = ["--agent", tmp_path, "--price", "*=0,100000", "--concurrency", 1]
+        before = len(server.seen)
+        stopped = evaluate(*words, "--max-usd", 0.25)
+        assert "limit of $0.25" in str(stopped.exception)
+        assert len(server.seen) - before == 3
+        assert "API total: $0.3000 for 3 requests" in stopped.stderr
+        assert evaluate(*words, "-n", 2).exit_code == 0
+        assert "API total: $0.0000" in evaluate(*words, "-n", 2).stderr
+
+
+def test_eval_refuses_a_model_for_mcts():
+    assert "takes no language model" in str(
+        evaluate("--agent", "mcts", "--model", "mini").exception
+    )
