@@ -108,12 +108,7 @@ def run(
     ] = None,
     retry_failed: options.RetryOption = False,
     fresh: options.FreshOption = None,
-    max_usd: Annotated[
-        float | None,
-        typer.Option(
-            "--max-usd", metavar="USD", min=0, help="Stop when this many dollars are spent."
-        ),
-    ] = None,
+    max_usd: options.MaxUsdOption = None,
     price: options.PriceOption = None,
     gpu_price: options.GpuPriceOption = options.GPU_PRICE,
     as_json: options.JsonOption = False,
@@ -489,6 +484,8 @@ def view(
         typer.Option("--agent", "-a", metavar="NAME", help="Your agent, for a run trained in it."),
     ] = None,
     overrides: options.SetOption = None,
+    max_usd: options.MaxUsdOption = None,
+    price: options.PriceOption = None,
 ) -> None:
     """Replay a trained run, or show episodes and why they failed.
 
@@ -510,7 +507,15 @@ def view(
         raise ConfigError(f"--agent and --set go with a run's folder, and `{names[0]}` is none")
     shown = [
         replay.play(
-            name, episodes, agent=agent, env=env, overrides=overrides or (), failed_only=failed
+            name,
+            episodes,
+            agent=agent,
+            env=env,
+            overrides=overrides or (),
+            failed_only=failed,
+            prices=price or (),
+            max_usd=max_usd,
+            warn=_warn,
         )
         if folder
         else viewing.select(runs, name, suite, env, failed_only=failed)

@@ -107,6 +107,10 @@ FreshOption = Annotated[
         help="Measure this cell or algorithm again from the start.",
     ),
 ]
+MaxUsdOption = Annotated[
+    float | None,
+    typer.Option("--max-usd", metavar="USD", min=0, help="Stop when this many dollars are spent."),
+]
 PriceOption = Annotated[
     list[str] | None,
     typer.Option(

@@ -9,7 +9,7 @@ import contextlib
 import os
 import re
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,7 +17,7 @@ from rich.console import Console
 
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.training.run_notes import read_rollouts
-from pz_bench.commands import notes
+from pz_bench.commands import api_notes, notes
 from pz_bench.commands.measuring import measure_selection
 from pz_bench.commands.sides import find_side
 from pz_bench.commands.view import Shown, select
@@ -51,6 +51,9 @@ def play(
     env: str | None = None,
     overrides: Sequence[str] = (),
     failed_only: bool = False,
+    prices: Sequence[str] = (),
+    max_usd: float | None = None,
+    warn: Callable[[Iterable[str]], None] = lambda lines: None,
 ) -> Shown:
     """Play the run's first held-out episodes, and return them.
 
@@ -61,6 +64,9 @@ def play(
         env: the environment; None: those of the run.
         overrides: ``path=value`` texts, as for ``pz-bench run --set``.
         failed_only: leave out episodes that succeeded.
+        prices: of API models, as for ``pz-bench run --price``.
+        max_usd: what they may bill.
+        warn: is given a line on what they have billed.
 
     Raises:
         ConfigError: the run cannot play so.
@@ -72,11 +78,12 @@ def play(
     selection = read_options(
         matrix=None, agents=[agent or run], envs=[env] if env else None, data=None,
         episodes=str(max(episodes, int(number or 0) + 1)), models=[run] if agent else None,
-        seeds="0", overrides=overrides, suite="replay", prices=None,
+        seeds="0", overrides=overrides, suite="replay", prices=prices, max_usd=max_usd,
     )  # fmt: skip
     with tempfile.TemporaryDirectory(prefix="pz-replay-") as folder:
         runs = Path(folder)
         jobs = measure_selection(selection, runs, Console(quiet=True), lambda lines: None)
+        warn(api_notes.describe_spending(runs, jobs, selection.matrix))
         if problem := next(notes.list_problems(runs, jobs), None):
             raise ConfigError(f"{name} cannot be replayed. {problem.partition('  log: ')[0]}")
         parts = [

@@ -46,6 +46,7 @@ from pz_bench.runner.launcher import start_cell as start_cell
 from pz_bench.runner.lookup import Lookup, examine
 from pz_bench.runner.metering import Allowance, api_models, revoke_allowance
 from pz_bench.runner.node import Node, Schedule, need_of
+from pz_bench.runner.refusals import explain_refusal
 from pz_envs._version import VERSION
 from pz_envs.catalog import find, missing
 from pz_envs.errors import ConfigError, did_you_mean
@@ -107,6 +108,8 @@ def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -
             reasons[names] = unavailable(job.spec)
         if (why := reasons[names]) is not None:
             job.state, (job.reason, job.command) = "not_run", why
+        elif refusal := explain_refusal(job.spec):
+            job.state, job.reason = "not_run", refusal
     return jobs
 
 

@@ -31,6 +31,7 @@ from pz_agents.models import find_recipe_model
 from pz_agents.models._specs import PRETRAINED
 from pz_agents.models.metering import Spending
 from pz_agents.models.prices import Price, price_of
+from pz_agents.priorzero.served import is_served
 from pz_agents.sdk.loading import BUILT_IN, load_object
 from pz_agents.training.settings import TrainSettings
 from pz_agents.training.spending import check_priced, read_bill
@@ -85,6 +86,9 @@ SIMULATION_SECONDS = 0.01
 IMAGINED_SECONDS = 0.001
 """Seconds of a simulation in a world model of width 96, its share of learning included, on one
 core."""
+
+_SCORED_COMMANDS = 10
+"""Commands of a state; a server reads the whole prompt again to score each."""
 
 STORED_BYTES = 12
 """Bytes on disk for each token that a training has played: its id, its log-prob, its text."""
@@ -349,6 +353,29 @@ def expected(spec: CellSpec, guess: Estimate, price: Price | None, gpu_price: fl
     return Cost(usd, reads + writes, spec.episodes * turns, guess.hours or 0.0)
 
 
+def estimate_prior_usd(spec: CellSpec, prices: Mapping[str, Price]) -> float:
+    """Return what a cell's served prior bills if every turn takes a request.
+
+    Returns, kept replies and proposals save many of these, so no limit is held against it.
+    """
+    settings: Any = training_settings(spec) if spec.is_trained else None
+    language = getattr(settings, "language", None)
+    if language is None or not is_served(language.model):
+        return 0.0
+    if (price := price_of(language.model, prices)) is None:
+        return 0.0
+    used = max(1.0, USED_TURNS * settings.max_turns)
+    turns = spec.episodes * max(1.0, USED_TURNS * spec.max_turns)
+    if spec.trains:  # an evaluation plays with the search, and with the prior alone
+        evaluations = math.ceil(settings.steps / (settings.eval_every or settings.save_every))
+        episodes = spec.episodes if settings.eval_episodes == "all" else settings.eval_episodes
+        turns += _collected_turns(settings) + 2 * evaluations * episodes * used
+    prompt = (2 + min(language.history, used / 2)) * OBSERVATION_TOKENS  # with the rules
+    if language.as_asked().kind == "generate":
+        return price.usd(Spending(round(turns * prompt), round(turns * language.max_new_tokens)))
+    return price.usd(Spending(round(turns * prompt * _SCORED_COMMANDS)))
+
+
 def spent(
     runs: Path,
     job: Job,
@@ -484,10 +511,11 @@ class Line:
     estimate: Estimate
     price: Price | None = None
     bookings: Sequence[Booking] = ()
+    prior_usd: float = 0.0
 
     def usd(self, gpu_price: float) -> float:
         """Return what the cell is estimated to cost, in dollars."""
-        return expected(self.job.spec, self.estimate, self.price, gpu_price).usd
+        return expected(self.job.spec, self.estimate, self.price, gpu_price).usd + self.prior_usd
 
 
 def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[Line]:
@@ -502,7 +530,13 @@ def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[
     }
     bookings = _book(jobs, guesses, node)
     return [
-        Line(job, guesses[job.id], price_of(job.spec.model, prices), bookings.get(job.id, ()))
+        Line(
+            job,
+            guesses[job.id],
+            price_of(job.spec.model, prices),
+            bookings.get(job.id, ()),
+            estimate_prior_usd(job.spec, prices),
+        )
         for job in jobs
     ]
 

@@ -1,0 +1,105 @@
+# The seven methods in the six environments, with four controls, in sizes for a CPU. The starts are
+# those of the matrix `study`; `--model M` puts your own in their place. The sizes come from the
+# preset `grid`, so that this tries every cell in small ones:
+#   pz-bench run --matrix grid --set train.preset=smoke --set max_turns=4 --seeds 0 -n 2
+# It needs Zork I, ALFWorld's games, WebShop's 1,000 products (pz-envs data get), and ScienceWorld.
+name: grid
+title: Seven methods in six environments
+question: Which method learns what, from the same small start?
+tables:
+  - title: Seven methods in six environments
+    columns: ["*"]
+    note: >-
+      Each column is a reduction. Jericho is Zork I alone, with its fixed seed and the fast lists,
+      and is scored on the game that was trained. ALFWorld is scored on valid_seen. WebShop has 1,000
+      products and generated goals. ScienceWorld has one task and its short lists. Countdown has
+      three numbers up to 20. Math has generated problems of level 1, not DAPO's.
+      The first four columns give every row the admissible commands.
+      Countdown and Math have no list, so unizero cannot run there. The language models of priorzero
+      and priorzero-ppo propose eight answers, and in these tasks of one turn the search merely
+      chooses among them. In WebShop they propose the query, where unizero searches for the whole
+      instruction. Proposals use the game's state key to tell states apart.
+      The three searching methods train on 320 episodes, but unizero and priorzero on 10,000 steps
+      in Zork I, with the preset exploring. The others train on 320 episodes in the games, 1,920 in
+      WebShop and 7,680 in Countdown and Math. The prior of priorzero is frozen.
+seeds: [0, 1, 2]
+controls: [prior alone]
+defaults:
+  train: {preset: grid}
+rows:
+  - &zork
+    label: "{algorithm}"
+    column_label: Zork I
+    algorithms: [unizero, priorzero, priorzero-ppo]
+    models: [mini-prior]
+    environments: [pz/Zork1-v0]
+    env_kwargs: {admissible_mode: fast, fixed_seed: true}
+    episodes: 4
+    max_turns: 100
+  - {<<: *zork, algorithms: [grpo, opmd, raft, r3l, grpo-shuffled, zeroshot, random], models: [mini]}
+  - &all
+    label: "{algorithm}"
+    column_label: ALFWorld
+    algorithms: [unizero, priorzero, priorzero-ppo, grpo, opmd, raft, r3l, grpo-shuffled, zeroshot,
+                 random]
+    models: [mini]
+    environments: [pz/ALFWorld-v0]
+    episodes: all
+    max_turns: 30
+  - <<: *all
+    column_label: WebShop
+    models: [mini-shop]
+    environments: [pz/WebShop-v0]
+    env_kwargs: {source: products_1000, goals: synthetic}
+    episodes: 200
+    max_turns: 8
+  - <<: *all
+    column_label: ScienceWorld
+    models: ["recipe:scienceworld"]
+    environments: [pz/ScienceWorld-FindNonLivingThing-v0]
+    env_kwargs: {admissible_mode: short}
+    episodes: 75
+    max_turns: 12
+  - <<: *all
+    column_label: Countdown
+    models: ["recipe:countdown"]
+    environments: [pz/Countdown-v0]
+    env_kwargs: {numbers: 3, max_number: 20, operators: "+-*"}
+    episodes: 300
+    max_turns: 1
+  - <<: *all
+    column_label: Math
+    models: ["recipe:math"]
+    environments: [pz/Math-v0]
+    env_kwargs: {level: 1}
+    episodes: 300
+    max_turns: 1
+adjust:
+  - {algorithm: "*zero", train: {preset: "cpu,grid", read_instruction: true}}
+  - {algorithm: "*zero", env: pz/Zork1-v0, train: {preset: exploring, read_instruction: false}}
+  - {algorithm: priorzero, players: [{agent_kwargs: {mode: llm}, label: prior alone}]}
+  - {algorithm: priorzero-ppo, train: {preset: "quick,grid", read_instruction: true}}
+  - {algorithm: priorzero-ppo, env: pz/Zork1-v0, train: {read_instruction: false}}
+  # A plain attempt takes the place of a retry that no report asks for.
+  - {algorithm: r3l, train: {options: {fill_groups: true}}}
+  # How each start plays and learns in `study`. The glob names the rows that do not search.
+  - &whole
+    algorithm: "[gorz]*"
+    model: mini
+    agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 16}
+    train: {choose: whole, max_new_tokens: 256, learning_rate: 2.5e-4}
+  - <<: *whole
+    model: mini-shop
+    agent_kwargs: {choose: true, temperature: 0.4, max_new_tokens: 32}
+    train: {choose: true, max_new_tokens: 32, learning_rate: 3.0e-4}
+  - <<: *whole
+    model: "recipe:scienceworld"
+    train: {choose: whole, max_new_tokens: 16, learning_rate: 6.0e-4}
+  - <<: *whole
+    model: "recipe:countdown"
+    agent_kwargs: {choose: false, temperature: 1.0, max_new_tokens: 256}
+    train: {choose: false, max_new_tokens: 112, learning_rate: 1.5e-4}
+  - <<: *whole
+    model: "recipe:math"
+    agent_kwargs: {choose: false, temperature: 0.0, max_new_tokens: 20}
+    train: {choose: false, max_new_tokens: 20, learning_rate: 6.0e-4}
