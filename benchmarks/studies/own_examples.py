@@ -24,8 +24,8 @@ def main() -> None:
     parser.add_argument("--out", type=Path, required=True)
     parser.add_argument("--model", default="HuggingFaceTB/SmolLM2-135M-Instruct")
     parser.add_argument("--seeds", type=int, nargs="+", default=[0, 1, 2])
-    parser.add_argument("--steps", type=int, default=2)
-    parser.add_argument("--tests", type=int, default=64)
+    parser.add_argument("--steps", type=int, default=3)
+    parser.add_argument("--tests", type=int, default=100)
     arguments = parser.parse_args()
     for seed in arguments.seeds:
         run = arguments.out / f"seed-{seed}"

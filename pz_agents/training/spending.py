@@ -116,6 +116,10 @@ class RunMeter(LoggingMeter):
         super().add(spending)
         self._write(spending)
 
+    def usd(self, spending: Spending) -> float | None:
+        """Return what ``spending`` costs in dollars; None if the model has no price."""
+        return None if self._price is None else self._price.usd(spending)
+
     def _find_stop(self) -> str | None:
         limit = self._terms.max_usd
         if limit is None:
