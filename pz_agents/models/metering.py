@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import contextlib
 import json
+import logging
 import os
 import pkgutil
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextvars import ContextVar
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from pz_agents.models.protocol import Completion, GenerateRequest
+from pz_envs.errors import ConfigError
 
 METER_VARIABLE = "PZ_METER"
 """Tells a run's processes who meters their API models, as JSON: ``[module:factory, argument]``."""
 
-_loaded: ContextVar[dict[str, Any]] = ContextVar("loaded")
+_alive: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
+"""The spec of each API model that ``load_model`` has made."""
+
+_logger = logging.getLogger(__name__)
 
 
 class Spending(NamedTuple):
@@ -88,17 +93,35 @@ def attach_inherited_meter(model: Any, spec: str) -> None:
     """Give an API model the meter that ``METER_VARIABLE`` names, if that is set."""
     if not hasattr(model, "meter"):
         return
-    _loaded.get({})[spec] = model
+    _alive[model] = spec
     if named := os.environ.get(METER_VARIABLE):
         factory, argument = json.loads(named)
-        model.meter = pkgutil.resolve_name(factory)(argument, spec)
+        total, model.meter = model.meter.total, pkgutil.resolve_name(factory)(argument, spec)
+        model.meter.total = total
+
+
+def list_api_models() -> dict[str, Any]:
+    """Return the API models that this process has loaded and still holds, the newest by spec."""
+    return {spec: model for model, spec in list(_alive.items())}
 
 
 @contextlib.contextmanager
-def collect_api_models() -> Iterator[dict[str, Any]]:
-    """Yield a dictionary that gets the API models that the block loads, by their specs."""
-    token = _loaded.set({})
+def pass_on_meter(kind: type[Meter], argument: object) -> Iterator[None]:
+    """Meter every API model with ``kind(argument, spec)``, here and in new processes.
+
+    That includes those that were loaded before, such as a judge that a module holds.
+    """
+    os.environ[METER_VARIABLE] = json.dumps([f"{kind.__module__}:{kind.__name__}", argument])
     try:
-        yield _loaded.get()
+        for model, spec in list(_alive.items()):
+            try:
+                if type(model.meter) is Meter:
+                    attach_inherited_meter(model, spec)
+            except ConfigError as error:  # it may have nothing to do with the block
+                _logger.warning("a model that was loaded earlier is not counted: %s", error)
+        yield
     finally:
-        _loaded.reset(token)
+        os.environ.pop(METER_VARIABLE, None)
+        for model in list(_alive):
+            if type(model.meter) is kind:
+                model.meter = Meter(model.meter.total)

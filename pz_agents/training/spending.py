@@ -22,7 +22,7 @@ import pydantic
 
 from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import LimitReachedError
-from pz_agents.models.metering import METER_VARIABLE, Spending, sum_spending
+from pz_agents.models.metering import METER_VARIABLE, Spending, pass_on_meter, sum_spending
 from pz_agents.models.prices import Price, override_prices, price_of, without_address
 from pz_agents.models.reply_log import LoggingMeter
 from pz_agents.training._run_files import read_json
@@ -161,7 +161,7 @@ def meter_run(
     prices: Mapping[str, Price] = {},
     kind: type[RunMeter] = RunMeter,
 ) -> Iterator[None]:
-    """Meter the API models that this process and its workers load in the block.
+    """Meter the API models of this process, and of the workers that it starts in the block.
 
     A limit or a price that is not given is the one that the run had. Inside another such block for
     the same folder, that one holds.
@@ -176,11 +176,8 @@ def meter_run(
     run = {"folder": place, "terms": parse_settings(Bill, given, "train").model_dump()}
     with contextlib.suppress(OSError):  # whatever is wrong with the folder, the run reports it
         (folder / _REFUSAL).unlink()
-    os.environ[METER_VARIABLE] = json.dumps([f"{kind.__module__}:{kind.__name__}", run])
-    try:
+    with pass_on_meter(kind, run):
         yield
-    finally:
-        os.environ.pop(METER_VARIABLE, None)
 
 
 def _inherited() -> Mapping[str, Any]:

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model, merge_adapter
-from pz_agents.models.metering import collect_api_models
+from pz_agents.models.metering import list_api_models
 from pz_agents.rollout.episode import has_open_slots
 from pz_agents.sdk.changes import has_changed, watch_changes
 from pz_agents.training import checkpoint
@@ -132,8 +132,8 @@ def measure(folder: Path) -> int:
                     _seal(folder, "partial", None, began)
                     return TRAINED
                 with collect_warnings() as warnings:
-                    with collect_api_models() as loaded:
-                        agent, model = _player(spec, folder)
+                    agent, model = _player(spec, folder)
+                    loaded = list_api_models()
                     _store_play(spec, agent, folder)
                     others = {m: loaded[m] for m in other_api_models(spec) if m in loaded}
                     is_users = ":" in spec.algorithm and not spec.is_trained

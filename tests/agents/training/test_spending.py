@@ -52,6 +52,17 @@ def test_the_limit_and_the_bill_are_kept_and_logged_replies_are_free(tmp_path):
     assert "127.0.0.1" not in (tmp_path / "spending.json").read_text()
 
 
+def test_a_model_that_was_loaded_before_is_billed_to_each_run_that_asks_it(tmp_path):
+    with StrictServer(usage=USAGE) as api:
+        model = load_model(api.spec)
+        for run in "ab":
+            with meter_run(tmp_path / run, 1.0, CENT):
+                ask(model, 0)
+        ask(model, 0)
+    assert [read_bill(tmp_path / run).usd() for run in "ab"] == [0.01, 0.01]
+    assert model.spent().prompt_tokens == 3000
+
+
 def test_a_limit_needs_a_price_and_a_number(tmp_path):
     with StrictServer() as api, meter_run(tmp_path, 1.0):
         with pytest.raises(ConfigError, match="--price 'm=READ,WRITE'"):
