@@ -1,5 +1,6 @@
 """The examples that use the entrances run as they are, with fewer steps and episodes."""
 
+import re
 import runpy
 import sys
 from contextlib import closing
@@ -11,6 +12,7 @@ from tool_chats import PlannedModel, ask, calling, write_rows
 import pz_agents
 from pz_agents.sdk import load_agent
 from pz_envs import datasets
+from tests.support.strict_server import Refused, StrictServer
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 SMALL = {"steps": 1, "verdict_episodes": 2}
@@ -65,3 +67,21 @@ def test_the_tool_agent_calls_both_tools_and_answers(tmp_path):
 def test_the_own_agent_wins_every_episode(run_example):
     table = run_example("agent_in_matrix.py")["results"].to_frame()
     assert list(table[table.row.str.contains("toward_target")].value) == [1.0]
+
+
+def test_gepa_finds_the_advice_that_a_model_needs(run_example, monkeypatch):
+    pytest.importorskip("gepa")
+
+    def play(body):
+        first, last = body["messages"][0]["content"], body["messages"][-1]["content"]
+        keys = dict(re.findall(r"Stuck at:(\w+) It takes: (\w+)", first))
+        text = "```\n" + "".join(f"Stuck at:{d} It takes: {k}\n" for d, k in keys.items()) + "```"
+        if len(body["messages"]) > 1:
+            door = re.findall(r"Door:(\w+)", last)[0]
+            text = f"<action>{door} {keys.get(door, 'iron')}</action>"
+        return Refused({"choices": [{"finish_reason": "stop", "message": {"content": text}}]}, 200)
+
+    with StrictServer(play) as api:
+        monkeypatch.setattr(sys, "argv", ["gepa_prompt.py", api.spec])
+        small = {"episodes_per_step": 8, "verdict_episodes": 32, "agent_kwargs": {"episodes": 80}}
+        assert run_example("gepa_prompt.py", **small)["policy"].verdict.learned
