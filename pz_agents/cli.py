@@ -581,6 +581,8 @@ def print_episodes(
         if not (episodes := read_rollouts(run)):
             raise DataError(reason)
         say(f"{reason}. This is the sample in rollouts.jsonl", err=True)
+    elif episodes := read_rollouts(run):
+        say("the run keeps only this sample of its episodes, in rollouts.jsonl", err=True)
     else:
         from pz_agents.latent.replay_files import read_episodes
 

@@ -1,7 +1,8 @@
 """Do its own wins, shown as examples, help a frozen model? `own-examples` against its own start.
 
 The tasks are those of the preset `smollm2-babyai`: one command for a BabyAI mission. Each seed is
-a whole run of learning, and is scored greedily on the same test tasks. Prints a line for each seed.
+a whole run of learning, and is scored greedily on the same test tasks. Prints a line for each seed;
+``own_examples.jsonl`` has those of this command:
 
     python benchmarks/studies/own_examples.py --out runs/own-examples
 """

@@ -16,7 +16,6 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
@@ -34,6 +33,7 @@ from pz_agents.sdk.loading import load_object
 from pz_agents.sdk.object_names import name_of
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training.run_notes import RolloutSample
 from pz_agents.training.settings import RunSettings
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.user_functions import call_metrics, load_function
@@ -116,10 +116,13 @@ class LearnTrainer(Trainer):
         commands = getattr(self._learner.blank, "needs_admissible_commands", False) or None
         sized = capacity_kwargs(catalog.find(settings.env), 2 * settings.concurrency)
         kwargs = {"admissible_commands": commands, **sized, **settings.env_kwargs}
-        self._make_env: MakeEnv = partial(catalog.make_env, purpose="train", **kwargs)
+        self._make_env: MakeEnv = lambda env: catalog.make_env(env, purpose="train", **kwargs)
         with contextlib.closing(self._make_env(settings.env)) as env:
             self._tasks = len(env.task_range or (0,))
         self._set_aside = min(settings.eval_episodes, int(_MOST_SET_ASIDE * self._tasks))
+        done = checkpoint.step_of(resumed) if resumed else 0
+        decode = getattr(self._learner.model, "decode", str)
+        self._sample = RolloutSample(folder, done, settings.steps, decode)
         self._kept = KeptSlots()
         self._played: list[Trajectory] = []
         self._validated: list[Trajectory] = []
@@ -167,6 +170,7 @@ class LearnTrainer(Trainer):
         with self._learner.restore(self._state.folder, training=True) as agent:
             told = self._learner.call(agent, "learn", whole)
             self._state = _State(self._save(agent), episodes, env_steps)
+        self._sample.add(step, self._played, ())
         for name, value in told.items() if isinstance(told, Mapping) else ():
             if isinstance(value, numbers.Real):
                 metrics[f"agent/{name}"] = float(value)

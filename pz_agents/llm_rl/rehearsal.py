@@ -30,6 +30,7 @@ from pz_agents.llm_rl.collector import Player, env_factory
 from pz_agents.llm_rl.environments import list_environments
 from pz_agents.llm_rl.rehearsal_report import Problem, Rehearsal
 from pz_agents.llm_rl.stand_in import REPLY_FORMS, CuedAgent, StandIn, redirect_play, role_of
+from pz_agents.methods import LEARN
 from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template, find_template
@@ -113,7 +114,8 @@ class Rehearser:
             load_trainer(settings.algorithm).check(settings.model_copy(update={"device": "auto"}))
         except PzError as error:
             return Rehearsal().add(Problem.of_error(str(error)))
-        first, *others = (self.probe(env, settings.env_kwargs, lists=True) for env in games)
+        lists = settings.algorithm != LEARN
+        first, *others = (self.probe(env, settings.env_kwargs, lists=lists) for env in games)
         return first.add(*(problem for other in others for problem in other.problems))
 
     def play(self, settings: TrainSettings, *, learns: bool = True) -> Rehearsal:

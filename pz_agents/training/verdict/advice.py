@@ -44,7 +44,7 @@ class Advice:
     def for_invalid_actions(self) -> str:
         """Return how a model gets to write valid actions."""
         if getattr(self._settings, "own_algorithm", "") == LEARN:
-            return "Compare the agent's replies with what the environment expects"
+            return "Compare the agent's replies in rollouts.jsonl with what the environment expects"
         if self.lists_commands is not False and not getattr(self._settings, "choose", False):
             where = "" if self.lists_commands else " where commands are listed"
             auto = "" if self._is_auto else ", or take `--preset auto`"

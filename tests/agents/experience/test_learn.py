@@ -112,6 +112,13 @@ def test_a_run_starts_from_another_and_the_commands_play_it():
     assert "pz-bench run -a second" in result.output
     result = CliRunner().invoke(app, ["eval", "--agent", "second"], catch_exceptions=False)
     assert "Won 100.0 %" in result.output
+    result = CliRunner().invoke(app, ["episodes", "second", "--last", "1"], catch_exceptions=False)
+    assert json.loads(result.stdout)["final_observation"] == "The vault opens."
+
+
+def test_eval_warns_of_an_agent_that_changes():
+    words = "eval --agent ./mine.py:Memo --env pz/Vault-v0 -n 30"
+    assert "the agent changed while" in CliRunner().invoke(app, words.split()).output
 
 
 def test_code_that_came_with_a_run_is_run_only_on_request():
