@@ -5,6 +5,7 @@
 # make test-gpu   the tests that need a CUDA card
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
 # make test-vllm   the vLLM backend for real, on a CPU, in an environment of its own
+# make test-servers   play through llama.cpp's and vLLM's servers, on a CPU
 # make test-frameworks   agents of LangChain, DSPy and others, in an environment of their own
 # make figures the speeds on docs/speeds.md, measured anew
 # make lint    ruff's checks and format on all code, mypy on the source
@@ -22,7 +23,7 @@ export TOKENIZERS_PARALLELISM ?= false
 # Else every cell's process would compile again what the install left as source.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: bench test test-all test-fast test-slow test-gpu test-vllm test-frameworks test-docs docs figures lint ruff format clean install
+.PHONY: bench test test-all test-fast test-slow test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
 
 install: $(INSTALLED)
 
@@ -55,6 +56,9 @@ test-gpu: $(INSTALLED)
 
 test-vllm:
 	@bash tools/test-vllm.sh
+
+test-servers: $(INSTALLED)
+	@bash tools/test-servers.sh
 
 test-frameworks: $(INSTALLED)
 	@bash tools/test-frameworks.sh

@@ -93,7 +93,7 @@ class Grammar:
         Raises:
             GrammarError: the schema is no JSON object, or too large.
         """
-        return cls(_dump_schemas({"schema": _check_schema(schema)}))
+        return cls(_dump_schemas({"schema": check_schema(schema)}))
 
     @classmethod
     def tool_calls(
@@ -115,7 +115,7 @@ class Grammar:
             GrammarError: there is no such tool, or a schema is no JSON object or too large.
         """
         schemas = {
-            tool["function"]["name"]: _check_schema(tool["function"].get("parameters") or {})
+            tool["function"]["name"]: check_schema(tool["function"].get("parameters") or {})
             for tool in tools or ()
         }
         if not schemas:
@@ -127,7 +127,7 @@ class Grammar:
                     f"{', '.join(schemas):.400}"
                 )
             schemas, parallel = {name: schemas[name]}, False
-        alternative = {} if or_json is None else {"schema": _check_schema(or_json)}
+        alternative = {} if or_json is None else {"schema": check_schema(or_json)}
         return cls(_dump_schemas({"tools": schemas, "parallel": parallel, **alternative}))
 
 
@@ -213,14 +213,14 @@ def _read_response_format(response_format: Any) -> Schema | None:
         case {"type": "json_object"}:
             return {"type": "object"}
         case {"type": "json_schema", "json_schema": {"schema": schema}}:
-            return _check_schema(schema)
+            return check_schema(schema)
     raise GrammarError(
         f"`response_format` is {response_format!r:.80}. Allowed types: text, json_object, and "
         "json_schema with `json_schema.schema`"
     )
 
 
-def _check_schema(schema: object) -> Schema:
+def check_schema(schema: object) -> Schema:
     """Return ``schema``, unless llguidance would take long for it or overflow its stack."""
     if not isinstance(schema, Mapping):
         raise GrammarError(f"A JSON schema must be an object; got {schema!r:.80}")

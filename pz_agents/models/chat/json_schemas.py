@@ -17,7 +17,7 @@ from urllib.parse import unquote
 
 from llguidance import LLMatcher, LLTokenizer
 
-from pz_agents.models.grammar import Schema
+from pz_agents.models.grammar import GrammarError, Schema, check_schema
 
 Node = dict[str, Any]
 
@@ -56,11 +56,12 @@ _logger = logging.getLogger(__name__)
 def normalize_schema(schema: Schema) -> Schema:
     """Return the schema that replies are sampled under.
 
-    One that is malformed or cannot be merged stays as it is: llguidance takes it or says why not.
+    One that is malformed, cannot be merged or would grow too large stays as it is: llguidance takes
+    it or says why not.
     """
     try:
-        return _Normalizer(schema).run()
-    except (TypeError, ValueError, LookupError, AttributeError, RecursionError):
+        return check_schema(_Normalizer(schema).run())
+    except (GrammarError, TypeError, ValueError, LookupError, AttributeError, RecursionError):
         return schema
 
 
@@ -89,6 +90,7 @@ class _Normalizer:
 
     def _visit(self, node: Any) -> Any:
         """Return what stands in the place of an inner ``node``."""
+        self._count_node()
         if node is False or (node := _drop_annotations(node)).get("not") == {}:
             return False
         if node and "$ref" not in node and "allOf" not in node:
@@ -156,10 +158,13 @@ class _Normalizer:
             yield from self._list_parts(self._resolve(reference), seen | {reference})
         for member in members:
             yield from self._list_parts(member, seen)
+        self._count_node()
+        yield node
+
+    def _count_node(self) -> None:
         self._visited += 1
         if self._visited > _MOST_NODES:
             raise ValueError("the schema grows too large")
-        yield node
 
     def _resolve(self, reference: str) -> Any:
         start, *path = unquote(reference).split("/")

@@ -19,8 +19,12 @@ from pz_agents.models.openai.replies import (
     read_reply,
     read_tool_calls,
 )
+from pz_agents.models.openai.responses import OUTPUT_ITEMS
 from pz_agents.models.stop_texts import cut_at_stop, find_stop, has_answer
 from pz_envs._thoughts import drop_thoughts
+
+_MOST_CUT = 8
+"""A reply that reaches its limit may be an unfinished thought. After so many, none is likely."""
 
 
 class StopSender:
@@ -28,6 +32,7 @@ class StopSender:
 
     def __init__(self) -> None:
         self._has_answered = self._has_preamble = False
+        self._cut_replies = 0
 
     def ask(
         self, fields: Mapping[str, Any], send: Callable[[Mapping[str, Any]], Answered]
@@ -52,7 +57,9 @@ class StopSender:
             if thought or is_spared or drop_thoughts(text).text != text:
                 self._has_preamble = True
             elif text:
-                self._has_answered = True
+                is_cut = read_finish(choice) == "length"
+                self._cut_replies += is_cut
+                self._has_answered |= not is_cut or self._cut_replies >= _MOST_CUT
         cut = [_cut_choice(choice, stops) for choice in choices]
         return answered._replace(answer={**answered.answer, "choices": cut})
 
@@ -81,6 +88,7 @@ def _cut_choice(choice: Choice, stops: list[str]) -> Choice:
         return choice
     if thought and not isinstance(message["content"], str):  # the thought was one of its parts
         message = {**message, "reasoning_content": thought}
+    message = {name: value for name, value in message.items() if name != OUTPUT_ITEMS}
     stop = find_stop(text, stops)
     ending = {"finish_reason": "stop", "stop_reason": stop.text} if stop else {}
     return {**choice, "message": {**message, "content": kept}, **ending}

@@ -173,6 +173,12 @@ def test_what_cannot_be_merged_keeps_its_meaning():
     assert not accepts(schema, '{"a": 1, "b": 2}')
 
 
+@pytest.mark.parametrize("count", [200, 400])
+def test_a_schema_that_would_grow_too_large_stays_as_it_is(count):
+    schema = {"properties": {str(n): {"$ref": "#", "maxLength": n} for n in range(count)}}
+    assert json_schemas.normalize_schema(schema) is schema
+
+
 def test_repeats_in_a_set_are_warned_of(caplog):
     json_schemas._warn_of_repeats.cache_clear()
     assert accepts({"type": "array", "uniqueItems": True}, "[1, 1]")

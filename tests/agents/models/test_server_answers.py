@@ -24,6 +24,12 @@ TOO_LONG = {
         "reduce the length of the input prompt. (parameter=input_tokens, value=1025)",
         "input_tokens",
     ),
+    "vllm, far too long": error(
+        "This model's maximum context length is 1024 tokens. However, your prompt contains 180050 "
+        "characters (more than 82944 characters, which is the upper bound for 1024 input tokens). "
+        "Please reduce the length of the input prompt. (parameter=input_text, value=180050)",
+        "input_text",
+    ),
 }
 
 

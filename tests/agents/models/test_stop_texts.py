@@ -140,6 +140,15 @@ def test_a_model_that_answers_at_once_is_stopped_by_its_server():
     assert [body.get("stop") for body in server.seen] == [None, ["\n"], ["\n"]]
 
 
+def test_one_reply_that_reaches_its_limit_does_not_show_that_a_model_answers_at_once():
+    with StrictServer(message={"content": "a\nb"}, choice={"finish_reason": "length"}) as server:
+        model = load_model(server.spec)
+        request = GenerateRequest(model.render(QUESTION), 9, 0, stops=("\n",))
+        replies = [model.generate([request])[0] for _ in range(9)]
+    assert {(reply.text, reply.finish) for reply in replies} == {("a\n", "stop")}
+    assert ["stop" in body for body in server.seen] == [False] * 8 + [True]
+
+
 @pytest.mark.parametrize(("preamble", "parses"), [*itertools.product([THOUGHT, "\n"], [0, 1])])
 def test_a_model_that_thinks_only_sometimes_is_asked_again_once(preamble, parses):
     with stopping_server([RAMBLING, *[preamble + RAMBLING] * 2], parses=parses) as server:
