@@ -57,7 +57,8 @@ def changes() -> str:
     """Return the table of changes for stored cells, a line for each release and effect."""
     from pz_bench.cell.changes import CHANGES, Effect
 
-    lines = ["", "| Cells before | Change | What becomes of them |", "|---|---|---|"]
+    head = "| Cells before | What was wrong, or what pz does now | What becomes of them |"
+    lines = ["", head, "|---|---|---|"]
     for release in dict.fromkeys(change.release for change in reversed(CHANGES)):
         for effect in Effect:
             alike = (c.sentence for c in CHANGES if (c.release, c.effect) == (release, effect))

@@ -7,7 +7,7 @@ import shlex
 import shutil
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from pz_agents.training.configure.remarks import list_remarks
@@ -119,18 +119,17 @@ def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
             f"an algorithm or a cell, e.g. --fresh {shlex.quote(stale[-1].spec.player)}"
         )
     for change in CHANGES:
-        ids = [job.id for job in done if change.name in job.changes]
-        if ids and change.effect is not Effect.EVALUATE:
+        count = sum(change.name in job.changes for job in done)
+        if count and change.effect is not Effect.EVALUATE:
             state = "not ranked" if change.effect is Effect.UNRANK else "kept with a warning"
             yield (
-                f"{len(ids)} of {len(jobs)} cells are {state}: in their release, "
-                f"{change.sentence}. {_advise_fresh(ids)}"
+                f"{count} of {len(jobs)} cells are {state}: in their release, "
+                f"{change.sentence}. {_advise_fresh(change.name)}"
             )
     if kept := [job for job in jobs if job.other_defaults]:
-        players = dict.fromkeys(shlex.quote(job.spec.source.player) for job in kept)
         yield (
             f"{len(kept)} of {len(jobs)} cells keep the defaults that they began with, such as "
-            f"{kept[0].title}: {kept[0].other_defaults}. {_advise_fresh(players)}"
+            f"{kept[0].title}: {kept[0].other_defaults}. {_advise_fresh('defaults')}"
         )
     if kept := [job for job in jobs if job.other_versions]:
         yield (
@@ -146,8 +145,8 @@ def list_stale(jobs: Sequence[Job]) -> Iterator[str]:
         )
 
 
-def _advise_fresh(names: Iterable[str]) -> str:
-    return f"To measure them again: the same command with --fresh {' --fresh '.join(names)}"
+def _advise_fresh(name: str) -> str:
+    return f"To measure them again: the same command with --fresh {name}"
 
 
 def list_problems(runs: Path, jobs: Sequence[Job]) -> Iterator[str]:

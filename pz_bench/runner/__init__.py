@@ -34,7 +34,7 @@ from pz_agents.models import is_hub_id, model_folder
 from pz_agents.runtime import LostError, Resources, Runtime
 from pz_bench import store
 from pz_bench.cell import CellSpec, cell_id, code_version, identity, mark_own_algorithm
-from pz_bench.cell.changes import Effect, list_changes
+from pz_bench.cell.changes import CHANGES, Effect, list_changes
 from pz_bench.cell.contents import locate
 from pz_bench.cell.given import PARENTS
 from pz_bench.runner.cell_process import DONE, FAILED, LOCKED, TRAINED
@@ -160,16 +160,20 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
 
     Args:
         jobs: the plan.
-        names: cell ids, algorithms, or ``all``. ``outdated`` evaluates the outdated cells again,
-            and keeps what they have trained.
+        names: cell ids, algorithms, or ``all``; the name of a change for the cells that it affects,
+            or ``defaults`` for those with other defaults. ``outdated`` evaluates the outdated cells
+            again, and keeps what they have trained.
 
     Raises:
         ConfigError: a name is not in the plan, or its cell cannot be run here.
     """
-    known: dict[str, set[str]] = {"outdated": set(), "all": set()} if names else {}
+    words = ("outdated", "all", "defaults", *(change.name for change in CHANGES))
+    known: dict[str, set[str]] = {word: set() for word in words}
     for job in jobs if names else ():
         spec = job.spec
-        for name in ("all", job.id, *list_spellings(spec.algorithm), spec.player, spec.method):
+        marks = (*job.changes, *["defaults"] * bool(job.other_defaults))
+        spellings = (*list_spellings(spec.algorithm), spec.player, spec.method)
+        for name in ("all", job.id, *spellings, *marks):
             known.setdefault(name, set()).add(job.id)
     ids: set[str] = set()
     for name in names:

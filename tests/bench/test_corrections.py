@@ -73,7 +73,9 @@ def test_a_cell_with_jerichos_old_lists_is_kept_and_named(release, mode, warns, 
     store.write_cell(store.cell_folder(tmp_path, job.id), cell)
     (job,) = runner.plan(tmp_path, [spec])
     assert job.state == "done"
-    assert any(f"--fresh {job.id}" in line for line in list_stale([job])) == warns
+    assert any("--fresh fast-lists" in line for line in list_stale([job])) == warns
+    runner.renew([job], ["fast-lists"])
+    assert job.fresh == (warns and runner.unavailable(spec) is None)
 
 
 GAMES = """

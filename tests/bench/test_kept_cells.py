@@ -219,7 +219,7 @@ def test_further_evaluations_and_trainings_stay_with_the_cell_that_is_kept(upgra
     jobs = plan([source], **row)
     assert [job.parent for job in jobs] == ["", start, jobs[1].id]
     assert (states(jobs), jobs[1].id != source) == (["done", "owed", "owed"], True)
-    jobs = plan(["sft"], **row)
+    jobs = plan(["defaults"], **row)
     assert [job.id for job in jobs] == [job.spec.id for job in jobs]
     assert not any(job.other_defaults for job in jobs)
 
