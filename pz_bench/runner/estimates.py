@@ -27,6 +27,7 @@ from pz_agents.algorithms import load_algorithm
 from pz_agents.config import Settings
 from pz_agents.learner.memory import OBSERVATION_TOKENS, USED_REPLY, PromptTokens, size_text
 from pz_agents.learner.workload import LEARN_FLOPS
+from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model
 from pz_agents.models._specs import PRETRAINED
 from pz_agents.models.metering import Spending
@@ -376,6 +377,17 @@ def estimate_prior_usd(spec: CellSpec, prices: Mapping[str, Price]) -> float:
     return price.usd(Spending(round(turns * prompt * _SCORED_COMMANDS)))
 
 
+def estimate_learning_usd(spec: CellSpec, prices: Mapping[str, Price]) -> float:
+    """Return what a learning agent's API model bills for one request a turn, without `learn`."""
+    settings: Any = training_settings(spec) if spec.algorithm == LEARN else None
+    if settings is None or (price := price_of(settings.model, prices)) is None:
+        return 0.0
+    turns = max(1.0, USED_TURNS * min(settings.max_turns, spec.max_turns))
+    episodes = spec.episodes + spec.trains * settings.steps * settings.episodes_per_step
+    reads, writes = _play(settings.model, episodes, turns, EVALUATED_REPLY, None)
+    return price.usd(Spending(round((reads + writes) * (turns + 1) / 2), round(writes)))
+
+
 def spent(
     runs: Path,
     job: Job,
@@ -511,11 +523,11 @@ class Line:
     estimate: Estimate
     price: Price | None = None
     bookings: Sequence[Booking] = ()
-    prior_usd: float = 0.0
+    served_usd: float = 0.0
 
     def usd(self, gpu_price: float) -> float:
         """Return what the cell is estimated to cost, in dollars."""
-        return expected(self.job.spec, self.estimate, self.price, gpu_price).usd + self.prior_usd
+        return expected(self.job.spec, self.estimate, self.price, gpu_price).usd + self.served_usd
 
 
 def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[Line]:
@@ -535,7 +547,7 @@ def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[
             guesses[job.id],
             price_of(job.spec.model, prices),
             bookings.get(job.id, ()),
-            estimate_prior_usd(job.spec, prices),
+            estimate_prior_usd(job.spec, prices) + estimate_learning_usd(job.spec, prices),
         )
         for job in jobs
     ]

@@ -7,9 +7,11 @@ import pytest
 import yaml
 
 from pz_agents import train
+from pz_agents.models.prices import Price
 from pz_bench.cell import CellSpec
 from pz_bench.cli import main
 from pz_bench.commands.scaffold import write_agent
+from pz_bench.runner.estimates import estimate_learning_usd
 from tests.support.learning_agents import AGENTS
 from tests.support.strict_server import StrictServer
 
@@ -25,6 +27,16 @@ def run(rows, *words):
     code = main(["run", "--matrix", "t.yaml", "-j", "1", *words])
     lines = csv.DictReader(Path("leaderboards/t.csv").read_text().splitlines())
     return code, {line["label"]: line for line in lines if line["episodes"]}
+
+
+def test_a_plan_counts_the_dollars_of_a_learning_agents_batches():
+    def estimate(steps):
+        settings = {"model": "openai:m@http://127.0.0.1:1/v1", "steps": steps}
+        spec = CellSpec(algorithm="learn", env="pz/Vault-v0", episodes=16, train=settings)
+        return estimate_learning_usd(spec, {"m": Price(read=1, write=1)})
+
+    assert estimate(3) == pytest.approx(2 * estimate(1), rel=0.001)
+    assert estimate(1) > 0
 
 
 def test_a_runs_cell_is_another_after_its_agent_was_edited(no_plots):
