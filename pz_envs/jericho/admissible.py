@@ -16,7 +16,8 @@ exit.
 
 ``quick`` (``quick.py``) searches things when they are first met in an episode, and elsewhere
 tries only what has worked with them; it knows no walkthrough. ``survey`` (``_survey.py``) tries
-only what worked in one search of the whole story.
+only what worked in one search of the whole story. ``wide`` (``wide.py``) is ``fast`` with fewer
+trials, and with the effects that the object tree does not show.
 
 A searched list depends on the state and the story alone, never on what was tried before: chance is
 held still, so a list does not tell the next roll of the dice. ``fast`` reuses a list only for the
@@ -47,7 +48,7 @@ from collections.abc import (
 )
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, ClassVar, Literal
 
 from pz_envs.errors import ConfigError, require
 from pz_envs.jericho import _beyond_grammar as beyond
@@ -116,6 +117,8 @@ class AdmissibleCommands:
     Raises:
         ConfigError: an unknown mode, or jericho is not installed.
     """
+
+    _screening_class: ClassVar[type[Screening]] = Screening
 
     def __init__(
         self,
@@ -188,7 +191,7 @@ class AdmissibleCommands:
     def state_key(self) -> bytes:
         """Return a hash of all that a list of the mode ``fast`` depends on."""
         state = self._probe.memory() + self._probe.call_stack()
-        return hashlib.sha256(f"{self._md5} {self._mode}".encode() + state).digest()
+        return hashlib.sha256(f"{self._md5} {self._engine}".encode() + state).digest()
 
     def objects(self) -> Any:
         """Return the present world's objects (``Probe.objects``)."""
@@ -267,8 +270,9 @@ class AdmissibleCommands:
     def _fast_commands(self, deadline: float) -> Names:
         """Return the list of the mode ``fast``; all engines of a process share the recent ones."""
         interpreter: Any = type(self._frotz)
+        identity = f"{self._md5} {self._engine}"
         with _SCREENING_LOCK:
-            screening, lists = _screening(interpreter, self._story, f"{self._md5} {self._engine}")
+            screening, lists = _screening(self._screening_class, interpreter, self._story, identity)
         if (commands := lists.get(key := self.state_key())) is None:
             memory = self._probe.memory()
             with self._probe.remembered():
@@ -293,10 +297,15 @@ class AdmissibleCommands:
         commands = self._plainest(outcomes)
         if idle is not None:
             commands[idle] = "look"  # not a blocked move, which would pass for an exit
+        hidden = self._hidden(outcomes, idle)
         others = self._beyond(surroundings, held, descriptions, commands.values())
-        listed = self._listed(commands, others, deadline)
+        listed = tuple(dict.fromkeys([*self._listed(commands, others, deadline), *hidden]))
         blows = {text: outcomes[text] for text in outcomes if text.startswith(FIGHT_VERBS)}
         return tuple(sorted([*listed, *self._lucky(blows, listed, deadline)], key=plainness))
+
+    def _hidden(self, outcomes: Mapping[str, Outcome], idle: bytes | None) -> list[str]:
+        """Return further commands to list, which do no more to the world than ``idle``."""
+        return []
 
     def _roll_quietly(self) -> bytes | None:
         """Take a random number with which no random event happens in this turn, if one is found.
@@ -400,7 +409,7 @@ class AdmissibleCommands:
             waits = [before, f"{before}. look"] if before else ["look"]
             return {outcome.effect for outcome in self._probe.attempt(waits)}
 
-        for command, (effect, _, _) in self._outcomes(tries, deadline):
+        for command, (effect, *_) in self._outcomes(tries, deadline):
             if effect and effect not in known and effect not in idle(command.rpartition(".")[0]):
                 found.setdefault(effect, filled[command])
         return found
@@ -441,7 +450,7 @@ class AdmissibleCommands:
             outcomes = self._try_batch(commands)
             self._tries += len(commands)
             for (template, names), command, outcome in zip(batch, commands, outcomes, strict=True):
-                effect, refused, reply = outcome
+                effect, refused, reply, _ = outcome
                 if self._counts_turns and names and template.signature is not None:
                     if refused:
                         refusals[template.signature].refuse(names, reply)
@@ -480,10 +489,10 @@ def plainness(text: str) -> tuple[bool, int, int, int, str]:
 
 @functools.lru_cache(maxsize=8)
 def _screening(
-    engine: type[Any], story: _Story, identity: str
+    kind: type[Screening], engine: type[Any], story: _Story, identity: str
 ) -> tuple[Screening, dict[bytes, Names]]:
     """Return a story's screening, and its lists by a hash of the state."""
-    return Screening(engine, story.path, story.templates, identity), {}
+    return kind(engine, story.path, story.templates, identity), {}
 
 
 @functools.lru_cache(maxsize=8)

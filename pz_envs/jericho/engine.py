@@ -106,7 +106,7 @@ class Engine:
         story: str,
         md5: str,
         *,
-        commands: Literal["fast", "exact", "quick", "survey"] | None = None,
+        commands: Literal["fast", "exact", "quick", "survey", "wide"] | None = None,
         timeout_s: float = 30.0,
         fixed_seed: bool = False,
         defers_lists: bool = False,
@@ -143,6 +143,7 @@ class Engine:
             from pz_envs.jericho._survey import SurveyCommands
             from pz_envs.jericho.admissible import AdmissibleCommands
             from pz_envs.jericho.cache import CommandCache
+            from pz_envs.jericho.wide import WideCommands
 
             self._frotz.act_gen = _templates(known_md5)
             options: dict[str, Any] = {
@@ -152,9 +153,11 @@ class Engine:
             }
             if commands == "survey":
                 self._lister = SurveyCommands(self._frotz, **options)
+            elif commands == "wide":
+                self._lister = WideCommands(self._frotz, **options)
             else:
                 self._lister = AdmissibleCommands(self._frotz, mode=commands, **options)
-            if commands == "fast":
+            if commands in ("fast", "wide"):
                 self._guard_turns()
         elif commands == "quick":
             self._lister = self._quick
@@ -162,7 +165,7 @@ class Engine:
         self._moves = 0
         self._over = self._won = False
         self._followed: int | None = None
-        self._defers_lists = defers_lists and commands == "fast"
+        self._defers_lists = defers_lists and commands in ("fast", "wide")
         self._listing = Listing()
         self._list_key: bytes | None = None
 

@@ -144,8 +144,9 @@ class JerichoEnv(InterpreterEnv):
         story: path of the story file; None searches the data folders.
         admissible_commands: list in info the commands that would change something; costs from
             milliseconds to seconds a step.
-        admissible_mode: ``"exact"``, ``"fast"``, ``"quick"`` or ``"survey"``. Exact lists every
-            effect. Fast lists nearly all of them in milliseconds, from the state alone. Quick
+        admissible_mode: ``"exact"``, ``"fast"``, ``"wide"``, ``"quick"`` or ``"survey"``. Exact
+            lists every effect. Fast lists nearly all of them in milliseconds, from the state alone.
+            Wide does so with fewer trials, and adds effects that no object shows. Quick
             searches only what is new in the episode, so a list depends on those before it. Survey
             tries only what worked in one cached search along the game's walkthrough.
         fixed_seed: give the game the same random seed in every episode, as published scores do;
@@ -171,7 +172,7 @@ class JerichoEnv(InterpreterEnv):
         *,
         story: Path | str | None = None,
         admissible_commands: bool = False,
-        admissible_mode: Literal["fast", "exact", "quick", "survey"] = "exact",
+        admissible_mode: Literal["fast", "exact", "quick", "survey", "wide"] = "exact",
         fixed_seed: bool = False,
         isolated: bool = True,
         timeout_s: float = 30.0,
@@ -179,9 +180,10 @@ class JerichoEnv(InterpreterEnv):
         reply_format: ReplyFormat = "auto",
         render_mode: str | None = None,
     ) -> None:
-        if admissible_mode not in ("fast", "exact", "quick", "survey"):
+        modes = ("fast", "exact", "quick", "survey", "wide")
+        if admissible_mode not in modes:
             raise ConfigError(
-                f"admissible_mode is {admissible_mode!r}; allowed: fast, exact, quick, survey"
+                f"admissible_mode is {admissible_mode!r}; allowed: {', '.join(modes)}"
             )
         self.game = find_game(game)
         path, md5 = find_story_and_engine(self.game, story)

@@ -8,6 +8,7 @@ as the Z-Machine Standards Document 1.1 describes them in sections 4 and 14.
 
 from __future__ import annotations
 
+import functools
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass, field
@@ -31,9 +32,13 @@ _MOST_ACTIONS = 24
 
 @dataclass(slots=True)
 class _Routine:
-    """The (global variable, constant) pairs that a routine compares, and the routines it calls."""
+    """The (global variable, constant) pairs that a routine compares, and the routines it calls.
+
+    ``local_comparisons`` are those of its local variables and of the stack.
+    """
 
     comparisons: set[tuple[int, int]] = field(default_factory=set)
+    local_comparisons: set[tuple[int, int]] = field(default_factory=set)
     calls: set[int] = field(default_factory=set)
 
 
@@ -45,9 +50,7 @@ def read_handled_actions(story: bytes, variables: Collection[int]) -> dict[int, 
         variables: globals known to hold the action. The one that objects compare most is added,
             since Inform's ``before`` and ``after`` rules test a copy.
     """
-    table = ObjectTable(story)
-    addresses = {number: set(table.property_words(number)) for number in range(1, table.count + 1)}
-    own = {address: _disassemble(story, address) for address in set().union(*addresses.values())}
+    addresses, own = _read_routines(story)
     counts = Counter(variable for routine in own.values() for variable, _ in routine.comparisons)
     tested = {*variables, *sorted(counts, key=lambda variable: (-counts[variable], variable))[:1]}
 
@@ -68,6 +71,31 @@ def read_handled_actions(story: bytes, variables: Collection[int]) -> dict[int, 
     }
 
 
+def read_constants(story: bytes, variables: Collection[int]) -> dict[int, frozenset[int]]:
+    """Return, by object, the constants that its routines compare with: objects, words and numbers.
+
+    Comparisons with ``variables``, the globals that hold the action, are left out.
+    """
+    addresses, own = _read_routines(story)
+    return {
+        number: frozenset(
+            constant
+            for address in routines
+            for variable, constant in own[address].comparisons | own[address].local_comparisons
+            if variable not in variables
+        )
+        for number, routines in addresses.items()
+    }
+
+
+@functools.lru_cache(maxsize=1)
+def _read_routines(story: bytes) -> tuple[dict[int, set[int]], dict[int, _Routine]]:
+    """Return each object's property words, and the routine at each of these."""
+    table = ObjectTable(story)
+    addresses = {number: set(table.property_words(number)) for number in range(1, table.count + 1)}
+    return addresses, {at: _disassemble(story, at) for at in set().union(*addresses.values())}
+
+
 def _disassemble(story: bytes, packed: int) -> _Routine:
     """Read the routine at a packed address. What is no routine has no comparisons or calls."""
     version = story[0]
@@ -80,8 +108,9 @@ def _disassemble(story: bytes, packed: int) -> _Routine:
         while True:
             opcode, operands, at, target = _decode(story, at)
             kind, first = operands[0] if operands else (_OMITTED, 0)
-            if opcode == _JE and kind == _VARIABLE and first >= _FIRST_GLOBAL:
-                routine.comparisons |= {(first, n) for k, n in operands[1:] if k != _VARIABLE}
+            if opcode == _JE and kind == _VARIABLE:
+                pairs = routine.comparisons if first >= _FIRST_GLOBAL else routine.local_comparisons
+                pairs |= {(first, n) for k, n in operands[1:] if k != _VARIABLE}
             elif kind == _LARGE and (opcode in _CALLS or (opcode == _CALL_1N and version >= 5)):
                 routine.calls.add(first)
             furthest = max(furthest, target)

@@ -81,6 +81,16 @@ class ObjectTable:
             yield from (read_word(memory, address) for address in range(at + 1, end, 2))
             at += 1 + size
 
+    def property_bytes(self) -> range:
+        """Return the addresses from the first object's properties to those of the last."""
+        starts = [self._properties(number) for number in range(1, self.count + 1)]
+        return range(starts[0], max(starts)) if starts else range(0)
+
+    def late_attribute_bytes(self) -> list[range]:
+        """Return, for each byte of attributes after the first four, its address in every object."""
+        end = self._address(self.count + 1)
+        return [range(self._start + at, end, self._entry) for at in range(4, self._flags)]
+
     def _chain(self, number: int, kind: int) -> list[int]:
         chain: list[int] = []
         while 0 < number <= self.count and number not in chain:  # stories can make cycles

@@ -70,6 +70,8 @@ class Outcome(NamedTuple):
     """Whether the command did nothing and took no turn."""
     reply: object
     """Stands for the game's reply: equal for equal replies; None if the compiled loop halted."""
+    trace: int = 0
+    """Stands for what it left in the memory that ``Probe.watch`` has named."""
 
 
 class Probe:
@@ -88,7 +90,7 @@ class Probe:
         self._native = load_loop() if compiled else None
         self._saved = LoopState() if self._native is None else _bind_loop(self._native, lib)
         self._names: dict[int, str] = {}
-        self._identity = b""
+        self._identity = self._watched = b""
         self._pointers = [ctypes.c_void_p.in_dll(lib, name) for name in ("pcp", "sp", "fp")]
         self._zmp = ctypes.c_void_p.in_dll(lib, "zmp")
         self._opcode = ctypes.c_ubyte.in_dll(lib, "next_opcode")
@@ -172,6 +174,20 @@ class Probe:
     def memory(self) -> bytes:
         """Return the story's dynamic memory."""
         return ctypes.string_at(self._memory(), self._lib.getRAMSize())
+
+    def memory_after(self, command: str) -> bytes:
+        """Return the dynamic memory that a command leaves; the remembered state is restored."""
+        self.run(command)
+        memory = self.memory()
+        self._take_back()
+        return memory
+
+    def watch(self, mask: bytes) -> None:
+        """Have attempts tell these bits of the dynamic memory apart, by their ``trace``."""
+        if len(mask) != self._lib.getRAMSize():
+            raise ValueError(f"a mask of {len(mask)} bytes does not fit this story's memory")
+        # The compiled loop reads whole words.
+        self._watched = self._saved.watched = mask[: len(mask) // 8 * 8].ljust(len(mask), b"\0")
 
     def call_stack(self) -> bytes:
         """Return the program counter and the used part of the stack."""
@@ -289,17 +305,19 @@ class Probe:
         while len(outcomes) < len(commands):
             rest = commands[len(outcomes) :]
             codes = (ctypes.c_ubyte * len(rest))()
-            replies = (ctypes.c_uint64 * len(rest))()
+            replies, traces = (ctypes.c_uint64 * len(rest))(), (ctypes.c_uint64 * len(rest))()
             worlds = (ctypes.c_uint64 * (2 * len(rest)))()
             lines = "".join([f"{command}\n\0" for command in rest]).encode("ascii", "replace")
-            done = self._native.zloop_try(self._saved, lines, len(rest), codes, replies, worlds)
+            results = codes, replies, worlds, traces
+            done = self._native.zloop_try(self._saved, lines, len(rest), *results)
             effects: list[bytes | None] = [None] * done
             flags = bytes(codes[:done])
             for index in (index for index, code in enumerate(flags) if code == _CHANGED):
                 world = bytes(memoryview(worlds)[2 * index : 2 * index + 2])
                 effects[index] = world if world != self._identity else None
             refused = [code == _REFUSED for code in flags]
-            outcomes += map(Outcome._make, zip(effects, refused, replies[:done], strict=True))
+            columns = effects, refused, replies[:done], traces[:done]
+            outcomes += map(Outcome._make, zip(*columns, strict=True))
             if done < len(rest):
                 outcomes.append(Outcome(None, False, None))
                 self._revive()
@@ -308,7 +326,7 @@ class Probe:
     def _attempt(self, command: str) -> Outcome:
         lib = self._lib
         reply = self.run(command)
-        effect, refused = None, False
+        effect, refused, trace = None, False, 0
         if not lib.halted():
             changed = (
                 lib.get_score() != self._saved.score
@@ -320,8 +338,10 @@ class Probe:
             if changed and _TAKEN not in reply:
                 identity = self.identity()
                 effect = identity if identity != self._identity else None
+            if self._watched:
+                trace = int.from_bytes(self.memory(), "big") & int.from_bytes(self._watched, "big")
         self._take_back()
-        return Outcome(effect, refused, reply)
+        return Outcome(effect, refused, reply, trace)
 
     def _take_back(self) -> None:
         if self._lib.halted():
@@ -398,6 +418,7 @@ class LoopState(ctypes.Structure):
         ("object_count", ctypes.c_size_t),
         ("raw_start", ctypes.c_size_t),
         ("raw_size", ctypes.c_size_t),
+        ("watched", ctypes.c_char_p),
         ("saved_frame_count", ctypes.c_ushort),
         ("saved_opcode", ctypes.c_ubyte),
     )
@@ -439,7 +460,7 @@ def load_loop() -> ctypes.CDLL | None:
         ("close", None, ctypes.c_void_p),
         ("step", ctypes.c_char_p, state, ctypes.c_char_p),
         ("ask", ctypes.c_char_p, state, ctypes.c_char_p),
-        ("try", ctypes.c_int, state, ctypes.c_char_p, ctypes.c_int, codes, words, words),
+        ("try", ctypes.c_int, state, ctypes.c_char_p, ctypes.c_int, codes, words, words, words),
         ("identity", None, state, words),
         ("world", None, state),
         ("restore", None, state),

@@ -255,7 +255,7 @@ class QuickCommands(AdmissibleCommands):
                 raise OutOfTime
             batch = {fill_text(*each): each for each in tries[start : start + BATCH]}
             outcomes = self._probe.attempt([". ".join([each] * _times(each)) for each in batch])
-            for command, (effect, _, _) in zip(batch, outcomes, strict=True):
+            for command, (effect, *_) in zip(batch, outcomes, strict=True):
                 if effect is None and command in _REPEATED:  # some parsers read one command a line
                     effect = self._probe.attempt([command])[0].effect
                 if effect is None or refusal(command, self._story.refused) is not None:

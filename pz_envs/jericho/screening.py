@@ -44,7 +44,7 @@ _ALWAYS = {False: f"take {HOLE}", True: f"drop {HOLE}"}
 _KEPT_TRIALS = 50_000
 
 
-class _Thing(NamedTuple):
+class Thing(NamedTuple):
     """An object under a name, as a trial sets it up; ``child`` is the first that it holds."""
 
     name: str
@@ -54,13 +54,13 @@ class _Thing(NamedTuple):
     child: int
 
 
-class _Referent(NamedTuple):
+class Referent(NamedTuple):
     """What a name in reach may mean. ``is_around``: it is in the player's location or hands."""
 
     name: str
     is_held: bool
     is_around: bool
-    things: tuple[_Thing, ...]
+    things: tuple[Thing, ...]
 
 
 class Screening:
@@ -95,7 +95,8 @@ class Screening:
         for number in range(1, table.count + 1):
             for word in {dictionary.get(value, "") for value in table.property_words(number)}:
                 self._named[word].append(number)
-        self._actions = read_handled_actions(story, self._action_variables())
+        self._variables = self._action_variables()
+        self._actions = read_handled_actions(story, self._variables)
         self._for_all = {t.text for t in self._by_holes[2] if t.many[0]}
         self._plain = [template.text for template in self._by_holes[0]]
         self._plain += [fill_text(text, (ALL,)) for text in _ALWAYS.values()]
@@ -126,10 +127,10 @@ class Screening:
         for name, is_held in held.items():
             numbers = self._objects(name, around)
             things = [
-                _Thing(name, n, table.attributes(n), is_held, table.link(n, CHILD)) for n in numbers
+                Thing(name, n, table.attributes(n), is_held, table.link(n, CHILD)) for n in numbers
             ]
             is_around = any(number in around for number in numbers)
-            referents.append(_Referent(name, is_held, is_around, tuple(things)))
+            referents.append(Referent(name, is_held, is_around, tuple(things)))
         commands = list(self._plain)
         for first in referents:
             check_time()
@@ -138,7 +139,7 @@ class Screening:
                 commands += self._pairs(first, second)
         return list(dict.fromkeys(commands))
 
-    def _single_commands(self, referent: _Referent, rooms: Sequence[int]) -> list[str]:
+    def _single_commands(self, referent: Referent, rooms: Sequence[int]) -> list[str]:
         """Return the commands with one thing; all, if no trial tells which."""
         trials = [texts for thing in referent.things if (texts := self._trial(thing)) is not None]
         texts = [template.text for template in self._by_holes[1]]
@@ -147,7 +148,7 @@ class Screening:
             texts = [_ALWAYS[referent.is_held], *handled, *itertools.chain(*trials)]
         return [fill_text(text, (referent.name,)) for text in texts]
 
-    def _pair_commands(self, first: _Referent, second: _Referent) -> list[str]:
+    def _pair_commands(self, first: Referent, second: Referent) -> list[str]:
         """Return the commands with two things in this order, and the same with ``all``."""
         is_near = first.is_around and second.is_around
         # Inform picks a thing up by itself, also to put it on scenery such as the floor.
@@ -157,13 +158,17 @@ class Screening:
         texts: list[str] = []
         for pair in itertools.product(first.things, second.things):
             if all(self._trial(thing) is not None for thing in pair):
-                useful = self._trial(*pair)
-                texts += [t.text for t in self._by_holes[2]] if useful is None else useful
+                texts += self._pair_texts(*pair)
         commands = [fill_text(text, (ALL, second.name)) for text in texts if text in self._for_all]
         if is_near and first.is_held != second.is_held:
             handled = self._handled(2, [thing.number for thing in first.things + second.things])
-            texts += [text for text in handled if _has_tool_first(text) == first.is_held]
+            texts += [text for text in handled if has_tool_first(text) == first.is_held]
         return commands + [fill_text(text, (first.name, second.name)) for text in texts]
+
+    def _pair_texts(self, first: Thing, second: Thing) -> Sequence[str]:
+        """Return the templates that may have an effect with two things; all, if no trial tells."""
+        useful = self._trial(first, second)
+        return [template.text for template in self._by_holes[2]] if useful is None else useful
 
     def _objects(self, name: str, around: Collection[int]) -> list[int]:
         """Return the objects that a name may mean. Scenery of several rooms is often not around."""
@@ -200,7 +205,7 @@ class Screening:
         most = max(map(len, votes.values()), default=0)
         return {variable for variable, values in votes.items() if len(values) > max(most / 2, 2)}
 
-    def _cached_trial(self, *things: _Thing) -> Sequence[str] | None:
+    def _cached_trial(self, *things: Thing) -> Sequence[str] | None:
         key = hashlib.blake2b(f"{self._identity} {things}".encode(), digest_size=16).digest()
         with self._lock:
             if (texts := self._cache.get(key)) is None:
@@ -208,7 +213,7 @@ class Screening:
                 self._cache.put(key, texts)
         return None if texts == _NOT_FOUND else texts
 
-    def _run_trial(self, things: Sequence[_Thing]) -> tuple[str, ...]:
+    def _run_trial(self, things: Sequence[Thing]) -> tuple[str, ...]:
         """Return the plainest template for each effect that needs all of these things.
 
         Where the parser does not find them in the trial, return ``_NOT_FOUND``.
@@ -243,7 +248,7 @@ class Screening:
             first.setdefault(outcome.effect, text)
         return [text for text in first.values() if text]
 
-    def _set_up(self, things: Iterable[_Thing]) -> bool:
+    def _set_up(self, things: Iterable[Thing]) -> bool:
         """Put the interpreter into the opening state with these things; False if it cannot be."""
         memory, *rest = self._opening
         table, player = ObjectTable(memory.tobytes()), self._frotz.player_obj_num
@@ -271,6 +276,6 @@ class Screening:
         return True
 
 
-def _has_tool_first(text: str) -> bool:
+def has_tool_first(text: str) -> bool:
     """Return whether a template names the held thing first: put key in box, open door with key."""
     return text.split()[-2] not in ("with", "from", "off", HOLE)

@@ -64,6 +64,7 @@ typedef struct {
     size_t object_count; /* objects that Jericho knows, and number 0 */
     size_t raw_start; /* where the object table is, when Jericho does not know the story */
     size_t raw_size;
+    const byte *watched; /* a mask as long as the memory, or NULL */
     word saved_frame_count;
     byte saved_opcode;
 } engine;
@@ -605,24 +606,38 @@ void zloop_identity(engine *e, uint64_t identity[2]) {
     identity[1] = (two + piece) * 0xc4ceb9fe1a85ec53u;
 }
 
+/* Hash the watched bits of the memory; 0 if none are watched. */
+static uint64_t trace(const engine *e) {
+    uint64_t hash = 0, mask, piece;
+    for (size_t at = 0; e->watched && at + 8 <= e->memory_size; at += 8) {
+        memcpy(&mask, e->watched + at, 8);
+        if (!mask) continue;
+        memcpy(&piece, *e->memory + at, 8);
+        hash = (hash ^ (piece & mask)) * 0xff51afd7ed558ccdu;
+        hash ^= hash >> 32;
+    }
+    return hash;
+}
+
 enum { CHANGED = 1, REFUSED = 2 };
 
 /* Try commands from the remembered state, each ending in a newline and a NUL, and return to it.
  *
  * For each, outcomes gets CHANGED when Jericho would call it valid (the world, the score or the
  * ending changed and nothing was taken on the way), REFUSED when it did nothing and took no turn,
- * or 0; replies gets a hash of the reply (FNV-1a), worlds the world's where it is CHANGED. Returns
- * how many were tried: fewer than count when one stopped the interpreter, which is then as that
- * command left it.
+ * or 0; replies gets a hash of the reply (FNV-1a), worlds the world's where it is CHANGED, and
+ * traces that of the watched memory. Returns how many were tried: fewer than count when one stopped
+ * the interpreter, which is then as that command left it.
  */
 int zloop_try(engine *e, const char *commands, int count, byte *outcomes, uint64_t *replies,
-              uint64_t (*worlds)[2]) {
+              uint64_t (*worlds)[2], uint64_t *traces) {
     for (int i = 0; i < count; i++, commands += strlen(commands) + 1) {
         uint64_t hash = 14695981039346656037u;
         const char *reply = zloop_ask(e, commands);
         for (const char *c = reply; *c; c++) hash = (hash ^ (byte)*c) * 1099511628211u;
         if (*e->halted > 0) return i;
         replies[i] = hash;
+        traces[i] = trace(e);
         outcomes[i] = 0;
         if (e->get_score() != e->score || e->world_changed() || e->game_over() > 0 ||
             e->victory() > 0) {

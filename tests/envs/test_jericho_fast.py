@@ -132,7 +132,7 @@ def test_a_fixed_seed_gives_every_episode_jerichos_own():
 
 @pytest.mark.data
 @pytest.mark.sweep
-@pytest.mark.parametrize("mode", ["exact", "fast", "quick"])
+@pytest.mark.parametrize("mode", ["exact", "fast", "quick", "wide"])
 @pytest.mark.parametrize("game", [game.name for game in GAMES])
 def test_every_story_starts(game, mode):
     assert make(game, mode).reset(seed=0)[1]["admissible_commands"]
