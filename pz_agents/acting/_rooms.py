@@ -37,7 +37,7 @@ _EXIT = re.compile(rf"{_COMPASS.pattern}|up|down")
 _MOVE = re.compile(rf"(?:{_EXIT.pattern}|[ns]?[ew]|[nsud]|in|out)$|(?:go|enter|exit|leave|climb)\b")
 _NAME_CHARS, _MAZE_CHARS = 120, 50
 _MOST_STEPS = 5
-"""Steps are counted up to this far from where they began, so a desert has no endless places."""
+"""Greater distances count as this one in a place, so that the places of a desert are finite."""
 
 
 class _Room(NamedTuple):
@@ -143,7 +143,8 @@ class Rooms:
         self.current = name
         self.place = " ".join([short, *sorted(exits)]) if short in self._mazes else name
         if any(self._steps):
-            self.place += " ({} east, {} north of {})".format(*self._steps, self._came_from)
+            east, north = (min(max(steps, -_MOST_STEPS), _MOST_STEPS) for steps in self._steps)
+            self.place += f" ({east} east, {north} north of {self._came_from})"
 
     def _name(
         self, heading: str, lines: Sequence[str], exits: frozenset[str], move: tuple[str, str]
@@ -181,4 +182,4 @@ def _walk(steps: tuple[int, int], way: str) -> tuple[int, int]:
     """Return the steps to the east and to the north after one more in a compass direction."""
     east = steps[0] + way.endswith("east") - way.endswith("west")
     north = steps[1] + way.startswith("north") - way.startswith("south")
-    return (east, north) if max(abs(east), abs(north)) <= _MOST_STEPS else steps
+    return east, north

@@ -293,6 +293,7 @@ class AdmissibleCommands:
         here, carried = self._probe.around(player)
         check_time = functools.partial(_check_time, deadline)
         tries = screening.commands(memory, player, {*here, *carried}, held, check_time)
+        tries += self._more_tries(screening, surroundings, examine)
         outcomes = dict(self._outcomes(tries, deadline))
         commands = self._plainest(outcomes)
         if idle is not None:
@@ -302,6 +303,12 @@ class AdmissibleCommands:
         listed = tuple(dict.fromkeys([*self._listed(commands, others, deadline), *hidden]))
         blows = {text: outcomes[text] for text in outcomes if text.startswith(FIGHT_VERBS)}
         return tuple(sorted([*listed, *self._lucky(blows, listed, deadline)], key=plainness))
+
+    def _more_tries(
+        self, screening: Any, surroundings: Surroundings, examine: Callable[[str], str | None]
+    ) -> list[str]:
+        """Return commands to try beside those that the screening has chosen."""
+        return []
 
     def _hidden(self, outcomes: Mapping[str, Outcome], idle: bytes | None) -> list[str]:
         """Return further commands to list, which do no more to the world than ``idle``."""

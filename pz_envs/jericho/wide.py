@@ -1,11 +1,12 @@
 """The mode ``wide``: lists that cost less than ``fast``'s in a large game, and have hidden effects.
 
-It differs from ``fast`` in three ways.
+It differs from ``fast`` in four ways.
 
 - ``fast`` has a trial of every pair of things. Here a thing has trials with one plain stand-in, and
   with the things that its own code or properties name.
 - A command is also listed if it changes a variable that the object tree does not show, such as a
   position in a desert. Variables that the parser uses are found once, in the story's opening.
+- A few common verbs, such as `unlock`, are tried on all that the room shows.
 - A person is asked about the words that its own code tests for.
 
 A list depends on the state and the story alone. No walkthrough is read.
@@ -16,16 +17,17 @@ from __future__ import annotations
 import functools
 import itertools
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
 from pz_envs.jericho._beyond_grammar import DIRECTION
 from pz_envs.jericho.admissible import AdmissibleCommands, plainness
-from pz_envs.jericho.commands import refusal
+from pz_envs.jericho.commands import refusal, was_refused
 from pz_envs.jericho.grammar import (
     ALL,
     HOLE,
+    Surroundings,
     Template,
     fill_text,
     read_dictionary,
@@ -52,6 +54,7 @@ class WideScreening(Screening):
     """Chooses sentences without trying every pair; the arguments are those of ``Screening``.
 
     Attributes:
+        common: the templates that are tried on all that is not held.
         watched: a mask of the dynamic memory, with the bits that may hold a hidden effect.
     """
 
@@ -69,7 +72,7 @@ class WideScreening(Screening):
             for number, values in (constants.items() if can_ask else ())
         }
         common = {f"{verb} {HOLE}" for verb in _COMMON}
-        self._common = [template.text for template in templates if template.text in common]
+        self.common = [template.text for template in templates if template.text in common]
         plain = self._find_plain_things(read_vocabulary(story).nouns)
         self._stand_in = plain[0] if plain else None
         self.watched = self._find_watched(plain)
@@ -79,7 +82,7 @@ class WideScreening(Screening):
         commands = super()._single_commands(referent, rooms)
         if referent.is_held:
             return commands
-        commands += [fill_text(text, (referent.name,)) for text in self._common]
+        commands += [fill_text(text, (referent.name,)) for text in self.common]
         asked = topics[:_MOST_TOPICS] if referent.is_around else ()
         return commands + [f"ask {referent.name} about {word}" for word in asked]
 
@@ -159,6 +162,14 @@ class WideCommands(AdmissibleCommands):
         self._probe.watch(self._watched)
         return super()._screened_search(screening, memory, deadline)
 
+    def _more_tries(
+        self, screening: Any, surroundings: Surroundings, examine: Callable[[str], str | None]
+    ) -> list[str]:
+        """Return common verbs with the room's nouns that the parser knows, but will not examine."""
+        nouns = dict.fromkeys(word for word, _ in self._story.vocabulary.words(surroundings.look))
+        refused = [noun for noun in nouns if was_refused(examine(noun) or "")]
+        return [fill_text(text, (noun,)) for noun in refused for text in screening.common]
+
     def _hidden(self, outcomes: Mapping[str, Outcome], idle: bytes | None) -> list[str]:
         """Return the plainest command for each change of the watched variables alone."""
         by_trace: defaultdict[int, list[str]] = defaultdict(list)
@@ -192,7 +203,7 @@ class WideCommands(AdmissibleCommands):
 
 
 def _mask_variables(table: ObjectTable, noise: bytes) -> bytes:
-    """Return a mask of the globals, the properties and the last 16 attributes, without ``noise``."""
+    """Return a mask of globals, properties and the last 16 attributes, without ``noise``."""
     mask = bytearray(len(noise))
     first_global = read_word(table.memory, 0x0C)
     properties = table.property_bytes()

@@ -170,7 +170,7 @@ def test_a_turn_that_is_too_long_is_given_up_and_changes_nothing(game, monkeypat
     monkeypatch.setattr("pz_envs.jericho.probe.load_loop", lambda: impatient)
     probe, before = Probe(game), game.get_state()
     with probe.remembered():
-        assert probe.attempt(["north", "south"]) == [(None, False, None)] * 2
+        assert probe.attempt(["north", "south"]) == [(None, False, None, 0)] * 2
     assert same(game.get_state(), before)
     env = JerichoEnv("zork1", isolated=False)
     env.reset(seed=0)

@@ -25,8 +25,8 @@ def test_moves_through_a_desert_are_listed_and_fast_keeps_its_list():
     [
         ("murdac", "unlock door", "unlock door"),
         ("zenon", "ask barman about job", " about job"),
-        ("library", "ask technician about security gates", "ask technician about "),
-        ("zork1", "kill troll with sword", "troll with sword"),
+        ("library", "ask technician about security gates", "about fix"),
+        ("zork1", "kill troll with sword", "hit troll with "),
         ("zork1", "tie rope to railing", "tie rope to railing"),
     ],
 )

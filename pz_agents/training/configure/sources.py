@@ -44,6 +44,8 @@ def list_sources(
     known = merge_sources([*implied, Source(USER, given)]).values
     choice = choose_presets(known, algorithm, matches=matches)
     replaced = known.keys() & set(whole)
+    if algorithm:  # its presets choose a kind of list, which other arguments must not undo
+        replaced.discard("env_kwargs")
     if known.get("epochs") is not None and not algorithm:
         replaced.add("steps")
     presets = [

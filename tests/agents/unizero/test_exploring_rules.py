@@ -16,6 +16,7 @@ from pz_agents.go_explore.visits import Visit
 from pz_agents.latent.sections import ExploreSettings
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_envs.textenv import Outcome, TextEnv
 from tests.agents.unizero.test_frontier_exploring import TO_GOLD, follow, record
@@ -155,3 +156,19 @@ def test_random_play_and_evaluation_share_their_environments(tmp_path, monkeypat
         algorithm="go-explore", env=f"{__name__}:Road", out=tmp_path, plan=False, **sizes
     )
     assert len(players) == 2  # one collects, and one plays all held-out episodes
+
+
+@pytest.mark.parametrize("algorithm", ["unizero", "priorzero", "graph"])
+def test_the_preset_adventure_brings_wide_lists_to_jericho_alone(algorithm):
+    def build(**given):
+        return build_settings({"algorithm": algorithm, "preset": "adventure", **given}, "a test")
+
+    zork = build(env="pz/Zork1-v0", env_kwargs={"fixed_seed": True})
+    assert zork.env_kwargs == {"admissible_mode": "wide", "fixed_seed": True}
+    assert build(env=f"{__name__}:Road").env_kwargs == {}
+    section = zork.frontier or zork.exploring
+    assert (section.undo_weight, section.direct_returns, section.grow_to) == (0.15, True, 300)
+    if algorithm != "graph":
+        plain = build(env="pz/Zork1-v0", preset="exploring").resolved()
+        changed = {name for name, value in zork.resolved().items() if value != plain[name]}
+        assert changed == {"preset", "env_kwargs", "exploring"}
