@@ -269,10 +269,10 @@ class AdmissibleCommands:
 
     def _fast_commands(self, deadline: float) -> Names:
         """Return the list of the mode ``fast``; all engines of a process share the recent ones."""
-        interpreter: Any = type(self._frotz)
+        classes: tuple[Any, Any] = self._screening_class, type(self._frotz)
         identity = f"{self._md5} {self._engine}"
         with _SCREENING_LOCK:
-            screening, lists = _screening(self._screening_class, interpreter, self._story, identity)
+            screening, lists = _screening(*classes, self._story, identity)
         if (commands := lists.get(key := self.state_key())) is None:
             memory = self._probe.memory()
             with self._probe.remembered():

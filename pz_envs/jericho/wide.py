@@ -21,6 +21,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
+from pz_envs.jericho._batches import Names
 from pz_envs.jericho._beyond_grammar import DIRECTION
 from pz_envs.jericho.admissible import AdmissibleCommands, plainness
 from pz_envs.jericho.commands import refusal, was_refused
@@ -131,7 +132,7 @@ class WideScreening(Screening):
         if not self._set_up(things):
             self._frotz.set_state(self._opening)
         names = [*(thing.name for thing in things), ALL, "me", "it", "7"]
-        fillings = [[()], [(name,) for name in names], [*itertools.permutations(names[:2], 2)]]
+        fillings: list[list[Names]] = [[()], [*zip(names)], [*itertools.permutations(names[:2], 2)]]
         commands = [
             fill_text(template.text, filling)
             for templates, by_holes in zip(self._by_holes, fillings, strict=True)

@@ -42,7 +42,8 @@ REFUSED = {"refused": True}
 
 def pair_layers(presets):
     """Return all pairs of layers, without a later preset that would shift which pairs are taken."""
-    return itertools.combinations([[x for x in names if x != "grid"] for names in presets], 2)
+    later = ("grid", "adventure")
+    return itertools.combinations([[x for x in names if x not in later] for names in presets], 2)
 
 
 def list_language_commands():
