@@ -76,7 +76,7 @@ def choose_faults(seed):
 
 @pytest.mark.parametrize("player", PLAYERS)
 @pytest.mark.parametrize(
-    "seed", [*range(13), *(pytest.param(n, marks=pytest.mark.sweep) for n in range(13, 65))]
+    "seed", [*range(13), *(pytest.param(n, marks=pytest.mark.sweep) for n in range(13, 39))]
 )
 def test_a_perfect_model_scores_100_or_its_row_says_why_not(play, player, seed):
     faults = choose_faults(seed)

@@ -70,6 +70,9 @@ class UnreliableServer(StrictServer):
         move = "walk"
         if "A door asks" in prompt:
             move = (re.findall(r"password is (w\d+)", prompt) or ["unknown"])[0]
+        has_limit = {"refused_context", "unnamed_context"} & set(self._faults)
+        if "Hall 6" in prompt and "Hall 1" not in prompt and not has_limit:
+            move = "lost"  # turns were dropped for no reason
         text, finish = move, "stop"
         if "thought" in self._faults:
             text = f"<think>\nIt is clear.\n</think>\n\n{move}"

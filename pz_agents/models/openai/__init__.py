@@ -115,8 +115,7 @@ class ServerSettings(Settings):
     leave_out: str = ""
     """Fields that are not sent, with commas between: `seed,top_p`."""
     timeout: float = pydantic.Field(120.0, gt=0)
-    """Seconds that one try of a request may take. Unless it is given, it grows with the reply's
-    token limit: one second for 8 tokens, and 600 without a limit."""
+    """Seconds that one try of a request may take; unless given, more for a long reply."""
     retries: int = pydantic.Field(8, ge=0, le=20)
     """Retries of a failed request, with growing pauses; 8 last over half a minute."""
     concurrency: int = pydantic.Field(16, ge=1)

@@ -29,7 +29,7 @@ class _Prompt(NamedTuple):
     length: int
     tail: str
     digest: int
-    shown_length: int
+    fewest: int
     read: int
 
 
@@ -38,7 +38,7 @@ class CutWatch:
 
     def __init__(self) -> None:
         self._prompts: deque[_Prompt] = deque(maxlen=_REMEMBERED)
-        self._most = 0
+        self._least = self._most = 0
         self._at_most: dict[int, int] = {}  # the prompts with that count: hash -> tokens
         self._lock = threading.Lock()
 
@@ -53,7 +53,8 @@ class CutWatch:
         texts = ["\n".join(_texts_in(message)) for message in messages]
         whole = "\n".join(texts)
         sent = len(whole.encode("utf-8", "replace")) // 4
-        if not _SHORTEST_CONTEXT <= read <= 4 * sent:
+        self._least = min(self._least or read, read or self._least)
+        if read < _SHORTEST_CONTEXT:
             return sent, 0
         # Chat templates take thoughts out of past replies, so only the other messages are sure.
         roles = [message.get("role") for message in messages]
@@ -61,21 +62,22 @@ class CutWatch:
         # After tool calls, a message of the user takes their thoughts out of the prompt.
         may_shrink = roles[-1] == "user" and ("tool" in roles or None in roles)
         whole = f"{body.get('tools')}{body.get('response_format')}{body.get('text')}{whole}"
+        fewest = _count_fewest(shown)
         with self._lock:
-            before = None if may_shrink else self._find_beginning(whole, len(shown))
-            self._prompts.append(_Prompt(len(whole), whole[-_TAIL:], hash(whole), len(shown), read))
+            before = None if may_shrink else self._find_beginning(whole, fewest)
+            self._prompts.append(_Prompt(len(whole), whole[-_TAIL:], hash(whole), fewest, read))
             is_level, most = self._is_level(hash(whole), sent, read), self._most
-        added = _count_fewest(shown[before.shown_length :]) if before else 0
-        has_stalled = before and added >= _FEWEST_ADDED and 2 * (read - before.read) < added
-        is_short = read < 0.9 * sent and read < 0.9 * _count_fewest(shown)
-        is_cut = is_short or (2 * sent >= read >= most / 2 and (has_stalled or is_level))
+        has_stalled = before and 2 * (read - before.read) < fewest - before.fewest
+        # Some gateways give one made-up count for every prompt.
+        is_real = self._least < most or 2 * sent >= read
+        is_cut = read < 0.9 * fewest or (is_real and 2 * read >= most and (has_stalled or is_level))
         return sent, most if is_cut else 0
 
-    def _find_beginning(self, whole: str, shown_length: int) -> _Prompt | None:
+    def _find_beginning(self, whole: str, fewest: int) -> _Prompt | None:
         """Return the newest earlier prompt that ``whole`` extends by more than a few words."""
         for prompt in reversed(self._prompts):
             if (
-                shown_length - prompt.shown_length >= 8 * _FEWEST_ADDED
+                fewest - prompt.fewest >= _FEWEST_ADDED
                 and whole.endswith(prompt.tail, 0, prompt.length)
                 and hash(whole[: prompt.length]) == prompt.digest
             ):

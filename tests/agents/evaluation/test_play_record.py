@@ -155,8 +155,9 @@ def test_eval_shows_progress_and_says_early_that_replies_never_end(monkeypatch):
     monkeypatch.setattr(progress, "_PIPED_SECONDS", 0.0)
     flags = ("--env", "pz/NumberLine-v0", "--max-turns", 5, "--set", "max_new_tokens=1")
     lines = pz("eval", "--model", "tiny", "-n", 4, *flags).stderr.splitlines()
-    (warning,) = [index for index, line in enumerate(lines) if "replies were cut" in line]
+    (warning,) = [index for index, line in enumerate(lines[:-1]) if "replies were cut" in line]
     assert lines[warning - 1] == "0 of 4 episodes, 15 replies"
     assert lines[-3].startswith("4 of 4 episodes")
     assert lines[-2].startswith("The turn limit of 5 ended")
     assert lines[-1].startswith("Won 0.0 % of episodes")
+    assert lines[-1].endswith("100 % of its replies were cut.")

@@ -180,11 +180,16 @@ def find_cuts(prompts, count):
     return [watch.compare({"messages": chat}, tokens)[1] for chat, tokens in read]
 
 
-TEXTS = {"prose": "a corridor leads northwards ", "grid": "# . 1 ", "han": "迷宫里有一扇门"}
+TEXTS = {
+    "prose": "a corridor leads northwards ",
+    "grid": "# . 1 ",
+    "map": "#.#$@.#\n",
+    "han": "迷宫里有一扇门",
+}
 
 
 @pytest.mark.parametrize("text", TEXTS.values(), ids=TEXTS)
-@pytest.mark.parametrize("per_byte", [0.25, 0.5])
+@pytest.mark.parametrize("per_byte", [0.25, 0.9])
 def test_a_conversation_that_is_counted_no_higher_is_cut(text, per_byte):
     turn = text * (2000 // len(text.encode()))
     chats = [[turn] * turns for turns in range(1, 7)]
