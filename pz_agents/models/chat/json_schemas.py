@@ -283,6 +283,11 @@ def _bound_number(node: Node, *, has_decimals: bool) -> None:
     )
     if not has_decimals or "multipleOf" in node or min(most) - max(least) < 100 * _STEP:
         return
+    # llguidance lets an excluded whole number through if both bounds have its whole part.
+    if max(least) % 1 == 0 and "exclusiveMinimum" in node and min(most) < max(least) + 1:
+        node["minimum"] = max(least) + _STEP
+    if min(most) % 1 == 0 and "exclusiveMaximum" in node and max(least) > min(most) - 1:
+        node["maximum"] = min(most) - _STEP
     if max(least) >= 0 or _has_negative_multiples():
         node["multipleOf"] = _STEP
     else:

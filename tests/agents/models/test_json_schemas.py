@@ -144,6 +144,16 @@ def test_usual_numbers_stay(is_new, monkeypatch):
     assert not accepts({"type": "number"}, "0." + "1" * 10)
 
 
+@pytest.mark.parametrize(
+    ("low", "high", "inside"), [(0, 0.5, "0.1"), (0, 1, "0.5"), (2, 2.5, "2.25"), (-0.5, 0, "-0.1")]
+)
+def test_an_excluded_bound_is_no_reply(low, high, inside):
+    schema = {"type": "number", "exclusiveMinimum": low, "exclusiveMaximum": high}
+    assert accepts(schema, inside)
+    for text in (low, high, float(low), float(high), "-0", "-0.0", f"{low:.2f}", f"{high:.2f}"):
+        assert not accepts(schema, str(text)), text
+
+
 def test_a_tag_is_required():
     schema = Then.model_json_schema()
     assert accepts(schema, '{"action": {"kind": "then", "action": {"kind": "rest"}}}')
