@@ -181,8 +181,9 @@ class _Normalizer:
         options = node.pop("oneOf" if "oneOf" in node else "anyOf")
         named = node.pop("discriminator", {})
         tags = [named] if isinstance(named, str) else [named["propertyName"]] if named else []
-        objects = [self._merge(option).get("properties") for option in options if option]
-        if not tags and len(objects := list(filter(None, objects))) > 1:
+        merged = (self._merge(option) for option in options if option)
+        objects: list[Node] = [part["properties"] for part in merged if part.get("properties")]
+        if not tags and len(objects) > 1:
             tags = [key for key in objects[0] if all(_is_constant(o.get(key)) for o in objects)]
         if tags:
             node["required"] = list(dict.fromkeys([*tags, *node.get("required", ())]))
