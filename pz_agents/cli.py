@@ -368,6 +368,8 @@ def plan(
     cpus: Annotated[
         int | None, typer.Option(min=1, help="Rehearse for a Ray with so many CPUs.")
     ] = None,
+    max_usd: MaxUsdOption = None,
+    prices: PricesOption = None,
 ) -> None:
     """Print the memory that a training run takes; nothing is loaded.
 
@@ -375,6 +377,7 @@ def plan(
     found a problem.
     """
     from pz_agents.commands.train_options import choose_settings
+    from pz_agents.commands.train_start import check_limit
     from pz_agents.learner import memory
     from pz_agents.learner.workload import find_workload
     from pz_agents.llm_rl.default_engine import add_default_engine
@@ -382,6 +385,7 @@ def plan(
 
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
     chosen, _ = choose_settings(context.params, out, from_run)
+    check_limit(chosen, max_usd, prices or ())
     prompts = None
     if rehearse or tokenizer or cpus:
         from pz_agents.llm_rl.rehearsal_report import check_rehearsals, describe_rehearsals

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -14,10 +14,11 @@ from pz_agents.errors import WrongModelError
 from pz_agents.learner import memory
 from pz_agents.learner.workload import find_workload
 from pz_agents.models.prices import parse_price
+from pz_agents.priorzero.served import is_served
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.inputs import find_working_folder
 from pz_agents.training.settings import RunSettings
-from pz_agents.training.spending import meter_run
+from pz_agents.training.spending import check_priced, meter_run
 from pz_envs.errors import ConfigError
 
 
@@ -52,6 +53,14 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
         if schedule := load_trainer(settings.algorithm).describe_schedule(settings):
             report(schedule)
         yield Run(settings, folder, resume)
+
+
+def check_limit(settings: RunSettings, max_usd: float | None, prices: Iterable[str]) -> None:
+    """Refuse, before any model is loaded, a limit of dollars on a model without a price."""
+    parsed = dict(map(parse_price, prices))
+    model = str(getattr(getattr(settings, "language", settings), "model", ""))
+    if max_usd is not None and is_served(model):
+        check_priced(model, parsed)
 
 
 def check_memory(

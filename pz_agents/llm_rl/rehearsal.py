@@ -114,7 +114,7 @@ class Rehearser:
             load_trainer(settings.algorithm).check(settings.model_copy(update={"device": "auto"}))
         except PzError as error:
             return Rehearsal().add(Problem.of_error(str(error)))
-        lists = settings.algorithm != LEARN
+        lists = settings.algorithm != LEARN and not settings.proposes
         first, *others = (self.probe(env, settings.env_kwargs, lists=lists) for env in games)
         return first.add(*(problem for other in others for problem in other.problems))
 
