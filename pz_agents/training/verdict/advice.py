@@ -11,6 +11,7 @@ from typing import Any
 from pz_agents.algorithms import ALGORITHMS, imitates
 from pz_agents.methods import LEARN
 from pz_agents.training._run_files import read_json
+from pz_envs.catalog import find, find_family
 from pz_envs.errors import PzError
 
 
@@ -24,7 +25,7 @@ class Advice:
     def __init__(self, settings: Any = None) -> None:
         self._settings = settings
         self.lists_commands: bool | None = None
-        if getattr(settings, "datasets", ()):
+        if getattr(settings, "datasets", ()) or _never_lists(getattr(settings, "env", "")):
             self.lists_commands = False
         elif getattr(settings, "own_algorithm", ""):  # these choose from lists
             self.lists_commands = True
@@ -92,3 +93,10 @@ class Advice:
                 algorithms.append(str(read_json(folder / "config.json").get("algorithm", "")))
         # A user's algorithm is not loaded for a hint.
         return any(imitates(name) for name in algorithms if name in ALGORITHMS)
+
+
+def _never_lists(env: str) -> bool:
+    """Return whether the family of a game says that it lists no commands."""
+    with contextlib.suppress(PzError):
+        return not find_family(find(env).family).lists_commands
+    return False

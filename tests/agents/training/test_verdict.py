@@ -301,3 +301,11 @@ def test_a_run_that_its_turn_limit_cuts_says_so_and_its_command_works(tmp_path, 
     result = CliRunner().invoke(app, [*shlex.split(command)[2:], "--print-config"])
     assert json.loads(result.stdout) | {"max_turns": 1} == settings.resolved()
     assert json.loads(result.stdout)["max_turns"] == 2
+
+
+def test_a_game_without_a_list_is_not_advised_to_choose_from_one():
+    def advise(env):
+        return Advice(settings_of({"env": env, "steps": 1})).for_invalid_actions()
+
+    assert "choose=true" in advise(LINE)
+    assert advise("pz/Countdown-v0").startswith("Teach the replies' format")
