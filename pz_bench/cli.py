@@ -213,7 +213,7 @@ def plan(
     store._refuse_newer_files(runs)
     restore_notes(runs)
     _warn(fetch_prompts(chosen))
-    _warn(notes.list_left_out(chosen, has_fetched=False))
+    _warn(notes.list_left_out(selection, has_fetched=False))
     _warn(notes.list_added(selection.added, chosen))
     specs, others = selection.split_cells()
     _warn(selection.list_unused(specs))

@@ -275,12 +275,18 @@ class Spec(CellSettings):
         return self.title if edition is None else self._title_on(edition.name)
 
     def _title_on(self, env_name: str) -> str:
-        return f"{self._who(self.method, self._other_presets)} on {env_name}, seed {self.seed}"
+        return f"{self._shown_player} on {env_name}, seed {self.seed}"
+
+    @property
+    def _shown_player(self) -> str:
+        """The method with its model and presets."""
+        return self._who(self.method, self._other_presets)
 
     def _json_title(self, title: str) -> str:
         """Return ``title`` with the trainer's name and all presets, as programs have read it."""
-        shown = self._who(self.method, self._other_presets)
-        return title.replace(shown, self._who(self.player, self.train.get("preset")), 1)
+        return title.replace(
+            self._shown_player, self._who(self.player, self.train.get("preset")), 1
+        )
 
     def _who(self, name: str, presets: str | None) -> str:
         model = f" {short_model(self._named_model)}" if self._named_model else ""

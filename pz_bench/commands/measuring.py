@@ -50,7 +50,7 @@ def measure_selection(
     restore_notes(runs)
     selection.fetch_data()
     warn(list(fetch_prompts(matrix)))
-    warn(notes.list_left_out(matrix, has_fetched=True))
+    warn(notes.list_left_out(selection, has_fetched=True))
     specs, others = selection.split_cells()
     warn(notes.list_added(selection.added, matrix))
     warn(selection.list_unused(specs))

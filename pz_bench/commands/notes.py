@@ -19,6 +19,7 @@ from pz_bench.commands.options import RUNS
 from pz_bench.matrix import Matrix
 from pz_bench.matrix.expansion import _absent_environments, _needed_environments
 from pz_bench.matrix.protocols import list_missing_files
+from pz_bench.matrix.selection import Selection
 from pz_bench.runner import Job
 from pz_bench.runner.play_settings import describe_differences
 from pz_bench.store.own_files import describe_splits
@@ -33,10 +34,13 @@ def describe_stand_in(env_id: str, edition: Edition) -> str:
     return f"{env_id} is played as `{edition.name}`. {describe(edition)}"
 
 
-def list_left_out(matrix: Matrix, *, has_fetched: bool) -> Iterator[str]:
-    """Yield a line for each environment that an optional row of the matrix leaves out."""
-    yield from list_missing_files(matrix)
-    absent = _absent_environments(matrix)
+def list_left_out(selection: Selection, *, has_fetched: bool) -> Iterator[str]:
+    """Yield a line for each selected environment that an optional row of the matrix leaves out."""
+    matrix = selection.matrix
+    yield from list_missing_files(matrix, selection.has_env)
+    absent = {
+        env: lack for env, lack in _absent_environments(matrix).items() if selection.has_env(env)
+    }
     if matrix.leaderboard:
         needed = dict(_needed_environments(matrix))
         yield from _summarize_absent({env: absent[env] for env in absent if env in needed})

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 _TAIL_BYTES = 16_384
 _FRAME_SECONDS = 0.5
 _END_LINES = 10
+_MOST_LISTED = 6
 _FIRST_LINE_SECONDS = 10.0
 _PAUSE_SHARE = 0.125
 _LONGEST_PAUSE_SECONDS = 300.0
@@ -183,12 +184,25 @@ def show_run(console: Console, runs: Path) -> Iterator[View]:
             nonlocal drawn
             if time.monotonic() - drawn < _FRAME_SECONDS:
                 return
-            entries = [Entry(store.SuiteCell(job.id, job.spec), job.state) for job in board.jobs]
-            cells = frame(runs, entries, max(console.height - 6, 3))
+            cells = _frame_run(runs, board.jobs, console.width, console.height)
             live.update(Group(_total_text(time_left(board.jobs)), cells), refresh=True)
             drawn = time.monotonic()
 
         yield show
+
+
+def _frame_run(runs: Path, jobs: Sequence[Job], width: int, height: int) -> Group:
+    """Return the cells of a run; of many, a grid and those that run or have failed."""
+    from pz_bench.commands.cell_grid import draw_grid
+
+    entries = [Entry(store.SuiteCell(job.id, job.spec), job.state) for job in jobs]
+    lines = max(height - 6, 3)
+    grid = draw_grid(jobs, _STYLES, width, lines - 3) if len(jobs) > _MOST_LISTED else []
+    if not grid:
+        return frame(runs, entries, lines)
+    active = [entry for state in _ORDER[:2] for entry in entries if entry.state == state]
+    cells = [read_status(runs, entry) for entry in active[: lines - len(grid)]]
+    return Group(Text(head(jobs), style="bold"), *grid, *([table(cells)] if cells else []))
 
 
 class _Lines:

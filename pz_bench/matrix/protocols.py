@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from pz_agents.config import parse_settings
@@ -76,9 +76,10 @@ def fetch_datasets(matrix: Matrix, env_ids: Sequence[str]) -> None:
                 datasets.get(name)
 
 
-def list_missing_files(matrix: Matrix) -> Iterator[str]:
+def list_missing_files(matrix: Matrix, is_selected: Callable[[str], bool]) -> Iterator[str]:
     """Yield a line on the rows that are left out because their `files` are not here."""
-    if rows := [row for row in matrix.rows if find_files(row) is None]:
+    selected = (row for row in matrix.rows if any(map(is_selected, row.environments)))
+    if rows := [row for row in selected if find_files(row) is None]:
         names = ", ".join(row.column_label or row.environments[0] for row in rows)
         example = datasets.download_root() / next(iter(rows[0].files.values()))
         yield f"left out: {names}: files are missing, such as {example}"

@@ -76,13 +76,20 @@ class Selection:
         names = (self.algorithms, self.environments)
         return add_cells(self.matrix, self.cells, *names, self.overrides)
 
+    @cached_property
+    def _env_patterns(self) -> list[str]:
+        families = [name for name in self.environments if name.startswith("family:")]
+        return [*self.environments, *match_environments(families, "--environments")] or ["*"]
+
+    def has_env(self, env: str) -> bool:
+        """Return whether an environment is selected, be it here or not."""
+        return any(fnmatch.fnmatchcase(env, pattern) for pattern in self._env_patterns)
+
     def fetch_data(self) -> None:
         """Download the freely licensed data that the selected environments lack, if possible."""
-        families = [name for name in self.environments if name.startswith("family:")]
-        patterns = [*self.environments, *match_environments(families, "--environments")] or ["*"]
         selected = set()
         for env, kwargs in _needed_environments(self.matrix):
-            if any(fnmatch.fnmatchcase(env, pattern) for pattern in patterns):
+            if self.has_env(env):
                 fetch_if_free(env, kwargs)
                 selected.add(env)
         protocols.fetch_datasets(self.matrix, sorted(selected))

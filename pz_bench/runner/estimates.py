@@ -50,6 +50,10 @@ from pz_bench.runner.training_time import (
     estimate_training,
 )
 from pz_bench.store.spending import read_spending
+from pz_envs.catalog import find
+
+_MOST_LISTED = 20
+"""Cells of a published protocol that a plan lists one by one."""
 
 USED_TURNS = 0.5
 """Share of the turns an episode may take that it takes. A language model in training takes all."""
@@ -638,9 +642,25 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
             f"in {len(short)} cells (!) the longest episodes do not fit a rank and are not learned "
             f"from whole; rows of {min(short):,} tokens fit in all"
         )
-    if any(estimate_tokens(line.job.spec) for line in cells):  # hundreds of lines: the sums go last
+    if any(estimate_tokens(line.job.spec) for line in cells):
+        table = _sum_by_family(cells) if len(cells) > _MOST_LISTED else table
         return "\n".join([*table, PROTOCOL_ASSUMPTIONS, *rows])
     return "\n".join([*rows, *table, assumptions(any(line.job.rehearsal for line in found))])
+
+
+def _sum_by_family(cells: Sequence[Line]) -> list[str]:
+    """Return a table with one line for each player and family of games."""
+    groups: dict[str, list[Line]] = {}
+    for line in cells:
+        spec = line.job.spec
+        groups.setdefault(f"{spec._shown_player} on {find(spec.env).family}", []).append(line)
+    layout = "{:>5} {:>7} {:>7}  {}"
+    rows = [layout.format("cells", "pending", "tokens", "what")]
+    for name, group in groups.items():
+        pending = sum(line.job.state == "owed" for line in group)
+        tokens = sum(line.estimate.prompt_tokens + line.estimate.sampled_tokens for line in group)
+        rows.append(layout.format(len(group), pending, _count_text(tokens), name))
+    return [*rows, "--json lists every cell."]
 
 
 def _node_texts(line: Line) -> list[str]:

@@ -2,13 +2,15 @@
 
 import io
 import itertools
+import json
 from pathlib import Path
 
 import pytest
 from rich.console import Console
 
 from pz_bench import runner, store
-from pz_bench.commands import status
+from pz_bench.cli import main
+from pz_bench.commands import notes, status
 from pz_bench.matrix import expand, label_cells, load_matrix
 from pz_bench.matrix.selection import Selection, read_options
 from pz_bench.matrix.suites import update_suite
@@ -149,3 +151,47 @@ def test_the_time_left_counts_pending_cells_at_the_speed_so_far(tmp_path):
     with status.show_run(Console(file=text, force_terminal=False), Path()) as view:
         view(runner.Board(jobs), None)
     assert "2:55 left in all" in text.getvalue()
+
+
+def draw_run(jobs, width):
+    console = Console(file=io.StringIO(), width=width, height=30)
+    console.print(status._frame_run(Path("absent"), jobs, console.width, console.height))
+    return [" ".join(line.split()) for line in console.file.getvalue().splitlines()]
+
+
+def test_a_running_matrix_is_a_grid_with_its_running_cells_below(tmp_path):
+    envs = [LINE, "pz/Points24-v0", SUMS]
+    row = {"algorithms": ["random", "expert"], "environments": envs}
+    jobs = runner.plan(tmp_path, expand(load_matrix({"rows": row, "seeds": [0, 1]})))
+    for job in jobs:
+        if job.spec.algorithm == "random":
+            job.state = "running" if (job.spec.env, job.spec.seed) == (SUMS, 1) else "done"
+    lines = draw_run(jobs, 120)
+    assert lines[1:4] == [
+        "NumberLine Points24 Countdown",
+        "random 2/2 2/2 1/2 running",
+        "expert 0/2 0/2 0/2",
+    ]
+    assert len(lines) == 6
+    assert "random on pz/Countdown-v0, seed 1" in lines[5]
+    assert draw_run(jobs, 40)[1:3] == ["gymcards countdown", "random 4/4 1/2 running"]
+
+
+def test_only_selected_games_are_named_as_left_out(monkeypatch, tmp_path):
+    def left_out(*envs):
+        selection = Selection(load_matrix("tales"), environments=envs)
+        return " ".join(notes.list_left_out(selection, has_fetched=True))
+
+    monkeypatch.setenv("PZ_DATA", str(tmp_path))
+    assert all(name in left_out() for name in ("CookingLevel1", "Ballyhoo", "Detective"))
+    assert left_out("pz/Detective-v0").count("left out") == 1
+    assert "Ballyhoo" not in left_out("pz/Detective-v0")
+
+
+def test_the_plan_of_a_large_protocol_has_a_line_for_each_family(tmp_path, capsys):
+    row = {"algorithms": ["templated"], "environments": [LINE, CARDS, SUMS], "models": ["tiny"]}
+    matrix = {"seeds": list(range(8)), "rows": [row | {"protocol": {"name": "mine"}}]}
+    (tmp_path / "mine.json").write_text(json.dumps(matrix))
+    assert main(["plan", "--matrix", str(tmp_path / "mine.json"), "--runs", str(tmp_path)]) == 0
+    lines = [line.split() for line in capsys.readouterr().out.splitlines()[1:3]]
+    assert [(line[0], line[-1]) for line in lines] == [("16", "gymcards"), ("8", "countdown")]
