@@ -21,7 +21,7 @@ from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.learner.workload import find_workload
 from pz_agents.models import model_folder
 from pz_agents.training.configure.origins import DEFAULT, MACHINE
-from pz_agents.training.settings import AnyRun, RunSettings, TrainSettings
+from pz_agents.training.settings import RunSettings, SomeSettings, TrainSettings
 from pz_envs.errors import PzError
 
 LEAST_PARAMETERS = 5e7
@@ -40,7 +40,7 @@ _Train = TypeVar("_Train", bound=Callable[..., Path])
 _logger = logging.getLogger(__name__)
 
 
-def add_default_engine(settings: AnyRun, machine: Machine | None = None) -> AnyRun:
+def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -> SomeSettings:
     """Return ``settings`` with one engine that shares the learner's GPU, where that can work.
 
     vLLM's build for GPUs must be installed, and engine and learner must fit the memory plan of

@@ -30,7 +30,7 @@ from pz_agents.training.configure.origins import (
 )
 from pz_agents.training.configure.presets import CPU, split_names
 from pz_agents.training.moves import align_paths, find_moved
-from pz_agents.training.settings import AnyRun, RunSettings, change_values
+from pz_agents.training.settings import RunSettings, SomeSettings, change_values
 from pz_envs.errors import ConfigError, PzError
 
 ORIGINS = "origins.json"
@@ -49,10 +49,11 @@ _logger = logging.getLogger(__name__)
 
 
 class StoredRun(NamedTuple):
-    """The settings of a stored run in today's format, and where each came from."""
+    """The settings of a stored run in today's format, and their recorded or guessed origins."""
 
     values: dict[str, Any]
     origins: Origins
+    is_guessed: bool = False
 
 
 class _Change(NamedTuple):
@@ -61,6 +62,10 @@ class _Change(NamedTuple):
     path: SettingPath
     old: Any
     new: Any
+
+    def is_free(self, settings: RunSettings) -> bool:
+        """Return whether a run may go on with this change, since no weight depends on it."""
+        return self.path[0] in settings.free or self.path in _ALSO_FREE
 
 
 def write_settings(folder: Path, settings: RunSettings) -> None:
@@ -88,11 +93,11 @@ def read_stored_run(config: Path, run: Path) -> StoredRun:
         stored = read_json(home / ORIGINS)["origins"]
         origins = {tuple(name.split(".")): Origin(*stored[name].split(" ", 1)) for name in stored}
     except (PzError, LookupError, TypeError, AttributeError):  # a run can do without the file
-        origins = guess_origins(values)
+        return StoredRun(values, guess_origins(values), is_guessed=True)
     return StoredRun(values, origins)
 
 
-def keep_stored_values(settings: AnyRun, folder: Path, resume: str) -> AnyRun:
+def keep_stored_values(settings: SomeSettings, folder: Path, resume: str) -> SomeSettings:
     """Return ``settings`` with what the run to resume has for all that the user does not give.
 
     They are returned as they are where nothing is resumed, or where the user has changed what the
@@ -124,15 +129,16 @@ def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str
 
 
 def _read_aligned(config: Path, settings: RunSettings, run: Path) -> StoredRun:
-    values, origins = read_stored_run(config, run)
-    return StoredRun(align_paths(values, settings.resolved(), run), origins)
+    stored = read_stored_run(config, run)
+    return stored._replace(values=align_paths(stored.values, settings.resolved(), run))
 
 
-def _keep_values(stored: StoredRun, settings: AnyRun) -> AnyRun:
+def _keep_values(stored: StoredRun, settings: SomeSettings) -> SomeSettings:
     """Return ``settings`` with the stored values, if the run can then be resumed."""
     changes = _list_changes(stored, settings, "the stored run")
     kept = [change for change in changes if not _is_asked_for(change, stored, settings)]
-    if not kept:
+    # A free setting that seems to be a preset's may have been the user's, who now leaves it out.
+    if not kept or (stored.is_guessed and all(change.is_free(settings) for change in kept)):
         return settings
     values = {change.path: change.old for change in kept}
     if settings.origin_of("preset").kind != "user":
@@ -159,24 +165,31 @@ def _keep_values(stored: StoredRun, settings: AnyRun) -> AnyRun:
 
 
 def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> bool:
-    """Return whether a change comes from the user: from what they give, or no longer give."""
-    then, now = (
-        find_origin(stored.origins, change.path) or DEFAULT,
-        settings.origin_of(*change.path),
-    )
-    presets_then = {origin.name for origin in stored.origins.values() if origin.is_preset}
-    presets_then.update(split_names(stored.values.get("preset")))
-    presets_now = {origin.name for origin in settings.origins.values() if origin.is_preset}
-    presets_now.update(split_names(settings.preset))
-    if settings.origin_of("preset").kind != "user":
-        presets_now.add(CPU)  # it is implied only without `steps`, and more steps are no change
+    """Return whether a change comes from what the user gives, or no longer gives.
+
+    Free settings also follow the command, but for how a preset has the run saved and evaluated.
+    """
+    then = find_origin(stored.origins, change.path) or DEFAULT
+    now = settings.origin_of(*change.path)
     if now.kind == "user" or now.is_stored or change.path == ("algorithm",):
         return True
-    if now.kind == "preset" and now.name not in presets_then:
+    if change.is_free(settings):
+        is_from_preset = then.is_preset or then.kind == "method"
+        if not (is_from_preset and change.path[0] in RunSettings.model_fields):
+            return True
+    if now.kind == "preset" and now.name not in _list_presets(stored.values, stored.origins):
         return True
     if then.kind == "user":
         return change.path != ("steps",) or change.new > change.old
-    return then.is_preset and then.name not in presets_now
+    if then.name == CPU and settings.origin_of("preset").kind != "user":
+        return False  # it is implied only without `steps`, and more steps are no change
+    return then.is_preset and then.name not in _list_presets(dict(settings), settings.origins)
+
+
+def _list_presets(values: Mapping[str, Any], origins: Origins) -> set[str]:
+    """Return a run's presets. After a resume by its folder alone, only its origins name them."""
+    names = {origin.name for origin in origins.values() if origin.is_preset}
+    return names.union(split_names(values.get("preset")))
 
 
 def _refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> None:
@@ -186,7 +199,8 @@ def _refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> No
         is_given = settings.origin_of(*change.path).kind == "user"
         return not is_given, not _is_asked_for(change, stored, settings)
 
-    for path, old, new in sorted(_list_changes(stored, settings, folder), key=rank):
+    changes = (c for c in _list_changes(stored, settings, folder) if not c.is_free(settings))
+    for path, old, new in sorted(changes, key=rank):
         if path != ("steps",) or new < old:
             raise ConfigError(
                 f"`{'.'.join(path)}` was {_show(old)} when the run in {folder} began and is "
@@ -201,18 +215,15 @@ def _refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> No
 
 
 def _list_changes(stored: StoredRun, settings: RunSettings, source: str) -> list[_Change]:
-    """Return the differences among the settings that weights depend on."""
+    """Return the settings that differ, but those that only name where others come from."""
     kind, algorithm = type(settings), stored.values.get("algorithm")
     if short_name(str(algorithm)) != short_name(settings.algorithm):  # a file may move
         return [_Change(("algorithm",), algorithm, settings.algorithm)]
     known = {*kind.model_fields, *accepted_names(kind.own_algorithm)}
     values = {name: value for name, value in stored.values.items() if name in known}
     then = parse_settings(kind, values | {"preset": "", "algorithm": settings.algorithm}, source)
-    return [
-        change
-        for change in _compare(then.resolved(), settings.resolved())
-        if change.path[0] not in settings.free and change.path not in _ALSO_FREE
-    ]
+    changes = _compare(then.resolved(), settings.resolved())
+    return [change for change in changes if change.path[0] not in ("preset", "auto_chosen")]
 
 
 def _compare(old: Any, new: Any, path: SettingPath = ()) -> Iterator[_Change]:

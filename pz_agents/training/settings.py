@@ -210,15 +210,17 @@ class RunSettings(Settings):
         return self.model_dump(mode="json", exclude=set(self.free))
 
 
-AnyRun = TypeVar("AnyRun", bound=RunSettings)
+SomeSettings = TypeVar("SomeSettings", bound=RunSettings)
 
 
-def parse_merged(kind: type[AnyRun], merged: Merged, source: str) -> AnyRun:
+def parse_merged(kind: type[SomeSettings], merged: Merged, source: str) -> SomeSettings:
     """Do ``parse_settings`` with settings to which no preset is to be added."""
     return parse_settings(kind, merged.values, source, {"origins": merged.origins})
 
 
-def change_values(settings: AnyRun, values: Mapping[SettingPath, Any], origins: Origins) -> AnyRun:
+def change_values(
+    settings: SomeSettings, values: Mapping[SettingPath, Any], origins: Origins
+) -> SomeSettings:
     """Return ``settings`` with other ``values``, which have these ``origins``, validated again.
 
     Raises:

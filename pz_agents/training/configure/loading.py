@@ -43,8 +43,8 @@ from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.configure.sources import list_sources, resolve
 from pz_agents.training.resuming import keep_stored_values, read_stored_run
 from pz_agents.training.settings import (
-    AnyRun,
     RunSettings,
+    SomeSettings,
     TrainSettings,
     change_values,
     parse_merged,
@@ -267,13 +267,13 @@ def read_settings(folder: Path) -> Any:
     path = folder / "config.json"
     if not path.is_file():
         return None
-    values, origins = read_stored_run(path, folder)
+    values, origins, _ = read_stored_run(path, folder)
     stored = {key: origin._replace(is_stored=True) for key, origin in origins.items()}
     settings = parse_run_settings({**values, "preset": ""}, str(path))
     return settings._with_origins({(): DEFAULT._replace(is_stored=True), **stored})
 
 
-def change_settings(saved: AnyRun, given: Mapping[str, Any]) -> AnyRun:
+def change_settings(saved: SomeSettings, given: Mapping[str, Any]) -> SomeSettings:
     """Return the settings of a stored run with those that are ``given`` now, such as more steps.
 
     Whether the run can go on with them is checked when it is resumed.

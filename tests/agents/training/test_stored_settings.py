@@ -80,7 +80,7 @@ def test_a_run_of_any_preset_keeps_its_values_when_all_rates_change(algorithm, h
     for command, before, config in zip(commands, began, configs, strict=True):
         resumed = keep_stored_values(settings_of(command), config.parents[2], "auto")
         check_stored(config, resumed, config.parents[2])
-        assert resumed.resolved() | {"engine_memory": 0} == before.resolved() | {"engine_memory": 0}
+        assert resumed.identity() == before.identity()
 
 
 SHORT = {"env": LINE, "max_turns": 2, "eval_episodes": 0, "verdict_episodes": 0, "out": "run"}
@@ -158,13 +158,25 @@ def test_a_resume_by_the_folder_does_not_make_the_presets_values_the_users(retun
     assert build("--out new --preset exploring").learner.learning_rate == 6e-3
 
 
-def test_more_steps_keep_the_sizes_of_a_plain_run_and_free_settings_follow_the_command(caplog):
+def test_more_steps_keep_the_sizes_of_a_plain_run_and_a_free_setting_may_be_left_out(caplog):
     began = build(f"--env {LINE} --algorithm priorzero --set threads=2")
     store(began)
     resumed = resume("--algorithm priorzero --steps 24")
     assert resumed.identity() == began.identity() | {"steps": 24}
-    assert (resumed.preset, resumed.threads) == ("cpu", 1)
+    assert (resumed.preset, resumed.eval_episodes, resumed.threads) == ("cpu", 2, 1)
     assert "`branching` 6 (20)" in caplog.text
+
+
+@pytest.mark.parametrize("has_origins", [True, False])
+def test_a_run_may_go_on_with_other_hardware_and_evaluations(has_origins, caplog):
+    store(
+        build(f"--env {LINE} --preset 8x40gb-7b,debug --set eval_episodes=9"),
+        has_origins=has_origins,
+    )
+    resumed = resume("--preset 8x80gb-7b,debug")
+    assert (resumed.offload, resumed.engine_memory, resumed.eval_episodes) == (False, 0.7, 2)
+    assert resume("--preset 8x40gb-7b,debug --set colocate_all=false").engines == 4
+    assert not caplog.text
 
 
 def test_a_run_of_a_few_steps_goes_on_to_its_presets_steps():
