@@ -128,4 +128,4 @@ def place_actors(folder: Path) -> str:
         devices = set(_ask(runtime, actors, "multiply"))
     if len(devices - {"cpu"}) != gpus:
         raise InfraError(f"{gpus} actors of Ray got {len(devices - {'cpu'})} different GPUs")
-    return f"{len(actors)} actors of Ray multiplied matrices, each on a device of its own"
+    return f"an actor of Ray multiplied matrices on each device, {len(actors)} in all"

@@ -115,7 +115,7 @@ def train_by_trl(folder: Path) -> str:
             lr_scheduler_type="constant",
             **device,
         )
-        EpisodeTrainer("tiny", args=args, **given).train(resume_from_checkpoint=steps > 1)
+        EpisodeTrainer("tiny", args=args, **given).train(resume_from_checkpoint=steps > 1 or None)
     read_last_step(folder)
     return "`EpisodeTrainer` took a step with TRL's default arguments, and one after a resume"
 
