@@ -13,8 +13,6 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import gc
-import inspect
 import random
 import socket
 import ssl
@@ -31,10 +29,13 @@ import numpy as np
 
 from pz_agents._user_code import is_pz_module
 from pz_agents.protocols import EndsEpisodes, PlaysEpisodes, StartsEpisodes
-from pz_agents.sdk.live_modules import is_users
-from pz_agents.sdk.loading import _FunctionAgent
+from pz_agents.sdk.agent_state import (
+    find_code,
+    inspect_state,
+    list_global_generators,
+    remember_generator,
+)
 from pz_agents.types import Episode, Trajectory, Turn
-from pz_envs.textenv import TextEnv
 
 CHANGED = (
     "the agent changed while it was scored: it learned from the test tasks, so its score depends "
@@ -45,7 +46,6 @@ CHANGED = (
 _MOST_CALLS, _MOST_SECONDS = 32, 2.0
 """The record ends with the first episode, after so many calls, or after so much CPU time."""
 _REPETITIONS = 12
-_MOST_OBJECTS = 1_000_000
 _HTTP_LIBRARIES = ("httpx", "httpx2")
 """The clients of OpenAI and Anthropic send through these."""
 _WAYS_OUT = (
@@ -83,8 +83,9 @@ class ChangeWatch:
         self._replies: dict[object, list[Any]] = {}
         self._seconds, self._is_recording = 0.0, True
         self._clients = [sys.modules[n].Client for n in _HTTP_LIBRARIES if n in sys.modules]
-        self._state, generators = _inspect_state(agent, model)
-        self._rewinds = {id(item): _remember(item) for item in (*generators, *_global_generators())}
+        self._state = inspect_state(agent, model)
+        generators = (*self._state.generators, *list_global_generators())
+        self._rewinds = {id(item): remember_generator(item) for item in generators}
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._agent, name)
@@ -106,17 +107,20 @@ class ChangeWatch:
 
     def has_changed(self) -> bool:
         """Return whether the agent behaves otherwise than at first. It must not play afterwards."""
-        state, generators = _inspect_state(self._agent, self._model)
-        if not self._calls or (state is not None and state == self._state):
+        try:
+            state = inspect_state(self._agent, self._model)
+        except Exception:  # foreign objects: the evaluation counts all the same
+            return False
+        if state.digest is not None and state.digest == self._state.digest:
             return False
         differences = set()
         for number in range(_REPETITIONS):
             for rewind in self._rewinds.values():
                 rewind()
-            for item in generators:  # one that was made later must not look like memory
+            for item in state.generators:  # one that was made later must not look like memory
                 if id(item) not in self._rewinds:
                     item.random() if isinstance(item, random.Random) else item.random_raw()
-            differences.add(self._find_difference(f"again{number}/"))
+            differences.add(self._find_difference(f"again{number}/", state.large))
             if None in differences or len(differences) > 1:
                 return False
         return True
@@ -127,10 +131,12 @@ class ChangeWatch:
         asked: list[object] = []
 
         def answer(keys: Sequence[object], ask: Callable[[], list[Any]]) -> list[Any]:
-            replies = ask()
             asked.extend(keys)
-            for key, reply in zip(keys, replies, strict=True):
-                self._replies.setdefault(key, []).append(reply)
+            recorded = [self._replies.setdefault(key, []) for key in keys]
+            replies = ask()
+            for same, reply in zip(recorded, replies, strict=True):
+                if getattr(reply, "is_closed", True):  # a stream can be read only once
+                    same.append(reply)
             return replies
 
         self._is_recording, began = False, time.thread_time()  # an error ends the record
@@ -176,10 +182,10 @@ class ChangeWatch:
                 stack.enter_context(patch.object(self._model, "generate", wrapped))
             yield
 
-    def _find_difference(self, prefix: str) -> object:
+    def _find_difference(self, prefix: str, shared: Sequence[Any]) -> object:
         """Repeat the calls under new keys; return the first difference, None if none is known."""
         try:
-            agent = copy.deepcopy(self._agent, {id(self._model): self._model})
+            agent = copy.deepcopy(self._agent, {id(item): item for item in (self._model, *shared)})
         except Exception:  # foreign code: it may hold a lock or a file
             agent = self._agent
         left = {key: list(replies) for key, replies in self._replies.items()}
@@ -187,8 +193,8 @@ class ChangeWatch:
 
         def answer(keys: Sequence[object], ask: object) -> list[Any]:
             for key in keys:
-                if key not in left:
-                    raise _Stop(key)
+                if not left.get(key):  # one that failed at first is no new request
+                    raise _Stop(None if key in left else key)
             return [left[key].pop(0) if left[key][1:] else left[key][0] for key in keys]
 
         def block() -> NoReturn:
@@ -226,8 +232,12 @@ class ChangeWatch:
 
 def watch_changes(agent: Any, model: Any) -> Any:
     """Return a user's agent in a ``ChangeWatch``, and any other as it is."""
-    is_own = is_pz_module(_find_code(agent).__module__ or "") or isinstance(agent, PlaysEpisodes)
-    return agent if is_own else ChangeWatch(agent, model)
+    if is_pz_module(find_code(agent).__module__ or "") or isinstance(agent, PlaysEpisodes):
+        return agent
+    try:
+        return ChangeWatch(agent, model)
+    except Exception:  # foreign objects: an agent that cannot be inspected still plays
+        return agent
 
 
 def has_changed(watched: Any) -> bool:
@@ -235,73 +245,5 @@ def has_changed(watched: Any) -> bool:
     return isinstance(watched, ChangeWatch) and watched.has_changed()
 
 
-def _find_code(agent: Any) -> Any:
-    """Return an agent's class or function."""
-    code = agent._function if isinstance(agent, _FunctionAgent) else agent
-    code = getattr(code, "func", code)  # of a partial
-    return code if inspect.isroutine(code) else type(code)
-
-
 def _read_texts(actions: Sequence[Any]) -> tuple[str, ...]:
     return tuple(str(getattr(action, "text", action)) for action in actions)
-
-
-def _inspect_state(agent: Any, model: Any) -> tuple[int | None, list[Any]]:
-    """Return a hash of all that the agent holds, None if it is too much, and its random generators.
-
-    That includes the variables of the user's classes, functions and modules.
-    """
-    package = (_find_code(agent).__module__ or "").partition(".")[0]
-    seen, pending = {id(model): model, id(vars(sys.modules["builtins"])): None}, [agent]
-    digest = 0
-    generators: list[Any] = []
-    for _ in range(_MOST_OBJECTS):
-        if not pending:
-            return digest, generators
-        item = pending.pop()
-        kind = type(item)  # `isinstance` would run the code of proxies
-        if issubclass(kind, str | bytes | int | float | np.generic):
-            digest = hash((digest, repr(item)))
-        elif id(item) not in seen and not _is_foreign(item, package):
-            seen[id(item)] = item
-            if issubclass(kind, random.Random | np.random.BitGenerator):
-                generators += [] if kind is random.SystemRandom else [item]
-            elif issubclass(kind, np.ndarray):
-                digest = hash((digest, item.tobytes()))
-            elif kind.__module__.startswith("torch") and hasattr(item, "_version"):
-                digest = hash((digest, id(item), item._version))
-            else:
-                held = gc.get_referents(item)
-                digest = hash((digest, len(held)))
-                pending += held
-    return None, generators
-
-
-def _is_foreign(item: Any, package: str) -> bool:
-    """Return whether ``item`` is an environment, or code that is not the user's."""
-    kind = type(item)
-    if issubclass(kind, type(sys)):
-        name = item.__name__
-    elif issubclass(kind, type | type(_is_foreign)):
-        name = str(item.__module__)
-    else:
-        return issubclass(kind, TextEnv)
-    return name.partition(".")[0] != package and not is_users(sys.modules.get(name))
-
-
-def _global_generators() -> list[Any]:
-    torch = sys.modules.get("torch")
-    generators = [random, np.random.get_bit_generator()]  # type: ignore[attr-defined]
-    return [*generators, torch.default_generator] if torch else generators
-
-
-def _remember(generator: Any) -> Callable[[], object]:
-    """Return a function that puts a random generator back into its present state."""
-    if isinstance(generator, np.random.BitGenerator):
-        state = generator.state
-        return lambda: setattr(generator, "state", state)
-    if hasattr(generator, "get_state"):
-        state = generator.get_state()
-        return lambda: generator.set_state(state)
-    state = generator.getstate()
-    return lambda: generator.setstate(state)

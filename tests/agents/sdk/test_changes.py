@@ -1,5 +1,6 @@
 """An agent that changes while it is scored is noticed, and no other."""
 
+import contextlib
 import itertools
 import random
 import urllib.request
@@ -8,6 +9,7 @@ import numpy as np
 import openai
 import pytest
 
+from pz_agents.errors import ModelError
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.prompting import ZeroShot
 from pz_agents.rollout.evaluate import play_held_out
@@ -128,6 +130,30 @@ def test_an_api_agent_is_judged_by_its_requests_and_none_is_sent_for_that(api, c
         marked = is_marked(Asking(ask, **kind), model, 6, 6, lambda: paid.append(len(api.seen)))
     assert marked == ("notes" in kind and client != "urllib")
     assert paid == [len(api.seen)]
+
+
+def test_a_request_that_failed_at_first_is_no_change():
+    def ask(prompt):
+        with contextlib.suppress(ModelError):
+            model.generate([GenerateRequest(model.encode(prompt), 8, 0)])
+        return "look"
+
+    def fail(requests):
+        raise ModelError("no reply")
+
+    model = load_model("scripted:look")
+    model.generate = fail
+    assert not is_marked(Asking(ask), model)
+
+
+def test_a_large_table_is_not_copied_and_its_change_is_noticed():
+    class Table(np.ndarray):
+        def __deepcopy__(self, memo):
+            pytest.fail("copied")
+
+    agent = Logging(lambda agent, turn: agent.table[0])
+    agent.table = np.zeros(2**18, int).view(Table)
+    assert is_marked(agent, before_check=lambda: agent.table.fill(1))
 
 
 def test_a_prompted_agent_of_a_user_is_not_marked(api):

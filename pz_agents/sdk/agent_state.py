@@ -1,0 +1,100 @@
+"""What an agent holds in memory: its object, and the variables of its classes and modules."""
+
+from __future__ import annotations
+
+import builtins
+import gc
+import inspect
+import random
+import sys
+from collections.abc import Callable
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from pz_agents.sdk.live_modules import is_users
+from pz_agents.sdk.loading import _FunctionAgent
+from pz_envs.textenv import TextEnv
+
+_MOST_OBJECTS = 1_000_000
+_MOST_BYTES = 2**20
+
+
+class State(NamedTuple):
+    """An agent's memory at one moment.
+
+    Attributes:
+        digest: a hash of it; None if it is too large to hash.
+        generators: its random generators, which are no part of the hash.
+        large: the objects that are too large to copy.
+    """
+
+    digest: int | None
+    generators: list[Any]
+    large: list[Any]
+
+
+def find_code(agent: Any) -> Any:
+    """Return an agent's class or function."""
+    code = agent._function if isinstance(agent, _FunctionAgent) else agent
+    code = getattr(code, "func", code)  # of a partial
+    return code if inspect.isroutine(code) else type(code)
+
+
+def inspect_state(agent: Any, model: Any) -> State:
+    """Return the state of ``agent``, without its language ``model``."""
+    package = (find_code(agent).__module__ or "").partition(".")[0]
+    seen, pending = {id(item): item for item in (model, vars(builtins))}, [agent]
+    digest, state = 0, State(None, [], [])
+    for _ in range(_MOST_OBJECTS):
+        if not pending:
+            return state if state.large else state._replace(digest=digest)
+        item = pending.pop()
+        kind = type(item)  # `isinstance` would run the code of proxies
+        if kind in (str, bytes, int, float, bool) or issubclass(kind, np.number):
+            digest = hash((digest, item))
+        elif id(item) not in seen and not _is_foreign(item, package):
+            seen[id(item)] = item
+            is_tensor = "torch" in sys.modules and issubclass(kind, sys.modules["torch"].Tensor)
+            if issubclass(kind, random.Random | np.random.BitGenerator):
+                state.generators.extend([] if kind is random.SystemRandom else [item])
+            elif (is_tensor or issubclass(kind, np.ndarray)) and item.nbytes > _MOST_BYTES:
+                state.large.append(item)
+            elif is_tensor or issubclass(kind, np.ndarray):
+                digest = hash((digest, str(item.tolist())))
+            else:
+                held = gc.get_referents(item)
+                digest = hash((digest, len(held)))
+                pending += held
+    return state._replace(large=[agent])
+
+
+def _is_foreign(item: Any, package: str) -> bool:
+    """Return whether ``item`` is an environment, or code that is not the user's."""
+    if issubclass(type(item), ModuleType):
+        name = str(vars(item).get("__name__"))
+    elif issubclass(type(item), type | FunctionType):
+        name = str(item.__module__)
+    else:
+        return issubclass(type(item), TextEnv)
+    return name.partition(".")[0] != package and not is_users(sys.modules.get(name))
+
+
+def list_global_generators() -> list[Any]:
+    """Return the generators of ``random``, of NumPy, and of torch if it is imported."""
+    torch = sys.modules.get("torch")
+    generators = [random, np.random.get_bit_generator()]  # type: ignore[attr-defined]
+    return [*generators, torch.default_generator] if torch else generators
+
+
+def remember_generator(generator: Any) -> Callable[[], object]:
+    """Return a function that puts a random generator back into its present state."""
+    if isinstance(generator, np.random.BitGenerator):
+        state = generator.state
+        return lambda: setattr(generator, "state", state)
+    if hasattr(generator, "get_state"):
+        state = generator.get_state()
+        return lambda: generator.set_state(state)
+    state = generator.getstate()
+    return lambda: generator.setstate(state)
