@@ -60,6 +60,8 @@ class LatentTrainer(CollectingTrainer):
 
     STOP_REASON = "it has played `max_env_steps`"
 
+    settings: LatentSettings
+
     def __init__(
         self,
         settings: LatentSettings,
