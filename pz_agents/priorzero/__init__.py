@@ -3,4 +3,5 @@
 ``prior`` asks the language model. ``trainer`` adds it to UniZero's step, on the schedule of
 ``phases``. It is trained on what the searches found (``language``), or by PPO or GRPO on replies
 that are tried in the game (``ppo_*`` and ``trials``). ``ruin_check`` warns when that harms it.
+``proposals`` makes the lists that a game lacks, and ``served`` keeps a server's replies.
 """

@@ -3,7 +3,8 @@
 How it is asked: before each search, ``Actor`` gives ``score_actions`` the inputs of all live
 episodes and mixes the scores that come back into the roots' policies. What fails has no scores and
 is counted (``failures.py``): the search then goes by the world model alone. Where the model is
-trained, ``decision`` turns a stored turn into what it learns from.
+trained, ``decision`` turns a stored turn into what it learns from. Where a game has no list,
+``proposals.py`` first lets ``propose`` write one.
 
 To add another prior, write a subclass of ``LanguagePrior``, with its own ``score_actions``, and
 name it in ``PRIORS`` at the end of this file: ``language.kind`` chooses it there. It may also lie

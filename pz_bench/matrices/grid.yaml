@@ -14,11 +14,11 @@ tables:
       and is scored on the game that was trained. ALFWorld is scored on valid_seen. WebShop has 1,000
       products and generated goals. ScienceWorld has one task and its short lists. Countdown has
       three numbers up to 20. Math has generated problems of level 1, not DAPO's.
-      The first four columns give every row the admissible commands.
+      The four games give every row the admissible commands.
       Countdown and Math have no list, so unizero cannot run there. The language models of priorzero
-      and priorzero-ppo propose eight answers, and in these tasks of one turn the search merely
-      chooses among them. In WebShop they propose the query, where unizero searches for the whole
-      instruction. Proposals use the game's state key to tell states apart.
+      and priorzero-ppo propose up to eight answers, and in these tasks of one turn the search merely
+      chooses among them. In WebShop they may write the query, but mini-shop was taught to send the
+      template, which searches for the whole instruction. Proposals use the game's state key to tell states apart.
       The three searching methods train on 320 episodes, but unizero and priorzero on 10,000 steps
       in Zork I, with the preset exploring. The others train on 320 episodes in the games, 1,920 in
       WebShop and 7,680 in Countdown and Math. The prior of priorzero is frozen.
