@@ -45,6 +45,8 @@ _MOST_STAND_INS = 24
 _MOST_TOPICS = 40
 _MOST_VERBS = 2
 """A variable that more verbs change alike belongs to the parser, as that for "him" does."""
+_MOST_WAYS = 3
+"""More directions that do the same are moves that fail, and note only that."""
 _MOST_HIDDEN = 8
 """Commands with a hidden effect in one list, besides moves."""
 _COMMON = ("open", "unlock", "push", "pull", "move", "enter", "search")
@@ -183,7 +185,7 @@ class WideCommands(AdmissibleCommands):
         for commands in by_trace.values():
             verbs = {command.partition(" ")[0] for command in commands}
             ways = [command for command in commands if DIRECTION.fullmatch(command)]
-            if ways and len(ways) <= _MOST_VERBS + 1 and len(verbs) <= len(ways) + _MOST_VERBS:
+            if ways and len(ways) <= _MOST_WAYS and len(verbs) <= len(ways) + _MOST_VERBS:
                 moves.append(min(ways, key=plainness))
             elif not ways and len(verbs) <= _MOST_VERBS:
                 others.append(min(commands, key=plainness))
