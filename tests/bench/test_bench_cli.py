@@ -285,7 +285,7 @@ def test_doctor_looks_at_packages_space_and_data(here, capsys):
     assert f"pz-bench {VERSION}" in printed
     assert all(f" {name}: " in printed for name in ("gpu", "vllm", "wandb"))
     assert "started an actor" in printed
-    assert "trained 2 steps with 1 x (FSDP2 rank + engine)" in printed
+    assert "weights: on the CPU: 1 x (FSDP2 rank + engine)" in printed
     assert "Countdown number puzzles: 1 of 1 playable" in printed
 
 
