@@ -28,6 +28,14 @@ from pz_envs._formats import FORMAT_VERSION
 
 HERE = Path(__file__).resolve().parent
 AGENT = 'def up(observation, info):\n    return "+"\n'
+COUNTER = """
+class Counter:
+    seen = 0
+    def act(self, turns): return ["+"] * len(turns)
+    def learn(self, trajectories): self.seen += len(trajectories)
+    def save(self, folder): (folder / "seen").write_text(str(self.seen))
+    def load(self, folder): self.seen = int((folder / "seen").read_text())
+"""
 MATRIX = """
 name: mine
 defaults: {episodes: 3, max_turns: 4}
@@ -113,10 +121,14 @@ def write_runs(release):
         runs["tasks"] = FRONTIER | {"preset": "tasks", "eval_episodes": 0}
     if FORMAT_VERSION >= 6:
         runs["exploring"] = FRONTIER | {"preset": "exploring", "max_updates": 2}
+    if FORMAT_VERSION >= 7:
+        Path("counter.py").write_text(COUNTER)
+        runs["learn"] = {"algorithm": "learn", "agent": "./counter.py", "env": "pz/NumberLine-v0"}
+        runs["learn"] |= {"steps": 2, "episodes_per_step": 3, "verdict_episodes": 0}
     for name, values in runs.items():
         shutil.rmtree(name, ignore_errors=True)
         train(settings_of(values, name), Path(name))
-    pack(f"runs-{release}.tar.xz", [*runs, "micro", "reward.py"])
+    pack(f"runs-{release}.tar.xz", [*runs, "micro", *map(str, Path().glob("*.py"))])
 
 
 def write_snapshots(release):

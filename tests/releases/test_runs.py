@@ -35,7 +35,7 @@ STORED = [
     *itertools.product(("85e0d64", "bd5dc47"), RUNS),
     *itertools.product(("707f390", "0f67a45", *FORMATS), LATER_RUNS),
     *itertools.product(("0f67a45", *FORMATS), ["tasks"]),
-    ("format-6", "exploring"),
+    *itertools.product(("format-6", "format-7"), ["exploring"]),
 ]
 LAST = Path("checkpoints/step_000002")
 
@@ -48,7 +48,8 @@ def unpack(tmp_path, monkeypatch):
     def unpack(release, name):
         with tarfile.open(Path(__file__).with_name(f"runs-{release}.tar.xz")) as archive:
             for member in archive:
-                if member.isfile() and member.name.split("/")[0] in (name, "micro", "reward.py"):
+                top = member.name.split("/")[0]
+                if member.isfile() and (top in (name, "micro") or top.endswith(".py")):
                     Path(member.name).parent.mkdir(parents=True, exist_ok=True)
                     Path(member.name).write_bytes(archive.extractfile(member).read())
         return Path(name)
@@ -101,6 +102,12 @@ def test_a_stored_run_resumes_with_its_weights_and_optimizer(unpack, release, na
         states.append(json.loads(path.read_text()))
     assert {state[FORMAT_KEY] for state in states} == {FORMAT_VERSION}
     assert type(settings)(**states[-2]).resolved() == settings.resolved()
+
+
+def test_a_stored_learning_agent_goes_on_with_what_it_saved(unpack):
+    run = unpack("format-7", "learn")
+    policy = train(longer(run), run, resume="must")
+    assert (policy / "agent" / "seen").read_text() == "9"
 
 
 @pytest.mark.parametrize("resume", ["auto", "never"])
