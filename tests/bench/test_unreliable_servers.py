@@ -163,6 +163,8 @@ def test_a_row_with_hardly_a_usable_reply_says_so_where_it_is_placed(make_cell, 
     for board in (build(bad, is_protocol=True), report.build([good, bad], "s")):
         sentence = opening(board)[0]
         assert (words in sentence, DOUBT in sentence) == (True, bool(words))
+    twin = replace(good, id="twin", spec=good.spec.model_copy(update={"algorithm": "zeroshot"}))
+    assert ("has rank 2, but" in paragraph(report.build([good, twin, bad], "s"))) == bool(words)
 
 
 @pytest.mark.parametrize(

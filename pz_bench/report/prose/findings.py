@@ -148,10 +148,13 @@ def _doubted(row: Row) -> list[Score]:
 
 def list_doubted(board: Leaderboard) -> Iterator[str]:
     """Yield a sentence for each row with scores that may not measure its model."""
+    # The first table skips no rank after a tie. Standings and titled tables have their own.
+    has_ranks = not (board.standings or board.parts)
+    ranks = sorted({row.rank for row in board.rows if row.rank and has_ranks})
     for row in board.rows:
         if doubted := _doubted(row):
             names = [board.short_names[score.environment] for score in doubted]
-            place = "a score" if row.rank is None or board.standings else f"rank {row.rank}"
+            place = f"rank {1 + ranks.index(row.rank)}" if row.rank and ranks else "a score"
             where = f" on {names[0]}" * (len(row.scores) > 1)
             more = f" Alike on {listed(names[1:], 'environments')}." if names[1:] else ""
             doubts = describe_doubts([doubt + where for doubt in doubted[0].doubts])
