@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pz_agents.training._run_files import read_json
-from pz_agents.training.verdict.measures import Columns, choose_measures
+from pz_agents.training.verdict.measures import Columns, choose_measures, find_unscored
 from pz_agents.training.verdict.samples import (
     FEWEST_SAMPLES,
     SHARES,
@@ -255,8 +255,17 @@ def compare(
 
     A reward or a loss that comes first decides alone. ``tasks`` has the task of each episode, and
     tasks are the samples. Episodes are the samples only in a game whose few tasks were all trained
-    on: what varies there is luck.
+    on: what varies there is luck. An episode that is not scored is left out for all players.
     """
+    count, lost = len(set(tasks) - {""}), find_unscored((before, after, random))
+    tasks = [task for number, task in enumerate(tasks) if number not in lost]
+    before, after, random = (
+        {
+            name: [v for n, v in enumerate(values) if n not in lost]
+            for name, values in player.items()
+        }
+        for player in (before, after, random)
+    )
     shares = {
         f"{player}_{name}": statistics.fmean(columns[name])
         for player, columns in {"before": before, "after": after, "random": random}.items()
@@ -264,7 +273,6 @@ def compare(
         if len(columns.get(name, ()))
     }
     before, after, random = choose_measures((before, after, random))
-    count = len(set(tasks) - {""})
     is_whole_game = count == trained_tasks < _FEW_TASKS if trained_tasks is not None else count == 1
     clusters = () if is_whole_game else tasks
 

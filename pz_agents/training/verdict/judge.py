@@ -18,6 +18,7 @@ from pz_agents.errors import AgentError, LimitReachedError
 from pz_agents.policy_records.trained_tasks import count_trained, episode_key
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.rollout.failures import is_scored
 from pz_agents.runtime import LostError
 from pz_agents.sdk.loading import RandomAgent
 from pz_agents.training._run_files import read_json, write_json
@@ -229,7 +230,10 @@ class Judge:
     def _list_limits(self, verdict: Verdict) -> Iterator[str]:
         """Yield what a reader must know about the figures."""
         played = self._played
-        if failed := sum(episode.status == "failed" for episode in played):
+        columns = [*self._stored.get("before", {}).values(), *self._tabulate(played).values()]
+        if unscored := sum(sum(player.get("unscored", ())) for player in columns):
+            yield f"{unscored:,} episodes got no reply; their tasks are left out for all players."
+        if failed := sum(episode.status == "failed" and is_scored(episode) for episode in played):
             yield f"{failed:,} episodes of the trained player failed and count as the worst."
         if partial := sum("partial_list" in step.notes for e in played for step in e.steps):
             yield f"In {partial:,} turns of the trained player, the list of commands took too long."

@@ -10,6 +10,7 @@ import itertools
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
+from pz_agents.rollout.failures import is_scored
 from pz_agents.types import Trajectory
 
 Columns = Mapping[str, Sequence[float]]
@@ -31,18 +32,30 @@ def tabulate(episodes: Sequence[Trajectory], *, has_own_rewards: bool) -> dict[s
     """Return what ``verdict.json`` keeps of one player in one environment.
 
     ``return`` is the reward of a game that has a maximum, and ``points`` its score before it is
-    clipped. A failed episode has None for these and for ``reward``.
+    clipped. A failed episode has None for these and for ``reward``. If any episode is not scored,
+    ``unscored`` says which.
     """
+    unscored = [int(not is_scored(episode)) for episode in episodes]
+    marks = {"unscored": unscored} if any(unscored) else {}
     rewards = [episode.reward if episode.status != "failed" else None for episode in episodes]
     if not any(episode.max_score for episode in episodes):
-        return {"reward": rewards}
+        return {"reward": rewards, **marks}
     return {
         "reward" if has_own_rewards else "return": rewards,
         "success": [int(episode.success) for episode in episodes],
         "score": [round(episode.score_norm, 6) for episode in episodes],
         "points": [episode.score if episode.status != "failed" else None for episode in episodes],
         "clipped": [int(is_clipped(episode)) for episode in episodes],
+        **marks,
     }
+
+
+def find_unscored(players: Sequence[Columns]) -> set[int]:
+    """Return the episodes that any player's server has spoilt; none if that would be all."""
+    marks = (enumerate(player.get("unscored", ())) for player in players)
+    lost = {number for marked in marks for number, is_lost in marked if is_lost}
+    counts = (len(values) for player in players for values in player.values())
+    return set() if lost >= set(range(min(counts, default=0))) else lost
 
 
 def is_clipped(episode: _Scored) -> bool:

@@ -192,6 +192,7 @@ def figures(rewards, *, scores=None, won=None, most=1.0):
     scores = rewards if scores is None else scores
     episodes = [
         SimpleNamespace(
+            failure="agent" if reward is None else "",
             reward=reward or 0.0,
             status="failed" if reward is None else "ok",
             score=score or 0.0,
@@ -309,3 +310,17 @@ def test_a_game_without_a_list_is_not_advised_to_choose_from_one():
 
     assert "choose=true" in advise(LINE)
     assert advise("pz/Countdown-v0").startswith("Teach the replies' format")
+
+
+def test_an_outage_before_training_is_no_gain():
+    def play(lost):
+        whole = SimpleNamespace(status="ok", failure="", reward=1, score=1, max_score=1)
+        whole.success = whole.score_norm = 1
+        failed = SimpleNamespace(**vars(whole) | {"status": "failed", "failure": "no_reply"})
+        failed.success = failed.score_norm = 0
+        return tabulate([failed] * lost + [whole] * (40 - lost), has_own_rewards=False)
+
+    comparison = compare(LINE, play(lost=20), play(lost=0), {})
+    assert not comparison.learned
+    assert comparison.before["success"].mean == 1
+    assert comparison.after["success"].episodes == 20
