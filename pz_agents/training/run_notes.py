@@ -22,6 +22,9 @@ from pz_envs.files import write_atomic
 WARNINGS = "warnings.jsonl"
 ROLLOUTS = "rollouts.jsonl"
 
+NO_UPDATE = {"fact": "no_update"}
+"""The ``extra`` of the warning that a run has changed nothing; its line keeps the field."""
+
 _MOST_WARNINGS = 50
 _MOST_STEPS = 16
 _EPISODES = 4
@@ -33,6 +36,11 @@ _TEXT_CHARS = 500
 def read_warnings(run: Path) -> list[str]:
     """Return the warnings of the run in the folder ``run``, oldest first."""
     return [line["text"] for line in read_metrics(run / WARNINGS)]
+
+
+def made_no_update(run: Path) -> bool:
+    """Return whether the run in the folder ``run`` has ended with what it began with."""
+    return any(line.get("fact") == NO_UPDATE["fact"] for line in read_metrics(run / WARNINGS))
 
 
 def read_rollouts(run: Path) -> list[dict[str, Any]]:
@@ -64,10 +72,11 @@ class WarningLog(logging.Handler):
         text = record.getMessage()
         kind = text if record.msg == "%s" else str(record.msg)
         is_known = kind in self._kinds or any(line["text"] == text for line in self._lines)
-        if is_known or len(self._lines) >= _MOST_WARNINGS:
+        fact = {"fact": record.fact} if hasattr(record, "fact") else {}
+        if is_known or (len(self._lines) >= _MOST_WARNINGS and not fact):
             return
         self._kinds.add(kind)
-        self._lines.append({"step": self.step, "text": _shorten(text, _PROMPT_CHARS)})
+        self._lines.append({"step": self.step, "text": _shorten(text, _PROMPT_CHARS), **fact})
         with contextlib.suppress(OSError):  # a full disk is reported by the run
             _write_lines(self._path, self._lines)
 

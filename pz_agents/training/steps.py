@@ -26,7 +26,7 @@ from pz_agents.training import checkpoint
 from pz_agents.training.inputs import Inputs, starting_models
 from pz_agents.training.metrics import STEPS, MetricsLog, metrics_text, read_metrics
 from pz_agents.training.progress import Progress
-from pz_agents.training.run_notes import WarningLog
+from pz_agents.training.run_notes import NO_UPDATE, WarningLog
 from pz_agents.training.schedules import Stopper
 from pz_agents.training.spending import check_no_refusal, forget_replies, has_limit, read_bill
 from pz_agents.training.trainer import Trainer
@@ -123,7 +123,8 @@ class Steps:
         if reason := self.trainer.explain_no_update():
             if self.warnings.has_said("hardly anything"):  # with a better hint
                 reason = reason.partition(". ")[0]
-            _logger.warning("no update: the weights are those that the run began with. %s", reason)
+            text = "no update: the weights are those that the run began with. %s"
+            _logger.warning(text, reason, extra=NO_UPDATE)
 
     def give_verdict(self) -> None:
         """Measure the run after ``take``. After a signal that is left to the next call."""

@@ -11,7 +11,7 @@ from pz_bench.cell.given import list_given, list_inputs
 
 
 def upgrade_cell(spec: CellSpec, values: dict[str, Any]) -> dict[str, Any]:
-    """Return the other values of a ``cell.json`` with ``given``, ``inputs`` and ``changes``.
+    """Return the other values of a ``cell.json`` with the fields of format 7.
 
     Those formats do not say which settings pz had filled in, so all of ``spec`` counts as given.
     Training settings that were left to their defaults are not in it.
@@ -23,6 +23,7 @@ def upgrade_cell(spec: CellSpec, values: dict[str, Any]) -> dict[str, Any]:
     if is_pz_code(spec.algorithm) and not spec.is_trained:  # up to 0.5.0, the hash of pz's file
         inputs["agent"] = PZ_CODE
     upgraded = values | {"given": list_given(spec, parts), "inputs": inputs}
+    upgraded["no_update"] = any(text.startswith("no update") for text in values.get("warnings", ()))
     if sentence := values.get("misplayed"):  # 0.6.0 named the one field that a program had
         names = (change.name for change in CHANGES if change.sentence == sentence)
         upgraded["changes"] = [next(names, "request-fields")]

@@ -14,7 +14,7 @@ from pz_agents.models import KINDS, is_hub_id, model_folder, model_identity
 from pz_agents.models.files.folders import is_adapter
 from pz_agents.policy_records.trained_tasks import count_trained, read_trained, task_key
 from pz_agents.sdk.changes import CHANGED
-from pz_agents.training.run_notes import read_warnings
+from pz_agents.training.run_notes import made_no_update, read_warnings
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.runner.observed_play import Samplings, read_observed
@@ -65,11 +65,12 @@ def store_findings(
     cell = store.read_result(folder)
     spec = cell.spec
     model, start = spec.model or "", ""
-    trained = None
+    trained, no_update = None, False
     if spec.is_trained:
         source = store.parent_folder(folder, "trained_on")
         model, start = str(store.policy_folder(source, best=spec.best)), _start_of(spec, folder)
         warnings = [*read_warnings(source / store.TRAIN), *warnings]
+        no_update = made_no_update(source / store.TRAIN)
         # A checkpoint has seen fewer tasks than the whole run, if it knows its own.
         trained = read_trained(Path(model)) or read_trained(source / store.TRAIN)
     elif model or spec.run_method:
@@ -86,6 +87,7 @@ def store_findings(
             on_training_data=is_seen,
             warnings=tuple(dict.fromkeys([*[CHANGED] * changed, *warnings, *of_requests])),
             agent_changed=changed,
+            no_update=no_update,
             play=play,
             metric=find_inner_metric(spec.env, spec.env_kwargs),
             weights=hash_weights(model),

@@ -64,6 +64,7 @@ class CellResult:
     API model has billed, its ``usd`` at the suite's price, and the suite's mark ``superseded``.
     ``misplayed`` says what the release that began the cell got wrong in it. ``metric`` is that of
     the pz id inside a user's wrappers. ``agent_changed``: the agent changed while it was scored.
+    ``no_update``: its training has warned that it changed nothing.
 
     The cell is found by ``given``, what the user wrote, and by ``inputs``, the hashes of what it
     read. ``created`` is in seconds since 1970, and 0 before 0.7.0. ``changes`` names the rows of
@@ -108,6 +109,7 @@ class CellResult:
     other_defaults: str = ""
     training_usd: float | None = None
     agent_changed: bool = False
+    no_update: bool = False
 
     @property
     def title(self) -> str:
@@ -181,7 +183,7 @@ def write_cell(folder: Path, cell: CellResult) -> None:
     """Write ``cell.json`` at once or not at all; episodes have a file of their own."""
     values = {item.name: getattr(cell, item.name) for item in fields(cell)}
     values = {name: values[name] for name in values.keys() - {"episodes", *_OF_SUITE}}
-    optional = ("misplayed", "metric", "changes", "agent_changed")
+    optional = ("misplayed", "metric", "changes", "agent_changed", "no_update")
     values = {name: value for name, value in values.items() if value or name not in optional}
     values |= VERSIONED
     values |= {"spec": cell.spec.model_dump(mode="json"), "seconds": round(cell.seconds, 3)}

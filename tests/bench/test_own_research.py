@@ -147,6 +147,7 @@ def test_an_earlier_release_that_played_otherwise_is_named_and_evaluated_again()
     train = {"choose": False, "max_new_tokens": 2, "groups_per_step": 1, "group_size": 2}
     cell = measure(*plan("grpo", train=train))
     assert "no update" in " ".join(cell.warnings)
+    assert cell.no_update
     assert cell.weights == cell.start_weights
     folder = Path("runs", cell.id)
     store.write_cell(folder, replace(cell, play={}, release="0.2.0"))

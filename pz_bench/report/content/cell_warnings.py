@@ -18,7 +18,7 @@ OTHER_DEFAULTS = "measured with other defaults"
 def made_no_update(cell: CellResult) -> bool:
     """Return whether a cell's training left every weight as it was."""
     is_same = bool(cell.weights) and cell.weights == cell.start_weights
-    return is_same or any(text.startswith(NO_UPDATE) for text in cell.warnings)
+    return is_same or cell.no_update
 
 
 def collect_warnings(
@@ -64,8 +64,7 @@ def find_mixed_libraries(lines: Mapping[str, Line]) -> Iterator[Remark]:
 
 
 def _warnings(cell: CellResult) -> Sequence[str]:
-    is_said = any(text.startswith(NO_UPDATE) for text in cell.warnings)
-    if made_no_update(cell) and not is_said:
+    if made_no_update(cell) and not cell.no_update:  # else its training has said so
         return (f"{NO_UPDATE}: the trained weights are those of the starting model", *cell.warnings)
     return cell.warnings
 

@@ -18,6 +18,13 @@ from pz_bench.scores.decoding import differences_in_play
 
 PLAYED_DIFFERENTLY = "played differently from its starting model"
 
+
+class UnequalStart(Remark):
+    """The remark on trained rows that played differently from their starting model."""
+
+    __slots__ = ()
+
+
 _KINDS: tuple[ComparisonKind, ...] = ("trained", "controls", "anchors", "own")
 
 
@@ -85,7 +92,7 @@ def find_unequal_starts(
                 closest = min(starts, key=lambda label: len(starts[label]))
                 text = _describe(closest, starts[closest])
                 places.setdefault(text, []).append((row.label, column.name))
-    return (Remark(text, tuple(alike)) for text, alike in places.items())
+    return (UnequalStart(text, tuple(alike)) for text, alike in places.items())
 
 
 def _differences(

@@ -8,7 +8,7 @@ from pz_agents.rollout.doubts import describe_doubts
 from pz_bench.report.content.board import Lead, Leaderboard, Row
 from pz_bench.report.content.headline import FEW_SEEDS_MARK, points_text, return_text
 from pz_bench.report.content.means import finished, is_random, macro_mean
-from pz_bench.report.content.pairs import PLAYED_DIFFERENTLY
+from pz_bench.report.content.pairs import PLAYED_DIFFERENTLY, UnequalStart
 from pz_bench.report.content.ranking import is_of_models_only
 from pz_bench.report.prose.lists import listed, name_places
 from pz_bench.report.prose.standings import describe_places
@@ -210,7 +210,7 @@ def _training(board: Leaderboard) -> str:
 
 def unequal_starts(board: Leaderboard) -> list[str]:
     """Return where the table cannot tell what training changed; a warning has the remedy."""
-    remarks = (remark for remark in board.warnings if remark.text.startswith(PLAYED_DIFFERENTLY))
+    remarks = (remark for remark in board.warnings if isinstance(remark, UnequalStart))
     if not (places := [place for remark in remarks for place in remark.places]):
         return []
     return [
