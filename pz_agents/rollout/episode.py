@@ -22,6 +22,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from pz_agents.errors import Failure
+from pz_agents.models.records import Noted, collect_records
 from pz_agents.types import Action, Episode, Step, Trajectory, Truncation, Turn
 from pz_envs.errors import ConfigError, EnvError
 from pz_envs.seeding import derive_seed
@@ -231,7 +232,8 @@ def _is_repeat(before: Step, step: Step, result: str) -> bool:
 class Finished:
     """What came of one operation: ``value`` as ``reset`` or ``step`` returned it, or ``error``.
 
-    ``made`` is False where there is no environment, because it could not be made.
+    ``made`` is False where there is no environment, because it could not be made. ``noted`` are the
+    requests that the environment has sent to a model of its own, such as a judge.
     """
 
     slot: EnvSlot
@@ -239,6 +241,7 @@ class Finished:
     value: Any = None
     error: Exception | None = None
     made: bool = True
+    noted: Sequence[Noted] = ()
 
 
 class EnvSlot:
@@ -283,13 +286,14 @@ class EnvSlot:
         while (operation := self._inbox.get()) is not None:
             started = time.perf_counter()
             try:
-                value = operation()
+                with collect_records(from_threads=False) as noted:
+                    value = operation()
             except Exception as error:  # an environment's fault is its episode's alone
                 seconds, made = time.perf_counter() - started, self.env is not None
                 self._close_env()
                 self._outbox.put(Finished(self, seconds, error=error, made=made))
             else:
-                self._outbox.put(Finished(self, time.perf_counter() - started, value))
+                self._outbox.put(Finished(self, time.perf_counter() - started, value, noted=noted))
         self._close_env()
 
     def _open(self, env_id: str) -> None:

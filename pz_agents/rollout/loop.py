@@ -45,7 +45,7 @@ from pz_agents.rollout.episode import (
 )
 from pz_agents.rollout.failures import find_request_error
 from pz_agents.rollout.global_random import GlobalRandomWatch
-from pz_agents.rollout.request_log import stop_of
+from pz_agents.rollout.request_log import add_requests, stop_of
 from pz_agents.rollout.turn_requests import TurnRequests
 from pz_agents.types import Action, Episode, Trajectory, Truncation, Turn
 from pz_envs.errors import ConfigError, DataError, EnvError, InfraError, PzError
@@ -363,6 +363,8 @@ class _Rollout:
             return []
         self._paces[live.spec.env_id].add(finished.seconds)
         observation, reward, terminated, cut, info = finished.value
+        if asked := [{**item.record, "other_model": item.model} for item in finished.noted]:
+            live.action = replace(live.action, notes=add_requests(live.action.notes, asked))
         live.record(observation, reward, info)
         step = live.steps[-1]
         count_turn(valid=step.valid, replies=step.replies, cut_replies=step.cut_replies)

@@ -71,8 +71,8 @@ def log_of(notes: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def add_requests(notes: Mapping[str, Any], records: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return a step's notes with the records of requests that its agent has sent itself."""
-    log = {"direct": True, "requests": [*requests_in([notes]), *records]}
+    """Return a step's notes with the records of requests that did not pass a proxy."""
+    log = {**(log_of(notes) or {"direct": True}), "requests": [*requests_in([notes]), *records]}
     return {**notes, REQUEST_LOG: log} if records else dict(notes)
 
 

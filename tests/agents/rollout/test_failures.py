@@ -229,3 +229,19 @@ def test_a_stored_episode_keeps_its_score_unless_that_was_wrong(text, notes, cou
     assert "failure" not in line
     assert is_scored(store.from_line(json.dumps(line))) == counts
     assert is_scored(decode(encode(episode))) == counts
+
+
+def test_the_judge_of_an_environment_is_recorded_and_named():
+    cut = {"message": {"content": None}, "choice": {"finish_reason": "length"}}
+    with StrictServer(**cut) as server:
+        judge = load_model(server.spec)
+
+        class Judged(Halls):
+            def step(self, action):
+                prompt = judge.render([{"role": "user", "content": action}])
+                judge.generate([GenerateRequest(prompt, 90, 0)])
+                return super().step(action)
+
+        played = play(ZeroShot(ScriptedModel(["walk"])), count=2, make=Judged)
+    assert [count_flaws(episode) for episode in played] == [{"second_model": 1}] * 2
+    assert "second model `m` that was cut" in str(list_findings(list(map(EpisodeLog.of, played))))
