@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import gc
 import inspect
+import io
 import random
 import sys
 from collections.abc import Callable
@@ -28,11 +29,13 @@ class State(NamedTuple):
         digest: a hash of it; None if it is too large to hash.
         generators: its random generators, which are no part of the hash.
         large: the objects that are too large to copy.
+        files: the files that it holds.
     """
 
     digest: int | None
     generators: list[Any]
     large: list[Any]
+    files: list[Any]
 
 
 def find_code(agent: Any) -> Any:
@@ -46,7 +49,7 @@ def inspect_state(agent: Any, model: Any) -> State:
     """Return the state of ``agent``, without its language ``model``."""
     package = (find_code(agent).__module__ or "").partition(".")[0]
     seen, pending = {id(item): item for item in (model, vars(builtins))}, [agent]
-    digest, state = 0, State(None, [], [])
+    digest, state = 0, State(None, [], [], [])
     for _ in range(_MOST_OBJECTS):
         if not pending:
             return state if state.large else state._replace(digest=digest)
@@ -59,6 +62,8 @@ def inspect_state(agent: Any, model: Any) -> State:
             is_tensor = "torch" in sys.modules and issubclass(kind, sys.modules["torch"].Tensor)
             if issubclass(kind, random.Random | np.random.BitGenerator):
                 state.generators.extend([] if kind is random.SystemRandom else [item])
+            elif kind in (io.TextIOWrapper, io.BufferedWriter, io.FileIO):
+                state.files.append(item)
             elif (is_tensor or issubclass(kind, np.ndarray)) and item.nbytes > _MOST_BYTES:
                 state.large.append(item)
             elif is_tensor or issubclass(kind, np.ndarray):

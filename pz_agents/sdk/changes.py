@@ -3,7 +3,8 @@
 The calls of the first episodes are recorded. If the agent's state differs after the evaluation,
 they are repeated: it has changed if it now acts otherwise, or asks its model something else. A
 cache changes the state and not the behaviour. A repetition gets its replies from the record and
-can send nothing, so it is free, and an API's varying replies do not matter.
+can send nothing, so it is free, and an API's varying replies do not matter. What it prints or
+writes is dropped (``sdk/muting.py``).
 
 Only a difference that every repetition shows counts. Programs, and agents that look into the live
 environment, are not judged.
@@ -30,11 +31,13 @@ import numpy as np
 from pz_agents._user_code import is_pz_module
 from pz_agents.protocols import EndsEpisodes, PlaysEpisodes, StartsEpisodes
 from pz_agents.sdk.agent_state import (
+    State,
     find_code,
     inspect_state,
     list_global_generators,
     remember_generator,
 )
+from pz_agents.sdk.muting import mute
 from pz_agents.types import Episode, Trajectory, Turn
 
 CHANGED = (
@@ -63,6 +66,8 @@ class _NoEnv:
     """Stands for an environment that has gone on to other episodes."""
 
     def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("__"):  # an agent that has kept its turns is copied with them
+            raise AttributeError(name)
         raise _Stop(None)
 
 
@@ -120,7 +125,7 @@ class ChangeWatch:
             for item in state.generators:  # one that was made later must not look like memory
                 if id(item) not in self._rewinds:
                     item.random() if isinstance(item, random.Random) else item.random_raw()
-            differences.add(self._find_difference(f"again{number}/", state.large))
+            differences.add(self._find_difference(f"again{number}/", state))
             if None in differences or len(differences) > 1:
                 return False
         return True
@@ -182,10 +187,11 @@ class ChangeWatch:
                 stack.enter_context(patch.object(self._model, "generate", wrapped))
             yield
 
-    def _find_difference(self, prefix: str, shared: Sequence[Any]) -> object:
+    def _find_difference(self, prefix: str, state: State) -> object:
         """Repeat the calls under new keys; return the first difference, None if none is known."""
+        shared = (self._model, *state.large, *state.files)
         try:
-            agent = copy.deepcopy(self._agent, {id(item): item for item in (self._model, *shared)})
+            agent = copy.deepcopy(self._agent, {id(item): item for item in shared})
         except Exception:  # foreign code: it may hold a lock or a file
             agent = self._agent
         left = {key: list(replies) for key, replies in self._replies.items()}
@@ -201,7 +207,7 @@ class ChangeWatch:
             blocked.append(True)
             raise _Stop(None) if threading.current_thread() is thread else ConnectionError()
 
-        with self._intercept(answer, block):
+        with self._intercept(answer, block), mute(state.files, block):
             try:
                 difference = self._repeat(agent, prefix)
             except _Stop as stop:

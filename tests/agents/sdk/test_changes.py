@@ -1,6 +1,7 @@
 """An agent that changes while it is scored is noticed, and no other."""
 
 import contextlib
+import csv
 import itertools
 import random
 import urllib.request
@@ -166,3 +167,42 @@ def test_a_prompted_agent_of_a_user_is_not_marked(api):
 
     model = load_model(api.spec)
     assert not is_marked(Counting(model), model, episodes=4)
+
+
+def test_a_repetition_writes_and_prints_nothing(tmp_path, capsys):
+    with open(tmp_path / "held.csv", "w") as held:
+
+        def draw(agent, turn):
+            agent.table.writerow([turn.observation])
+            (tmp_path / "last.txt").write_text(turn.episode.key)
+            with open(tmp_path / "log.txt", "a") as file:
+                file.write(turn.observation)
+            print(turn.observation)  # noqa: T201
+            return len(agent.log) > 24
+
+        def read_all():
+            held.flush()
+            return capsys.readouterr().out, {path: path.read_text() for path in tmp_path.iterdir()}
+
+        agent, before = Logging(draw), []
+        agent.table = csv.writer(held)
+        assert is_marked(agent, episodes=48, before_check=lambda: before.append(read_all()[1]))
+        assert read_all() == ("", before[0])
+        held.write("still open")
+    assert (tmp_path / "held.csv").read_text().endswith("still open")
+
+
+def test_a_scratch_file_is_no_change(tmp_path):
+    def draw(agent, turn):
+        (tmp_path / "scratch").write_text(str(turn.seed))
+        return int((tmp_path / "scratch").read_text())
+
+    assert not is_marked(Logging(draw))
+
+
+def test_a_person_is_not_asked_again(monkeypatch):
+    asked, before = [], []
+    monkeypatch.setattr("builtins.input", lambda: asked.append(1) or "0")
+    agent = Logging(lambda agent, turn: int(input()))
+    assert not is_marked(agent, before_check=lambda: before.append(len(asked)))
+    assert before == [len(asked)]
