@@ -3,15 +3,17 @@
 Every episode is played by a new agent that has loaded its own copy of the state's folder. So
 nothing that an agent notes while it plays reaches another episode or the saved state, whatever the
 concurrency. The copies share one language model, and their requests still make one batch.
-Variables of a class or of a module are not copied, so memory must be kept in the object.
+Variables of a module are not copied, so memory must be kept in the object.
 """
 
 from __future__ import annotations
 
 import contextlib
 import copy
+import inspect
 import shutil
 import tempfile
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -64,6 +66,7 @@ class Learner:
             agent = _construct(self._spec, self._target, self._batched, dict(self._kwargs))
         else:
             agent = copy.deepcopy(self._target)
+        _own_class_containers(agent)
         if hasattr(agent, "training"):
             agent.training = training
         with tempfile.TemporaryDirectory(prefix="pz-agent-") as folder:
@@ -84,6 +87,16 @@ class Learner:
         """Return the agent that plays with the saved ``state``, and cannot change it."""
         kind = _FrozenPlayer if isinstance(self.blank, PlaysEpisodes) else FrozenAgent
         return kind(self, state, training)
+
+
+def _own_class_containers(agent: Any) -> None:
+    """Give an object its own copy of what its class declares as ``notes = {}``."""
+    own = getattr(agent, "__dict__", {})
+    for kind in type(agent).__mro__:
+        for name in vars(kind).keys() - own.keys():
+            value = inspect.getattr_static(agent, name)
+            if isinstance(value, dict | list | set | deque) and not name.startswith("__"):
+                own[name] = copy.copy(value)
 
 
 class FrozenAgent:
