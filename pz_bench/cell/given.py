@@ -17,7 +17,7 @@ from pz_agents.models import change_folder
 from pz_bench.cell.changes import find_change
 from pz_bench.cell.contents import map_texts, texts_in
 from pz_bench.cell.ids import Identity, flatten_settings
-from pz_bench.cell.places import map_paths
+from pz_bench.cell.places import map_paths, paths_in
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.cell.spec import Spec
 from pz_envs._version import PACKAGES
@@ -41,10 +41,10 @@ _CHANGED_INPUTS = {
 
 def write_out(spec: Spec, parts: Identity) -> dict[str, Any]:
     """Return a cell's settings, with each file that ``parts`` has a hash of by its bare name."""
-    unhashed = set(texts_in(parts.get("spec")))
+    unhashed = {path for text in texts_in(parts.get("spec")) for path in paths_in(text)}
 
     def shorten(text: str) -> str:
-        return text if text in unhashed else map_paths(text, os.path.basename)
+        return map_paths(text, lambda path: path if path in unhashed else os.path.basename(path))
 
     model = spec.model and change_folder(spec.model, os.path.basename)
     return {**map_texts(spec.model_dump(mode="json"), shorten), "model": model}

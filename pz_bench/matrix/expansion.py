@@ -308,7 +308,9 @@ def _note_filled(
     limits = {name: getattr(spec, name) for name in _LIMITS if name not in written}
     if not spec.is_trained:
         return spec._with_filled(Filled(limits, presets=presets))
-    given = {*(() if built_in else written.get("train", ())), *["language"] * has_model}
+    given = set(() if built_in else written.get("train", ()))
+    if has_model:  # where `_guide` puts the row's model
+        given.add("model" if spec.algorithm == LEARN else "language")
     if spec.algorithm == "sft":
         given.update(written.get("sft") or ())
     train = {name: value for name, value in spec.train.items() if name not in given}

@@ -159,6 +159,27 @@ def test_texts_that_only_look_like_paths_are_told_apart(retune):
     assert states(plan(agent_kwargs={"suffix": "/b/think"})) == ["owed"]
 
 
+def test_a_commands_words_that_only_look_like_paths_are_told_apart(retune):
+    def program(route):
+        return TRAIN | {"agent": f"program:python mine.py --route {route}"}
+
+    Path("mine.py").write_text(AGENT)
+    finish(plan(train=program("/v1/chat")))
+    retune()
+    assert states(plan(train=program("/v1/chat"))) == ["done"]
+    assert states(plan(train=program("/v2/chat"))) == ["owed"]
+
+
+def test_a_learning_agents_model_with_other_options_makes_a_new_cell():
+    def row(effort):
+        model = f"openai:m@http://127.0.0.1:1/v1?reasoning_effort={effort}"
+        return {"algorithms": ["learn"], "models": [model], "train": {}}
+
+    finish(plan(**row("low")))
+    assert states(plan(**row("low"))) == ["done"]
+    assert states(plan(**row("high"))) == ["owed"]
+
+
 def test_a_rows_presets_and_a_games_turn_limit_are_defaults_too(retune, monkeypatch):
     finish(plan(presets="tiny"))
     retune()
