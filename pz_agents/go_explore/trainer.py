@@ -106,7 +106,8 @@ class GraphTrainer(ActingTrainer):
             ]
             for path in stored["ways"]
         ]
-        reading = (stored["counters"], Follower) if "counters" in stored else ((), RenamingFollower)
+        has_old_rooms = "counters" not in stored and has_rooms(settings.env)
+        reading = (stored.get("counters", ()), RenamingFollower if has_old_rooms else Follower)
         return ActorAgent(
             texts, lambda env: PathActor(texts, settings, slots, paths, *reading), slots=slots
         )

@@ -41,6 +41,20 @@ class Timed(TextEnv):
         return Outcome(text, 0.0, admissible_commands=WAYS)
 
 
+class Icy(Timed):
+    """The same rooms without the counter. Three moves in ten go nowhere."""
+
+    def _start(self, seed, options):
+        self._luck = np.random.default_rng(seed)
+        return super()._start(seed, options)
+
+    def _advance(self, command):
+        return self._show() if self._luck.random() < 0.3 else super()._advance(command)
+
+    def _show(self):
+        return Outcome(f"You are in the {ROOMS[self._room]}.", 0.0, admissible_commands=WAYS)
+
+
 class Road(TextEnv):
     """Every tenth step pays a point."""
 
@@ -102,6 +116,21 @@ def test_an_old_path_is_followed_through_rooms_that_are_read_otherwise_now():
     states = [State(f"0 room {number}", 0, listed) for number, listed in enumerate(lists)]
     assert list(map(RenamingFollower(path).command, states)) == ["north", "east", "west"]
     assert RenamingFollower(path).command(states[1]) is None
+
+
+def test_an_old_policy_still_repeats_a_move_that_failed_in_a_game_without_rooms(tmp_path):
+    def wins():
+        agent = pz_agents.load_agent(policy)
+        return [e.success for e in play_held_out(agent, env, 20, limits=Limits(turns=30))]
+
+    env = f"{__name__}:Icy"
+    sizes = {"steps": 3, "turns_per_step": 200, "max_turns": 30, "verdict_episodes": 0}
+    policy = pz_agents.train(algorithm="go-explore", env=env, out=tmp_path, **sizes)
+    today, stored = wins(), json.loads((file := policy / "ways.json").read_text())
+    del stored["counters"]
+    file.write_text(json.dumps(stored))
+    assert wins() == today
+    assert sum(today) > 10
 
 
 def test_the_way_back_and_dropping_are_less_novel_by_the_undo_weight():
