@@ -107,12 +107,14 @@ def find_flaw(request: Mapping[str, Any]) -> Literal["cut", "empty", "refused", 
 
     A program's refused request is none: its episode fails unless the request is answered later.
     """
+    parts, fields = request.get("parts", {}), request.get("fields", {})
+    if "answer" in parts and 1 in map(fields.get, ("max_tokens", "max_completion_tokens")):
+        return ""  # one token was asked for, such as a judge's yes or no
     if request.get("finish") == "length" or request.get("refusal") == "out_of_tokens":
         return "cut"
     if "error" in request:
         is_repeated = "messages" in request or request.get("refusal") == "too_long"
         return "" if is_repeated else "refused"
-    parts = request.get("parts", {})
     return "empty" if "finish" in request and not parts.keys() & {"answer", "calls"} else ""
 
 

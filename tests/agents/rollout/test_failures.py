@@ -19,7 +19,7 @@ from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.rollout.doubts import count_flaws
 from pz_agents.rollout.evaluate import summarize
 from pz_agents.rollout.failures import is_scored
-from pz_agents.rollout.request_log import EpisodeLog, list_findings, requests_in
+from pz_agents.rollout.request_log import EpisodeLog, find_flaw, list_findings, requests_in
 from pz_agents.rollout.store import decode, encode
 from pz_agents.sdk import load_agent
 from pz_bench import store
@@ -245,3 +245,12 @@ def test_the_judge_of_an_environment_is_recorded_and_named():
         played = play(ZeroShot(ScriptedModel(["walk"])), count=2, make=Judged)
     assert [count_flaws(episode) for episode in played] == [{"second_model": 1}] * 2
     assert "second model `m` that was cut" in str(list_findings(list(map(EpisodeLog.of, played))))
+
+
+@pytest.mark.parametrize(("text", "flaw"), [("Yes", ""), ("", "cut")])
+def test_a_verdict_of_one_token_is_not_cut(text, flaw):
+    with StrictServer(message={"content": text}, choice={"finish_reason": "length"}) as server:
+        judge = load_model(server.spec)
+        prompt = judge.render([{"role": "user", "content": "Is it right?"}])
+        (reply,) = judge.generate([GenerateRequest(prompt, 1, 0)])
+    assert find_flaw(reply.record) == flaw
