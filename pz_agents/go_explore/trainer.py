@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from pz_agents._legacy.old_paths import RenamingFollower
+from pz_agents._legacy.old_paths import RenamingFollower, choose_follower
 from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
 from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import policy_folder, read_settings
@@ -88,8 +88,10 @@ class GraphTrainer(ActingTrainer):
 
     def __init__(self, settings: GraphSettings, folder: Path, resumed: Path | None) -> None:
         self.graph = StateGraph(undo_weight=settings.frontier.undo_weight)
+        self._follower: type[Follower] = Follower
         if resumed:
             load_graphs({"": self.graph}, resumed)
+            self._follower = choose_follower(read_json(resumed / "policy" / _PATHS), settings.env)
         self._keep_best_paths()
         super().__init__(settings, folder, resumed, Texts())
 
@@ -106,8 +108,7 @@ class GraphTrainer(ActingTrainer):
             ]
             for path in stored["ways"]
         ]
-        has_old_rooms = "counters" not in stored and has_rooms(settings.env)
-        reading = (stored.get("counters", ()), RenamingFollower if has_old_rooms else Follower)
+        reading = (stored.get("counters", ()), choose_follower(stored, settings.env))
         return ActorAgent(
             texts, lambda env: PathActor(texts, settings, slots, paths, *reading), slots=slots
         )
@@ -116,12 +117,15 @@ class GraphTrainer(ActingTrainer):
         """Also write the graph, and its best paths as the policy."""
         super().save(folder)
         save_graphs({"": self.graph}, folder)
-        write_json(folder / "policy" / _PATHS, {"ways": self._paths, "counters": self._counters})
+        old = {"old_rooms": True} if self._follower is RenamingFollower else {}
+        stored = {"ways": self._paths, "counters": self._counters, **old}
+        write_json(folder / "policy" / _PATHS, stored)
 
     def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:
         settings = self.settings
         if not explore:
-            return PathActor(self.texts, settings, settings.slots, self._paths, self._counters)
+            reading = (self._counters, self._follower)
+            return PathActor(self.texts, settings, settings.slots, self._paths, *reading)
         actor = GraphActor(self.texts, settings, settings.slots)
         actor.use_graph(self.graph, settings.frontier, settings.env)
         return actor

@@ -1,21 +1,25 @@
 """Counters in a text, the novelty of what undoes, direct returns, and a turn limit that grows."""
 
 import json
+from contextlib import closing
 
 import numpy as np
 import pytest
 
 import pz_agents
-from pz_agents._legacy.old_paths import RenamingFollower
+from pz_agents._legacy.old_paths import RenamingFollower, choose_follower
 from pz_agents.evaluation.plan import find_record
 from pz_agents.go_explore.counters import hide_counters
 from pz_agents.go_explore.goal_selection import choose_return
 from pz_agents.go_explore.graph import StateGraph
+from pz_agents.go_explore.paths import Follower
 from pz_agents.go_explore.states import State
+from pz_agents.go_explore.trainer import GraphTrainer
 from pz_agents.go_explore.visits import Visit
 from pz_agents.latent.sections import ExploreSettings
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_envs.textenv import Outcome, TextEnv
@@ -131,6 +135,21 @@ def test_an_old_policy_still_repeats_a_move_that_failed_in_a_game_without_rooms(
     file.write_text(json.dumps(stored))
     assert wins() == today
     assert sum(today) > 10
+
+
+def test_a_resumed_run_still_follows_the_path_through_its_old_rooms(tmp_path, monkeypatch):
+    monkeypatch.setattr("pz_agents._legacy.old_paths.has_rooms", lambda env: True)
+    env, old = f"{__name__}:Icy", tmp_path / "old"
+    sizes = {"steps": 1, "turns_per_step": 20, "max_turns": 10, "verdict_episodes": 0}
+    policy = pz_agents.train(algorithm="go-explore", env=env, out=old, **sizes)
+    assert choose_follower(json.loads((policy / "ways.json").read_text()), env) is Follower
+    resumed = checkpoint.newest(old / "checkpoints")
+    (resumed / "policy/ways.json").write_text('{"ways": []}')
+    settings = build_settings({"algorithm": "go-explore", "env": env, **sizes}, "test")
+    with closing(GraphTrainer(settings, old, resumed)) as trainer:
+        trainer.save(tmp_path / "new")
+    stored = json.loads((tmp_path / "new/policy/ways.json").read_text())
+    assert choose_follower(stored, env) is RenamingFollower
 
 
 def test_the_way_back_and_dropping_are_less_novel_by_the_undo_weight():
