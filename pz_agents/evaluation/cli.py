@@ -97,9 +97,10 @@ def evaluate(
         raise ConfigError("eval needs one of --env and --data, e.g. --env pz/Countdown-v0")
     kwargs, env_kwargs = parse_assignments(settings), parse_assignments(env_settings)
     if agent == "mcts" and model != "tiny":
-        raise ConfigError(
-            "mcts searches the true game and takes no language model. Leave --model out, or train "
-            "a search with it as the prior: pz-agents train --algorithm priorzero --model MODEL"
+        say(
+            "warning: mcts searches the true game and takes no language model, so --model has no "
+            "effect. To search with a prior: pz-agents train --algorithm priorzero --model MODEL",
+            err=True,
         )
     if is_run(agent):
         run, model = read_run_settings(agent) or {}, agent

@@ -143,7 +143,7 @@ def test_eval_states_and_limits_what_the_prior_costs(tmp_path):
         assert "API total: $0.0000" in evaluate(*words, "-n", 2).stderr
 
 
-def test_eval_refuses_a_model_for_mcts():
-    assert "takes no language model" in str(
-        evaluate("--agent", "mcts", "--model", "mini").exception
-    )
+def test_eval_says_that_mcts_takes_no_model():
+    result = evaluate("--agent", "mcts", "--model", "mini", "-n", 1)
+    assert result.exit_code == 0
+    assert "--model has no effect" in result.stderr
