@@ -192,15 +192,17 @@ def _writes_unlisted_commands(settings: Any) -> bool:
     return any(row.family in with_parser or not row.id.startswith("pz/") for row in rows)
 
 
+def _trained_with(cell: _Stored, *parts: str) -> bool:
+    """Return whether a cell's training had one of these parts. With defaults, a part is ``{}``."""
+    train = cell.identity.get("spec", {}).get("train", {})
+    return any(train.get(part) not in (None, False) for part in parts)
+
+
 def _searched_by_template(cell: _Stored) -> bool:
     """Return whether PriorZero's tree search was trained in WebShop."""
-    spec = cell.identity.get("spec", {})
-    train = spec.get("train", {})
-    is_shop = spec.get("env") == "pz/WebShop-v0" and train.get("language")
-    is_other = spec.get("algorithm") == "priorzero-planner" or any(
-        map(train.get, ("tasks", "frontier"))
-    )
-    return bool(is_shop) and not is_other
+    is_shop = cell.spec.env == "pz/WebShop-v0" and _trained_with(cell, "language")
+    is_planner = cell.spec.algorithm == "priorzero-planner"
+    return is_shop and not is_planner and not _trained_with(cell, "tasks", "frontier")
 
 
 def _hides_refusals(cell: _Stored) -> bool:
@@ -221,8 +223,7 @@ def _hides_temperature(cell: _Stored) -> bool:
 
 def _reads_rooms(cell: _Stored) -> bool:
     """Return whether a cell's training read the player's room from a story file's text."""
-    train = cell.identity.get("spec", {}).get("train", {})
-    reads = any(map(train.get, ("read_room", "exploring", "frontier")))
+    reads = _trained_with(cell, "read_room", "exploring", "frontier")
     has_story = any(re.search(r"\.z\d$", name) for name in cell.identity.get("data", ()))
     return has_story and (reads or cell.spec.algorithm in ("graph", "go-explore"))
 
