@@ -15,6 +15,12 @@ NO_UPDATE = "no update"
 OTHER_DEFAULTS = "measured with other defaults"
 
 
+class OtherDefaults(Remark):
+    """The warning that cells were measured with other defaults."""
+
+    __slots__ = ()
+
+
 def made_no_update(cell: CellResult) -> bool:
     """Return whether a cell's training left every weight as it was."""
     is_same = bool(cell.weights) and cell.weights == cell.start_weights
@@ -26,21 +32,28 @@ def collect_warnings(
 ) -> Iterator[Remark]:
     """Yield each warning with its places and seeds; only equal words and numbers are joined."""
     places: dict[tuple[str, tuple[int, ...]], list[tuple[str, str]]] = {}
+    of_defaults: set[str] = set()
     for row, column in itertools.product(rows, environments):
         seeds: dict[str, dict[int, None]] = {}
         cells = sorted(lines[row.label].get(column.name, []), key=lambda cell: cell.spec.seed)
         for cell in cells:
-            for text in map(scores.portable, (*_list_marks(cell, cells), *_warnings(cell))):
+            defaults = list(_list_other_defaults(cell, cells))
+            of_defaults.update(map(scores.portable, defaults))
+            for text in map(scores.portable, (*_list_marks(cell), *defaults, *_warnings(cell))):
                 seeds.setdefault(text, {})[cell.spec.seed] = None
         for text, numbers in seeds.items():
             places.setdefault((text, tuple(numbers)), []).append((row.label, column.name))
-    return (Remark(text, tuple(alike), seeds) for (text, seeds), alike in places.items())
+    for (text, alike_seeds), alike in places.items():
+        yield (OtherDefaults if text in of_defaults else Remark)(text, tuple(alike), alike_seeds)
 
 
-def _list_marks(cell: CellResult, seeds: Sequence[CellResult]) -> Iterator[str]:
-    """Yield what sets a cell apart from one of today, or from the first of its ``seeds``."""
+def _list_marks(cell: CellResult) -> Iterator[str]:
     for change in list_changes(cell, Effect.MARK, Effect.EVALUATE):
         yield f"begun by a release in which {change.sentence}"
+
+
+def _list_other_defaults(cell: CellResult, seeds: Sequence[CellResult]) -> Iterator[str]:
+    """Yield how a cell's defaults differ from today's, or from the first of its ``seeds``."""
     if cell.other_defaults:
         yield f"{OTHER_DEFAULTS} than today's: {cell.other_defaults}"
     # Seeds from merged stores have no mark of planning.

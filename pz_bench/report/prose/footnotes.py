@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pz_bench import scores
 from pz_bench.cell.changes import find_change
 from pz_bench.report.content.board import Environment, Leaderboard, PartRow, Remark, Row
-from pz_bench.report.content.cell_warnings import OTHER_DEFAULTS
+from pz_bench.report.content.cell_warnings import OTHER_DEFAULTS, OtherDefaults
 from pz_bench.report.content.game_tables import points_notes
 from pz_bench.report.content.headline import (
     CHANGED_MARK,
@@ -126,7 +126,7 @@ def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
     names = {column.name for column in columns}
     searched = {score.environment for score in shown if score.searched is not None}
     idle = searched - {s.environment for s in shown if (s.searched or 0.0) >= _HARDLY_SEARCHED}
-    remarks = (remark for remark in board.warnings if remark.text.startswith(OTHER_DEFAULTS))
+    remarks = (remark for remark in board.warnings if isinstance(remark, OtherDefaults))
     other_defaults = [place for remark in remarks for place in remark.places if place[1] in names]
     texts = (
         (seeds_note(board), any(score.seeds_needed for score in shown)),
