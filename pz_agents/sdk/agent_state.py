@@ -8,7 +8,9 @@ import inspect
 import io
 import random
 import sys
+from collections import Counter, deque
 from collections.abc import Callable
+from functools import cache
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
@@ -18,7 +20,7 @@ from pz_agents.sdk.live_modules import is_users
 from pz_agents.sdk.loading import _FunctionAgent
 from pz_envs.textenv import TextEnv
 
-_MOST_OBJECTS = 1_000_000
+_MOST_OBJECTS, _MOST_VARIABLES = 1_000_000, 50_000
 _MOST_BYTES = 2**20
 
 
@@ -46,18 +48,25 @@ def find_code(agent: Any) -> Any:
 
 
 def inspect_state(agent: Any, model: Any) -> State:
-    """Return the state of ``agent``, without its language ``model``."""
+    """Return the state of ``agent``, without its language ``model``.
+
+    Its own objects come first, then the nearest variables of its code: a notebook's may be many.
+    """
     package = (find_code(agent).__module__ or "").partition(".")[0]
-    seen, pending = {id(item): item for item in (model, vars(builtins))}, [agent]
-    digest, state = 0, State(None, [], [], [])
-    for _ in range(_MOST_OBJECTS):
-        if not pending:
-            return state if state.large else state._replace(digest=digest)
-        item = pending.pop()
+    is_yours = cache(lambda name: name.split(".")[0] == package or is_users(sys.modules.get(name)))
+    seen = {id(item): item for item in (model, vars(builtins))}
+    own, of_code = deque([agent]), deque[Any]()
+    digest, state, counts = 0, State(None, [], [], []), Counter[bool]()
+    while own or of_code:
+        is_own = bool(own)
+        counts[is_own] += 1
+        if counts[is_own] > (_MOST_OBJECTS if is_own else _MOST_VARIABLES):
+            return state._replace(large=[agent]) if is_own else state
+        item = (own or of_code).popleft()
         kind = type(item)  # `isinstance` would run the code of proxies
         if kind in (str, bytes, int, float, bool) or issubclass(kind, np.number):
             digest = hash((digest, item))
-        elif id(item) not in seen and not _is_foreign(item, package):
+        elif id(item) not in seen and not _is_foreign(item, is_yours):
             seen[id(item)] = item
             is_tensor = "torch" in sys.modules and issubclass(kind, sys.modules["torch"].Tensor)
             if issubclass(kind, random.Random | np.random.BitGenerator):
@@ -71,11 +80,12 @@ def inspect_state(agent: Any, model: Any) -> State:
             else:
                 held = gc.get_referents(item)
                 digest = hash((digest, len(held)))
-                pending += held
-    return state._replace(large=[agent])
+                is_code = issubclass(kind, ModuleType | type | FunctionType)
+                (own if is_own and not is_code else of_code).extend(held)
+    return state if state.large else state._replace(digest=digest)
 
 
-def _is_foreign(item: Any, package: str) -> bool:
+def _is_foreign(item: Any, is_yours: Callable[[str], bool]) -> bool:
     """Return whether ``item`` is an environment, or code that is not the user's."""
     if issubclass(type(item), ModuleType):
         name = str(vars(item).get("__name__"))
@@ -83,7 +93,7 @@ def _is_foreign(item: Any, package: str) -> bool:
         name = str(item.__module__)
     else:
         return issubclass(type(item), TextEnv)
-    return name.partition(".")[0] != package and not is_users(sys.modules.get(name))
+    return not is_yours(name)
 
 
 def list_global_generators() -> list[Any]:

@@ -64,7 +64,9 @@ def test_a_function_with_a_global_memory_is_marked(tmp_path):
     assert is_marked(load_agent(f"{tmp_path}/mine.py"), concurrency=1)
 
 
-def test_memory_is_noticed_beside_a_generator_of_the_agents_own():
+@pytest.mark.parametrize("rows", [0, 1_100_000])
+def test_memory_is_noticed_beside_a_generator_and_a_notebooks_data(rows, monkeypatch):
+    monkeypatch.setitem(globals(), "DATA", [0] * rows)
     assert is_marked(Logging(lambda a, t: a.generator.integers(10) + len(a.log)))
 
 
