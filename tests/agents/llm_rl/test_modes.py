@@ -17,7 +17,8 @@ from typing import Any
 
 import pytest
 import torch
-from stopping import StopHereError
+
+from tests.support.stopping import StopHereError
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 

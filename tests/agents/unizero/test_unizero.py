@@ -12,7 +12,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from sweeps import sweep
 
 from pz_agents.acting.collector import MAX_EMPTY_COLLECTIONS
 from pz_agents.errors import AgentError
@@ -31,6 +30,7 @@ from pz_agents.unizero.agent import UniZeroAgent
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.seeding import evaluation_seed
 from tests.support.house import HOUSE, House
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.timeout(280)
 
