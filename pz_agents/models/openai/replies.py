@@ -168,11 +168,13 @@ def read_usage(answer: Any) -> Spending:
         return count(f"prompt_tokens_details.{name}", f"input_tokens_details.{name}", *others)
 
     read = count("prompt_tokens", "input_tokens")
+    hits = count_in_prompt("cached_tokens", "prompt_cache_hit_tokens", "cache_read_input_tokens")
+    written = count_in_prompt("cache_write_tokens", "cache_creation_input_tokens")
+    if 0 < read < max(hits, written):  # this server counts cached tokens beside the others
+        read += hits + written
     # Some servers count thoughts in the total alone.
     rest = count("total_tokens") - read if read else 0
     sampled = max(count("completion_tokens", "output_tokens"), rest)
-    hits = count_in_prompt("cached_tokens", "prompt_cache_hit_tokens", "cache_read_input_tokens")
-    written = count_in_prompt("cache_write_tokens", "cache_creation_input_tokens")
     reasoning = count(
         "completion_tokens_details.reasoning_tokens", "output_tokens_details.reasoning_tokens"
     )

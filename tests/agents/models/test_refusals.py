@@ -8,6 +8,7 @@ from pz_agents.errors import ModelError
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.openai.cut_prompts import CutWatch
 from pz_agents.models.openai.refusals import Refusal, classify
+from pz_agents.models.openai.replies import read_usage
 from tests.support.strict_server import Refused, StrictServer, error
 
 
@@ -170,6 +171,13 @@ def test_an_incomplete_response_is_cut_whatever_its_reason():
     answer = respond((None, "lo"), status="incomplete", incomplete_details={"reason": "other"})
     with StrictServer(lambda body: answer) as server:
         assert ask(load_model(f"{server.spec}?api=responses")).finish == "length"
+
+
+@pytest.mark.parametrize("counted", [1000, 100])
+def test_cached_tokens_are_read_whether_or_not_the_count_has_them(counted):
+    usage = {"prompt_tokens": counted, "completion_tokens": 5, "cache_read_input_tokens": 900}
+    spent = read_usage({"usage": usage | {"total_tokens": 1005}})
+    assert spent[:3] == (1000, 5, 900)
 
 
 def find_cuts(prompts, count):
