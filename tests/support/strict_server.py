@@ -93,6 +93,7 @@ class StrictServer:
 
         self.seen: Sequence[dict[str, Any]] = seen
         self._http = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        self._http.socket.listen(256)  # the default backlog of 5 drops connections under load
         self._thread = threading.Thread(target=self._http.serve_forever, args=(0.02,))
 
     @property
