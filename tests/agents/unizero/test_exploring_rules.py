@@ -125,7 +125,7 @@ def test_an_old_path_is_followed_through_rooms_that_are_read_otherwise_now():
 def test_an_old_policy_still_repeats_a_move_that_failed_in_a_game_without_rooms(tmp_path):
     def wins():
         agent = pz_agents.load_agent(policy)
-        return [e.success for e in play_held_out(agent, env, 20, limits=Limits(turns=30))]
+        return {e.key: e.success for e in play_held_out(agent, env, 20, limits=Limits(turns=30))}
 
     env = f"{__name__}:Icy"
     sizes = {"steps": 3, "turns_per_step": 200, "max_turns": 30, "verdict_episodes": 0}
@@ -134,7 +134,7 @@ def test_an_old_policy_still_repeats_a_move_that_failed_in_a_game_without_rooms(
     del stored["counters"]
     file.write_text(json.dumps(stored))
     assert wins() == today
-    assert sum(today) > 10
+    assert sum(today.values()) > 10
 
 
 def test_a_resumed_run_still_follows_the_path_through_its_old_rooms(tmp_path, monkeypatch):
