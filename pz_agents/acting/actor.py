@@ -315,11 +315,12 @@ class ActorAgent:
             for turn, position, choice in zip(asked, positions, choices, strict=True):
                 self._before[turn.episode.key] = choice.command
                 commands = position.moment.commands
-                notes = {"value": choice.value, **choice.statistics, **choice.notes}
+                notes: dict[str, Any] = {"value": choice.value, **choice.statistics}
                 if has_partial_list(turn.info):
                     notes["partial_list"] = True
                 if len(choice.visits):
                     notes |= root_notes(commands, choice.visits, choice.prior)
+                notes |= choice.notes
                 answers[turn.episode.key] = Action(self._texts.string(choice.command), notes=notes)
         return [answers[turn.episode.key] for turn in turns]
 

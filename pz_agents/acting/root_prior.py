@@ -34,6 +34,7 @@ class Offer(NamedTuple):
     votes: [A] how strongly the model has proposed each.
     idle: the proposals that left the state as it was when they were last tried.
     requests: for proposals, so far. turns: played here since the last, against ``patience``.
+    reply: what the model wrote at the last request, for a replay to show.
     """
 
     key: str
@@ -45,6 +46,7 @@ class Offer(NamedTuple):
     requests: int = 0
     turns: float = 0.0
     patience: int = 0
+    reply: str = ""
 
 
 class Arrival(NamedTuple):
@@ -93,11 +95,13 @@ class ActionScores:
         one; keep it for ``LanguagePrior.decision``. Empty where no model was asked.
     statistics: ``ok`` (0 or 1), ``latency`` (seconds), ``retries``, and where it is ok ``entropy``
         (nats, of the softmax of the scores); where the model writes, ``cut``: its length ended it.
+    reply: what the model wrote, a ranked list or a thought, for a replay to show.
     """
 
     scores: Floats | None = None
     prefix_ids: Ids = field(default_factory=lambda: np.empty(0, np.int32))
     statistics: Mapping[str, float] = field(default_factory=dict)
+    reply: str = ""
 
 
 class RootPrior(Protocol):

@@ -17,6 +17,7 @@ import torch
 from numpy.typing import NDArray
 
 from pz_agents.acting.actor import Choice, Position, PriorActor, prior_metrics, write_state
+from pz_agents.acting.choice_notes import describe_parts
 from pz_agents.acting.hand_rule import hand_rule
 from pz_agents.acting.root_prior import ActionScores, RootPrior
 from pz_agents.errors import ModelError
@@ -28,7 +29,7 @@ from pz_agents.lookahead.relations import (
     describe_commands,
     describe_state,
 )
-from pz_agents.search.mcts import entropy, mix_prior, visit_policy
+from pz_agents.search.mcts import entropy, mix_prior, softmax, visit_policy
 from pz_agents.search.tree import Floats
 from pz_agents.worldmodel.texts import Texts
 
@@ -95,7 +96,7 @@ class TaskActor(PriorActor):
     ) -> list[ActionScores]:
         """Return the prior's scores, plus those of the hand rule if it is set."""
         opinions = super().ask_prior(positions, streams)
-        if not (self._tasks.goal_bonus or self._tasks.repeat_penalty):
+        if not self._has_hand_rule:
             return opinions
         return list(map(self._add_hand_rule, positions, opinions))
 
@@ -139,7 +140,21 @@ class TaskActor(PriorActor):
             statistics=statistics | prior_metrics(opinion, policy),
             thoughts=self._thoughts(opinion),
             log_prior=root.log_prior,
+            notes={} if self._explore else self._describe(position, opinion, searched),
         )
+
+    def _describe(
+        self, position: Position, opinion: ActionScores, searched: Searched
+    ) -> dict[str, Any]:
+        """Return what a replay shows. Scores with the hand rule are not the language model's."""
+        parts = {"policy": searched.base, "search_policy": searched.policy}
+        if opinion.scores is not None and not self._has_hand_rule:
+            parts["llm_prior"] = softmax(opinion.scores, self._settings.root.temperature)
+        return describe_parts(position.moment, opinion, parts, ())
+
+    @property
+    def _has_hand_rule(self) -> bool:
+        return bool(self._tasks.goal_bonus or self._tasks.repeat_penalty)
 
     @torch.inference_mode()
     def _roots(self, positions: Sequence[Position], opinions: Sequence[ActionScores]) -> list[Node]:

@@ -22,7 +22,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Literal, Self, TypeVar, cast
+from typing import Any, Literal, NamedTuple, Self, TypeVar, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -205,6 +205,13 @@ class Decision:
     well_formed: bool = True
 
 
+class Proposals(NamedTuple):
+    """The commands that a model wrote for a state, with weights that add up to 1, and its reply."""
+
+    weights: dict[str, float]
+    reply: str
+
+
 class LanguagePrior:
     """Scores every command behind one shared prefix (PriorZero, arXiv 2605.12289, 2026).
 
@@ -251,8 +258,8 @@ class LanguagePrior:
             judged.append(replace(opinion, statistics={**statistics, **opinion.statistics}))
         return judged
 
-    def propose(self, moments: Sequence[PriorInput]) -> list[dict[str, float]]:
-        """Return the commands that the model writes for each state, with weights that add up to 1.
+    def propose(self, moments: Sequence[PriorInput]) -> list[Proposals]:
+        """Return the commands that the model writes for each state.
 
         A moment's ``commands`` are the game's own. What fails, or is cut off, proposes nothing.
         """
@@ -264,13 +271,16 @@ class LanguagePrior:
                 requests += [replace(request, seed=seed) for seed in seeds]
                 owners += [number] * len(seeds)
         votes: list[Counter[str]] = [Counter() for _ in moments]
+        texts: list[list[str]] = [[] for _ in moments]
         for number, request, reply in zip(owners, requests, self._generate(requests), strict=True):
+            texts[number] += [reply.text.strip()] if reply else []
             if reply and (reply.finish != "length" or any(x in reply.text for x in request.stops)):
                 written = self._read_proposals(reply.text, moments[number])
                 commands = [" ".join(text.split()) for text in written[: self.settings.proposals]]
                 for weight, command in enumerate(filter(None, reversed(commands)), start=1):
                     votes[number][command] += weight
-        return [{text: n / one.total() for text, n in one.most_common()} for one in votes]
+        weights = ({text: n / one.total() for text, n in one.most_common()} for one in votes)
+        return list(map(Proposals, weights, map("\n".join, texts)))
 
     @property
     def _samples(self) -> int:
@@ -447,7 +457,7 @@ class LanguagePrior:
         prefix = self._scored_prefix(prefix, reply)
         whole = any(stop in reply.text for stop in _THOUGHT_ENDS)
         cut = reply.finish == "length" and not whole
-        return ActionScores(self._score(prefix, commands), prefix, {"cut": float(cut)})
+        return ActionScores(self._score(prefix, commands), prefix, {"cut": float(cut)}, reply.text)
 
     def _scored_prefix(self, prompt: Ids, reply: Completion | None) -> Ids:
         """Return what commands are scored behind: the prompt, and the thoughts in ``reply``."""
@@ -564,7 +574,7 @@ class RankingPrior(LanguagePrior):
     ) -> ActionScores:
         assert reply is not None
         cut = float(reply.finish == "length")
-        return ActionScores(read_ranking(reply.text, commands), prefix, {"cut": cut})
+        return ActionScores(read_ranking(reply.text, commands), prefix, {"cut": cut}, reply.text)
 
 
 class TranscriptPrior(LanguagePrior):

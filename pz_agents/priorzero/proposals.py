@@ -23,9 +23,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents.acting._rooms import Rooms
+from pz_agents.acting.choice_notes import shorten_reply
 from pz_agents.acting.root_prior import OFFER, Arrival, GameKind, Offer, PriorInput
 from pz_agents.latent.settings import LatentSettings
-from pz_agents.priorzero.prior import LanguagePrior
+from pz_agents.priorzero.prior import LanguagePrior, Proposals
 from pz_agents.training._run_files import read_json, write_json
 from pz_envs.catalog import find_family
 from pz_envs.seeding import derive_seed
@@ -82,7 +83,7 @@ def read_memory(policy: Path | None) -> Memory:
         return Memory({}, {})
     stored = read_json(policy / FILE)
     offers = (
-        Offer._make(tuple(part) if isinstance(part, list) else part for part in row)
+        Offer(*(tuple(part) if isinstance(part, list) else part for part in row))
         for row in stored["states"]
     )
     return Memory({offer.key: offer for offer in offers}, stored["places"])
@@ -246,14 +247,14 @@ class Proposer:
             offer=offer,
         )
 
-    def _add(self, arrival: Arrival, episode: _Episode, answer: Mapping[str, float]) -> bool:
+    def _add(self, arrival: Arrival, episode: _Episode, answer: Proposals) -> bool:
         """Add an answer's commands and weights to a state; return whether it had any."""
         states, places = episode.memory
         offer = states[episode.key]
         templates = self._templates(arrival)
         spellings = {command.casefold(): command for command in offer.commands}
         weights: dict[str, float] = {}
-        for written, weight in answer.items():
+        for written, weight in answer.weights.items():
             command = _spell_move(written) if _has_rooms(arrival) else written
             command = spellings.get(command.casefold(), command)
             if not templates or command in offer.commands or _fills(command, templates):
@@ -267,6 +268,7 @@ class Proposer:
             votes=votes,
             idle=idle,
             requests=offer.requests + 1,
+            reply=shorten_reply(answer.reply),
             turns=0.0,
             patience=2 * offer.patience if offer.turns else offer.patience or _PATIENCE,
         )

@@ -248,6 +248,22 @@ class Planner:
             done += 1
         return self._conclude(roots, perturbed, done)
 
+    def best_line(self, tree: int, first: int) -> list[tuple[int, int]]:
+        """Return the last search's most visited path in ``tree`` that begins with action ``first``.
+
+        Each step is the handle of a node, and the action that is taken there.
+        """
+        node = tree * self.nodes_per_tree
+        below = self._nodes[node + 1 : node + int(self._trees[tree]["size"])]
+        line: list[tuple[int, int]] = []
+        children = (below["parent"] == node) & (below["action"] == first)
+        while children.any():
+            best = int(np.argmax(below["visits"] * children))
+            line.append((node, int(below["action"][best])))
+            node = tree * self.nodes_per_tree + 1 + best
+            children = below["parent"] == node
+        return line
+
     def _prepare(self, roots: Roots, generators: Sequence[np.random.Generator] | None) -> Floats:
         """Make room, seed the trees, and return log prior + Gumbel noise of every root action."""
         n_trees, n_edges = len(roots.counts), len(roots.prior)

@@ -9,6 +9,7 @@ plays alone, nothing is searched.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import numpy as np
 
@@ -17,6 +18,7 @@ from pz_agents.acting.actor import (
     Position,
     prior_metrics,
 )
+from pz_agents.acting.choice_notes import describe_parts
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.latent.method import Root, SearchActor, ShapeRoot
 from pz_agents.latent.settings import LatentSettings
@@ -26,6 +28,7 @@ from pz_agents.search.mcts import (
     add_noise,
     mix_prior,
     root_statistics,
+    softmax,
     visit_policy,
 )
 from pz_agents.search.tree import Floats
@@ -128,6 +131,16 @@ class Actor(SearchActor):
             if self._explore and not gumbel:
                 shares = visit_policy(visits, self._settings.temperature)
                 place = int(stream.choice(len(shares), p=shares))
+            notes: dict[str, Any] = {"values": _q_values(positions[number], visits, result.q[at])}
+            if not self._explore:
+                line = self._planner.best_line(number, place)
+                notes["best_line"] = imagination.name_commands(line)
+                parts = {}
+                if opinion.scores is not None:
+                    liking = softmax(opinion.scores, self._settings.root.temperature)
+                    parts = {"llm_prior": liking, "policy": policies[number], "prior": prior}
+                tried = np.flatnonzero(visits).tolist()
+                notes |= describe_parts(positions[number].moment, opinion, parts, tried)
             choices.append(
                 Choice(
                     command=lists[number][place],
@@ -137,7 +150,7 @@ class Actor(SearchActor):
                     prior=prior.copy(),
                     statistics=root_statistics(prior, visits) | prior_metrics(opinion, visits),
                     thoughts=self._thoughts(opinion),
-                    notes={"values": _q_values(positions[number], visits, result.q[at])},
+                    notes=notes,
                 )
             )
         return choices

@@ -188,6 +188,15 @@ class Imagination:
             counts=np.full(size, count, np.int64),
         )
 
+    def name_commands(self, steps: Sequence[tuple[int, int]]) -> list[str]:
+        """Return the command of each (node, action) of the last search."""
+        known, names = self.commands, []
+        for node, action in steps:
+            tree, index = divmod(node, self._per_tree)
+            offered = self._offered[node] if index else self._lists[tree]
+            names.append(self._texts.string(known[offered[action]]))
+        return names
+
     def _latent_of(self, text: int) -> Rows:
         """Return a state's latent [1, E]; in a batch, its rounding would depend on the others."""
         if text not in self._latents:

@@ -533,3 +533,24 @@ def test_the_visit_policy_sharpens_with_lower_temperature():
     assert visit_policy(visits, 0.0).tolist() == [0.0, 1.0, 0.0, 0.0]
     assert visit_policy(np.zeros(4), 1.0).tolist() == [0.25] * 4
     assert visit_policy(np.array([1000.0, 1.0]), 0.01)[1] == pytest.approx(0.0)
+
+
+def test_the_best_line_follows_the_most_visited_actions_of_its_own_tree():
+    states = [state for seed in range(1, 30) if (state := State(seed, 4)).count][:6]
+    priors = [softmax(state.logits) for state in states]
+    planner = Planner(SearchSettings(simulations=20))
+    roots = Roots.join(priors, [state.value for state in states])
+    result = planner.search(roots, Process(states, planner.nodes_per_tree))
+    lengths = []
+    for tree, first in enumerate(result.chosen.tolist()):
+        node = Reference(states[tree], priors[tree], planner.settings).root
+        line = [action for _, action in planner.best_line(tree, first)]
+        assert line[0] == first
+        node = node.children[first][2]
+        for action in line[1:]:
+            most = max(child.visits for *_, child in node.children.values())
+            node = node.children[action][2]
+            assert node.visits == most
+        assert not node.children
+        lengths.append(len(line))
+    assert max(lengths) > 2
