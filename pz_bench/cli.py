@@ -11,18 +11,20 @@ import contextlib
 import gc
 import signal
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.commands.repeated_options import WarningGroup
-from pz_bench._legacy.cli import add_old_commands, add_old_compare_keys, add_old_status_keys
+from pz_bench._legacy.cli import add_old_commands, add_old_status_keys
 from pz_bench.commands import options
+from pz_bench.commands.inspecting import compare, view
 from pz_bench.commands.options import examples
+from pz_bench.commands.printing import open_console, print_json, say, warn
 
 if TYPE_CHECKING:
     from pz_bench.runner.job import Job
@@ -53,7 +55,7 @@ def _print_version(wanted: bool) -> None:
     if wanted:
         from pz_envs._version import version_line
 
-        _say(version_line("pz-bench"))
+        say(version_line("pz-bench"))
         raise typer.Exit
 
 
@@ -132,13 +134,13 @@ def run(
     )  # fmt: skip
     chosen = selection.matrix
     cells = measure_selection(
-        selection, runs, _console(err=as_json), _warn, workers=jobs, ray=ray, gpus=gpus,
+        selection, runs, open_console(err=as_json), warn, workers=jobs, ray=ray, gpus=gpus,
         limit=limit, retry_failed=retry_failed, fresh=fresh or (), gpu_price=gpu_price,
     )  # fmt: skip
     out = out or default_out(runs, chosen.name)
     problems, written = _publish(runs, [chosen.name], out, show=not as_json, details=details)
-    _warn(notes.list_stale(cells))
-    _warn(notes.list_problems(runs, cells))
+    warn(notes.list_stale(cells))
+    warn(notes.list_problems(runs, cells))
     if as_json:
         names = (
             "id",
@@ -154,11 +156,11 @@ def run(
             {"title": cell.spec._json_title(cell.title)} | {n: getattr(cell, n) for n in names}
             for cell in cells
         ]
-        _print_json(
+        print_json(
             {"suite": chosen.name, "cells": listed, "written": written, "problems": problems}
         )
     elif written:
-        _say(f"next: {notes.suggest_next(runs, cells)}")
+        say(f"next: {notes.suggest_next(runs, cells)}")
     raise typer.Exit(FAILED if problems else _exit_code(cells))
 
 
@@ -212,35 +214,35 @@ def plan(
     chosen = selection.matrix
     store._refuse_newer_files(runs)
     restore_notes(runs)
-    _warn(fetch_prompts(chosen))
-    _warn(notes.list_left_out(selection, has_fetched=False))
-    _warn(notes.list_added(selection.added, chosen))
+    warn(fetch_prompts(chosen))
+    warn(notes.list_left_out(selection, has_fetched=False))
+    warn(notes.list_added(selection.added, chosen))
     specs, others = selection.split_cells()
-    _warn(selection.list_unused(specs))
-    _warn(api_notes.list_prices(chosen, [*specs, *others]))
+    warn(selection.list_unused(specs))
+    warn(api_notes.list_prices(chosen, [*specs, *others]))
     cells = selection.plan_jobs(runs, specs, retry_failed, fresh or ())
     found = Node.of(Machine.parse(gpus)) if gpus else find_node(cells)
     node = found if found.devices else Node.of(USUAL)
     if rehearse := rehearse or tokenizer is not None:
         from pz_bench.runner.rehearsal import describe_jobs, rehearse_jobs
 
-        rehearse_jobs(cells, node.machine, tokenizer, lambda env: _warn([f"rehearsing {env}"]))
+        rehearse_jobs(cells, node.machine, tokenizer, lambda env: warn([f"rehearsing {env}"]))
     fit_jobs(cells, node.machine)
     lines = planning.lines(cells, node, chosen.prices)
     if as_json:
-        _print_json(planning.as_data(lines, gpu_price))
+        print_json(planning.as_data(lines, gpu_price))
     else:
-        _say(planning.to_text(lines, gpu_price, node, runs))
+        say(planning.to_text(lines, gpu_price, node, runs))
         if not found.devices and any(cell.need.gpus for cell in cells):
-            _say(
+            say(
                 f"this machine has no GPU, so the estimates are for {USUAL}. Here those cells run "
                 "on the CPU and take far longer: run one seed, and the plan has its time"
             )
-        _warn(notes.list_warnings(cells))
-        _warn(notes.list_stale(cells))
-        _warn(notes.list_problems(runs, cells))
+        warn(notes.list_warnings(cells))
+        warn(notes.list_stale(cells))
+        warn(notes.list_problems(runs, cells))
         if rehearse:
-            _say(describe_jobs(cells))
+            say(describe_jobs(cells))
     check_rehearsals([cell.rehearsal for cell in cells if cell.rehearsal])
 
 
@@ -259,9 +261,9 @@ def finish(
 
     result = find(runs, cell)
     if cell_process.finish(store.cell_folder(runs, result.id)):
-        _say(f"{result.title}: ends after this step, and is then evaluated")
+        say(f"{result.title}: ends after this step, and is then evaluated")
     else:
-        _say(f"{result.title}: the next `pz-bench run` evaluates its last checkpoint")
+        say(f"{result.title}: the next `pz-bench run` evaluates its last checkpoint")
 
 
 @app.command(epilog=examples("status --suite starter --watch"))
@@ -290,15 +292,15 @@ def status(
 
     from pz_bench.commands import status as listing
 
-    screen = _console()
+    screen = open_console()
     live = Live(console=screen, auto_refresh=False) if watch and not as_json else None
     with live or contextlib.nullcontext():
         while True:
             cells = listing.list_cells(runs, suite)
             if as_json:
-                _print_json(add_old_status_keys(listing.as_data(runs, cells)))
+                print_json(add_old_status_keys(listing.as_data(runs, cells)))
             elif not cells:
-                _say(f"{runs} holds no cell yet; pz-bench run --matrix starts some")
+                say(f"{runs} holds no cell yet; pz-bench run --matrix starts some")
             elif live is None:
                 screen.print(listing.frame(runs, cells, len(cells) if all_ else _STATUS_LINES))
             else:
@@ -332,13 +334,13 @@ def report(
         out = out if any((out / f"{name}.json").exists() for name in names) else options.OUT
     problems, written = _publish(runs, names, out, show=not as_json, check=check, details=details)
     if as_json:
-        _print_json({"suites": names, "written": written, "problems": problems})
+        print_json({"suites": names, "written": written, "problems": problems})
     if problems:
         raise typer.Exit(FAILED)
     if check and not as_json:
         cells = len(store.cell_folders(runs))
         named = ", ".join(names)
-        _say(f"ok: {cells} cells and the tables of {named} are as they were written")
+        say(f"ok: {cells} cells and the tables of {named} are as they were written")
 
 
 @app.command(epilog=examples("pack starter.tar.xz --suite starter"))
@@ -365,9 +367,9 @@ def pack(
     content = pack_store(runs, [suite] if suite else [], None if all_ else transcripts)
     write_atomic(archive, content)
     if as_json:
-        _print_json({"written": str(archive), "bytes": len(content)})
+        print_json({"written": str(archive), "bytes": len(content)})
     else:
-        _say(f"written: {archive} ({len(content) / 1e6:.2f} MB)")
+        say(f"written: {archive} ({len(content) / 1e6:.2f} MB)")
 
 
 @app.command(epilog=examples("merge other-machine/runs", "merge leaderboards/study.tar.xz"))
@@ -386,15 +388,15 @@ def merge(
 
     merged = {folder: merge_stores(runs, folder) for folder in other}
     if as_json:
-        _print_json({str(folder): asdict(cells) for folder, cells in merged.items()})
+        print_json({str(folder): asdict(cells) for folder, cells in merged.items()})
     for folder, cells in merged.items():
         if not as_json:
-            _say(
+            say(
                 f"{folder}: {len(cells.copied)} cells copied, {len(cells.replaced)} replaced by "
                 f"fuller ones, {len(cells.equal)} here already"
             )
         for cell in cells.conflicts:
-            _say(
+            say(
                 f"{runs / cell} and {folder / cell} differ; ours was kept. "
                 f"To take theirs: rm -r {runs / cell}, then merge again",
                 err=True,
@@ -402,158 +404,15 @@ def merge(
     raise typer.Exit(FAILED if any(cells.conflicts for cells in merged.values()) else OK)
 
 
-@app.command(epilog=examples("compare expert random --suite starter"))
-def compare(
-    left: Annotated[str, typer.Argument(metavar="A", help="A row's label, an agent, or a cell.")],
-    right: Annotated[str, typer.Argument(metavar="B", help="What it is compared with.")],
-    suite: options.SuiteOption = None,
-    runs: options.RunsOption = options.RUNS,
-    as_json: options.JsonOption = False,
-) -> None:
-    """Say how much better A is than B, and how sure that is.
-
-    Only tasks that both played are compared.
-    """
-    from dataclasses import asdict
-
-    from pz_bench.commands import compare as comparing
-    from pz_bench.texttable import count, fit_table
-
-    compared = comparing.compare(runs, left, right, suite)
-    if as_json:
-        _print_json(add_old_compare_keys(asdict(compared)))
-        return
-    title = f"A: {compared.left}   B: {compared.right}   (percent)"
-    _console().print(fit_table(title, comparing.table(compared), always=5))
-    if needed := max(line.seeds_needed for line in compared.lines):
-        _say(f"for these trained models only: add {count(needed, 'seed')} to compare algorithms")
-    for name in compared.not_shared:
-        _say(f"not compared: {name}: they played no task in common there")
-
-
-@app.command(
+app.command(epilog=examples("compare expert random --suite starter"))(compare)
+app.command(
     epilog=examples(
         "view runs/my-run",
         "view grpo --failed",
         "view 3f2a:0",
         "view grpo gigpo --html episodes.html",
     )
-)
-def view(
-    episode: Annotated[
-        list[str] | None, typer.Argument(metavar="NAME[:EPISODE]", hidden=True)
-    ] = None,
-    runs: options.RunsOption = options.RUNS,
-    failed: Annotated[bool, typer.Option("--failed", help="Leave out what succeeded.")] = False,
-    full: Annotated[
-        bool, typer.Option("--full", help="Show every prompt, and cut no reasoning and no list.")
-    ] = False,
-    html: Annotated[
-        Path | None,
-        typer.Option("--html", metavar="FILE", help="Write a web page to this file instead."),
-    ] = None,
-    inspect: Annotated[
-        Path | None,
-        typer.Option(
-            "--inspect", metavar="FILE", help="Write a log for Inspect AI: a file or a folder."
-        ),
-    ] = None,
-    as_json: options.JsonOption = False,
-    suite: options.SuiteOption = None,
-    env: Annotated[
-        str | None,
-        typer.Option(
-            "--env",
-            "-e",
-            metavar="COLUMN",
-            help="Only this column, by heading or id; a run plays this environment.",
-        ),
-    ] = None,
-    training: Annotated[
-        bool, typer.Option("--training", help="Show sampled training rollouts with advantages.")
-    ] = False,
-    gif: Annotated[
-        Path | None,
-        typer.Option("--gif", metavar="FILE", help="Write an animation to this file instead."),
-    ] = None,
-    episodes: Annotated[
-        int, typer.Option("--episodes", "-n", metavar="N", min=1, help="Episodes that a run plays.")
-    ] = 8,
-    agent: Annotated[
-        str | None,
-        typer.Option("--agent", "-a", metavar="NAME", help="Your agent, for a run trained in it."),
-    ] = None,
-    overrides: options.SetOption = None,
-    max_usd: options.MaxUsdOption = None,
-    price: options.PriceOption = None,
-) -> None:
-    """Replay a trained run, or show episodes and why they failed.
-
-    NAME is a run's folder, a row's label, an agent, or the first letters of a cell's id; without
-    it, the cell that played last is shown. A run plays held-out episodes, and gets the page
-    replay.html. Two names also list the tasks that only one of them solves. Two episodes are shown
-    side by side, turn by turn.
-    """
-    from pz_bench.commands import replay
-    from pz_bench.commands import view as viewing
-    from pz_bench.commands.notes import command
-    from pz_bench.view import latest_cell, page
-    from pz_envs.errors import ConfigError
-    from pz_envs.files import write_atomic
-
-    names = episode or [latest_cell(runs, suite)]
-    folders = [replay.find_run(runs, name) for name in names]
-    if (agent or overrides) and not any(folders):
-        raise ConfigError(f"--agent and --set go with a run's folder, and `{names[0]}` is none")
-    shown = [
-        replay.play(
-            name,
-            episodes,
-            agent=agent,
-            env=env,
-            overrides=overrides or (),
-            failed_only=failed,
-            prices=price or (),
-            max_usd=max_usd,
-            warn=_warn,
-        )
-        if folder
-        else viewing.select(runs, name, suite, env, failed_only=failed)
-        for name, folder in zip(names, folders, strict=True)
-    ]
-    groups = [group for part in shown for group in part.groups]
-    cells = [cell for group in groups for cell in group.cells]
-    if html is not None:
-        write_atomic(html, page.to_html(groups, replay=any(folders)))
-        _say(f"written: {html}")
-    elif gif is not None:
-        from pz_bench.view.animation import to_gif
-
-        write_atomic(gif, to_gif(cells))
-        _say(f"written: {gif}")
-    elif inspect is not None:
-        from pz_bench.store.inspect_log import is_listed, name_log, to_inspect
-
-        if len(cells) != 1:
-            raise ConfigError(f"--inspect writes one cell a log; {len(cells)} are named")
-        inspect = inspect / name_log(cells[0]) if inspect.is_dir() else inspect
-        write_atomic(inspect, to_inspect(cells[0]))
-        _say(f"written: {inspect}")
-        if not is_listed(inspect.name):
-            _say("Inspect lists only logs whose names begin with a time. For one, name a folder.")
-    elif as_json and training:
-        _print_json([rollout for group in groups for rollout in group.rollouts])
-    elif as_json:
-        typer.echo("\n".join(map(page.to_json, cells)))
-    else:
-        for part in viewing.render(shown, full=full, training=training):
-            _console().print(part)
-        if folders[0] and not (shown[0].is_episode or training):
-            write_atomic(folders[0] / replay.PAGE, page.to_html(groups, replay=True))
-            _say(f"open in a browser: {folders[0] / replay.PAGE}")
-        if not episode:
-            _say(f"turn by turn: {command(runs, 'view', f'{names[0]}:0')}")
-            _say(f"other cells:  {command(runs, 'status')}")
+)(view)
 
 
 @app.command(epilog=examples("panel sokoban > sokoban.json"))
@@ -570,9 +429,9 @@ def panel(
         if name:
             typer.echo(panels.read_text(name), nl=False)
         else:
-            _say(f"{known['name']:<13}{known['title']}; sha256 {known['sha256'][:12]}")
+            say(f"{known['name']:<13}{known['title']}; sha256 {known['sha256'][:12]}")
         if problem := panels._find_stand_in(known):
-            _warn([problem])
+            warn([problem])
 
 
 @app.command(epilog=examples("doctor --quick"))
@@ -591,10 +450,10 @@ def doctor(
 
     findings = run_checks(runs, quick=quick)
     if as_json:
-        _print_json([finding._asdict() for finding in findings])
+        print_json([finding._asdict() for finding in findings])
     else:
         for finding in findings:
-            _say(f"{'ok     ' if finding.ok else 'missing'} {finding.text}")
+            say(f"{'ok     ' if finding.ok else 'missing'} {finding.text}")
     raise typer.Exit(FAILED if any(finding.fatal for finding in findings) else OK)
 
 
@@ -620,11 +479,11 @@ def init_agent(
 
     files = write_agent(name, parent, with_model=with_model, learning=learning)
     if as_json:
-        _print_json({"written": [str(file) for file in files]})
+        print_json({"written": [str(file) for file in files]})
         return
     for file in files:
-        _say(f"written: {file}")
-    _say(f"next: cd {files[0].parent} && pytest")
+        say(f"written: {file}")
+    say(f"next: cd {files[0].parent} && pytest")
 
 
 add_old_commands(app)
@@ -646,7 +505,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         app(args=name_the_matrix(words), prog_name="pz-bench")
     except SystemExit as end:
         if end.code == INTERRUPTED:
-            _say("interrupted; the same command goes on from here", err=True)
+            say("interrupted; the same command goes on from here", err=True)
             return TERMINATED if terminated else INTERRUPTED
         return end.code if isinstance(end.code, int) else OK
     except Exception as error:  # the process ends here; importing our errors costs time
@@ -655,7 +514,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
         if not isinstance(error, PzError):
             raise
-        _say(f"pz-bench: {error}", err=True)
+        say(f"pz-bench: {error}", err=True)
         wrong = isinstance(error, ConfigError | AgentError | ModelError)
         return USAGE if wrong else FAILED
     finally:
@@ -697,12 +556,12 @@ def _publish(
         for name in names:
             board = report.load(runs, name)
             files = [str(path) for path in report.write(board, out)]
-            _warn(report.list_missing_letters(board))
+            warn(report.list_missing_letters(board))
             if show:
-                _console().print(report.render_terminal(board, details=details))
-                _say(f"open: {out / f'{name}.html'}")
+                open_console().print(report.render_terminal(board, details=details))
+                say(f"open: {out / f'{name}.html'}")
             written += files
-    _warn(problems)
+    warn(problems)
     return problems, written
 
 
@@ -713,32 +572,6 @@ def _exit_code(cells: Sequence[Job]) -> int:
     if states & {"owed", "locked"} or states == {"not_run"} or not all(c.fits for c in cells):
         return INCOMPLETE
     return OK
-
-
-def _console(*, err: bool = False) -> Any:
-    """Return a console on standard output, or on standard error."""
-    from rich.console import Console
-
-    return Console(stderr=err)
-
-
-def _say(text: str, *, err: bool = False) -> None:
-    """Print a line. Control characters from users' files and agents are spelled out."""
-    from pz_envs._terminal import printable
-
-    typer.echo(printable(text), err=err)
-
-
-def _warn(lines: Iterable[str]) -> None:
-    for line in lines:
-        _say(line, err=True)
-
-
-def _print_json(value: Any) -> None:
-    import json
-
-    json.dump(value, sys.stdout, indent=1, ensure_ascii=False, allow_nan=False)
-    typer.echo()
 
 
 if __name__ == "__main__":
