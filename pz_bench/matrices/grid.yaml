@@ -8,20 +8,9 @@ title: Seven methods in six environments
 question: Which method learns what, from the same small start?
 tables:
   - title: Seven methods in six environments
-    columns: ["*"]
-    note: >-
-      Each column is a reduction. Jericho is Zork I alone, with its fixed seed and the fast lists,
-      and is scored on the game that was trained. ALFWorld is scored on valid_seen. WebShop has 1,000
-      products and generated goals. ScienceWorld has one task and its short lists. Countdown has
-      three numbers up to 20. Math has generated problems of level 1, not DAPO's.
-      The four games give every row the admissible commands.
-      Countdown and Math have no list, so unizero cannot run there. The language models of priorzero
-      and priorzero-ppo propose up to eight answers, and in these tasks of one turn the search merely
-      chooses among them. In WebShop they may write the query, but mini-shop was taught to send the
-      template, which searches for the whole instruction. Proposals use the game's state key to tell states apart.
-      The three searching methods train on 320 episodes, but unizero and priorzero on 10,000 steps
-      in Zork I, with the preset exploring. The others train on 320 episodes in the games, 1,920 in
-      WebShop and 7,680 in Countdown and Math. The prior of priorzero is frozen.
+    columns: [Zork I, ALFWorld, WebShop, ScienceWorld, Countdown, Math]
+  - title: PriorZero writes the shop's query
+    columns: ["WebShop, own queries"]
 seeds: [0, 1, 2]
 controls: [prior alone]
 defaults:
@@ -46,7 +35,8 @@ rows:
     environments: [pz/ALFWorld-v0]
     episodes: all
     max_turns: 30
-  - <<: *all
+  - &shop
+    <<: *all
     column_label: WebShop
     models: [mini-shop]
     environments: [pz/WebShop-v0]
@@ -58,7 +48,7 @@ rows:
     models: ["recipe:scienceworld"]
     environments: [pz/ScienceWorld-FindNonLivingThing-v0]
     env_kwargs: {admissible_mode: short}
-    episodes: 75
+    episodes: 40
     max_turns: 12
   - <<: *all
     column_label: Countdown
@@ -74,12 +64,16 @@ rows:
     env_kwargs: {level: 1}
     episodes: 300
     max_turns: 1
+  - <<: *shop
+    column_label: WebShop, own queries
+    algorithms: [priorzero]
+    models: ["recipe:shop-query"]
 adjust:
   - {algorithm: "*zero", train: {preset: "cpu,grid", read_instruction: true}}
-  - {algorithm: "*zero", env: pz/Zork1-v0, train: {preset: exploring, read_instruction: false}}
+  - {algorithm: priorzero-ppo, train: {preset: "small,grid", read_instruction: true}}
+  - {algorithm: "*zero", env: pz/Zork1-v0, train: &exploring {preset: "exploring,grid", read_instruction: false}}
+  - {algorithm: priorzero-ppo, env: pz/Zork1-v0, train: *exploring}
   - {algorithm: priorzero, players: [{agent_kwargs: {mode: llm}, label: prior alone}]}
-  - {algorithm: priorzero-ppo, train: {preset: "quick,grid", read_instruction: true}}
-  - {algorithm: priorzero-ppo, env: pz/Zork1-v0, train: {read_instruction: false}}
   # A plain attempt takes the place of a retry that no report asks for.
   - {algorithm: r3l, train: {options: {fill_groups: true}}}
   # How each start plays and learns in `study`. The glob names the rows that do not search.

@@ -216,16 +216,16 @@ def _adapt_preset(preset: Mapping[str, Any], given: Mapping[str, Any]) -> Mappin
     wants_split = places_gpus or overlaps or not given.get("colocate_all", True)
     if "split" in preset and wants_split:
         return dict(preset["split"])
-    left_out = {"match", "split", "turns_by_env", "kwargs_by_family"}
+    left_out = {"match", "split", "turns_by_env", "by_family"}
     if preset.get("lora_rank") and given.get("lora_rank") == 0:
         left_out.add("learning_rate")  # an adapter's rate is too high for all weights
     env = given.get("env")
     if "env_kwargs" in preset and env and find_family(str(env)) != find_family(preset["env"]):
         left_out.add("env_kwargs")  # another game does not take them
-    for family, kwargs in preset.get("kwargs_by_family", {}).items():
+    for family, settings in preset.get("by_family", {}).items():
         others = given.get("envs") or ()
         if all(find_family(str(game)) == family for game in (env, *others)):
-            preset = {**preset, "env_kwargs": kwargs}
+            preset = {**preset, **settings}
     for name, turns in preset.get("turns_by_env", {}).items():
         if name in str(env).lower():
             preset = {**preset, "max_turns": turns}
