@@ -78,13 +78,13 @@ class ClipOptions(LossOptions):
     """Cap on the ratio of tokens with a negative advantage (3 is usual); None: no cap."""
 
     importance: Literal["token", "sequence"] = "token"
-    """Take the ratio of each token, or of a row's likelihood per token (GSPO)."""
+    """Take the ratio of each token, or of a sequence's likelihood per token (GSPO)."""
 
     surrogate: Literal["clip", "cispo", "reinforce"] = "clip"
     """`clip`: PPO's objective; `cispo`: clip only the importance weight; `reinforce`: no ratio."""
 
     off_policy_delta: float | None = pydantic.Field(default=None, gt=0)
-    """Drop rows with a negative advantage whose log-probs have moved this many nats per token;
+    """Drop sequences with a negative advantage whose log-probs have moved this many nats per token;
     None: keep all."""
 
     entropy_coef: float = pydantic.Field(default=0.0, ge=0)

@@ -44,7 +44,7 @@ class LossOptions(Settings):
     """How token losses are averaged."""
 
     beta: float = pydantic.Field(default=0.0, ge=0)
-    """Weight of the KL to the starting weights in the loss (GRPO's paper used 0.04); see also the
+    """Weight of the KL to the initial model in the loss (GRPO's paper used 0.04); see also the
     setting `kl_reward`."""
 
 

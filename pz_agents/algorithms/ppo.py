@@ -44,7 +44,7 @@ class CriticSettings(Settings):
     """Highest learning rate of the critic's own AdamW."""
 
     critic_update_steps: int = pydantic.Field(default=12, ge=1)
-    """Mini-batches that the rows are shuffled into for the critic, one update each."""
+    """Mini-batches that the sequences are shuffled into for the critic, one update each."""
 
 
 class Options(ClipOptions, CriticSettings):
@@ -71,7 +71,7 @@ class Options(ClipOptions, CriticSettings):
     clip."""
 
     critic_model: str = ""
-    """What the critic starts from, `tiny` or a folder; empty: the policy's own starting weights."""
+    """What the critic starts from, `tiny` or a folder; empty: the policy's initial weights."""
 
     @pydantic.model_validator(mode="before")
     @classmethod

@@ -57,8 +57,8 @@ class Options(RetryOptions, opmd.MirrorOptions):
     """Train on retries with a negative advantage, though they were sampled under guidance."""
 
     meta_weight: Literal["advantage"] | pydantic.NonNegativeFloat = "advantage"
-    """Weight of the loss on reflection and retry (meta) rows; 0: none; `advantage`: ordinary rows
-    with `success_advantage`."""
+    """Weight of the loss on reflection and retry (meta) sequences; 0: none; `advantage`: ordinary
+    ones with `success_advantage`."""
 
     defaults: Literal["released", "legacy"] = "released"
     """Whose defaults a run takes: those of R3L's released code, or those of earlier pz releases

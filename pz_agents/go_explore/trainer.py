@@ -39,7 +39,7 @@ class GraphSettings(PlaySettings):
     own_algorithm: ClassVar[str] = "graph"
 
     frontier: ExploreSettings = ExploreSettings()
-    """How episodes return and explore."""
+    """How episodes go back to recorded states and explore."""
 
 
 class PathActor(BaseActor):

@@ -8,7 +8,7 @@ from pz_agents.config import Settings
 
 
 class ExploreSettings(Settings):
-    """How episodes return to recorded states and explore from there."""
+    """How episodes go back to recorded states and explore from there."""
 
     patience: int = Field(default=40, ge=1)
     """An episode ends after so many turns in a row without a reward or a novel first try."""
@@ -22,7 +22,7 @@ class ExploreSettings(Settings):
     put, throw or close a thing."""
 
     direct_returns: bool = False
-    """The first return to a state leaves out the detours for rewards, if that saves a quarter of
+    """The first go-back to a state leaves out the detours for rewards, if that saves a quarter of
     its turns. False: only where the recorded path leaves no turns to explore."""
 
     grow_to: int = Field(default=0, ge=0)
@@ -31,10 +31,10 @@ class ExploreSettings(Settings):
 
 
 class FrontierSettings(ExploreSettings):
-    """How episodes return and explore, and what the networks do beside the graph."""
+    """How episodes go back and explore, and what the networks do beside the graph."""
 
     search_share: float = Field(default=0.1, ge=0, le=1)
-    """Share of episodes in which the search plays after the return. It also plays every episode
+    """Share of episodes in which the search plays after the go-back. It also plays every episode
     whose first state is new."""
 
     best_share: float = Field(default=0.6, ge=0, lt=1)
@@ -49,7 +49,8 @@ class ExploringSettings(ExploreSettings):
     """What a graph of the recorded turns adds to the training of the tree search."""
 
     returns: bool = True
-    """Episodes first replay the path to a promising state. False: the search plays every turn."""
+    """Go-back: episodes first replay the path to a promising state. False: the search plays every
+    turn."""
 
     novelty: bool = True
     """The root's noise and a bonus favour novel commands. False: symmetric Dirichlet noise."""

@@ -86,11 +86,11 @@ class LatentSettings(PlaySettings):
     """The prior and the noise at the search's root."""
 
     exploring: ExploringSettings | None = None
-    """For one fixed game with rare rewards: returns, novelty at the root, graph backups and
+    """For one fixed game with rare rewards: go-back, novelty at the root, graph backups and
     self-imitation. None: the paper's method."""
 
     frontier: FrontierSettings | None = None
-    """Collect by returning to promising states, and imitate the best episodes; None: the search
+    """Collect by going back to promising states, and imitate the best episodes; None: the search
     plays every turn."""
 
     tasks: TaskSettings | None = None

@@ -51,7 +51,7 @@ class Tuning(Settings):
     a share of the range. 0: for every command, which overestimates where the values are noisy."""
 
     balance_decisions: bool = True
-    """With memory, a state is sampled less often the more its list of commands recurs."""
+    """With memory, a state is sampled less often the more its admissible commands recur."""
 
     reward_loss: _Weight = 1.0
     """Scale of the auxiliary loss that predicts immediate rewards, with memory."""
@@ -100,7 +100,8 @@ class Tuning(Settings):
     """The room in memory for text that a command revealed, such as a recipe or a map."""
 
     count_tries: bool = True
-    """With memory, whether the critic and the repeat penalty count tries by list of commands."""
+    """With memory, whether the critic and the repeat penalty count tries by set of admissible
+    commands."""
 
     drop_partial_credit: bool = True
     """Whether a defeat earns nothing, once the replay has wins and shows that an early defeat pays.

@@ -98,11 +98,11 @@ class LanguageSettings(Settings):
     kind: str = "score"
     """``score`` scores every command; ``reason`` does so after the model has thought aloud;
     ``generate`` lets the model write a ranked list; ``transcript`` scores behind a short prompt
-    that the taught priors know; ``own`` asks a model as it plays, by its play record, and sets
-    `reduction` and `history` itself; ``learned`` trains a head on the frozen model's vectors, and
-    ``learned-random`` is its control with random weights; ``auto``, for the planner, takes ``own``
-    or ``learned`` after a short look; ``path/file.py:Name`` is a prior of yours. A server
-    that cannot score is asked by ``generate``."""
+    that the fine-tuned rankers know; ``own`` scores zero-shot, behind the prompt that the model
+    plays with, and sets `reduction` and `history` itself; ``learned`` trains a head on the frozen
+    model's vectors, and ``learned-random`` is its control with random weights; ``auto``, for the
+    planner, takes ``own`` or ``learned`` after a short look; ``path/file.py:Name`` is a prior of
+    yours. A server that cannot score is asked by ``generate``."""
     reduction: Literal["mean", "sum"] = "mean"
     """A command's score: the mean of its tokens' log-probs, terminator included, or their sum."""
     history: int = Field(default=25, ge=0)
@@ -122,9 +122,9 @@ class LanguageSettings(Settings):
     list_commands: bool = True
     """Whether prompts of ``score``, ``reason`` and ``generate`` list the admissible commands."""
     propose: Literal["auto", "always", "never"] = "auto"
-    """When the model writes commands that join the list at the root. ``auto``: in a state without a
-    list; and, with the tree search, to fill in a command's blank, such as WebShop's query. The
-    planner takes no proposals."""
+    """When the model writes commands that join the admissible ones at the root. ``auto``: in a
+    state that has none; and, with the tree search, to fill in a command's blank, such as WebShop's
+    query. The planner takes no proposals."""
     proposals: int = Field(default=8, ge=1, le=256)
     """Commands that the model is asked for at a time: as one ranked list with kind ``generate``,
     and else as so many samples."""

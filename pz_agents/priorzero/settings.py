@@ -254,7 +254,7 @@ class LanguageLearnerSettings(WeightSettings):
     `world_model`: its n-step target minus its value, normalised over all decisions of a call
     (v2)."""
     kl: float = pydantic.Field(default=0.01, ge=0)
-    """Weight of the k3 estimate of the KL to the model as it was at the start."""
+    """Weight of the k3 estimate of the KL to the initial model."""
     weight_decay: float = pydantic.Field(default=0.0, ge=0)
     """Weight decay of AdamW."""
     microbatch: int = pydantic.Field(default=4, ge=1)

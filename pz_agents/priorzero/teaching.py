@@ -39,7 +39,7 @@ class TeachingSettings(LanguageLearnerSettings):
     """Learning rate of AdamW."""
 
     kl: float = Field(default=0.0, ge=0)
-    """Weight of the k3 estimate of the KL to the model as it was at the start."""
+    """Weight of the k3 estimate of the KL to the initial model."""
 
     rft_weight: float = Field(default=0.1, ge=0)
     """Weight of the policy gradient on the played command's tokens; 0 leaves it out."""

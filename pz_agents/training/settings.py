@@ -1,7 +1,7 @@
 """Settings of training runs: what all have, what the algorithms for language models add.
 
 Those of the algorithms with a world model are made of the same parts; they are in
-``priorzero.settings`` and ``priorzero.ppo``.
+``latent.settings``, ``priorzero.settings`` and ``priorzero.ppo_settings``.
 """
 
 from __future__ import annotations
@@ -123,8 +123,8 @@ class RunSettings(Settings):
     dict of extra metrics."""
 
     verdict_episodes: int | None = pydantic.Field(default=None, ge=0, le=100_000)
-    """Held-out episodes of the verdict, which compares the result with the start and with random
-    play; 0: no verdict. None: an eighth of the training episodes, from 32 to 128 (fewer with
+    """Held-out episodes of the verdict, which compares the result with the initial model and with
+    random play; 0: no verdict. None: an eighth of the training episodes, from 32 to 128 (fewer with
     `turns_per_step`), and no verdict for a run of fewer than 64."""
 
     monitor: MonitorName = "none"
@@ -267,7 +267,7 @@ class PolicySettings(WeightSettings):
     """Updates over which the learning rate rises."""
 
     policy_update_steps: int = pydantic.Field(default=1, ge=1)
-    """Mini-batches per pass over a step's rows, with one update each. With 1 and one pass, the
+    """Mini-batches per pass over a step's sequences, with one update each. With 1 and one pass, the
     policy ratio is 1 and clipping never acts."""
 
     max_tokens_per_microbatch: int = pydantic.Field(default=8192, ge=0)
@@ -333,9 +333,9 @@ class FleetSettings(Settings):
     `ray:auto`."""
 
     engines: int = pydantic.Field(default=0, ge=0)
-    """Sampling processes, with vLLM if it can run, else transformers; 0: each player samples
-    itself. Where it is not given, `pz-agents train` puts one vLLM engine beside a single learner on
-    its GPU, if both fit."""
+    """Inference engines: processes that sample, with vLLM if it can run, else transformers; 0: each
+    player samples itself. Where it is not given, `pz-agents train` puts one vLLM engine beside a
+    single learner on its GPU, if both fit."""
 
     vllm_required: bool = False
     """Stop (exit code 3) where engines cannot sample with vLLM."""
@@ -425,7 +425,7 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     Embeddings and head stay frozen."""
 
     iterations: int = pydantic.Field(default=1, ge=1)
-    """Passes over the rows of one step."""
+    """Passes over the sequences of one step."""
 
     correction: Literal[
         "none", "token_truncate", "token_mask", "seq_truncate", "seq_mask", "geo"

@@ -2,8 +2,9 @@
 
 While exploring, the root's policy gets Dirichlet noise and the command is drawn from the visits.
 Otherwise the most visited command is played. The Gumbel rule has its own noise and its own choice.
-A prior's scores are mixed into the root's policy before the noise, and nowhere else. When the prior
-plays alone, nothing is searched.
+A prior's scores are mixed into the root's policy before the noise. With the preset `exploring` they
+also shape the noise and a bonus: see ``go_explore/exploring_actors.py``. When the prior plays
+alone, nothing is searched.
 """
 
 from __future__ import annotations
