@@ -7,7 +7,7 @@
 # make test-vllm   the vLLM backend for real, on a CPU, in an environment of its own
 # make test-servers   play through llama.cpp's and vLLM's servers, on a CPU
 # make test-frameworks   agents of LangChain, DSPy and others, in an environment of their own
-# make figures the speeds on docs/speeds.md, measured anew
+# make figures the speeds in benchmarks/README.md, measured anew
 # make lint    ruff's checks and format on all code, mypy on the source
 
 SHELL := /bin/bash

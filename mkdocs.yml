@@ -17,7 +17,7 @@ theme:
       scheme: slate
       primary: indigo
       toggle: {icon: material/weather-sunny, name: Light}
-hooks: [tools/leaderboards.py]
+hooks: [tools/outside_pages.py, tools/leaderboards.py]
 
 plugins:
   - search
@@ -63,14 +63,8 @@ nav:
       - Programs and frameworks: guides/programs.md
       - Your own environment: guides/new-environment.md
       - Your own data and reward: guides/own-data.md
-      - Your own algorithm: guides/new-algorithm.md
-      - Python and notebooks: guides/python.md
-      - Using a trained model: guides/trained-model.md
       - A small model: guides/small-model.md
-      - A node of GPUs: guides/gpu-node.md
-      - Rehearse a run: guides/rehearsal.md
       - PriorZero on your own game: guides/priorzero.md
-      - PriorZero on GPUs: guides/priorzero-gpus.md
       - Other trainers: guides/other-trainers.md
   - Environments:
       - Overview: environments.md
@@ -98,27 +92,16 @@ nav:
       - Training runs: algorithms/training.md
       - The planner: algorithms/planner.md
       - Go-Explore: algorithms/go-explore.md
-      - Lookahead: algorithms/lookahead.md
-      - UniZero: algorithms/unizero.md
       - PriorZero: algorithms/priorzero.md
-      - PriorZero in Zork: algorithms/exploring.md
       - Priors: algorithms/priors.md
       - RL for language models: algorithms/language-models.md
-      - R3L: algorithms/r3l.md
-      - Distillation: algorithms/distill.md
-      - Older methods: algorithms/older.md
   - Running at scale:
       - Scaling and memory: scaling.md
-      - Stopping and resuming: reliability.md
   - Benchmarks:
       - Running benchmarks: bench.md
       - Statistics: statistics.md
-      - RL on small models: studies/small-models.md
-      - The R3L study: studies/r3l.md
-      - The planner's mechanisms: studies/planner-ablation.md
-      - Measurements of priors: studies/priors.md
       - Results: results.md
-      - Speeds: speeds.md
+      - Measurements: benchmarks/README.md
   - Reference:
       - Settings: reference/settings.md
       - Algorithm options: reference/algorithm-options.md
@@ -129,6 +112,7 @@ nav:
       - Glossary: glossary.md
       - Limits: limits.md
       - Upgrading: upgrading.md
+      - Changelog: CHANGELOG.md
       - How to cite: cite.md
       - pz_envs: api/envs.md
       - pz_agents: api/agents.md

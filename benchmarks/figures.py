@@ -1,4 +1,4 @@
-"""Writes docs/speeds.md: every figure on that page was printed by a script of this folder.
+"""Writes the speeds in README.md: every figure there was printed by a script of this folder.
 
     python benchmarks/figures.py [--only NAME ...]
 
@@ -27,7 +27,7 @@ from pathlib import Path
 from pz_envs.files import write_atomic
 
 HERE = Path(__file__).resolve().parent
-PAGE = HERE.parent / "docs" / "speeds.md"
+PAGE = HERE / "README.md"
 TABLE = tomllib.loads((HERE / "figures.toml").read_text("utf-8"))
 COMMANDS: dict[str, str] = {
     Path(section["run"].partition(".py")[0]).name: section["run"] for section in TABLE["section"]
@@ -38,6 +38,7 @@ MISSING = "Not measured yet."
 _MEASURED = re.compile(
     r"^`python benchmarks/([^`\n]+)`\n\n(```text\n.*?^```\n\n[^\n]+)$", re.MULTILINE | re.DOTALL
 )
+_SPEEDS = re.compile(r"(?<=<!-- speeds: written by figures.py -->\n).*?(?=<!-- end -->)", re.DOTALL)
 _LEFT = re.compile(r"^<!-- left to measure: (.+) -->$", re.MULTILINE)
 _CPU_FLAGS = ("avx2", "avx512f", "avx512_bf16", "amx_bf16", "sve", "bf16")
 
@@ -48,21 +49,21 @@ def measured(page: str) -> dict[str, str]:
 
 
 def render(results: Mapping[str, str], left: Sequence[str] = ()) -> str:
-    """Return the page.
+    """Return the page as it is on disk, with its marked part written anew.
 
     Args:
         results: as ``measured`` returns them; one of a command that is no longer run is left out.
         left: names of the scripts that an interrupted run still has to measure.
     """
-    parts = ["# Speeds", TABLE["introduction"].strip()]
+    parts = []
     for section in TABLE["section"]:
         command = section["run"]
-        parts += [f"## {section['title']}", section["text"].strip()]
+        parts += [f"### {section['title']}", section["text"].strip()]
         parts += [f"`python benchmarks/{command}`", results.get(command, MISSING)]
-    parts.append(TABLE["others"].strip())
     if left:
         parts.append(f"<!-- left to measure: {' '.join(left)} -->")
-    return "\n\n".join(parts) + "\n"
+    speeds = "\n" + "\n\n".join(parts) + "\n\n"
+    return _SPEEDS.sub(lambda _: speeds, PAGE.read_text("utf-8"))
 
 
 def machine() -> str:
@@ -112,7 +113,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--only", nargs="*", choices=COMMANDS, metavar="NAME")
     only = parser.parse_args().only
-    page = PAGE.read_text("utf-8") if PAGE.exists() else ""
+    page = PAGE.read_text("utf-8")
     results = measured(page)
     unfinished = _LEFT.search(page)
     left = [name for name in COMMANDS if unfinished and name in unfinished[1].split()]

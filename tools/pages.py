@@ -10,7 +10,8 @@ A page marks such a place with a comment. This script writes the text between th
     <!-- transcript pz/Countdown-v0 seed=0 -->    an episode of the expert; also turns=8 to show
                                                   so many, player=random, and arguments of the
                                                   environment as name=JSON
-    <!-- changes cells -->                        the table of changes for stored cells
+    <!-- changes newest -->                       the newest release's changes for stored cells;
+                                                  also `earlier`, for those of the others
 
 Run ``python tools/pages.py`` after a change; ``--check`` writes nothing and fails if a page is old.
 An environment that cannot be played here (no story file, no Java) keeps its transcript.
@@ -47,23 +48,23 @@ def filled(text: str) -> str:
     def write(match: re.Match[str]) -> str:
         head, kind, words, old, end = match.groups()
         writers = {"family": family, "arguments": arguments, "transcript": transcript}
-        new = changes() if kind == "changes" else writers[kind](words)
+        new = changes(words) if kind == "changes" else writers[kind](words)
         return f"{head}{old if new is None else new}{end}"
 
     return _PLACE.sub(write, text)
 
 
-def changes() -> str:
-    """Return the table of changes for stored cells, a line for each release and effect."""
-    from pz_bench.cell.changes import CHANGES, Effect
+def changes(which: str) -> str:
+    """Return the `newest` or the `earlier` changes for stored cells, as a table."""
+    from pz_bench.cell.changes import CHANGES
 
     head = "| Cells before | What was wrong, or what pz does now | What becomes of them |"
     lines = ["", head, "|---|---|---|"]
-    for release in dict.fromkeys(change.release for change in reversed(CHANGES)):
-        for effect in Effect:
-            alike = (c.sentence for c in CHANGES if (c.release, c.effect) == (release, effect))
-            if text := "; ".join(alike):
-                lines.append(f"| {release} | {text[0].upper()}{text[1:]} | {effect.value} |")
+    newest, *earlier = dict.fromkeys(change.release for change in reversed(CHANGES))
+    for release in {"newest": [newest], "earlier": earlier}[which]:
+        for change in (change for change in CHANGES if change.release == release):
+            text = change.sentence
+            lines.append(f"| {release} | {text[0].upper()}{text[1:]} | {change.effect.value} |")
     return "\n".join([*lines, "", ""])
 
 
@@ -174,7 +175,7 @@ def main(words: list[str]) -> int:
     check = "--check" in words
     named = [Path(word) for word in words if not word.startswith("-")]
     old = 0
-    for path in named or sorted(DOCS.rglob("*.md")):
+    for path in named or [*sorted(DOCS.rglob("*.md")), DOCS.parent / "CHANGELOG.md"]:
         text = path.read_text("utf-8")
         new = filled(text)
         if new == text:

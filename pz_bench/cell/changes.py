@@ -3,7 +3,8 @@
 pz's code is in no cell's id, so a change that moves a cell's number needs a row in ``CHANGES``. A
 row tests settings or recorded facts, and never a user's source. Choose the mildest ``Effect`` that
 is true: a guess only marks. A new default, a preset's value and a library need no row, since a
-stored cell records them. ``tools/pages.py`` writes the table into ``docs/upgrading.md``.
+stored cell records them. ``tools/pages.py`` writes the table into ``docs/upgrading.md`` and
+``CHANGELOG.md``.
 """
 
 from __future__ import annotations

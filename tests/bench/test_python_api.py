@@ -12,8 +12,33 @@ from pz_agents.sdk.loading import RandomAgent
 from pz_bench import cli, report, store
 from pz_envs.errors import ConfigError
 
-PAGE = Path(__file__).parents[2] / "docs/guides/python.md"
+PAGE = Path(__file__).parents[2] / "docs/bench.md"
 ROW = {"algorithms": ["expert", RandomAgent], "environments": "pz/NumberLine-v0", "episodes": 3}
+WORDLE = """
+from pz_envs.textenv import Outcome, TextEnv
+
+WORDS = ("bag", "bed", "big", "bug", "dig", "dog", "fed", "fog", "log", "red")
+
+
+class Wordle(TextEnv):
+    family = "wordle"
+    train_kwargs, eval_kwargs = {"split": "train"}, {"split": "test"}
+
+    def __init__(self, split="train"):
+        super().__init__()
+        self.task_range = range(0 if split == "train" else 1, len(WORDS), 2)
+
+    def _start(self, seed, options):
+        self._task_id = WORDS[options["index"]]
+        self._instruction = "Guess my word."
+        return Outcome("It has three letters.", score=0.0, admissible_commands=WORDS)
+
+    def _advance(self, command):
+        if command == self._task_id:
+            return Outcome("Right.", score=1.0, reward=1.0, terminated=True, success=True)
+        hint = "".join(a if a == b else "_" for a, b in zip(self._task_id, command))
+        return Outcome(hint or "___", score=0.0, admissible_commands=WORDS)
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -22,11 +47,12 @@ def here(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_the_wordle_comparison_runs_in_a_jupyter_kernel(tmp_path):
+def test_the_manuals_comparison_runs_on_an_own_game_in_a_jupyter_kernel(tmp_path):
     nbclient, nbformat = pytest.importorskip("nbclient"), pytest.importorskip("nbformat")
-    wordle, comparison, reading, _ = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    comparison, reading = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     assert len(comparison.splitlines()) <= 15
-    Path("wordle.py").write_text(wordle)
+    Path("wordle.py").write_text(WORDLE)
+    comparison = "from wordle import Wordle\n" + comparison.replace('"pz/NumberLine-v0"', "Wordle")
     cells = [comparison, reading, "print(paired.to_json(), scores.on_training_data.tolist())"]
     notebook = nbformat.v4.new_notebook(cells=list(map(nbformat.v4.new_code_cell, cells)))
     nbclient.NotebookClient(notebook, timeout=280, kernel_name="python3").execute()
@@ -41,7 +67,7 @@ def test_the_wordle_comparison_runs_in_a_jupyter_kernel(tmp_path):
     assert {(cell.trained_tasks, cell.evaluated_tasks) for cell in store.load(Path("runs"))} == {
         (0, 5)
     }
-    assert Path("leaderboards/wordle.html").is_file()
+    assert Path("leaderboards/line.html").is_file()
 
 
 def test_a_dictionary_writes_what_the_command_writes(monkeypatch, capsys):

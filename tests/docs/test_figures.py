@@ -13,9 +13,8 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 BENCHMARKS = ROOT / "benchmarks"
-PAGE = ROOT / "docs" / "speeds.md"
+PAGE = BENCHMARKS / "README.md"
 OTHER_PAGES = [*(ROOT / "docs").rglob("*.md"), *ROOT.glob("README*.md")]
-OTHER_PAGES.remove(PAGE)
 SCRIPTS = {
     section["run"].partition(" ")[0]
     for section in tomllib.loads((BENCHMARKS / "figures.toml").read_text("utf-8"))["section"]
@@ -25,8 +24,6 @@ _RATE = re.compile(
     r"(steps|states|simulations|tokens|episodes|trajectories)( a |/|, a )(s\b|second|CPU.second)"
 )
 _TABLE = """
-introduction = "What it is."
-others = "What is left."
 [[section]]
 title = "First"
 run = "first.py"
@@ -36,6 +33,7 @@ title = "Second"
 run = "second.py 3"
 text = "Two."
 """
+_PAGE = "Before.\n\n<!-- speeds: written by figures.py -->\n<!-- end -->\n\nAfter.\n"
 
 
 def figures(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
@@ -45,20 +43,20 @@ def figures(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture
 def small(tmp_path: Path) -> Path:
-    """A folder with the command, two scripts of its own and no page."""
+    """A folder with the command, two scripts of its own and a page without figures."""
     folder = tmp_path / "benchmarks"
     folder.mkdir()
     shutil.copy(BENCHMARKS / "figures.py", folder)
     (folder / "figures.toml").write_text(_TABLE)
+    (folder / "README.md").write_text(_PAGE)
     (folder / "first.py").write_text("print('first 1')")
     (folder / "second.py").write_text("import sys; print('second', sys.argv[1])")
     return tmp_path
 
 
-def test_the_page_is_what_its_commands_printed_and_nothing_else(tmp_path: Path) -> None:
+def test_the_speeds_are_what_their_commands_printed(tmp_path: Path) -> None:
     shutil.copytree(BENCHMARKS, tmp_path / "benchmarks")
-    (tmp_path / "docs").mkdir()
-    copy = Path(shutil.copy(PAGE, tmp_path / "docs"))
+    copy = tmp_path / "benchmarks" / "README.md"
     assert figures(tmp_path, "--only").returncode == 0
     again = copy.read_text("utf-8")
     assert "Not measured yet." not in again, "run: make figures"
@@ -74,12 +72,19 @@ def test_no_other_page_repeats_a_figure_that_the_command_measures() -> None:
     for page in OTHER_PAGES:
         for section in re.split(r"^(?=## )", page.read_text("utf-8"), flags=re.MULTILINE):
             named = set(re.findall(r"benchmarks/([\w/]+\.py)", section))
-            assert not named & SCRIPTS, f"{page.name}: link to speeds.md instead"
+            assert not named & SCRIPTS, f"{page.name}: link to benchmarks/README.md instead"
             assert named or not _RATE.search(section), f"{page.name}: printed by no script"
 
 
+def test_the_text_around_the_speeds_is_kept(small: Path) -> None:
+    assert figures(small).returncode == 0
+    page = (small / "benchmarks" / "README.md").read_text("utf-8")
+    assert page.startswith("Before.\n")
+    assert page.endswith("<!-- end -->\n\nAfter.\n")
+
+
 def test_a_failing_script_keeps_its_old_figures_and_the_command_fails(small: Path) -> None:
-    page = small / "docs" / "speeds.md"
+    page = small / "benchmarks" / "README.md"
     assert figures(small).returncode == 0
     before = page.read_text("utf-8")
     assert "```text\nfirst 1\n```\n\nMeasured on: " in before
@@ -93,7 +98,7 @@ def test_a_failing_script_keeps_its_old_figures_and_the_command_fails(small: Pat
 
 
 def test_an_interrupted_run_goes_on_with_what_is_left(small: Path) -> None:
-    page, second = small / "docs" / "speeds.md", small / "benchmarks" / "second.py"
+    page, second = small / "benchmarks" / "README.md", small / "benchmarks" / "second.py"
     works = second.read_text()
     second.write_text("import os, signal; os.kill(os.getppid(), signal.SIGINT); signal.pause()")
     assert figures(small).returncode == 130
@@ -112,7 +117,7 @@ def test_figures_of_other_arguments_are_not_shown_as_those_of_a_command(small: P
     assert figures(small).returncode == 0
     table.write_text(table.read_text().replace("second.py 3", "second.py 4"))
     assert figures(small, "--only").returncode == 0
-    page = (small / "docs" / "speeds.md").read_text("utf-8")
+    page = (small / "benchmarks" / "README.md").read_text("utf-8")
     assert "first 1" in page
     assert "second 3" not in page
 

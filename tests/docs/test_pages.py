@@ -21,7 +21,8 @@ from pz_envs.catalog import families
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES = sorted(DOCS.rglob("*.md"))
-MANUAL = [*ROOT.glob("README*.md"), ROOT / "CHANGELOG.md", *PAGES]
+OUTSIDE = runpy.run_path(str(ROOT / "tools" / "outside_pages.py"))
+MANUAL = [*ROOT.glob("README*.md"), *(ROOT / name for name in OUTSIDE["OUTSIDE"]), *PAGES]
 QUICK = ("countdown", "gymcards", "math", "sokoban")
 
 _spec = importlib.util.spec_from_file_location("pages", ROOT / "tools" / "pages.py")
@@ -82,7 +83,8 @@ def test_an_argument_without_a_description_is_an_error() -> None:
 def test_every_page_is_in_the_navigation_once() -> None:
     text = (ROOT / "mkdocs.yml").read_text("utf-8")
     named = re.findall(r"[\w./-]+\.md", text.partition("nav:")[2])
-    assert sorted(named) == sorted(str(path.relative_to(DOCS)) for path in PAGES)
+    inside = (str(path.relative_to(DOCS)) for path in PAGES)
+    assert sorted(named) == sorted([*inside, *OUTSIDE["OUTSIDE"]])
 
 
 @pytest.mark.skipif(os.environ.get("PZ_DOCS") != "all", reason="half a minute; make test-docs")
@@ -139,9 +141,33 @@ def test_links_lead_to_files_and_headings() -> None:
 
 def test_no_link_of_the_site_leads_out_of_it() -> None:
     for_site = runpy.run_path(str(ROOT / "tools" / "leaderboards.py"))["on_page_markdown"]
-    for page in PAGES:
-        for link in re.findall(r"\]\((\.\./[^)\s#]+)", for_site(prose(page))):
+    outside = {DOCS / name: ROOT / name for name in OUTSIDE["OUTSIDE"]}
+    for page, source in ({page: page for page in PAGES} | outside).items():
+        text = OUTSIDE["move_links"](prose(source), source.relative_to(ROOT).as_posix())
+        for link in re.findall(r"\]\((\.\./[^)\s#]+)", for_site(text)):
             assert (page.parent / link).resolve().is_relative_to(DOCS), f"{page.name}: {link}"
+
+
+@pytest.mark.parametrize(
+    ("path", "link", "in_site"),
+    [
+        ("docs/bench.md", "../benchmarks/README.md#speeds", "benchmarks/README.md#speeds"),
+        ("docs/guides/agent.md", "../../CHANGELOG.md", "../CHANGELOG.md"),
+        ("benchmarks/README.md", "../docs/bench.md#stores", "../bench.md#stores"),
+        ("benchmarks/README.md", "#speeds", "#speeds"),
+        ("CHANGELOG.md", "docs/bench.md", "bench.md"),
+        ("CHANGELOG.md", "https://example.org/a", "https://example.org/a"),
+    ],
+)
+def test_links_to_and_from_pages_outside_docs_hold_in_the_site(path, link, in_site) -> None:
+    assert OUTSIDE["move_links"](f"[a]({link})", path) == f"[a]({in_site})"
+
+
+@pytest.mark.parametrize("name", ["docs/upgrading.md", "CHANGELOG.md"])
+def test_the_tables_of_changes_are_those_of_the_code(name: str) -> None:
+    text = (ROOT / name).read_text("utf-8")
+    assert "<!-- changes " in text
+    assert pages.filled(text) == text, "run: python tools/pages.py"
 
 
 def test_only_the_api_pages_need_the_site_to_be_read() -> None:

@@ -32,7 +32,7 @@ from pz_envs.catalog import find, missing
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = [str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md")]
-PAGES = ["README.md", "README.zh.md", *DOCS]
+PAGES = ["README.md", "README.zh.md", "benchmarks/README.md", *DOCS]
 QUICK = {
     "README.md",
     "docs/index.md",

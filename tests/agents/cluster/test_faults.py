@@ -1,8 +1,8 @@
 """What a run does when the machine fails: kills, a full disk, a cut network, damaged files.
 
 The faults are made, not imitated: real signals, a real file system without room, a real proxy
-that closes its connections. Those of single parts are tested beside the parts; docs/reliability.md
-says what pz does after each.
+that closes its connections. Those of single parts are tested beside the parts;
+docs/algorithms/training.md says what pz does after each.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Whole runs over both runtimes, and what dies, hangs or breaks in them.
 
-The faults are made, not imitated; see also docs/reliability.md. Ray is started once for all the
-tests of this file.
+The faults are made, not imitated; see also docs/algorithms/training.md. Ray is started once for
+all the tests of this file.
 """
 
 from __future__ import annotations
