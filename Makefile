@@ -64,11 +64,11 @@ test-frameworks: $(INSTALLED)
 	@bash tools/test-frameworks.sh
 
 docs: $(INSTALLED)
-	@$(BIN)/pip install -q -c constraints.txt mkdocs-material 'mkdocstrings[python]'
+	@$(BIN)/pip install -q -c constraints.txt mkdocs-material mkdocs-redirects 'mkdocstrings[python]'
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 test-docs: $(INSTALLED)
-	@$(BIN)/pip install -q -c constraints.txt mkdocs-material 'mkdocstrings[python]'
+	@$(BIN)/pip install -q -c constraints.txt mkdocs-material mkdocs-redirects 'mkdocstrings[python]'
 	@PZ_DOCS=all NO_MKDOCS_2_WARNING=1 $(BIN)/pytest -n auto --dist worksteal tests/docs
 
 figures: $(INSTALLED)

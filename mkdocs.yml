@@ -7,7 +7,7 @@ strict: true
 theme:
   name: material
   font: false
-  features: [navigation.sections, navigation.top, content.code.copy, search.highlight]
+  features: [navigation.sections, navigation.top, navigation.footer, content.code.copy, search.highlight]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
@@ -22,6 +22,47 @@ hooks: [tools/outside_pages.py, tools/leaderboards.py]
 plugins:
   - search
   - offline
+  - redirects:
+      redirect_maps:  # a page that is removed keeps its address here
+        glossary.md: concepts.md#glossary
+        envs/jericho.md: envs/adventures.md#jericho
+        envs/alfworld.md: envs/adventures.md#alfworld
+        envs/webshop.md: envs/adventures.md#webshop
+        envs/scienceworld.md: envs/adventures.md#scienceworld
+        envs/textworld.md: envs/adventures.md#textworld
+        envs/twx.md: envs/adventures.md#textworldexpress
+        envs/babyai.md: envs/adventures.md#babyai
+        envs/sokoban.md: envs/puzzles.md#sokoban
+        envs/frozenlake.md: envs/puzzles.md#frozenlake
+        envs/cards.md: envs/puzzles.md#cards-and-numbers
+        envs/textarena.md: envs/puzzles.md#textarena
+        envs/vault.md: envs/puzzles.md#vault
+        envs/countdown.md: envs/puzzles.md#countdown
+        envs/math.md: envs/puzzles.md#mathematics
+        envs/vector.md: environments.md#vector-environments
+        guides/other-trainers.md: envs/foreign.md#pzs-environments-in-other-trainers
+        guides/train-agent.md: guides/programs.md
+        guides/api-models.md: models.md#api-models
+        guides/small-model.md: models.md#a-small-model-for-your-environment
+        guides/constrained-decoding.md: prompted.md#constrained-decoding
+        algorithms/unizero.md: algorithms/priorzero.md#unizero
+        algorithms/exploring.md: algorithms/priorzero.md#directed-exploration
+        algorithms/r3l.md: algorithms/language-models.md#r3l
+        algorithms/distill.md: algorithms/language-models.md#distillation
+        guides/new-algorithm.md: guides/own-data.md#your-own-algorithm
+        algorithms/lookahead.md: algorithms/go-explore.md#lookahead
+        algorithms/older.md: algorithms/go-explore.md#older-methods
+        reliability.md: algorithms/training.md#stopping-and-resuming
+        guides/trained-model.md: algorithms/training.md#using-a-trained-run
+        guides/gpu-node.md: scaling.md
+        guides/priorzero-gpus.md: scaling.md#priorzero-on-gpus
+        guides/rehearsal.md: scaling.md#rehearse
+        guides/python.md: bench.md#from-python
+        speeds.md: benchmarks/README.md#speeds
+        studies/priors.md: benchmarks/README.md#search-and-priors
+        studies/planner-ablation.md: benchmarks/README.md#the-planners-mechanisms
+        studies/small-models.md: benchmarks/README.md#rl-on-small-models
+        studies/r3l.md: benchmarks/README.md#what-reflection-is-worth
   - mkdocstrings:
       handlers:
         python:
@@ -49,74 +90,63 @@ extra: {generator: false, polyfills: [assets/iframe-worker.js]}
 validation:
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}
 nav:
-  - Home: index.md
-  - Tutorial: tutorial.md
-  - Coming from another tool: coming-from.md
-  - 从其他工具迁移: coming-from.zh.md
-  - Guides:
-      - Your own agent: guides/agent.md
-      - API models: guides/api-models.md
-      - Published leaderboards: guides/leaderboards.md
-      - An agent that learns: guides/learning-agent.md
-      - Train your own agent: guides/train-agent.md
-      - Constrained decoding: guides/constrained-decoding.md
-      - Programs and frameworks: guides/programs.md
-      - Your own environment: guides/new-environment.md
-      - Your own data and reward: guides/own-data.md
-      - A small model: guides/small-model.md
-      - PriorZero on your own game: guides/priorzero.md
-      - Other trainers: guides/other-trainers.md
+  - Start:
+      - Home and install: index.md
+      - Concepts: concepts.md
+      - Tutorial: tutorial.md
+      - Coming from another tool: coming-from.md
+      - 从其他工具迁移: coming-from.zh.md
+      - Troubleshooting: troubleshooting.md
   - Environments:
-      - Overview: environments.md
-      - Countdown: envs/countdown.md
-      - Jericho: envs/jericho.md
-      - ALFWorld: envs/alfworld.md
-      - WebShop: envs/webshop.md
-      - ScienceWorld: envs/scienceworld.md
-      - TextWorld: envs/textworld.md
-      - TextWorldExpress: envs/twx.md
-      - TextArena: envs/textarena.md
-      - FrozenLake: envs/frozenlake.md
-      - Vault: envs/vault.md
-      - Sokoban: envs/sokoban.md
-      - BabyAI: envs/babyai.md
-      - Cards and numbers: envs/cards.md
-      - Mathematics: envs/math.md
-      - Other projects: envs/foreign.md
-      - Vector environments: envs/vector.md
-  - Agents and models:
-      - Prompted agents: prompted.md
-      - Models: models.md
+      - The contract and data: environments.md
+      - Adventures and households: envs/adventures.md
+      - Puzzles and questions: envs/puzzles.md
+      - Your own environment: guides/new-environment.md
+      - Other projects, both ways: envs/foreign.md
+  - Agents:
+      - Your own agent: guides/agent.md
+      - An agent that learns: guides/learning-agent.md
+      - Programs and frameworks: guides/programs.md
+      - Local and API models: models.md
+      - Prompted agents and grammars: prompted.md
   - Methods:
       - Choosing a method: algorithms/index.md
-      - Training runs: algorithms/training.md
-      - The planner: algorithms/planner.md
-      - Go-Explore: algorithms/go-explore.md
-      - PriorZero: algorithms/priorzero.md
+      - UniZero and PriorZero: algorithms/priorzero.md
+      - PriorZero on your own game: guides/priorzero.md
       - Priors: algorithms/priors.md
       - RL for language models: algorithms/language-models.md
-  - Running at scale:
-      - Scaling and memory: scaling.md
+      - Your own data, reward and loss: guides/own-data.md
+      - The planner: algorithms/planner.md
+      - Go-Explore and other methods: algorithms/go-explore.md
+  - Runs:
+      - Training runs: algorithms/training.md
+      - Running on GPUs: scaling.md
   - Benchmarks:
       - Running benchmarks: bench.md
-      - Statistics: statistics.md
+      - Published leaderboards: guides/leaderboards.md
+      - Reading a table: statistics.md
       - Results: results.md
-      - Measurements: benchmarks/README.md
-  - Reference:
-      - Settings: reference/settings.md
-      - Algorithm options: reference/algorithm-options.md
-      - World-model settings: reference/world-model-settings.md
-      - Presets: reference/presets.md
-      - Matrix keys: reference/matrix.md
-      - Commands: reference/commands.md
-      - Glossary: glossary.md
+  - Project:
       - Limits: limits.md
-      - Upgrading: upgrading.md
-      - Changelog: CHANGELOG.md
-      - How to cite: cite.md
-      - pz_envs: api/envs.md
-      - pz_agents: api/agents.md
-      - pz_bench: api/bench.md
-  - Development:
-      - Contributing: contributing.md
       - Architecture: architecture.md
+      - Contributing: contributing.md
+      - Upgrading: upgrading.md
+      - How to cite: cite.md
+  - Reference:
+      - Commands: reference/commands.md
+      - Settings:
+          - Language models: reference/settings.md
+          - Algorithm options: reference/algorithm-options.md
+          - World models: reference/world-model-settings.md
+          - Presets: reference/presets.md
+          - Matrix keys: reference/matrix.md
+          - Names in other tools: reference/other-tools.md
+      - Environments: reference/environments.md
+      - Requests to a model: reference/requests.md
+      - Model architectures: reference/architectures.md
+      - Python API:
+          - pz_envs: api/envs.md
+          - pz_agents: api/agents.md
+          - pz_bench: api/bench.md
+      - Measurements: benchmarks/README.md
+      - Changelog: CHANGELOG.md

@@ -1,4 +1,6 @@
-"""Tries every architecture of causal language model in transformers, and writes docs/models.md.
+"""Tries every architecture of causal language model in transformers, and tabulates them.
+
+The table is in docs/reference/architectures.md.
 
 Each architecture is made tiny, with random weights, from its own default configuration, saved with
 a tokenizer, and loaded as any folder is. Its answers are then held against plain passes over whole
@@ -52,7 +54,7 @@ from pz_agents.models.transformers import TransformersModel
 from pz_agents.models.weights.adapters import merged_state
 from pz_agents.training.settings import TrainSettings
 
-PAGE = Path(__file__).resolve().parents[1] / "docs" / "models.md"
+PAGE = Path(__file__).resolve().parents[1] / "docs" / "reference" / "architectures.md"
 BEGIN, END = "<!-- architectures -->", "<!-- end -->"
 COLUMNS = ("generate", "score", "train", "LoRA", "resume")
 MOST = 1e-3

@@ -41,6 +41,10 @@ def on_files(files: Any, config: Any) -> Any:
     return files
 
 
+# As mkdocs.plugins.event_priority: before the plugin of redirects, which may lead to these files.
+on_files.mkdocs_priority = 1  # type: ignore[attr-defined]
+
+
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     """Rewrite a page's links. This runs before leaderboards.py, which rewrites its own."""
     path = page.file.src_uri

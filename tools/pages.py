@@ -69,7 +69,7 @@ def changes(which: str) -> str:
 
 
 def family(name: str) -> str:
-    """Return what a family's page says of it: every id, the score and the success."""
+    """Return what the reference says of a family: every id, the score and the success."""
     chosen = families()[name]
     rows = chosen.rows
     metrics = dict.fromkeys(f"`{row.metric}`" for row in rows)

@@ -24,7 +24,7 @@ import typer
 
 from pz_agents import cli as agents_cli
 from pz_agents.algorithms import ALGORITHMS, load_algorithm, load_trainer
-from pz_agents.config import Settings
+from pz_agents.config import Settings, old_names
 from pz_agents.methods import TRAINER_PLACES
 from pz_agents.models.openai import ServerSettings
 from pz_agents.models.vllm import EngineSettings
@@ -157,7 +157,7 @@ def _training_page(listed: Listed) -> list[str]:
         "matrix. `N` is an index into a list. [Presets](presets.md) that match the "
         "environment, the algorithm or the model change these defaults; `pz-agents train "
         "--print-config --why` shows the result. An environment's arguments are on "
-        "[its page](../environments.md). See also [algorithm options](algorithm-options.md) and "
+        "[their own page](environments.md). See also [algorithm options](algorithm-options.md) and "
         "[world-model settings](world-model-settings.md).",
         "## Training a language model",
         _table(_rows(TrainSettings, listed, defaults=plain)),
@@ -290,6 +290,28 @@ def _commands_page() -> list[str]:
     return parts
 
 
+def _spell_place(entry: str) -> str:
+    """Return an entry of old_names.toml, a setting and a remark, for a cell of a table."""
+    place, _, remark = entry.partition(": ")
+    if place == "none":
+        return f"none ({remark})"
+    return f"`{place}` ({remark})" if remark else f"`{place}`"
+
+
+def _other_tools_page() -> list[str]:
+    parts = [
+        "# Names in other tools",
+        "Case does not matter. Where a row lists several equivalents, use the first that your "
+        "algorithm has. [Coming from another tool](../coming-from.md) has the commands.",
+    ]
+    for tool, names in old_names().items():
+        lines = ["| There | In pz |", "|---|---|"]
+        for entries, alike in itertools.groupby(names, key=names.__getitem__):
+            lines.append(f"| `{'`, `'.join(alike)}` | {'; '.join(map(_spell_place, entries))} |")
+        parts += [f"## {'Several tools' if tool == 'several' else tool}", "\n".join(lines)]
+    return parts
+
+
 def pages() -> dict[str, str]:
     """Return the text of each page, by file name."""
     listed: Listed = {}
@@ -300,6 +322,7 @@ def pages() -> dict[str, str]:
         "presets.md": _presets_page(),
         "matrix.md": _matrix_page(listed),
         "commands.md": _commands_page(),
+        "other-tools.md": _other_tools_page(),
     }
     return {name: "\n\n".join([*page, _NOTICE]) + "\n" for name, page in parts.items()}
 

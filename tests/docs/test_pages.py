@@ -14,7 +14,6 @@ import pytest
 import yaml
 
 from pz_agents.algorithms import ALGORITHMS, TRAINERS
-from pz_agents.config import old_names
 from pz_agents.sdk import BUILT_IN
 from pz_envs.catalog import families
 
@@ -23,6 +22,7 @@ DOCS = ROOT / "docs"
 PAGES = sorted(DOCS.rglob("*.md"))
 OUTSIDE = runpy.run_path(str(ROOT / "tools" / "outside_pages.py"))
 MANUAL = [*ROOT.glob("README*.md"), *(ROOT / name for name in OUTSIDE["OUTSIDE"]), *PAGES]
+ENVIRONMENTS = DOCS / "reference" / "environments.md"
 QUICK = ("countdown", "gymcards", "math", "sokoban")
 
 _spec = importlib.util.spec_from_file_location("pages", ROOT / "tools" / "pages.py")
@@ -41,32 +41,35 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
 
 
-def page_of(family: str) -> Path:
-    found = [path for path in PAGES if f"<!-- family {family} -->" in path.read_text("utf-8")]
-    assert len(found) == 1, f"{family} has {len(found)} pages"
-    return found[0]
+def section_of(family: str) -> str:
+    sections = re.split(r"^(?=## )", ENVIRONMENTS.read_text("utf-8"), flags=re.MULTILINE)
+    (section,) = (text for text in sections if f"<!-- family {family} -->" in text)
+    return section
 
 
 @pytest.mark.parametrize("family", families())
-def test_every_family_has_a_page_with_its_ids_its_definitions_and_an_episode(family: str) -> None:
-    text = page_of(family).read_text("utf-8")
+def test_the_reference_has_a_familys_ids_its_definitions_and_an_episode(family: str) -> None:
+    text = section_of(family)
     assert pages.family(family) in text
     assert pages.arguments(family) in text
     assert "<!-- transcript pz/" in text
     assert all(f"`{row.id}`" in text for row in families()[family].rows)
 
 
+@pytest.mark.parametrize("family", families())
+def test_every_family_names_its_source(family: str) -> None:
+    title = section_of(family).partition("\n")[0].removeprefix("## ")
+    assert title in (DOCS / "environments.md").read_text("utf-8").partition("\n## Sources\n")[2]
+
+
 @pytest.mark.parametrize("family", QUICK)
 def test_a_transcript_is_what_the_environment_says_today(family: str) -> None:
-    path = page_of(family)
-    text = path.read_text("utf-8")
-    assert pages.filled(text) == text, f"old; run: python tools/pages.py {path.relative_to(ROOT)}"
+    assert pages.filled(section_of(family)) == section_of(family), "run: python tools/pages.py"
 
 
-def test_the_arguments_of_foreign_environments_are_those_of_the_code() -> None:
-    text = (DOCS / "envs" / "foreign.md").read_text("utf-8")
-    assert text.count("<!-- arguments ") == 2
-    assert pages.filled(text) == text
+@pytest.mark.parametrize("name", ["openenv:OpenEnv", "verifiers:Verifiers"])
+def test_the_arguments_of_foreign_environments_are_those_of_the_code(name: str) -> None:
+    assert pages.arguments(f"pz_envs.foreign.{name}") in ENVIRONMENTS.read_text("utf-8")
 
 
 def test_a_table_of_arguments_has_the_default_of_the_id_and_one_sentence() -> None:
@@ -87,6 +90,21 @@ def test_every_page_is_in_the_navigation_once() -> None:
     assert sorted(named) == sorted([*inside, *OUTSIDE["OUTSIDE"]])
 
 
+def test_the_manual_has_at_most_35_pages_beside_the_reference() -> None:
+    manual = [page for page in PAGES if page.parent.name not in ("reference", "api")]
+    assert len(manual) <= 35, "extend a page, or put look-up tables into docs/reference/"
+
+
+def test_a_removed_page_redirects_to_a_page_and_a_heading() -> None:
+    plugins = yaml.safe_load((ROOT / "mkdocs.yml").read_text("utf-8"))["plugins"]
+    (redirects,) = (entry["redirects"] for entry in plugins if "redirects" in entry)
+    for old, new in redirects["redirect_maps"].items():
+        name, _, anchor = new.partition("#")
+        target = (ROOT if name in OUTSIDE["OUTSIDE"] else DOCS) / name
+        assert not (DOCS / old).exists(), old
+        assert anchor in {"", *anchors(target)}, new
+
+
 @pytest.mark.skipif(os.environ.get("PZ_DOCS") != "all", reason="half a minute; make test-docs")
 def test_the_site_builds_without_a_warning_and_loads_nothing_from_elsewhere(tmp_path: Path) -> None:
     words = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(tmp_path)]
@@ -94,6 +112,7 @@ def test_the_site_builds_without_a_warning_and_loads_nothing_from_elsewhere(tmp_
     assert built.returncode == 0, built.stderr[-3000:]
     html = [path.read_text("utf-8") for path in tmp_path.rglob("*.html")]
     assert len(html) >= len(PAGES)
+    assert "concepts.html#glossary" in (tmp_path / "glossary.html").read_text("utf-8")
     loaded = re.compile(
         r"<(?:script|img|iframe)[^>]*src=.?https?:|<link[^>]*stylesheet[^>]*https?:"
     )
@@ -115,17 +134,15 @@ def test_every_algorithm_and_every_agent_is_described() -> None:
         assert f"`{name}`" in text, name
 
 
-def test_the_page_for_users_of_other_tools_has_each_old_name_and_its_places() -> None:
-    tables = (
-        (DOCS / "coming-from.md").read_text("utf-8").partition("\n### ")[2].partition("\n## ")[0]
-    )
-    rows = re.findall(r"^\| (`.*?) \| (.+) \|$", tables, re.MULTILINE)
-    shown = {name: here for names, here in rows for name in re.findall(r"`(\w+)`", names)}
-    table = {name: places for names in old_names().values() for name, places in names.items()}
-    assert shown.keys() == table.keys()
-    for name, entries in table.items():
-        places = [entry.partition(": ")[0] for entry in entries]
-        assert all(f"`{place}`" in shown[name] for place in places if place != "none"), name
+def test_the_messages_under_troubleshooting_are_those_of_the_code() -> None:
+    files = (path for package in ROOT.glob("pz_*") for path in package.rglob("*.py"))
+    source = "".join(path.read_text("utf-8") for path in files).replace("`", "")
+    source = re.sub(r'"\n +f?"', "", source)
+    table = prose(DOCS / "troubleshooting.md").split("\n## ")[1]
+    messages = re.findall(r"^\| `(.+?)` \|", table, re.MULTILINE)
+    assert len(messages) >= 10
+    parts = (part.strip() for message in messages for part in re.split(r"\b[A-Z]+\b", message))
+    assert [part for part in parts if part not in source] == []
 
 
 def test_links_lead_to_files_and_headings() -> None:

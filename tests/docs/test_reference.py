@@ -27,7 +27,8 @@ COMMANDS = {
 
 
 def stored():
-    return {path.name: path.read_text("utf-8") for path in reference.REFERENCE.glob("*.md")}
+    texts = {path.name: path.read_text("utf-8") for path in reference.REFERENCE.glob("*.md")}
+    return {name: text for name, text in texts.items() if reference._NOTICE in text}
 
 
 def test_the_pages_are_up_to_date():

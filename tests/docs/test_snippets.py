@@ -37,9 +37,9 @@ QUICK = {
     "README.md",
     "docs/index.md",
     "docs/environments.md",
+    "docs/envs/foreign.md",
     "docs/guides/agent.md",
     "docs/guides/new-environment.md",
-    "docs/guides/other-trainers.md",
 }
 RUN = ("python", "bash", "console", "diff", "yaml", "toml", "json")
 SHOWN = "text"

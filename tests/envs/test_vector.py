@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -502,17 +501,6 @@ def _alive(pid: int) -> bool:
         return ") Z" not in Path(f"/proc/{pid}/stat").read_text()
     except OSError:
         return False
-
-
-def test_what_the_page_shows_runs() -> None:
-    page = Path(__file__).resolve().parents[2] / "docs" / "envs" / "vector.md"
-    snippets = re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL)
-    assert len(snippets) == 2
-    for snippet in snippets:
-        done = subprocess.run(
-            [sys.executable, "-c", snippet], capture_output=True, text=True, timeout=120
-        )
-        assert done.returncode == 0, done.stderr
 
 
 # Every family.

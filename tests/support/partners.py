@@ -52,9 +52,9 @@ def run_tests(python: Path, file: Path, package: str) -> None:
 
 
 def read_snippet(heading: str, language: str, env: str) -> str:
-    """Return the first snippet under a heading of the trainers' guide, for another environment."""
-    page = (ROOT / "docs" / "guides" / "other-trainers.md").read_text("utf-8")
-    text = page.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+    """Return the first snippet under a heading of envs/foreign.md, for another environment."""
+    page = (ROOT / "docs" / "envs" / "foreign.md").read_text("utf-8")
+    text = page.split(f"\n### {heading}\n")[1].partition("\n##")[0]
     return text.split(f"```{language}\n")[1].partition("\n```")[0].replace("pz/ALFWorld-v0", env)
 
 

@@ -107,7 +107,7 @@ class _Translation:
             return (
                 f"pz has no such run: {'; '.join(self.missing)}. `pz-agents agents` lists the "
                 "algorithms and `pz-envs list` the environments; --data FILE trains on your own "
-                "tasks. docs/coming-from.md has the names of the settings"
+                "tasks. docs/reference/other-tools.md has the names of the settings"
             )
         self.copy_settings(algorithm)
         self.copy_adapter()

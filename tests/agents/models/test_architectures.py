@@ -1,6 +1,6 @@
 """Models of other architectures than `tiny`: right numbers, or a refusal at loading.
 
-The folders and the trials are those that docs/models.md is made with, for a few architectures that
+The folders and the trials are those of tools/architectures.py, for a few architectures that
 stand for all: windows, mixtures, states, convolutions, a vision part, no limit of length.
 """
 
