@@ -404,7 +404,9 @@ def merge(
     raise typer.Exit(FAILED if any(cells.conflicts for cells in merged.values()) else OK)
 
 
-app.command(epilog=examples("compare expert random --suite starter"))(compare)
+app.command(epilog=examples("compare runs/a runs/b", "compare expert random --suite starter"))(
+    compare
+)
 app.command(
     epilog=examples(
         "view runs/my-run",

@@ -222,11 +222,11 @@ def _list_changes(stored: StoredRun, settings: RunSettings, source: str) -> list
     known = {*kind.model_fields, *accepted_names(kind.own_algorithm)}
     values = {name: value for name, value in stored.values.items() if name in known}
     then = parse_settings(kind, values | {"preset": "", "algorithm": settings.algorithm}, source)
-    changes = _compare(then.resolved(), settings.resolved())
+    changes = compare_values(then.resolved(), settings.resolved())
     return [change for change in changes if change.path[0] not in ("preset", "auto_chosen")]
 
 
-def _compare(old: Any, new: Any, path: SettingPath = ()) -> Iterator[_Change]:
+def compare_values(old: Any, new: Any, path: SettingPath = ()) -> Iterator[_Change]:
     """Yield what differs, key by key, and entry by entry in lists of sections."""
     if old == new:
         return
@@ -238,7 +238,7 @@ def _compare(old: Any, new: Any, path: SettingPath = ()) -> Iterator[_Change]:
         return
     for key in sorted(old.keys() | new.keys()):
         if old.get(key) != new.get(key):
-            yield from _compare(old.get(key, ABSENT), new.get(key, ABSENT), (*path, str(key)))
+            yield from compare_values(old.get(key, ABSENT), new.get(key, ABSENT), (*path, str(key)))
 
 
 def _show(value: Any) -> str:

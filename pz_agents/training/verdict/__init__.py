@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import shlex
 import statistics
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -128,9 +128,9 @@ class Comparison:
             return f"{text} ({'all ' * (self.tasks > 1)}in training)"
         return f"{text} ({self.trained_tasks:,} in training)" if self.trained_tasks else text
 
-    def table(self) -> Iterator[str]:
-        """Yield a line for each player that was measured."""
-        players = {"before": self.before, "after": self.after, "random": self.random}
+    def table(self, labels: tuple[str, str] = ("before", "after")) -> Iterator[str]:
+        """Yield a line for each player that was measured; ``labels`` name the first two."""
+        players = {labels[0]: self.before, labels[1]: self.after, "random": self.random}
         has_partial_credit = any(
             not math.isclose(player["score"].mean, player["success"].mean)
             for player in players.values()
@@ -237,10 +237,14 @@ def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
 
 
 def _find_columns(by_env: Mapping[str, Columns], env: str) -> Columns:
-    """Return a player's figures in ``env``. A user's game has another path after a move."""
-    name = Path(env).name
-    moved = [columns for old, columns in by_env.items() if ".py:" in old and Path(old).name == name]
-    return by_env.get(env, moved[0] if len(moved) == 1 else {})
+    """Return a player's figures in ``env``."""
+    return by_env.get(match_env(by_env, env), {})
+
+
+def match_env(known: Collection[str], env: str) -> str:
+    """Return which of ``known`` is ``env``, or nothing. A user's game may have moved."""
+    moved = [old for old in known if ".py:" in old and Path(old).name == Path(env).name]
+    return env if env in known else moved[0] if len(moved) == 1 else ""
 
 
 def compare(

@@ -30,7 +30,7 @@ Training = Sequence[Mapping[str, float]]
 
 _MOST_HELD_OUT_POINTS = 60
 _HELD_OUT_POINTS = "evaluator_step/reward_mean"
-_PLAYED = "episodes_so_far"
+PLAYED = "episodes_so_far"
 
 # What language models and world models call a measure in an evaluation during training.
 _EVALUATED = {
@@ -73,7 +73,10 @@ def learning_curve(
         column: the cells of all rows on the environment; the starting model may be among them.
     """
     cells = sorted(cells, key=lambda cell: cell.spec.seed)
-    seeds = [_count_episodes(cell, training.get(cell.id, ())) for cell in cells]
+    seeds = [
+        count_episodes(cell.spec.algorithm, _settings(cell), training.get(cell.id, ()))
+        for cell in cells
+    ]
     spec = cells[0].spec
     curve = average_curves(label, score.environment, score.metric, seeds, imitates=_imitates(cells))
     if curve is None or curve.measure == "imitation":
@@ -127,19 +130,18 @@ def _imitates(cells: Sequence[CellResult]) -> bool:
     return any(map(algorithms.imitates, names))
 
 
-def _count_episodes(cell: CellResult, steps: Training) -> Training:
+def count_episodes(algorithm: str, settings: Mapping[str, Any], steps: Training) -> Training:
     """Return the steps, each with the episodes that were played up to it; NaN if not known."""
-    settings = _settings(cell)
     total, counted = 0.0, []
     for line in steps:
-        if cell.spec.algorithm in algorithms.TRAINERS:  # they log the total
+        if algorithm in algorithms.TRAINERS:  # they log the total
             total = line.get("episodes", total or math.nan)
         elif "episodes" in line:
             total += line["episodes"]
         else:
             groups = line.get("groups", settings.get("groups_per_step", math.nan))
             total += groups * settings.get("group_size", math.nan)
-        counted.append({**line, _PLAYED: total})
+        counted.append({**line, PLAYED: total})
     return counted
 
 
@@ -270,7 +272,7 @@ def average_curves(
         measure, values, means = "imitation", np.exp(-values), np.exp(-means)
     points = np.add.reduceat(values, starts, axis=1) / (ends - starts)
     evaluations = _evaluations(trained, _EVALUATED.get(measure, ()))
-    played, steps = by_seed(_PLAYED), [line["step"] for line in trained[0][:length]]
+    played, steps = by_seed(PLAYED), [line["step"] for line in trained[0][:length]]
     at = [step for step, _ in evaluations]
     return Curve(
         row,
@@ -284,7 +286,7 @@ def average_curves(
         low=tuple(map(rounded, points.min(axis=0))),
         high=tuple(map(rounded, points.max(axis=0))),
         evaluations=evaluations,
-        episodes=at_ends(_PLAYED, cumulative=False),
+        episodes=at_ends(PLAYED, cumulative=False),
         evaluation_episodes=()
         if played is None
         else tuple(map(rounded, np.interp(at, steps, played.mean(axis=0)))),
