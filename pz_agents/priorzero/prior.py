@@ -623,6 +623,18 @@ class OwnPromptPrior(LanguagePrior):
     def _encode_commands(self, commands: Sequence[str]) -> list[Ids]:
         return list(map(self.writer.encode, commands))
 
+    def _attempt(self, moments: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
+        """Where all commands were sampled, their frequencies are the prior, as in Sampled MuZero.
+
+        The model may reach a command by a thought, without which its likelihood says little.
+        """
+        opinions = super()._attempt(moments, attempt)
+        for number, moment in enumerate(moments):
+            if (offer := moment.offer) and not offer.listed and all(offer.votes):
+                scores = _score_votes(offer.votes).scores
+                opinions[number] = replace(opinions[number], scores=scores)
+        return opinions
+
 
 def _score_votes(votes: Sequence[float]) -> ActionScores:
     """Return the log shares of proposals' weights; a failure where nothing was proposed."""

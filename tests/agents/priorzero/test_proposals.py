@@ -3,10 +3,11 @@
 import json
 from dataclasses import replace
 
+import numpy as np
 import pytest
 
 from pz_agents._legacy.stored_runs import upgrade_run
-from pz_agents.acting.root_prior import OFFER, Arrival
+from pz_agents.acting.root_prior import OFFER, Arrival, PriorInput
 from pz_agents.models import load_model
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.priorzero._ranked_lists import read_listed_commands
@@ -148,6 +149,22 @@ def test_a_prior_that_scores_samples_its_proposals(kind, reply):
     env = Escape()
     [info] = proposer.complete_lists([Arrival(0, env, *env.reset(seed=0), None)])
     assert (info["admissible_commands"], len(set(seeds))) == (("open safe",), 3)
+
+
+def test_answers_that_follow_a_thought_count_by_how_often_they_were_sampled():
+    answers = iter(["open safe", "sing", "sing", "sing"])
+    model = ScriptedModel(
+        lambda prompt, seed: f"<think>Hm.</think><action>{next(answers)}</action>", template="chat"
+    )
+    prior = make_prior(model, LanguageSettings(kind="own", proposals=4))
+    proposer = make_proposer(prior, read_memory(None), settings_of(small_run("x")), is_shared=True)
+    env = Escape()
+    observation, info = env.reset(seed=0)
+    offer = proposer.complete_lists([Arrival(0, env, observation, info, None)])[0][OFFER]
+    moment = PriorInput(observation, info["instruction"], offer.commands, (), offer=offer)
+    [opinion] = prior.score_actions([moment])
+    shares = dict(zip(offer.commands, np.exp(opinion.scores), strict=True))
+    assert shares == pytest.approx({"sing": 0.75, "open safe": 0.25}, abs=0.03)
 
 
 def late_guess(body):
