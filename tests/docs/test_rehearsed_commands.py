@@ -62,7 +62,7 @@ def test_a_command_is_rehearsed_as_it_starts(page, line, tmp_path, monkeypatch, 
     words = [
         word
         for word in shlex.split(line.replace("\\\n", " "), comments=True)
-        if word != "--print-config"
+        if word not in ("--print-config", "--why")
     ]
     refusal = run("train", words)
     problem = run(
