@@ -171,7 +171,7 @@ def engine_module(row: EnvRow) -> str | None:
 
 
 def missing(row: EnvRow) -> str | None:
-    """Return None when ``row`` can be played now, else a sentence and the command that mends it.
+    """Return None when ``row`` can be played now, else a sentence and the command that fixes it.
 
     Raises:
         ConfigError: a file, a module or another package has no such environment.

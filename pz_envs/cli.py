@@ -344,7 +344,7 @@ def doctor(
 ) -> None:
     """Say what is installed and what is missing.
 
-    What is missing is listed with the command that mends it. Exit status 1: something that is
+    What is missing is listed with the command that gets it. Exit status 1: something that is
     installed cannot work.
     """
     from pz_envs import _doctor
@@ -355,7 +355,7 @@ def doctor(
     else:
         marks = {"ok": "ok", "optional": "-", "missing": "MISSING"}
         for finding in findings:
-            mend = f"  mend: {finding.mend}" if finding.mend else ""
+            mend = f"  fix: {finding.mend}" if finding.mend else ""
             print(printable(f"{marks[finding.state]:<8} {finding.name:<18} {finding.detail}{mend}"))
     if any(finding.state == "missing" for finding in findings):
         raise typer.Exit(1)

@@ -112,7 +112,7 @@ def describe_rehearsals(titled: Sequence[tuple[str, Rehearsal]]) -> str:
         first, *more = titles[remark]
         where = f" ({first}{f', and {len(more)} more' if more else ''})" * (len(titled) > 1)
         if isinstance(remark, Problem):
-            lines += [f"problem: {remark.text}{where}", f"  mend: {remark.mend}"]
+            lines += [f"problem: {remark.text}{where}", f"  fix: {remark.mend}"]
         else:
             lines.append(f"note: {remark}{where}")
     if not any(item.problems for _, item in titled):

@@ -81,7 +81,8 @@ class Learner:
         except InfraError:
             raise
         except Exception as error:  # foreign code: whatever it raises, the step is lost
-            raise AgentError(f"{name}() of {self._spec} raised {describe_error(error)}") from error
+            problem = f"{name}() of {self._spec} raised {describe_error(error)}"
+            raise AgentError(f"{problem}. Fix the agent, then repeat the command") from error
 
     def freeze(self, state: Path, *, training: bool = False) -> FrozenAgent:
         """Return the agent that plays with the saved ``state``, and cannot change it."""

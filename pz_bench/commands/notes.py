@@ -171,7 +171,10 @@ def list_problems(runs: Path, jobs: Sequence[Job]) -> Iterator[str]:
     for text, times in lines.items():
         yield text + (f" ({times} cells)" if times > 1 else "")
     if any(job.state == "failed" for job in jobs):
-        yield "try the failed cells again: the same command with --retry-failed"
+        yield (
+            "fix the cause, then repeat the command. Add --retry-failed unless you have edited "
+            "the cell's code or settings"
+        )
 
 
 def suggest_next(runs: Path, jobs: Sequence[Job]) -> str:

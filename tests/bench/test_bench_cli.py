@@ -194,7 +194,7 @@ def test_failed_cells_make_the_exit_code_one(here, capsys):
     assert main(words) == 1
     assert "no idea" in capsys.readouterr().err
     assert main(words) == 1
-    assert "--retry-failed" in capsys.readouterr().err
+    assert "fix the cause, then repeat the command. Add --retry-failed" in capsys.readouterr().err
     (here / "my_agent.py").write_text(AGENT.replace('raise ValueError("no idea")', "return '1'"))
     assert main(words) == 0
 

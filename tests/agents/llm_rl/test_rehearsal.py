@@ -137,7 +137,7 @@ def test_the_exit_code_says_whether_there_is_a_problem(lab, capsys, monkeypatch)
     assert exit_code(words) == 0
     assert "found no problem" in capsys.readouterr().out
     assert exit_code([*words, "--workers", "2", "--set", "runtime=ray"]) == 2
-    assert "mend: Let them share CPUs" in capsys.readouterr().out
+    assert "fix: Let them share CPUs" in capsys.readouterr().out
 
 
 def test_a_matrix_is_planned_with_the_measured_tokens(lab, tmp_path, capsys):
