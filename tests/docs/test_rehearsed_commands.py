@@ -58,7 +58,7 @@ def test_a_command_is_rehearsed_as_it_starts(page, line, tmp_path, monkeypatch, 
             and not re.search(r"\bpz|import (?!json)|^def ", snippet.text, re.M)
         ):
             subprocess.run(words, capture_output=True)  # it may write some more
-    line = line.replace("$MODEL", "mini-prior")
+    line = line.replace("$MODEL", "mini-prior").replace("recipe:vault", "mini")
     words = [
         word
         for word in shlex.split(line.replace("\\\n", " "), comments=True)
