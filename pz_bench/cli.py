@@ -125,6 +125,7 @@ def run(
     lacks. Freely licensed games that are missing are downloaded first, unless PZ_OFFLINE=1.
     """
     from pz_bench.commands import notes
+    from pz_bench.commands.live import LiveWriter
     from pz_bench.commands.measuring import default_out, measure_selection
     from pz_bench.matrix.selection import read_options
 
@@ -133,12 +134,13 @@ def run(
         seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd,
     )  # fmt: skip
     chosen = selection.matrix
-    cells = measure_selection(
-        selection, runs, open_console(err=as_json), warn, workers=jobs, ray=ray, gpus=gpus,
-        limit=limit, retry_failed=retry_failed, fresh=fresh or (), gpu_price=gpu_price,
-    )  # fmt: skip
-    out = out or default_out(runs, chosen.name)
-    problems, written = _publish(runs, [chosen.name], out, show=not as_json, details=details)
+    out, console = out or default_out(runs, chosen.name), open_console(err=as_json)
+    with LiveWriter(runs, chosen, out, console) as page:
+        cells = measure_selection(
+            selection, runs, console, warn, workers=jobs, ray=ray, gpus=gpus, limit=limit,
+            retry_failed=retry_failed, fresh=fresh or (), gpu_price=gpu_price, page=page,
+        )  # fmt: skip
+        problems, written = _publish(runs, [chosen.name], out, show=not as_json, details=details)
     warn(notes.list_stale(cells))
     warn(notes.list_problems(runs, cells))
     if as_json:

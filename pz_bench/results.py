@@ -22,6 +22,7 @@ from pz_bench import report, store
 from pz_bench.cell import code_version
 from pz_bench.commands import compare as comparing
 from pz_bench.commands import notes
+from pz_bench.commands.live import LiveWriter
 from pz_bench.commands.measuring import default_out, measure_selection
 from pz_bench.matrix.selection import read_options
 from pz_bench.report.content.names import choose_fullest, column_namer, label_rows
@@ -201,13 +202,15 @@ def run(
         suite=suite, prices=None,
     )  # fmt: skip
     console = Console(force_jupyter=False, force_terminal=False, quiet=not progress)
-    cells = measure_selection(
-        selection, store_folder, console, warn, workers=jobs, retry_failed=retry_failed,
-        fresh=names(fresh),
-    )  # fmt: skip
     name = selection.matrix.name
-    board = load(name, store_folder).board
-    files = report.write(board, Path(out).expanduser() if out else default_out(store_folder, name))
+    folder = Path(out).expanduser() if out else default_out(store_folder, name)
+    with LiveWriter(store_folder, selection.matrix, folder, console) as page:
+        cells = measure_selection(
+            selection, store_folder, console, warn, workers=jobs, retry_failed=retry_failed,
+            fresh=names(fresh), page=page,
+        )  # fmt: skip
+        board = load(name, store_folder).board
+        files = report.write(board, folder)
     lines = (*notes.list_stale(cells), *notes.list_problems(store_folder, cells))
     problems = tuple(map(printable, lines))
     warn([*problems, *report.list_missing_letters(board)])

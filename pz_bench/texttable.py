@@ -10,7 +10,7 @@ import re
 import textwrap
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from rich import box
 from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
@@ -39,6 +39,14 @@ _STYLES = {
 Kind = Literal["label", "value", "unranked", "missing", "text", "reference"]
 
 
+class Bar(NamedTuple):
+    """A score and the ends of its interval, as shares of the most that there is."""
+
+    value: float
+    low: float | None = None
+    high: float | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class Cell:
     """One cell: what is shown, what it sorts by, what a pointer over it explains.
@@ -53,15 +61,17 @@ class Cell:
     strong: bool = False
     note: str = ""
     link: str = ""
+    bar: Bar | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """A column's head; ``link`` is the name of the definition it leads to."""
+    """A column's head; ``link`` is the name of its definition, and ``note`` has its unit."""
 
     text: str
     title: str = ""
     link: str = ""
+    note: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,8 +231,8 @@ def fit_table(title: str, table: Table, always: int) -> Fitted:
         for row in table.rows
     ]
     heads = [
-        name if column == text else _wrap(name, [row[column] for row in texts])
-        for column, name in enumerate(names)
+        names[column] if column == text else _wrap(head, [row[column] for row in texts])
+        for column, head in enumerate(table.headers)
     ]
 
     def build(kept: Sequence[int], width: int) -> RichTable:
@@ -250,7 +260,8 @@ def fit_table(title: str, table: Table, always: int) -> Fitted:
     return Fitted(names, tuple(range(len(names) - 1, always - 1, -1)), build)
 
 
-def _wrap(head: str, cells: Sequence[str]) -> str:
+def _wrap(head: Header, cells: Sequence[str]) -> str:
     """Return a column's head in lines about as wide as its cells; words stay whole."""
     width = max([_HEAD_WIDTH, *(len(line) for cell in cells for line in cell.splitlines())])
-    return "\n".join(textwrap.wrap(head, width, break_long_words=False))
+    parts = map(printable, (head.text, head.note))
+    return "\n".join(textwrap.fill(part, width, break_long_words=False) for part in parts if part)

@@ -39,11 +39,12 @@ def measure_selection(
     retry_failed: bool = False,
     fresh: Sequence[str] = (),
     gpu_price: float = GPU_PRICE,
+    page: runner.View = lambda board, ended: None,
 ) -> list[Job]:
     """Measure the pending cells, store their suite, and return how all selected cells stand.
 
-    ``console`` shows the progress, and ``warn`` is given what to know before the start. The other
-    arguments are the options of ``pz-bench run``.
+    ``console`` shows the progress, and ``warn`` is given what to know before the start. ``page``
+    is a second view. The other arguments are the options of ``pz-bench run``.
     """
     matrix = selection.matrix
     store._refuse_newer_files(runs)
@@ -67,8 +68,9 @@ def measure_selection(
         warn(notes.list_warnings(cells))
         warn(notes.list_reused_programs(cells))
         update_suite(
-            runs, matrix, cells, others, by_hand=selection.by_hand, reference=selection.reference
-        )
+            runs, matrix, cells, others, by_hand=selection.by_hand, reference=selection.reference,
+            absent=notes.describe_absent(matrix),
+        )  # fmt: skip
         if owed:
             with (
                 _allow(runs, matrix, owed, counted, 0.0 if on_cpu else gpu_price) as allowance,
@@ -78,7 +80,7 @@ def measure_selection(
                     runs,
                     owed,
                     workers=workers or cores,
-                    view=view,
+                    view=_join_views(view, page),
                     launch=launch,
                     may_not=may_not,
                     node=node,
@@ -89,6 +91,14 @@ def measure_selection(
         console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
     warn(api_notes.list_warnings(runs, owed))
     return cells
+
+
+def _join_views(*views: runner.View) -> runner.View:
+    def show(board: runner.Board, ended: Job | None) -> None:
+        for view in views:
+            view(board, ended)
+
+    return show
 
 
 def _allow(

@@ -7,7 +7,7 @@ import shlex
 import shutil
 import sys
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from pz_agents.training.configure.remarks import list_remarks
@@ -22,6 +22,7 @@ from pz_bench.matrix.protocols import list_missing_files
 from pz_bench.matrix.selection import Selection
 from pz_bench.runner import Job
 from pz_bench.runner.play_settings import describe_differences
+from pz_bench.scores import portable
 from pz_bench.store.own_files import describe_splits
 from pz_envs._editions import Edition, describe, edition_of
 from pz_envs._fetching import comes_at_first_use
@@ -36,11 +37,20 @@ def describe_stand_in(env_id: str, edition: Edition) -> str:
 
 def list_left_out(selection: Selection, *, has_fetched: bool) -> Iterator[str]:
     """Yield a line for each selected environment that an optional row of the matrix leaves out."""
-    matrix = selection.matrix
-    yield from list_missing_files(matrix, selection.has_env)
-    absent = {
-        env: lack for env, lack in _absent_environments(matrix).items() if selection.has_env(env)
-    }
+    return _list_absent(selection.matrix, selection.has_env, has_fetched=has_fetched)
+
+
+def describe_absent(matrix: Matrix) -> list[str]:
+    """Return what the matrix's page says of the optional environments that are not here."""
+    lines = _list_absent(matrix, lambda env: True, has_fetched=True)
+    return [portable(line.removeprefix("left out: ")) for line in lines]
+
+
+def _list_absent(
+    matrix: Matrix, has_env: Callable[[str], bool], *, has_fetched: bool
+) -> Iterator[str]:
+    yield from list_missing_files(matrix, has_env)
+    absent = {env: lack for env, lack in _absent_environments(matrix).items() if has_env(env)}
     if matrix.leaderboard:
         needed = dict(_needed_environments(matrix))
         yield from _summarize_absent({env: absent[env] for env in absent if env in needed})

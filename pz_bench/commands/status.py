@@ -185,7 +185,7 @@ def show_run(console: Console, runs: Path) -> Iterator[View]:
             if time.monotonic() - drawn < _FRAME_SECONDS:
                 return
             cells = _frame_run(runs, board.jobs, console.width, console.height)
-            live.update(Group(_total_text(time_left(board.jobs)), cells), refresh=True)
+            live.update(Group(describe_time_left(time_left(board.jobs)), cells), refresh=True)
             drawn = time.monotonic()
 
         yield show
@@ -233,23 +233,29 @@ class _Lines:
         job, last = max(running, key=lambda job: job.seconds), self._printed or 0.0
         pause = min(max(_FIRST_LINE_SECONDS, _PAUSE_SHARE * last), _LONGEST_PAUSE_SECONDS)
         if self._now - last >= pause or (self._printed is None and job.trains):
-            done, total = job.progress.get("done"), job.progress.get("total")
-            text = f": {job.progress['phase']} {done}/{total}" if job.progress else ": starting"
-            left = _duration(phase_seconds_left(job.progress))
-            self._print(board, job, f"{text}, {left} left" if left else text)
+            self._print(board, job, f": {describe_phase(job)}")
 
     def _print(self, board: Board, job: Job, detail: str) -> None:
         counts = board.counts()
         settled = len(board.jobs) - counts["owed"] - counts["running"]
         text = f"{store._state_name(job.state):7} {job.title} ({job.seconds:.1f} s){detail}"
         line = f"[{settled}/{len(board.jobs)}] {text}"
-        if len(board.jobs) > 1 and (total := _total_text(self._time_left(board.jobs))):
+        if len(board.jobs) > 1 and (total := describe_time_left(self._time_left(board.jobs))):
             line += f" | {total}"
         self._console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
         self._printed = self._now
 
 
-def _total_text(seconds: float | None) -> str:
+def describe_phase(job: Job) -> str:
+    """Return how far a running cell is, and how long its phase will last."""
+    done, total = job.progress.get("done"), job.progress.get("total")
+    text = f"{job.progress['phase']} {done}/{total}" if job.progress else "starting"
+    left = _duration(phase_seconds_left(job.progress))
+    return f"{text}, {left} left" if left else text
+
+
+def describe_time_left(seconds: float | None) -> str:
+    """Return how long a whole run will last; empty where that is not known."""
     return "" if seconds is None else f"about {_duration(seconds)} left in all"
 
 

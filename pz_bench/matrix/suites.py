@@ -31,6 +31,7 @@ def update_suite(
     *,
     by_hand: bool,
     reference: Reference | None = None,
+    absent: Sequence[str] = (),
 ) -> None:
     """Write which cells the suite's table has.
 
@@ -44,6 +45,7 @@ def update_suite(
         others: the cells of the matrix that this run did not select.
         by_hand: the cells were named on the command line, not by a matrix.
         reference: the matrix's leaderboard. Its table keeps the models of earlier runs.
+        absent: a sentence on each optional environment that is left out.
     """
     labels = label_cells(matrix)
     cells = tuple(
@@ -54,7 +56,7 @@ def update_suite(
     )
     old = find_suite(runs, matrix.name)
     new = store.Suite(matrix.name, matrix.title, cells, (), matrix.claims, matrix.controls)
-    new = replace(new, question=matrix.question, answer=matrix.answer)
+    new = replace(new, question=matrix.question, answer=matrix.answer, absent=tuple(absent))
     new = replace(new, tables=matrix.tables, published=matrix.published, leaderboard=reference)
     suite = store.merge_suite(old, new, part=bool(others or reference))
     before = {cell.id: cell for cell in (old.cells if old else ())}

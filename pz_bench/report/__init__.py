@@ -8,19 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 from pz_bench import store
 from pz_bench.report import _check
-from pz_bench.report.content import headline, tables
+from pz_bench.report.content import headline
 from pz_bench.report.leaderboard import Leaderboard, build, read_training
-from pz_bench.report.prose import definitions, findings, footnotes, protocol, standings
 from pz_bench.report.render import episodes
 from pz_bench.report.render.data_files import as_csv, as_json
+from pz_bench.report.render.html import to_html
+from pz_bench.report.render.html import to_html_table as to_html_table
 from pz_bench.report.render.latex import missing_letters, to_latex
 from pz_bench.report.render.markdown import to_markdown
 from pz_bench.report.render.terminal import render_terminal
-from pz_bench.texttable import split_interval
 from pz_envs._terminal import printable
 from pz_envs.files import write_atomic
 
@@ -54,6 +53,7 @@ def load(runs: Path, name: str) -> Leaderboard:
         tables=suite.tables,
         published=suite.published,
         reference=suite.leaderboard,
+        absent=suite.absent,
     )
 
 
@@ -130,51 +130,3 @@ def files(board: Leaderboard) -> dict[str, bytes]:
     if board.origin is not None:
         named[headline.episodes_page(board)] = episodes.sample_page(board, board.origin)
     return {name: text.encode("utf-8", "backslashreplace") for name, text in named.items()} | drawn
-
-
-def to_html(board: Leaderboard) -> str:
-    """Return the HTML page; it makes no request, follows the system's colours and fits a phone."""
-    from pz_bench.report import plots
-    from pz_bench.report.plots import curves
-
-    return _render(
-        "leaderboard.html.j2",
-        board,
-        caption=footnotes.curves_caption(board),
-        definitions=definitions.definitions(board),
-        episodes_page=headline.episodes_page(board) if board.origin else "",
-        curves=[curves.sheet_panels(board, sheet) for sheet in curves.training_sheets(board)],
-        departures=standings.list_departures(board),
-        protocol=protocol.paragraph(board),
-        split_interval=split_interval,
-        tables=tables,
-        plots=plots,
-    )
-
-
-def to_html_table(board: Leaderboard) -> str:
-    """Return the answer, the first table and its folded notes as a part of a page or a notebook."""
-    return _render("fragment.html.j2", board)
-
-
-def _render(template: str, board: Leaderboard, **values: Any) -> str:
-    import jinja2
-
-    environment = jinja2.Environment(
-        loader=jinja2.FileSystemLoader(Path(__file__).with_name("render")),
-        autoescape=True,
-        trim_blocks=True,
-        lstrip_blocks=True,
-        undefined=jinja2.StrictUndefined,
-    )
-    columns = headline.headline_columns(board)
-    page = environment.get_template(template).render(
-        board=board,
-        opening=" ".join(findings.opening(board)),
-        first_tables=headline.first_tables(board),
-        legend=footnotes.legend(board, columns),
-        notes=[*findings.further_findings(board), *footnotes.notes(board, columns)],
-        warnings=footnotes.warnings(board),
-        **values,
-    )
-    return printable(page)

@@ -120,6 +120,7 @@ def build(
     tables: Sequence[TableLayout] = (),
     published: Sequence[PublishedRow] = (),
     reference: Reference | None = None,
+    absent: Sequence[str] = (),
 ) -> Leaderboard:
     """Return the leaderboard of ``results``, whatever their order.
 
@@ -138,6 +139,7 @@ def build(
         tables: the tables that the page opens with.
         published: figures of others, to stand under the rows.
         reference: the published leaderboard that ``published`` belongs to, and the rows join.
+        absent: a sentence for each optional environment that was left out.
 
     Raises:
         ConfigError: a cell's environment does not exist.
@@ -171,8 +173,8 @@ def build(
     for label, line in sorted(lines.items()):
         first = next(iter(line.values()))[0]
         earlier = tasks_of(first)
-        absent = set() if earlier else planned[id(first)] - line.keys()
-        not_chosen = tuple(column.name for column in every if column.name in absent)
+        lacking = set() if earlier else planned[id(first)] - line.keys()
+        not_chosen = tuple(column.name for column in every if column.name in lacking)
         row = _row(label, line, environments, played[earlier], not_chosen)
         is_control = label in named_controls or pairs.is_control(first.spec.algorithm)
         rows.append(replace(row, earlier_tasks=earlier, control=is_control))
@@ -212,12 +214,15 @@ def build(
         against_random=tuple(pairs.compare_with_random(rows, lines, environments)),
         origin=None if runs is None else Origin(runs, lines),
         mixed_code=tuple(_find_mixed_code(lines, environments)),
+        absent=tuple(absent),
     )
     if games.is_table_of_games(cells, environments):
         board = _with_games(board, lines, training or {})
     board = _with_ranks(replicate(claims, board, lines, training or {}), lines, shared)
     if reference is not None:
         board, published = add_standings(board, lines, results, reference, published), ()
+    else:  # a published leaderboard is in percent
+        board = games.show_points(board, published)
     return add_answer(add_layout(board, lines, tables, published), lines, question, answer)
 
 

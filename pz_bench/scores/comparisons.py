@@ -38,7 +38,7 @@ from pz_bench.texttable import (
     span,
 )
 
-OTHER_CODE_MARK = "§"
+OTHER_CODE_MARK = " (other code)"
 
 ComparisonKind = Literal[
     "trained",

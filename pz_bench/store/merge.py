@@ -183,5 +183,6 @@ def _unite_suites(old: store.Suite | None, new: store.Suite) -> store.Suite:
     title, cells = old.title or new.title, (*ours, *others)
     old = replace(old, question=old.question or new.question, answer=old.answer or new.answer)
     old = replace(old, tables=old.tables or new.tables, published=old.published or new.published)
-    old = replace(old, leaderboard=old.leaderboard or new.leaderboard)
+    absent = tuple(sentence for sentence in old.absent if sentence in new.absent)
+    old = replace(old, leaderboard=old.leaderboard or new.leaderboard, absent=absent)
     return replace(old, title=title, cells=cells, claims=claims, controls=controls)

@@ -67,7 +67,8 @@ class Suite:
     """The cells of one leaderboard, in order.
 
     After a run of a part of a matrix, ``unselected`` has one cell for each player, model and
-    environment of the rest. The fields after it are those of the matrix.
+    environment of the rest. The fields after it are those of the matrix, but for ``absent``: a
+    sentence on each optional environment that the last run lacked.
     """
 
     name: str
@@ -81,6 +82,7 @@ class Suite:
     tables: tuple[TableLayout, ...] = ()
     published: tuple[PublishedRow, ...] = ()
     leaderboard: Reference | None = None
+    absent: tuple[str, ...] = ()
 
 
 def suite_names(runs: Path) -> tuple[str, ...]:
@@ -129,6 +131,7 @@ def read_suite(runs: Path, name: str) -> Suite:
             parse_settings(Reference, board, str(path))
             if (board := values.get("leaderboard"))
             else None,
+            tuple(map(str, values.get("absent", ()))),
         )
     except (OSError, ValueError, TypeError, KeyError, ConfigError) as error:
         raise DataError(
@@ -153,6 +156,8 @@ def write_suite(runs: Path, suite: Suite) -> None:
         "published": [row.model_dump(mode="json") for row in suite.published],
         **VERSIONED,
     }
+    if suite.absent:
+        values["absent"] = suite.absent
     if suite.leaderboard:
         values["leaderboard"] = suite.leaderboard.model_dump(mode="json")
     write_atomic(suite_path(runs, suite.name), json.dumps(values, indent=1, sort_keys=True) + "\n")

@@ -91,14 +91,14 @@ def test_learning_curves_are_means_over_seeds_by_steps_tokens_and_hours(make_cel
     assert not report.build(made, "suite").curves
 
 
-def test_a_curve_keeps_the_tables_score_apart_from_its_evaluations(make_cell):
+def test_a_curve_is_of_training_episodes_and_its_percent_go_to_100(make_cell):
     cell = make_cell("grpo", COUNTDOWN, [1, 1, 1, 0], model="tiny", train={"max_turns": 1})
     steps = [{"step": n, "success": 0.1 * n} for n in (1, 2, 3)]
     steps[1]["eval_success"] = 0.5
     board = report.build([cell], "suite", training={cell.id: steps})
     assert (board.curves[0].evaluations, board.curves[0].start) == (((2, 0.5),), 0.1)
     svg = plots.training_panels(board)[0].svg
-    assert all(text in svg for text in ("(turn limit 1)", "tiny at the start", "table, %"))
+    assert all(text in svg for text in ("(turn limit 1)", "tiny at the start", ">100<"))
 
 
 def test_methods_share_an_axis_of_episodes(make_cell):

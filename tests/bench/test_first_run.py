@@ -1,6 +1,7 @@
 """What a new user sees of pz-bench: optional games, stand-ins, failures, help, where files go."""
 
 import json
+import re
 import shlex
 from pathlib import Path
 
@@ -65,6 +66,9 @@ def test_a_first_run_in_a_checkout_keeps_the_published_table_and_says_what_is_ne
     page, following = out.splitlines()[-2:]
     assert page == "open: runs/leaderboards/first.html"
     assert Path(page.removeprefix("open: ")).is_file()
+    for kind in ("md", "html"):
+        top = Path(f"runs/leaderboards/first.{kind}").read_text("utf-8").partition("<details")[0]
+        assert re.search("Left out: pz/Zork1-v0.*(pz-envs data get|install)", top)
     assert main(shlex.split(following, comments=True)[2:]) == 0
     assert "turn 0" in capsys.readouterr().out
     assert main(["view"]) == 0

@@ -129,7 +129,7 @@ def test_trained_tasks_are_counted_and_a_count_of_none_removes_the_mark(cell):
         return report.build([cell("grpo", 20, "pz/Zork1-v0", known)], "s")
 
     assert "Zork1: 13 of 19 tasks were trained on." in notes(board(13))
-    assert "†" not in report.to_markdown(board(0))
+    assert "seen in training" not in report.to_markdown(board(0))
 
 
 def test_success_stands_beside_a_partial_score(make_cell):
@@ -165,7 +165,7 @@ def test_a_warning_has_its_own_row_seed_and_numbers_and_stays_out_of_latex(cell)
         "s.json)."
         for name, steps in (("grpo", 8), ("raft", 3))
     ]
-    assert report.to_markdown(board).count("steps had no group") == 2
+    assert "- grpo and raft on Countdown, for example: 8 steps had" in report.to_markdown(board)
     assert not re.search("had no group|add 1 seed", report.to_latex(board))
 
 
@@ -210,7 +210,7 @@ def test_users_text_reads_as_it_was_written_in_both_kinds_of_markdown(cell, rend
     failed = {"row_label": odd, "status": "not_run", "episodes": (), "command": odd}
     made = [cell("grpo", 20, known={"row_label": odd}), cell("grpo", 0, LINE, failed)]
     page = render(report.to_markdown(report.build(made, "s", odd)).partition("<details>")[0])
-    assert not re.search(r"<(?!/|(h1|p|table|thead|tbody|tr|th|td|a)\b)|<h1 ", page)
+    assert not re.search(r"<(?!/|(h1|p|table|thead|tbody|tr|th|td|br|sub|ul|li|code)\b)|<h1 ", page)
     for tag in ("h1", "td", "p"):
         texts = map(html.unescape, re.findall(rf"<{tag}>(.*?)</{tag}>", page))
         assert any(text.startswith(odd) for text in texts), tag

@@ -77,10 +77,11 @@ def test_rows_are_named_by_preset_and_prior_and_a_lucky_row_has_no_rank(board):
         ("random", None),
     ]
     table = headline(board)
-    assert shown(table, 3)["Detective"] == "‡350.0"
-    assert shown(table, 3)["Mean, % of max"] == ""
+    assert shown(table, 3)["Detective"] == "350.0"
+    assert table.rows[3][0].text == "few seeds"
+    assert shown(table, 3)["Macro mean"] == ""
     assert not any(cell.strong for cell in table.rows[3])
-    assert "‡: under 3 training seeds" in report.to_markdown(board)
+    assert "A score of under 3 training seeds" in report.to_markdown(board)
 
 
 def test_cells_have_game_points_with_students_interval_over_seeds(board):
@@ -88,7 +89,7 @@ def test_cells_have_game_points_with_students_interval_over_seeds(board):
     row = shown(headline(board), 1)
     assert (row["Detective"], row["Acorncourt"]) == ("290.0 [265, 315]", "10.0")
     mean = (290 / 360 + 35 / 350 + 25 / 70 + 10 / 30) / 4
-    assert row["Mean, % of max"].startswith(f"{100 * mean:.1f} [")
+    assert row["Macro mean"].startswith(f"{100 * mean:.1f} [")
 
 
 def test_repeating_a_game_does_not_narrow_a_trained_rows_interval(play):
@@ -203,6 +204,20 @@ def test_published_scores_have_their_budgets_and_handicaps(play):
     assert xtx == ["800,000", "103.4", "–", "lists*, look, seed", "second-hand"]
     assert rows["MC-DML (GPT-3.5)"]["Handicaps"].endswith("snapshots")
     assert "NAIL (2020)" in {row[0].text for row in game_tables.other_methods_table(board).rows}
+
+
+def test_the_first_table_ends_with_each_games_highest_published_score(play):
+    board = report.build(play("unizero", FRONTIER, {ZORK: (1, 2, 3)}, fixed_seed=True), "s")
+    best = max(board.published_methods, key=lambda method: max(method.points.values()))
+    rank, name, cell = headline(board).rows[-1]
+    assert (rank.text, name.text) == ("published", "highest published")
+    assert (float(cell.text), cell.note.startswith(best.name)) == (*best.points.values(), True)
+    assert "under other protocols" in report.to_markdown(board).partition("<details>")[0]
+
+
+def test_single_episodes_are_not_called_a_tie(play):
+    cells = play("unizero", FRONTIER, {ZORK: [59]}, 1) + play("graph", {}, {ZORK: [0]}, 1)
+    assert [row[0].text for row in headline(report.build(cells, "s")).rows] == ["untested"] * 2
 
 
 def test_a_game_that_waits_for_one_prior_is_not_missing_for_another(play):

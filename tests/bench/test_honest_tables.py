@@ -135,9 +135,9 @@ def test_a_claim_on_rows_of_different_code_is_marked(play, code, is_marked):
     ]
     answer = "{grpo > zeroshot @ NumberLine}, {grpo > random @ NumberLine}"
     board = report.build(cells, "s", answer=answer, claims=[Claim(row="grpo", against="zeroshot")])
-    assert board.answer.count("§") == is_marked
+    assert board.answer.count(" (other code)") == is_marked
     assert board.replications[0].final.same_code != is_marked
-    assert ("§" in footnotes.legend(board, board.columns)) == is_marked
+    assert ("Other code" in footnotes.legend(board, board.columns)) == is_marked
     assert any("0.3.0, 0.4.0" in text for text in footnotes.warnings(board)) == is_marked
 
 
@@ -186,8 +186,12 @@ def test_each_of_a_matrix_s_tables_has_its_own_rows_and_ranks(play):
     cells = [cell for env in wins for row in wins[env].items() for cell in play(*row, env)]
     board = report.build(cells, "s", tables=TABLES, published=PUBLISHED, answer="{raft @ Cards}")
     lines, cards = (texts(section.table) for section in first_tables(board))
-    assert lines == [["=1", "grpo", "91.7"], ["=1", "raft", "90.0"], ["2", "dapo", "33.3"]]
-    assert cards == [["1", "raft", "80.0"], ["2", "grpo", "10.0"], ["pub", "Theirs", "52.5"]]
+    assert lines == [
+        ["1 (tie)", "grpo", "91.7"],
+        ["1 (tie)", "raft", "90.0"],
+        ["2", "dapo", "33.3"],
+    ]
+    assert cards == [["1", "raft", "80.0"], ["2", "grpo", "10.0"], ["published", "Theirs", "52.5"]]
     assert board.answer == "80.0"
     console = Console(record=True, quiet=False, width=100)
     console.print(report.render_terminal(board))

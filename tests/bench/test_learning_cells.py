@@ -59,7 +59,7 @@ def test_a_trained_agent_is_not_marked_and_one_that_learns_in_the_test_keeps_its
     assert (learned["value"], learned["agent_changed"]) == ("1.0", "False")
     assert (marked["status"], marked["agent_changed"]) == ("ranked", "True")
     for text in ("".join(capsys.readouterr()), Path("leaderboards/t.html").read_text()):
-        assert "¶: the agent changed while it was scored" in " ".join(text.split())
+        assert "Agent changed: it did so while it was scored" in " ".join(text.split())
         assert "--algorithm learn" in text
 
 

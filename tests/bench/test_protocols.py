@@ -254,6 +254,17 @@ def test_published_rows_are_averaged_over_the_games_that_were_played(place, tale
     assert "whole" not in values
 
 
+@pytest.mark.parametrize(("missing", "has_place"), [(61, True), (62, False)])
+def test_a_place_needs_half_of_the_games(place, missing, has_place):
+    board = place({"Detective": 0.5})
+    (table,) = board.standings.tables
+    table = replace(table, groups=(("Jericho", 122 - missing, 122),), missing=("a",) * missing)
+    board = replace(board, standings=replace(board.standings, tables=(table,)))
+    page = report.to_markdown(board)
+    assert ("| Place |" in page, "no place, which needs half" in page) == (has_place, not has_place)
+    assert report.as_csv(board).splitlines()[-1].startswith(",") != has_place
+
+
 def test_a_published_row_that_is_left_out_or_not_in_percent_is_named(place, tales):
     given = {"share": {"ALFWorld": 0.784}, "typo": {"ALFWorld": 784}, "part": {"Jericho": 5}}
     given["sound"] = {"ALFWorld": 78.4, "Jericho": 0.5}

@@ -66,7 +66,13 @@ def test_every_row_has_a_rank_whatever_its_environments_and_seeds(ragged):
         ("random", None),
     ]
     table = headline(ragged)
-    assert [row[0].text for row in table.rows] == ["=1", "1", "=1", "2", "ref", "ref"]
+    assert [row[0].text for row in table.rows] == [
+        "1 (tie)",
+        "1",
+        "1 (tie)",
+        "2",
+        *["reference"] * 2,
+    ]
     assert [cell.text for cell in table.rows[4][2:]] == ["100.0"] * 5
 
 
@@ -110,7 +116,7 @@ def test_rows_that_beat_each_other_in_a_circle_share_a_rank(cells_of):
 def test_rows_that_cannot_be_told_apart_share_a_rank_and_a_control_has_none(cells_of):
     wins = {"a.py:A": 17, "b.py:B": 16, "c.py:C": 2, "d.py:D": 20}
     board = report.build(cells_of({k: {LINE: n} for k, n in wins.items()}), "s", controls=["D"])
-    assert [row[0].text for row in headline(board).rows] == ["=1", "=1", "2", "ctl"]
+    assert [row[0].text for row in headline(board).rows] == ["1 (tie)", "1 (tie)", "2", "control"]
     assert findings.findings(board) == [
         "A and B tie for first place; A has 85.0 % on NumberLine, but no more than D."
     ]
@@ -130,7 +136,7 @@ def test_a_column_with_few_seeds_decides_no_rank(make_cell):
         ("raft", 2),
         ("dapo", None),
     ]
-    assert headline(board).rows[1][-1].text.startswith("‡100.0")
+    assert headline(board).rows[1][-1].note == "1 seed"
 
 
 def test_two_columns_of_one_game_count_once(make_cell):
@@ -187,4 +193,4 @@ def test_a_wide_table_has_a_line_for_each_environment_also_in_80_columns(make_ce
     console.print(report.render_terminal(board))
     text = console.export_text()
     assert (text.count("───\n"), text.count("not run  ")) == (1, 1)
-    assert len(text.rpartition("% won")[2].strip().splitlines()) <= 6
+    assert len(text.rpartition("\ntraining ")[2].strip().splitlines()) <= 6

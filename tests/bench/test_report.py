@@ -17,6 +17,7 @@ import scipy.stats
 from rich.console import Console
 
 from pz_bench import report, texttable
+from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.report import leaderboard, plots
 from pz_bench.report.content import tables
 from pz_envs.errors import ConfigError
@@ -292,15 +293,18 @@ def test_json_holds_the_numbers_that_the_table_shows(board):
                 assert cell.sort is None
             else:
                 assert cell.sort == score["value"]
-                assert texttable.percent(score["value"]) in cell.text
+                points = score["score"] if environment["max_points"] else 100 * score["value"]
+                assert f"{points:.1f}" in cell.text
+                assert cell.bar == (score["value"], score["low"], score["high"])
 
 
 def test_what_was_not_run_is_never_shown_as_zero(board):
     for row in tables.headline(board).rows:
         assert row[-1].text in ("not run", "–")
-    text = report.to_markdown(board)
-    expected = "The story file zork1.z5 is not here. | `pz-envs data get zork_mit` |"
-    assert f"| Zork1 | expert, random | {expected}" in text
+    for page in (report.to_markdown(board), report.to_html(board)):
+        top = page.partition("<details")[0]
+        assert "Not run: expert and random on Zork1: The story file zork1.z5 is not here." in top
+        assert re.search("To add it: (`|<code>)pz-envs data get zork_mit", top)
 
 
 def test_tiny_rows_are_labelled_for_what_they_are(board):
@@ -325,9 +329,7 @@ def test_complete_rows_have_aggregates_over_the_whole_suite(played, make_cell):
     assert good.aggregate.provisional  # two seeds
     table = tables.aggregates(board)
     assert [row[0].text for row in table.rows] == [row.label for row in board.rows]
-    for page in (report.to_markdown(board), report.to_html(board)):
-        assert "Over the whole suite" in page
-        assert "provisional" in page
+    assert re.search("Over the whole suite.*provisional", report.to_html(board), re.DOTALL)
 
 
 def test_improvement_by_retries_stands_beside_success_steps_and_attempts(make_cell):
@@ -344,8 +346,7 @@ def test_improvement_by_retries_stands_beside_success_steps_and_attempts(make_ce
     assert texts["Countdown", "r3l · tiny"] == ["50.0", "–", "4", "25.0 (12.5)"]
     assert texts["Detective", "r3l · tiny"][1:] == ["4", "–", "25.0 (12.5)"]
     assert texts["Detective", "opmd · tiny"][-1] == "–"
-    for page in (report.to_markdown(board), report.to_html(board)):
-        assert "25.0 (12.5)" in page
+    assert "25.0 (12.5)" in report.to_html(board)
     without = report.build(made[::2], "small")
     assert not tables.retries(without).rows
 
@@ -431,12 +432,38 @@ def test_the_markdown_page_is_the_golden_one(make_cell):
     assert page == (Path(__file__).parent / "golden_leaderboard.md").read_text("utf-8")
 
 
-def test_every_link_of_the_markdown_page_leads_somewhere(board):
-    page = report.to_markdown(board)
-    targets = re.findall(r"\]\(#([^)]+)\)", page)
-    assert {"score-countdown", "score-jericho", "rank", "statistics"} <= set(targets)
-    for target in targets:
-        assert f'<a id="{target}"></a>' in page
+def test_a_score_has_a_bar_with_its_interval(make_cell):
+    board = report.build([make_cell("random", COUNTDOWN, [0, 0, 1, 0])], "s")
+    (score,) = board.rows[0].scores
+    ends = f"left:{100 * score.low:.1f}%;right:{100 - 100 * score.high:.1f}%"
+    bar = f'width:25.0%"></span><span class="whisker" style="{ends}"'
+    assert bar in report.to_html(board).partition("<details")[0]
+
+
+def test_a_game_beside_other_environments_is_in_points_and_each_column_names_its_unit(board):
+    table = tables.headline(board)
+    assert [head.note for head in table.headers[2:]] == ["% solved", "points of 360", ""]
+    assert table.rows[2][3].text == "360.0"
+    assert "Detective: points of 360" in plots.score_panel(board, board.environments[1]).svg
+
+
+def test_a_game_stays_in_percent_where_an_answer_or_a_quoted_figure_is(cells):
+    answer = "{random @ Detective} % are {random points @ Detective} points"
+    assert report.build(cells, "s", answer=answer).answer == "15.0 % are 54.0 points"
+    assert (
+        "shows points" in report.build(cells, "s", answer="{random points @ mean}").answer_problem
+    )
+    quoted = [PublishedRow(system="theirs", source="a paper", scores={"Detective": 20})]
+    table = tables.headline(report.build(cells, "s", published=quoted))
+    assert (table.headers[3].note, table.rows[-1][3].bar.value) == ("% of max", 0.2)
+
+
+def test_the_markdown_page_has_each_score_once_and_no_tests_of_pairs(cells):
+    first = TableLayout(title="Sums", columns=["Countdown"])
+    page = report.to_markdown(report.build(cells, "s", tables=[first]))
+    assert page.count("| Detective (points of 360) |") == 3
+    assert "| Countdown (" not in page
+    assert "p (Holm)" not in page
 
 
 def test_labels_cannot_break_the_tables(make_cell):
@@ -449,9 +476,12 @@ def test_labels_cannot_break_the_tables(make_cell):
 def test_names_are_neither_markup_nor_formulas_in_the_page_and_its_plots(make_cell):
     name = """external:play <img src=x> "' $HOME $"""
     made = [make_cell(name, COUNTDOWN, [1, 0], agent_kwargs={name: name})]
-    page = report.to_html(report.build(made, "suite", name))
+    board = report.build(made, "suite", name)
+    page = report.to_html(board)
     assert "img" not in Page(page).counts
-    assert "play &lt;img src=x&gt; \"' $HOME $" in page.partition("<svg")[2]
+    assert (
+        "play &lt;img src=x&gt; \"' $HOME $" in plots.score_panel(board, board.environments[0]).svg
+    )
 
 
 class Page(HTMLParser):
@@ -497,10 +527,8 @@ def test_the_page_has_both_colour_schemes_a_phone_s_width_and_the_plots(board):
     text = report.to_html(board)
     assert "prefers-color-scheme: dark" in text
     assert 'name="viewport"' in text
-    drawn = [plots.score_panel(board, each) for each in board.environments]
     costs = [plots.cost_panel(board, each) for each in board.environments]
-    expected = sum(panel is not None for panel in (*drawn, *costs))
-    assert Page(text).counts["svg"] == expected == 3
+    assert Page(text).counts["svg"] == sum(panel is not None for panel in costs) == 1
     assert "currentColor" in text
 
 
@@ -549,7 +577,7 @@ def test_every_form_says_how_many_different_tasks_were_played(board):
 def test_the_terminal_shows_the_table_the_comparisons_and_what_was_not_run(board):
     text = terminal_text(board)
     assert "A small suite" in text
-    assert re.search(r"1\s+grpo\s+75\.0 \[\d", text)
+    assert re.search(r"1 \(tie\)\s+grpo\s+75\.0 \[\d", text)
     assert "Countdown: grpo · tiny against zeroshot · tiny +50.0 points" in text
     assert "Not run: Zork1 (expert, random)" in text
     assert "pz-envs data get zork_mit" in text

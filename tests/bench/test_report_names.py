@@ -118,8 +118,8 @@ def test_a_label_says_where_the_model_chose_among_the_commands(make_cell):
 def test_a_score_on_training_data_is_marked_in_every_form(make_cell):
     board = report.build([replace(make_cell("grpo", LINE, [1, 0]), on_training_data=True)], "s")
     for text in (terminal(board), report.to_markdown(board), report.to_html(board)):
-        assert "†50.0" in text
-        assert "†: scored on training data" in text
+        assert "% won, seen" in text
+        assert "Seen in training: scored on tasks that were trained on" in text
     assert list(csv.DictReader(io.StringIO(report.as_csv(board))))[1]["on_training_data"] == "True"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import runpy
 from dataclasses import replace
 from pathlib import Path
@@ -32,10 +33,7 @@ def test_published_figures_are_of_environments_of_the_table_and_have_no_rank(mak
     assert {each.environment for each in board.published} == {
         f"{game} (fixed_seed=true)" for game in (DETECTIVE, ZORK)
     }
-    for page in (report.to_markdown(board), report.to_html(board)):
-        assert "197.8 of 360 points" in page
-        assert "arXiv:1909.05398" in page
-    assert '<a id="published"></a>' in report.to_markdown(board)
+    assert re.search("197.8 of 360 points.*arXiv:1909.05398", report.to_html(board), re.DOTALL)
 
 
 def test_every_published_figure_names_an_environment_a_source_and_a_share():
@@ -129,4 +127,4 @@ def test_families_of_several_environments_have_a_mean_and_bars(make_cell):
     (family,) = row_of(board, "a.py:One").families
     assert (family.family, family.mean) == ("jericho", 0.3)
     assert len(plots.family_panels(board)) == 1
-    assert "By family" in report.to_markdown(board)
+    assert "By family" in report.to_html(board)

@@ -3,12 +3,13 @@
 A figure stands in braces and names rows, then a column, one of the matrix's `tables` or ``mean``:
 
     {a @ X}          the score               {a won @ X}      the success rate
+    {a points @ X}   the points of a game, which `{a @ X}` gives only in a table of games
     {a | b @ X}      lowest to highest       {a ~ b @ X}      the same; the rows must tie
     {a - b @ X}      difference, interval    {a > b @ X}      the same; a must be clearly ahead
     {a - baselines @ X}, {a > baselines @ X}    over the best of start, random play and shuffled
 
 So the figures follow when cells are added. An answer that the results no longer bear out is not
-shown at all. A figure that compares rows of different code gets a mark.
+shown at all. A figure that compares rows of different code says so.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from dataclasses import replace
 
 from pz_bench import scores
 from pz_bench.report.content.board import Environment, Leaderboard, Line, Row
-from pz_bench.report.content.headline import points_text, return_text
+from pz_bench.report.content.cells import points_text, return_text
 from pz_bench.report.content.means import Listed, compare_means, finished, macro_mean
 from pz_bench.report.content.names import cells_by_row, find_rows
 from pz_bench.report.content.pairs import name_baseline
@@ -34,6 +35,7 @@ FIGURE = re.compile(r"\{([^{}]*)\}")
 _SIGNS = (">", "~", "|", "-")
 _MEAN = "mean"
 _WON = " won"
+_POINTS = " points"
 _BASELINES = "baselines"
 
 
@@ -73,6 +75,8 @@ class _Figures:
             raise ConfigError("Write a figure as {ROW @ COLUMN}.")
         is_label = subject in self._cells
         is_success = subject.endswith(_WON) and not is_label
+        as_points = subject.endswith(_POINTS) and not is_label
+        subject = subject.removesuffix(_POINTS) if as_points else subject
         sign = next((sign for sign in _SIGNS if f" {sign} " in subject and not is_label), "|")
         names = [subject] if is_label else subject.removesuffix(_WON).split(f" {sign} ")
         is_gain = sign in "->" and names[1:] == [_BASELINES] and _BASELINES not in self._cells
@@ -83,7 +87,9 @@ class _Figures:
             baseline, words = self._find_best_baseline(rows[0], columns)
             rows, tail = [rows[0], baseline], f" points over {words}"
         self.columns += [column.name for column in columns]
-        in_points = self._board.in_points and len(columns) == 1
+        in_points = (self._board.in_points or as_points) and len(columns) == 1
+        if as_points and not (in_points and columns[0].max_points):
+            raise ConfigError("`points` goes with one column that shows points.")
         if is_success and sign != "|":
             raise ConfigError("`won` goes with one row, or with rows joined by `|`.")
         if sign in "->":

@@ -40,7 +40,8 @@ class Environment:
     ``choose`` says that all language models chose among the commands here, unlike elsewhere.
     ``arguments`` are those of the environment, as text. ``fixed_seed``: a Jericho game has the
     same luck in every episode, as in the published scores. ``returns`` is set where the column
-    shows the mean return; its scores are then shares of this range.
+    shows the mean return; its scores are then shares of this range. ``max_points`` is set where it
+    shows a game's points.
     """
 
     name: str
@@ -59,6 +60,7 @@ class Environment:
     arguments: str = ""
     fixed_seed: bool = False
     returns: ReturnRange | None = None
+    max_points: float | None = None
 
     def is_named(self, pattern: str) -> bool:
         """Return whether ``pattern`` is the column's heading or name, or a glob over these."""
@@ -413,6 +415,16 @@ class StandingTable:
     seeds: int
     placings: tuple[Placing, ...]
 
+    @property
+    def played(self) -> int:
+        """How many games the rows are compared on."""
+        return sum(games for _, games, _ in self.groups)
+
+    @property
+    def has_places(self) -> bool:
+        """Whether these are at least half of the leaderboard's games, which a place needs."""
+        return self.played >= len(self.missing)
+
 
 @dataclass(frozen=True, slots=True)
 class Standings:
@@ -437,9 +449,9 @@ class Leaderboard:
     ``unselected`` are the matrix's environments in which no run has chosen a cell; they are in
     no mean.
 
-    ``in_points`` marks a table of games, whose pages show game points. Only such a table has
-    ``held_out_curves``, ``published_methods`` and ``mean_comparisons``. These compare two rows'
-    means over the games that ``comparisons`` has for them, and their p-values are not corrected.
+    ``in_points`` marks a table of games. Only such a table has ``held_out_curves``,
+    ``published_methods`` and ``mean_comparisons``. These compare two rows' means over the games
+    that ``comparisons`` has for them, and their p-values are not corrected.
 
     ``against_random`` compares competing rows with random play, corrected within each environment.
     ``warnings`` are those of the cells, and say where a row played differently from its starting
@@ -451,7 +463,8 @@ class Leaderboard:
 
     ``parts`` are the matrix's `tables`, and ``quoted`` its `published` figures, as printed.
     ``mixed_code`` has (environment, releases) where the rows were measured with different code.
-    ``standings`` place the rows in a published leaderboard.
+    ``standings`` place the rows in a published leaderboard. ``absent`` says which of the matrix's
+    optional environments were left out, and how to get them.
     """
 
     suite: str
@@ -488,6 +501,7 @@ class Leaderboard:
     quoted: tuple[Published, ...] = ()
     mixed_code: tuple[tuple[str, tuple[str, ...]], ...] = ()
     standings: Standings | None = None
+    absent: tuple[str, ...] = ()
 
     def select(self, part: Part) -> Leaderboard:
         """Return the leaderboard of one part alone; its findings name no other row or column."""
@@ -526,6 +540,7 @@ class Leaderboard:
             warnings=(),
             parts=(),
             standings=None,
+            published_methods=self.published_methods if part == self.parts[0] else (),
         )
 
     def column(self, name: str) -> Environment:

@@ -13,16 +13,24 @@ import numpy as np
 
 from pz_agents import algorithms
 from pz_bench import stats, store
+from pz_bench.cell import CellSpec
 from pz_bench.report.content.board import Curve, HeldOutCurve
 from pz_bench.report.content.names import model_name
 from pz_bench.report.content.pairs import starts_from
 from pz_bench.scores import Metric, Score, rounded
 from pz_bench.scores.decoding import how_played
-from pz_bench.scores.instances import scored_episodes
+from pz_bench.scores.instances import find_env_row, scored_episodes
 from pz_bench.store import CellResult
 
 MOST_POINTS = 24
 """Points of a learning curve; a longer training is averaged over equal runs of steps."""
+
+MEASURES = {
+    "success": "success in {}, %",
+    "reward": "reward in {}",
+    "imitation": "chance of the expert's token, %",
+}
+"""What an axis calls each ``Curve.measure``; the braces take "training" or "evaluation"."""
 
 Training = Sequence[Mapping[str, float]]
 """One mapping a step: ``step``, ``reward``, and where known ``success``, ``sampled_tokens`` and
@@ -92,6 +100,13 @@ def learning_curve(
     counts = [int(line["eval_episodes"]) for line in seeds[0] if "eval_episodes" in line]
     untrained = _as_in_training(cells[0], column, counts[0], curve.measure) if counts else None
     return replace(curve, model=model, start=start, evaluation_start=untrained)
+
+
+def running_curve(spec: CellSpec, steps: Training) -> Curve | None:
+    """Return the curve of one cell that may still be training."""
+    cells = [CellResult(spec)]
+    metric = find_env_row(cells).metric
+    return average_curves(spec.player, spec.env, metric, [steps], imitates=_imitates(cells))
 
 
 def _as_in_training(

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from pz_bench.report.content.board import Environment, Leaderboard, PublishedMethod
-from pz_bench.report.content.headline import Section, points_text
+from pz_bench.report.content.cells import points_text
+from pz_bench.report.content.headline import Section
 from pz_bench.report.content.means import finished
 from pz_bench.scores import Comparison
 from pz_bench.texttable import ABSENT, Cell, Header, Table, label, number, p_value
@@ -24,8 +25,8 @@ _PUBLISHED_NOTE = (
     "Game points, in many papers the mean of the last 100 training episodes. Conditions differ, so "
     "nothing here is ranked. Handicaps: lists of valid commands; look and inventory in the state; "
     "a fixed seed of the game; snapshots to search or return. *: in part; ?: not known. "
-    "Second-hand: from someone else's copy of the paper's table. Methods with other turn limits, "
-    "some with higher scores, are under More published scores."
+    "Second-hand: from someone else's copy of the paper's table. The JSON file has further methods "
+    "with other turn limits, some with higher scores."
 )
 
 
@@ -49,9 +50,6 @@ def points_notes(board: Leaderboard) -> Iterator[str]:
     )
     if any(row.walkthrough_lists for row in board.rows):
         yield "The lists of commands draw on each game's walkthrough."
-    if most := _maxima(board):
-        names = (f"{board.short_names[name]} {points:g}" for name, points in most.items())
-        yield f"Maximum: {', '.join(names)}."
 
 
 def _by_game(board: Leaderboard, pair: Comparison) -> dict[str, Comparison]:
@@ -60,19 +58,8 @@ def _by_game(board: Leaderboard, pair: Comparison) -> dict[str, Comparison]:
     return {comparison.environment: comparison for comparison in same}
 
 
-def _maxima(board: Leaderboard) -> dict[str, float]:
-    """Return the most points of each game that was played."""
-    return {
-        game.name: score.max_score
-        for game in board.environments
-        for _, score in board.results(game)
-        if score.max_score
-    }
-
-
 def _differences(board: Leaderboard) -> Table:
     """Return a line for each pair of rows that differ in prior, preset, network or play."""
-    most = _maxima(board)
     means = {(mean.row, mean.against): mean for mean in board.mean_comparisons}
     pairs = {(c.row, c.against): c for c in board.comparisons if c.kind in _KINDS}
     lines = []
@@ -85,7 +72,7 @@ def _differences(board: Leaderboard) -> Table:
                 label(f"{row} − {against}"),
                 _difference_cell(means.get((row, against)) if is_whole else None, 100.0),
                 *(
-                    _difference_cell(games.get(game.name), most.get(game.name, 0.0))
+                    _difference_cell(games.get(game.name), game.max_points or 100.0)
                     for game in board.environments
                 ),
             )

@@ -1,7 +1,7 @@
-"""What is computed for a table of games: which rows are compared.
+"""What is computed for Jericho games: which columns show points, and which rows are compared.
 
 A table of games has only a few Jericho games, and its trained rows learn from environment steps,
-as UniZero and DRRN do. Its pages show game points, as papers do.
+as UniZero and DRRN do.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from pz_agents.algorithms import TRAINERS
 from pz_agents.methods import has_prior, method_name
 from pz_bench import scores
 from pz_bench.cell import CellSpec
-from pz_bench.report.content.board import MOST_COLUMNS, Environment, Line, Row
+from pz_bench.layout import PublishedRow
+from pz_bench.report.content.board import MOST_COLUMNS, Environment, Leaderboard, Line, Row
 from pz_bench.report.content.means import family_weights, finished
 from pz_bench.report.content.names import model_name, preset_of
 from pz_bench.scores import Comparison, ComparisonKind
@@ -32,6 +33,24 @@ def is_table_of_games(cells: Sequence[CellResult], environments: Sequence[Enviro
     are_games = all(column.family == "jericho" for column in environments)
     fits = len(environments) <= MOST_COLUMNS
     return are_games and fits and bool(trained) and trained <= TRAINERS.keys()
+
+
+def show_points(board: Leaderboard, published: Sequence[PublishedRow]) -> Leaderboard:
+    """Return the leaderboard with its Jericho games in points, as papers have them.
+
+    Outside a table of games, a column for which the matrix quotes figures stays in percent, since
+    these are given so.
+    """
+
+    def with_points(column: Environment) -> Environment:
+        most = max((score.max_score or 0.0 for _, score in board.results(column)), default=0.0)
+        is_quoted = any(column.is_named(name) for row in published for name in row.scores)
+        is_game = column.family == "jericho" and not column.returns
+        if is_game and most and (board.in_points or (most > 1 and not is_quoted)):
+            return replace(column, max_points=most)
+        return column
+
+    return replace(board, environments=tuple(map(with_points, board.environments)))
 
 
 def compare_rows(

@@ -2,53 +2,32 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import quote
 
-from pz_bench import scores
-from pz_bench.report.content.board import (
-    MEAN,
-    MOST_COLUMNS,
-    Environment,
-    FamilyMean,
-    Leaderboard,
-    Macro,
-    Row,
-)
+from pz_bench.report.content.board import MEAN, MOST_COLUMNS, Environment, Leaderboard, Row
 from pz_bench.report.content.cell_warnings import NO_UPDATE
+from pz_bench.report.content.cells import (
+    TRAINED_ON,
+    link,
+    mean_cell,
+    points_text,
+    row_label,
+    score_cell,
+    unit_name,
+)
 from pz_bench.report.content.ranking import is_of_models_only
 from pz_bench.report.content.short_names import name_heading
 from pz_bench.report.prose.standings import describe_games, standing_table
 from pz_bench.scores import Score
 from pz_bench.scores.columns import dollars
-from pz_bench.scores.returns import ReturnRange, is_users_game
-from pz_bench.texttable import (
-    ABSENT,
-    Cell,
-    Header,
-    Table,
-    amount,
-    interval_text,
-    interval_title,
-    label,
-    mean_text,
-    percent,
-)
+from pz_bench.scores.returns import is_users_game
+from pz_bench.texttable import ABSENT, Bar, Cell, Header, Table, count, label, percent
 
-REFERENCE = "ref"
-NOT_RUN = "not run"
-NO_RESULT = "no result"
-SUCCESS = "won"
-CONTROL = "ctl"
-PUBLISHED = "pub"
-SEARCHED = "searched"
-TRAINING_DATA_MARK = "†"
-CHANGED_MARK = "¶"
-FEW_SEEDS_MARK = "‡"
-TIE_MARK = "="
+HIGHEST = "highest published"
 
+_PUBLISHED = Cell("published", 2e6, "Published by others, under other conditions", "reference")
 _MOST_TURNED_ROWS = 8
 _MOST_LINES = 20
 """Environments in a first table that has a line for each."""
@@ -128,17 +107,11 @@ def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -
     columns = headline_columns(board) if columns is None else columns
     overall_head, overall = _overall(board)
     heads = [
-        Header("#", "Rank, on the environments that rows share", "rank"),
+        Header("Rank", "On the environments that rows share", "rank"),
         Header(name_heading(board.rows)),
         *overall_head,
+        *(_head(board, column) for column in columns),
     ]
-    for column in columns:
-        unit = "game points" if board.in_points else f"{metric_name(column).lower()}, percent"
-        definition = link(column) if column.family in board.families else ""
-        text, unit = (
-            (f"{column.short} (return)", "mean") if column.returns else (column.short, unit)
-        )
-        heads.append(Header(text, f"{column.name}: {unit}", definition))
 
     def is_shown(row: Row) -> bool:
         if board.answer_columns and len(columns) < len(board.columns):
@@ -151,39 +124,65 @@ def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -
             _rank(row, ranks),
             replace(row_label(row), text=row.name),
             *cells,
-            *(_headline_cell(board, row, column) for column in columns),
+            *(headline_cell(board, row, column) for column in columns),
         )
         for row, cells in zip(board.rows, overall, strict=True)
         if is_shown(row)
     )
-    return Table(tuple(heads), (*lines, *_quoted_lines(board, columns, len(overall_head))))
+    published = (
+        (_PUBLISHED, name, *[Cell("", kind="missing")] * len(overall_head), *cells)
+        for name, *cells in (*_highest_line(board, columns), *_quoted_lines(board, columns))
+    )
+    return Table(tuple(heads), (*lines, *published))
 
 
-def _quoted_lines(
-    board: Leaderboard, columns: Sequence[Environment], means: int
-) -> Iterator[tuple[Cell, ...]]:
-    """Yield a line for each published system with a figure here; ``means`` cells stay empty."""
+def _head(board: Leaderboard, column: Environment) -> Header:
+    """Return a column's heading with its unit, once it has a score."""
+    notes = [unit_name(column)] * any(_has_value(row, column) for row in board.rows)
+    # In a table of games the legend says so.
+    notes += [TRAINED_ON] * (_is_trained_on(board, column) and not board.in_points)
+    definition = link(column) if column.family in board.families else ""
+    return Header(column.short, column.name, definition, ", ".join(notes))
+
+
+def _is_trained_on(board: Leaderboard, column: Environment) -> bool:
+    """Return whether every trained row of a column is scored on tasks of its training."""
+    trained = [s for row, s in board.results(column) if row.trained and s.value is not None]
+    return bool(trained) and all(score.on_training_data for score in trained)
+
+
+def _highest_line(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[list[Cell]]:
+    """Yield the name and the cells of each game's highest published score, if there is any."""
+    cells = []
+    for column in columns:
+        methods = [method for method in board.published_methods if column.name in method.points]
+        if not methods or not column.max_points:
+            cells.append(Cell(ABSENT, kind="missing"))
+            continue
+        # Of equal scores, the one from the fewest steps is the hardest to match.
+        best = min(methods, key=lambda m: (-m.points[column.name], m.env_steps or float("inf")))
+        facts = [best.name, *([f"{best.env_steps:,} steps"] if best.env_steps else [])]
+        facts += ["best of a run"] * best.metric.startswith("best")
+        points, title = best.points[column.name], f"{best.metric}. {best.source}"
+        bar = Bar(points / column.max_points)
+        note = ", ".join(facts)
+        cells.append(Cell(points_text(points), bar.value, title, "value", note=note, bar=bar))
+    if any(cell.bar for cell in cells):
+        yield [label(HIGHEST), *cells]
+
+
+def _quoted_lines(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[list[Cell]]:
+    """Yield the name and the cells of each system that the matrix quotes in these columns."""
     names = [column.name for column in columns]
-    systems: dict[tuple[str, str], dict[str, str]] = {}
+    systems: dict[tuple[str, str], dict[str, Cell]] = {}
     for figure in board.quoted:
         if figure.environment in names:
-            printed = systems.setdefault((figure.system, figure.source), {})
-            printed[figure.environment] = figure.printed
-    for (system, source), printed in systems.items():
-        yield (
-            Cell(PUBLISHED, 2e6, "Published by others, under other conditions", "reference"),
-            Cell(system, system, source, "label"),
-            *[Cell("", kind="missing")] * means,
-            *(
-                Cell(
-                    printed.get(name, ABSENT),
-                    None,
-                    source,
-                    "value" if name in printed else "missing",
-                )
-                for name in names
-            ),
-        )
+            bar = None if figure.value is None else Bar(figure.value)
+            cell = Cell(figure.printed, figure.value, figure.source, "value", bar=bar)
+            systems.setdefault((figure.system, figure.source), {})[figure.environment] = cell
+    for (system, source), cells in systems.items():
+        figures = (cells.get(name, Cell(ABSENT, kind="missing")) for name in names)
+        yield [Cell(system, system, source, "label"), *figures]
 
 
 def _has_value(row: Row, column: Environment) -> bool:
@@ -194,13 +193,13 @@ def _has_value(row: Row, column: Environment) -> bool:
 def shows_success(board: Leaderboard, column: Environment) -> bool:
     """Return whether a column's scores give partial credit, so that success stands beside them.
 
-    In a table of games it does so only where a game was won.
+    Beside points and returns it does so only where a game was won.
     """
     results = [score for _, score in board.results(column)]
     is_won = any(score.success_rate for score in results)
     if column.returns:
         return is_won
-    return any(score.is_partial for score in results) and (is_won or not board.in_points)
+    return any(score.is_partial for score in results) and (is_won or not column.max_points)
 
 
 def episodes_page(board: Leaderboard) -> str:
@@ -208,16 +207,17 @@ def episodes_page(board: Leaderboard) -> str:
     return f"{board.suite}-episodes.html"
 
 
-def _headline_cell(board: Leaderboard, row: Row, column: Environment) -> Cell:
+def headline_cell(board: Leaderboard, row: Row, column: Environment) -> Cell:
     """Return a score with its success rate, and a link to its episodes."""
-    cell, score = score_cell(row, column, in_points=board.in_points), row.score(column.name)
+    is_said = board.in_points or (row.trained and _is_trained_on(board, column))
+    cell, score = score_cell(row, column, marks_training=not is_said), row.score(column.name)
     if score is None or not score.episodes:
         return cell
-    notes = [NO_UPDATE] if column.name in row.no_update else []
+    notes = [cell.note, _few_seeds(board, row, [score]), NO_UPDATE * (column.name in row.no_update)]
     if score.success_rate is not None and shows_success(board, column):
-        notes.insert(0, f"{percent(score.success_rate)} % {SUCCESS}")
+        notes.insert(0, f"{percent(score.success_rate)} % won")
     if score.searched is not None:
-        notes.append(f"{100 * score.searched:.0f} % {SEARCHED}")
+        notes.append(f"{100 * score.searched:.0f} % searched")
     if score.usd is not None:
         notes.append(dollars(score.usd))
     if score.training_usd is not None:
@@ -227,8 +227,8 @@ def _headline_cell(board: Leaderboard, row: Row, column: Environment) -> Cell:
     place = (
         f"row={quote(row.label, errors='replace')}&column={quote(column.short, errors='replace')}"
     )
-    link = f"{quote(episodes_page(board))}#{place}" if board.origin else ""
-    return replace(_mark_few_seeds(board, cell, [score]), note=", ".join(notes), link=link)
+    episodes = f"{quote(episodes_page(board))}#{place}" if board.origin else ""
+    return replace(cell, note=", ".join(filter(None, notes)), link=episodes)
 
 
 def _only_returns_differ(board: Leaderboard, column: Environment, score: Score) -> bool:
@@ -240,8 +240,11 @@ def _only_returns_differ(board: Leaderboard, column: Environment, score: Score) 
 def turn(table: Table) -> Table:
     """Return the first table with a line an environment and a column a row."""
     heads = (Header("Environment"), *(Header(row[1].text, row[1].title) for row in table.rows))
-    names = {0: "Rank"} | {n: head.text for n, head in enumerate(table.headers) if n > 1}
-    lines = ((label(name), *(row[column] for row in table.rows)) for column, name in names.items())
+    lines = (
+        (replace(label(head.text), note=head.note), *(row[column] for row in table.rows))
+        for column, head in enumerate(table.headers)
+        if column != 1
+    )
     return Table(heads, tuple(lines))
 
 
@@ -257,117 +260,38 @@ def _overall(board: Leaderboard) -> tuple[list[Header], list[list[Cell]]]:
     is_whole = len(board.shared) == len(board.columns)
     names = ", ".join(board.short_names[name] for name in board.shared)
     text = "Macro mean" if is_whole else f"Mean of {len(board.shared)} shared"
-    if board.in_points:
-        text = f"{'Mean' if is_whole else text}, % of max"
-    cells = (
-        _mark_few_seeds(
-            board,
-            mean_cell(row.shared_mean, strong=MEAN in row.ahead_in),
-            [score for score in row.scores if score.environment in board.shared],
-        )
-        for row in board.rows
-    )
-    head = Header(text, f"Mean over the families of {names}; percent", "score-macro")
-    return [head], [[cell] for cell in cells]
+    has_points = any(board.column(name).max_points for name in board.shared)
+    unit = "% of max" if has_points else "%"
+    cells = []
+    for row in board.rows:
+        cell = mean_cell(row.shared_mean, strong=MEAN in row.ahead_in)
+        members = [score for score in row.scores if score.environment in board.shared]
+        cells.append([replace(cell, note=_few_seeds(board, row, members) if cell.bar else "")])
+    return [Header(text, f"Mean over the families of {names}", "score-macro", unit)], cells
 
 
-def _mark_few_seeds(board: Leaderboard, cell: Cell, members: Sequence[Score]) -> Cell:
-    """Return a number with a mark if it lacks training seeds, where others in the table do not."""
-    if cell.kind != "value" or not any(score.seeds_needed for score in members):
-        return cell
-    return cell if is_of_models_only(board.rows) else replace(cell, text=FEW_SEEDS_MARK + cell.text)
+def _few_seeds(board: Leaderboard, row: Row, members: Sequence[Score]) -> str:
+    """Return "1 seed" where scores lack training seeds, unless the row or the page says so."""
+    few = [len(s.seeds) for s in members if s.seeds_needed and s.status == "ranked"]
+    if not few or row.too_few or is_of_models_only(board.rows):
+        return ""
+    return count(min(few), "seed")
 
 
 def _rank(row: Row, ranks: Mapping[str, int]) -> Cell:
     """Return a row's place among the different ``ranks`` of the rows shown, so none is skipped."""
     if row.anchor:
-        return Cell(REFERENCE, 1e6, "A reference: it shows the range and has no rank", "reference")
+        return Cell("reference", 1e6, "It shows the range and has no rank", "reference")
     if row.earlier_tasks:
-        return Cell(ABSENT, 1e9, "It played other tasks than the ranked rows", "missing")
+        return Cell("no rank", 1e9, "It played other tasks than the ranked rows", "missing")
     if row.control:
-        return Cell(CONTROL, 5e5, "A control: it checks the learners and has no rank", "reference")
+        return Cell("control", 5e5, "It checks the learners and has no rank", "reference")
     if row.rank is None:
-        return Cell(ABSENT, 1e5, row.too_few or row.reason or "", "missing")
+        words = "few seeds" if row.too_few else "no rank"
+        return Cell(words, 1e5, row.too_few or row.reason or "", "missing")
     title = f"Clearly ahead of {row.wins} of the {row.rivals} rows that it is compared with"
     place = 1 + sorted(set(ranks.values())).index(row.rank)
-    mark = "" if ranks.keys().isdisjoint(row.ties) else TIE_MARK
-    return Cell(f"{mark}{place}", place, title, "value")
-
-
-def row_label(row: Row) -> Cell:
-    """Return the cell that names a row."""
-    return Cell(row.label, row.label, scores.TINY_LABEL if row.tiny else "", "label")
-
-
-def mean_cell(mean: Macro | FamilyMean | None, *, strong: bool = False) -> Cell:
-    """Return the cell of a mean over environments."""
-    if mean is None:
-        return Cell("", None, "The row has not finished all of these environments", "missing")
-    text, title = mean_text(mean.mean, mean.low, mean.high), interval_title(mean.low, mean.high)
-    return Cell(text, mean.mean, title, "value", strong)
-
-
-def score_cell(row: Row, column: Environment, *, in_points: bool = False) -> Cell:
-    """Return the cell of a row on an environment; it is strong where it is clearly ahead.
-
-    It shows percent, the return in a column of returns, or with ``in_points`` the game's points.
-    """
-    environment = column.name
-    score = row.score(environment)
-    if score is None and environment in row.unselected:
-        return Cell(NOT_RUN, None, "In the matrix, and no run has chosen it", "missing")
-    if score is None:
-        return Cell(ABSENT, None, "Not in the matrix for this row", "missing")
-    if score.status == "not_run":
-        return Cell(NOT_RUN, None, score.reason or "", "missing")
-    if score.value is None:
-        return Cell(NO_RESULT, None, score.reason or "", "missing")
-    text = mean_text(score.value, score.low, score.high)
-    mark = TRAINING_DATA_MARK if score.on_training_data else ""
-    title = interval_title(score.low, score.high)
-    if returns := column.returns:
-        text, title = return_text(returns.to_return(score.value), returns), "The mean return"
-        if (
-            score.low is not None
-            and score.high is not None
-            and score.low < score.high
-            and returns.width
-        ):
-            ends = (return_text(returns.to_return(end), returns) for end in (score.low, score.high))
-            text += f" [{', '.join(ends)}]"
-    elif in_points:  # a footnote says for all rows that they play the game they were trained on
-        most, points = score.max_score or 0.0, score.score or 0.0
-        mark, text = "", points_text(points)
-        if score.low is not None and score.high is not None and score.low != score.high:
-            low, high = (points + most * (end - score.value) for end in (score.low, score.high))
-            text += f" {interval_text(points, low, high)}"
-        title = f"{percent(score.value)} % of {amount(most)} points. {title}"
-    mark += CHANGED_MARK if score.agent_changed else ""
-    if score.status == "unranked":
-        return Cell(f"{mark}({text})", score.value, score.reason or "", "unranked")
-    strong = environment in row.ahead_in
-    return Cell(f"{mark}{text}", score.value, title, "value", strong)
-
-
-def points_text(points: float, *, sign: bool = False) -> str:
-    """Return game points with one decimal; with ``sign`` also a plus."""
-    points = round(points, 1) + 0.0
-    return f"{points:{'+' if sign and points else ''}.1f}".replace("-", "−")
-
-
-def return_text(value: float, returns: ReturnRange, *, sign: bool = False) -> str:
-    """Return a return, or a difference of two, to about a hundredth of its column's range."""
-    decimals = max(1, 2 - math.floor(math.log10(returns.width or 1.0)))
-    return f"{value:{'+' if sign and value else ''}z.{decimals}f}".replace("-", "−")
-
-
-def metric_name(environment: Environment) -> str:
-    """Return what the number of a column is called."""
-    if environment.returns:
-        return "Return"
-    return "Success rate" if environment.metric == "success" else "Normalised score"
-
-
-def link(environment: Environment) -> str:
-    """Return the name of the definition of the environment's score."""
-    return f"score-{environment.family}"
+    tie = "" if ranks.keys().isdisjoint(row.ties) else " (tie)"
+    if tie and all(score.low is None for score in row.scores):
+        return Cell("untested", place, "Without an interval, nothing can be tested", "missing")
+    return Cell(f"{place}{tie}", place, title, "value")

@@ -18,6 +18,7 @@ from pz_bench.report.content.board import (
 )
 from pz_bench.report.content.means import Listed
 from pz_bench.report.content.names import cells_by_row, find_rows
+from pz_bench.scores import rounded
 from pz_envs.errors import did_you_mean
 
 
@@ -30,7 +31,7 @@ def add_layout(
     """Return the leaderboard with its parts and quoted figures, and warnings of unknown names."""
     parts = (_rank_part(board, lines, table) for table in tables)
     quoted = (
-        Published(column.name, row.system, None, f"{value:g}".replace("-", "−"), row.source)
+        _quote(column, row, value)
         for row in published
         for heading, value in row.scores.items()
         for column in board.environments
@@ -43,6 +44,12 @@ def add_layout(
         quoted=tuple(quoted),
         warnings=(*unknown, *board.warnings),
     )
+
+
+def _quote(column: Environment, row: PublishedRow, value: float) -> Published:
+    """Return a figure in the column's unit as a published one."""
+    share = None if column.returns else rounded(value / (column.max_points or 100.0))
+    return Published(column.name, row.system, share, f"{value:g}".replace("-", "−"), row.source)
 
 
 def _list_unknown(

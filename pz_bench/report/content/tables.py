@@ -10,16 +10,21 @@ from dataclasses import replace
 
 from pz_bench import scores
 from pz_bench.report.content.board import MOST_COLUMNS, Environment, Leaderboard, Row
-from pz_bench.report.content.game_tables import game_sections, other_methods_table, sources_table
-from pz_bench.report.content.headline import (
-    Section,
-    headline,
-    headline_columns,
+from pz_bench.report.content.cells import (
     link,
     mean_cell,
     metric_name,
     row_label,
     score_cell,
+    unit_name,
+    write_share,
+)
+from pz_bench.report.content.game_tables import game_sections, other_methods_table, sources_table
+from pz_bench.report.content.headline import (
+    Section,
+    headline,
+    headline_cell,
+    headline_columns,
     turn,
 )
 from pz_bench.report.content.published import read_sources
@@ -74,10 +79,10 @@ def details(board: Leaderboard, environment: Environment) -> Table:
     """Return everything known of each row on one environment."""
     results = board.results(environment)
     columns = [c for c in scores.COLUMNS if any(c.shown(score) for _, score in results)]
-    metric = f"{'Mean' if environment.returns else 'Percent'}, with the 95 % interval"
+    unit = unit_name(environment)
     heads = [
         Header("Algorithm · model"),
-        Header(metric_name(environment), metric, link(environment)),
+        Header(metric_name(environment), "With the 95 % interval", link(environment), unit),
     ]
     for column in columns:
         text = column.header.text.format(turns=environment.turns_name)
@@ -295,7 +300,7 @@ def published(board: Leaderboard, environment: Environment) -> Table:
         (
             Cell("published", kind="missing"),
             label(figure.system),
-            _published_value(figure.value),
+            _published_value(environment, figure.value),
             Cell(figure.printed, figure.printed),
             *([share(figure.success)] if success else []),
             Cell(figure.source, figure.source),
@@ -303,9 +308,9 @@ def published(board: Leaderboard, environment: Environment) -> Table:
         for figure in figures
     )
     heads = (
-        Header("#", "Published figures have no rank"),
+        Header("Rank", "Published figures have no rank"),
         Header("System"),
-        Header(metric_name(environment), "Percent, as our own", link(environment)),
+        Header(metric_name(environment), "", link(environment), unit_name(environment)),
         Header("As printed", "In the unit of the source"),
         *([Header("Success", "Percent")] if success else []),
         Header("Source", "", "published"),
@@ -313,10 +318,10 @@ def published(board: Leaderboard, environment: Environment) -> Table:
     return Table(heads, tuple(lines))
 
 
-def _published_value(value: float | None) -> Cell:
+def _published_value(environment: Environment, value: float | None) -> Cell:
     if value is None:
         return share(None, "The source gives its success rate alone")
-    return number(percent(value).replace("-", "−"), value)
+    return number(write_share(environment, value), value)
 
 
 def published_sources(board: Leaderboard) -> list[str]:
@@ -346,6 +351,37 @@ def paper_sections(board: Leaderboard) -> list[Section]:
     """Return the tables that the LaTeX file has after the scores, if they have any line."""
     candidates = (replication_section(board), *game_sections(board))
     return [section for section in candidates if section.table.rows]
+
+
+def short_sections(board: Leaderboard) -> list[Section]:
+    """Return the tables that the Markdown page folds away, if they have any line."""
+    final = tuple(replace(test, curve=None) for test in board.replications)
+    candidates = (
+        Section("other", "Other scores", _other_scores(board)),
+        replication_section(replace(board, replications=final)),
+        game_sections(board)[0],
+        Section("samples", "Mathematics by samples", samples(board)),
+    )
+    return [section for section in candidates if section.table.rows]
+
+
+def _other_scores(board: Leaderboard) -> Table:
+    """Return a line for each score that no first table shows."""
+    shown = set()
+    for alone in map(board.select, board.parts) if board.parts else [board]:
+        columns = [] if alone._has_standing else headline_columns(alone)
+        shown |= {(row.label, column.name) for row in alone.rows for column in columns}
+    lines = (
+        (
+            label(f"{column.short} ({unit_name(column)})"),
+            Cell(row.name),
+            headline_cell(board, row, column),
+        )
+        for column in board.environments
+        for row, score in board.results(column)
+        if score.value is not None and (row.label, column.name) not in shown
+    )
+    return Table((*_PLACE, Header("Score")), tuple(lines))
 
 
 def sections(board: Leaderboard) -> list[Section]:

@@ -18,7 +18,8 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import FixedLocator, FuncFormatter, NullLocator
 
 from pz_bench.report.content.board import Environment, Leaderboard, Row
-from pz_bench.report.content.headline import headline_columns, metric_name, return_text
+from pz_bench.report.content.cells import metric_name, points_text, unit_name, write_share
+from pz_bench.report.content.headline import headline_columns
 from pz_bench.report.plots import canvas
 from pz_bench.report.plots.canvas import INK, MOST_PANELS, MOST_ROWS, Panel, colours, finish
 from pz_bench.report.plots.curves import (
@@ -30,7 +31,7 @@ from pz_bench.report.plots.curves import (
     training_sheets,
 )
 from pz_bench.stats import ENOUGH_SEEDS
-from pz_bench.texttable import amount, mean_text, percent
+from pz_bench.texttable import amount, percent
 
 __all__ = [
     "cost_panel",
@@ -88,8 +89,8 @@ def score_panel(board: Leaderboard, group: Group) -> Panel | None:
     bars = _best(_bars(board, group))
     if not bars:
         return None
-    words = ", ".join(f"{bar.label} {mean_text(bar.value, bar.low, bar.high)}" for bar in bars)
-    alt = f"{_title(board, group)}, percent: {words}"
+    words = ", ".join(f"{bar.label} {bar.text}" for bar in bars)
+    alt = f"{_title(board, group)}: {words}"
     salt = f"{board.suite} {group} bars"
     return canvas.panel(salt, alt, lambda: _bars_figure(board, [group]))
 
@@ -105,9 +106,7 @@ def cost_panel(board: Leaderboard, environment: Environment) -> Panel | None:
     points = _points(board, environment)
     if not points:
         return None
-    words = ", ".join(
-        f"{bar.label} {percent(bar.value)} with {amount(bar.tokens)} tokens" for bar in points
-    )
+    words = ", ".join(f"{bar.label} {bar.text} with {amount(bar.tokens)} tokens" for bar in points)
     alt = f"{_title(board, environment)} by sampled tokens: {words}"
     salt = f"{board.suite} {environment.name} cost"
     return canvas.panel(salt, alt, lambda: _cost_figure(board, [environment]))
@@ -132,6 +131,7 @@ class _Bar:
     anchor: bool
     ranked: bool = True
     tokens: float = 0.0
+    text: str = ""
 
 
 def _bars(board: Leaderboard, group: Group) -> list[_Bar]:
@@ -154,13 +154,18 @@ def _bar(row: Row, group: Group) -> _Bar | None:
             return None
         ranked = score.status == "ranked" and not row.earlier_tasks and not row.too_few
         tokens = score.sampled_tokens or 0.0
-        return _Bar(row.label, score.value, score.low, score.high, row.anchor, ranked, tokens)
+        text = (
+            points_text(score.score or 0.0) if group.max_points else write_share(group, score.value)
+        )
+        return _Bar(row.label, score.value, score.low, score.high, row.anchor, ranked, tokens, text)
     families = {mean.family: mean for mean in row.families}
     mean = row.shared_mean if group is None else families.get(group)
     if mean is None:
         return None
     ranked = not row.earlier_tasks and not row.too_few
-    return _Bar(row.label, mean.mean, mean.low, mean.high, row.anchor, ranked)
+    return _Bar(
+        row.label, mean.mean, mean.low, mean.high, row.anchor, ranked, text=percent(mean.mean)
+    )
 
 
 def _points(board: Leaderboard, environment: Environment) -> list[_Bar]:
@@ -183,18 +188,17 @@ def _bars_figure(board: Leaderboard, groups: Sequence[Group]) -> Figure:
 
 def _title(board: Leaderboard, group: Group) -> str:
     if group is None:
-        return f"Macro mean over {len(board.shared)} environments"
+        return f"Macro mean over {len(board.shared)} environments, %"
     if isinstance(group, str):
         titles = {column.family: column.family_title for column in board.environments}
-        return f"{titles[group]}: mean"
-    return f"{canvas.name(group.short)}: {metric_name(group).lower()}"
+        return f"{titles[group]}: mean, %"
+    return f"{canvas.name(group.short)}: {unit_name(group)}"
 
 
 def _draw_bars(axes: Any, board: Leaderboard, group: Group) -> None:
     every = _bars(board, group)
     bars = _best(every)
     ink = colours(board)
-    returns = group.returns if isinstance(group, Environment) else None
     lines, values = range(len(bars)), [100 * bar.value for bar in bars]
     drawn = axes.barh(lines, values, height=0.62, linewidth=0.8)
     for bar, patch in zip(bars, drawn, strict=True):
@@ -206,16 +210,15 @@ def _draw_bars(axes: Any, board: Leaderboard, group: Group) -> None:
     )
     for line, bar in enumerate(bars):
         end = 100 * (bar.value if bar.high is None else bar.high)
-        text = return_text(returns.to_return(bar.value), returns) if returns else percent(bar.value)
-        axes.annotate(text, (end, line), (5, 0), textcoords="offset points", va="center")
+        axes.annotate(bar.text, (end, line), (5, 0), textcoords="offset points", va="center")
     axes.set_yticks(lines, [canvas.name(board.row_names[bar.label]) for bar in bars])
     # Every panel has room for the longest list, so that all bars are equally thick.
     room = axes.get_position().height * axes.figure.get_size_inches()[1] / _BAR_LINE
     axes.set_ylim(room - 0.55, -0.55)
     axes.set_xlim(0, 122)
     axes.xaxis.set_major_locator(FixedLocator([0, 25, 50, 75, 100]))
-    if returns:
-        axes.set_xticks([0, 100], [return_text(end, returns) for end in returns])
+    if isinstance(group, Environment) and (group.returns or group.max_points):
+        axes.set_xticks([0, 100], [write_share(group, end) for end in (0.0, 1.0)])
     if len(bars) < len(every):
         text = f"the best {len(bars)} of {len(every)}; all are in the table"
         axes.text(1.0, 0.01, text, transform=axes.transAxes, ha="right", fontsize=8)
@@ -230,7 +233,7 @@ def _cost_figure(board: Leaderboard, environments: Sequence[Environment]) -> Fig
     )
     for axes, environment, bars in zip(grid, environments, panels, strict=True):
         _draw_cost(axes, board, bars)
-        unit = "% of its range" if environment.returns else "%"
+        unit = "% of its range" if environment.returns or environment.max_points else "%"
         axes.set_ylabel(f"{metric_name(environment).lower()}, {unit}")
         finish(axes, canvas.name(environment.short), grid="y")
     return figure

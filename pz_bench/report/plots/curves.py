@@ -2,8 +2,8 @@
 
 A panel has one protocol: training episodes, or the evaluations during training. Its axis is the
 episodes played, since a step means something else in each method. A band goes from the lowest to
-the highest seed, and a level line marks the starting model. The table's scores have axes of their
-own. Curves by steps, sampled tokens and hours are in the leaderboard's JSON. A table of games shows
+the highest seed, and a level line marks the starting model. Percentages have one scale, 0 to
+100. Curves by steps, sampled tokens and hours are in the leaderboard's JSON. A table of games shows
 its evaluations by environment steps instead, because its training episodes explore.
 """
 
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -21,14 +21,10 @@ from matplotlib.ticker import FuncFormatter, MaxNLocator
 
 from pz_bench import stats
 from pz_bench.report.content.board import Curve, HeldOutCurve, Leaderboard
+from pz_bench.report.content.curves import MEASURES
 from pz_bench.report.plots import canvas
 from pz_bench.texttable import number_range
 
-_MEASURES = {
-    "success": "success in {}, %",
-    "reward": "reward in {}",
-    "imitation": "chance of the expert's token, %",
-}
 _FEWEST_TO_SMOOTH = 8
 _MOST_IN_A_PANEL = 6
 _MOST_SMALL_PANELS = 28
@@ -84,7 +80,7 @@ def sheet_panels(board: Leaderboard, environments: Sequence[str]) -> list[canvas
     for name in environments:
         measure = "points"
         if not board.held_out_curves:
-            measure = _MEASURES[_curves(board, name)[0].measure].format("training")
+            measure = MEASURES[_curves(board, name)[0].measure].format("training")
         alt = f"{board.short_names[name]}: {measure}: {', '.join(_labels(board, name))}"
         draw = functools.partial(training_figure, board, [name])
         panel = canvas.panel(f"{board.suite} {name} training", alt, draw)
@@ -220,7 +216,7 @@ def _curves(board: Leaderboard, environment: str) -> list[Curve]:
     They have one unit: curves of imitation are drawn only where there are no others.
     """
     curves = [curve for curve in board.curves if curve.environment == environment]
-    measure = min((curve.measure for curve in curves), key=list(_MEASURES).index)
+    measure = min((curve.measure for curve in curves), key=list(MEASURES).index)
     alike = (curve for curve in curves if curve.measure == measure)
     ordered = sorted(alike, key=lambda curve: (-smooth(curve.values)[-1], curve.row))
     controls = {row.label for row in board.rows if row.control}
@@ -236,7 +232,7 @@ def _small_panels(board: Leaderboard, environment: str) -> Figure:
     bands = [[scale * smooth(end or c.values) for end in (c.low, c.high)] for c in curves]
     low, high = min(band[0].min() for band in bands), max(band[1].max() for band in bands)
     room = 0.08 * (high - low) or 1.0
-    measure = _MEASURES[curves[0].measure].format("training")
+    measure = MEASURES[curves[0].measure].format("training")
     unit = "episodes" if by_episodes else "steps"
     title = f"{canvas.name(board.short_names[environment])}: {measure}, by training {unit}"
     if limits := [curve.turn_limit for curve in curves if curve.turn_limit]:
@@ -282,65 +278,24 @@ def _draw(axes: Any, board: Leaderboard, curves: Sequence[Curve]) -> None:
             axes.fill_between(at, *band, color=style["color"], alpha=opacity, linewidth=0)
     starts = _starts(curves)
     lines += _draw_levels(axes, [scale * level for level in starts.values()])
-    beside = _split_off(axes)
     _finish(axes, board, curves, "training")
     if limits := [curve.turn_limit for curve in curves if curve.turn_limit]:
         axes.set_xlabel(f"{axes.get_xlabel()} (turn limit {number_range(limits)})")
     canvas.legend(axes, lines, canvas.row_names(board, [*labels, *starts]))
-    _draw_scores(beside, board, curves[0].environment, styles)
-
-
-def _split_off(axes: Any) -> Any:
-    """Make the axes narrower, and return new ones in the room at their right."""
-    box = axes.get_position()
-    axes.set_position((box.x0, box.y0, 0.78 * box.width, box.height))
-    return axes.figure.add_axes((box.x0 + 0.83 * box.width, box.y0, 0.13 * box.width, box.height))
-
-
-def _draw_scores(
-    axes: Any, board: Leaderboard, environment: str, styles: Mapping[str, Mapping[str, Any]]
-) -> None:
-    """Draw the table's scores of the rows in ``styles``, and a line for each starting model."""
-    values = {
-        row.label: 100 * score.value
-        for row in board.rows
-        if (score := row.score(environment)) and score.value is not None
-    }
-    labels = [label for label in styles if label in values]
-    for place, label in enumerate(labels):
-        axes.plot(place, values[label], "o", color=styles[label]["color"], ms=3.5, clip_on=False)
-    starts = {
-        pair.against
-        for pair in board.comparisons
-        if (pair.kind, pair.environment) == ("trained", environment) and pair.row in styles
-    }
-    _draw_levels(axes, [values[label] for label in sorted(starts)])
-    axes.set_xlim(-1, len(labels))
-    axes.set_ylim(-2, 102)
-    axes.set_xticks([])
-    axes.set_yticks([0, 25, 50, 75, 100])
-    axes.yaxis.tick_right()
-    axes.set_xlabel("table, %")
-    if returns := board.column(environment).returns:
-        axes.set_yticks([0, 100], [f"{end:.3g}" for end in returns])
-        axes.set_xlabel("table")
-    axes.grid(axis="y")
-    axes.patch.set_alpha(0)
 
 
 def _finish(axes: Any, board: Leaderboard, curves: Sequence[Curve], protocol: str) -> None:
     """Give a panel of curves its limits, its ticks and its names."""
     measure = curves[0].measure
     low, high = min(axes.dataLim.y0, 0.0), max(axes.dataLim.y1, 0.0)
-    room = 0.08 * (high - low) or _scale(curves)
-    top = high + room if measure == "reward" else min(high + room, 102.0)
+    top = high + (0.08 * (high - low) or 1.0) if measure == "reward" else 102.0
     axes.set_ylim(low - 0.02 * (top - low), top)
     axes.set_xlim(left=0)
     axes.xaxis.set_major_locator(MaxNLocator(5, integer=True, steps=[1, 2, 2.5, 5, 10]))
     axes.xaxis.set_major_formatter(FuncFormatter(lambda count, _: f"{count:,.0f}"))
     axes.yaxis.set_major_locator(MaxNLocator(5, steps=[1, 2, 2.5, 5, 10]))
     axes.set_xlabel("training episodes" if _by_episodes(curves) else "training steps")
-    axes.set_ylabel(_MEASURES[measure].format(protocol))
+    axes.set_ylabel(MEASURES[measure].format(protocol))
     canvas.finish(axes, canvas.name(board.short_names[curves[0].environment]), grid="both")
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pz_bench import scores
 from pz_bench.report.content.board import Leaderboard
-from pz_bench.report.content.headline import link, metric_name
+from pz_bench.report.content.cells import link, metric_name
+from pz_bench.scores.returns import is_users_game
 
 
 def definitions(board: Leaderboard) -> list[tuple[str, str, str]]:
@@ -38,6 +39,14 @@ def definitions(board: Leaderboard) -> list[tuple[str, str, str]]:
         *families,
         ("statistics", "Statistics", statistics),
     ]
+
+
+def define_scores(board: Leaderboard) -> list[str]:
+    """Return what the score is in each family whose columns show it as a percentage."""
+    columns = (c for c in board.environments if c.metric != "success" and not c.returns)
+    known = (c for c in columns if not (c.max_points or is_users_game(c.id)))
+    scored = {column.family_title: column.score_definition for column in known}
+    return [f"Score in {title}: {definition}" for title, definition in scored.items()]
 
 
 def _statistics(board: Leaderboard) -> list[str]:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from pz_agents.rollout.doubts import describe_doubts
 from pz_bench.report.content.board import Lead, Leaderboard, Row
-from pz_bench.report.content.headline import FEW_SEEDS_MARK, points_text, return_text
+from pz_bench.report.content.cells import points_text, write_gap, write_share
 from pz_bench.report.content.means import finished, is_random, macro_mean
 from pz_bench.report.content.pairs import PLAYED_DIFFERENTLY, UnequalStart
 from pz_bench.report.content.ranking import is_of_models_only
@@ -14,7 +15,7 @@ from pz_bench.report.prose.lists import listed, name_places
 from pz_bench.report.prose.standings import describe_places
 from pz_bench.scores import FEWEST_SEEDS, Comparison, Score
 from pz_bench.scores.comparisons import OTHER_CODE_MARK
-from pz_bench.texttable import count, percent, signed, span
+from pz_bench.texttable import count, percent
 
 _MOST_SENTENCES = 3
 _MOST_LEADS = 2
@@ -35,6 +36,8 @@ def further_findings(board: Leaderboard) -> list[str]:
     if board._has_standing:  # the other findings are about the macro mean
         return list(filter(None, [missing(board)]))
     said = opening(board)
+    if board.parts and board.answer:  # each table has its own ranks
+        said += [_lead(board, lead) for lead in board.leads]
     return [sentence for sentence in findings(board) if sentence not in said]
 
 
@@ -62,9 +65,7 @@ def seeds_note(board: Leaderboard) -> str:
     add = f"add {count(max(needs), 'seed')}"
     if is_of_models_only(board.rows):
         return f"This holds for these trained models only: {add} to compare algorithms."
-    return (
-        f"{FEW_SEEDS_MARK}: under {FEWEST_SEEDS} training seeds, so in no rank or verdict; {add}."
-    )
+    return f"A score of under {FEWEST_SEEDS} training seeds is in no rank or verdict; {add}."
 
 
 def _lead(board: Leaderboard, lead: Lead) -> str:
@@ -76,21 +77,21 @@ def _lead(board: Leaderboard, lead: Lead) -> str:
     if row.ties:
         tied = listed([names[label] for label in (row.label, *row.ties)], "rows")
         return f"{tied} tie for first place; {row.name} has {result}{tail}."
-    unit = "percentage points" if board.in_points else "points"
-    margin = _margin(board, lead, lead.environments, unit)
+    margin = _margin(board, lead, lead.environments)
     return f"{row.name} leads with {result}, {margin} over {names[lead.against]}{tail}."
 
 
-def _margin(board: Leaderboard, gap: Lead | Comparison, columns: Sequence[str], unit: str) -> str:
-    """Return a difference with its interval; in one column of returns, in the game's unit."""
-    mark = "" if gap.same_code else OTHER_CODE_MARK
-    returns = board.column(columns[0]).returns if len(columns) == 1 else None
-    if returns is None:
-        interval = "" if gap.low is None else f" {span(gap.low, gap.high)}"
-        return f"{signed(gap.difference)} {unit}{interval}{mark}"
+def _margin(board: Leaderboard, gap: Lead | Comparison, names: Sequence[str]) -> str:
+    """Return a difference with its interval; in one column, in that column's unit."""
+    columns = [board.column(name) for name in names]
+    column, unit = columns[0], " points"
+    if columns[1:]:
+        unit = " percentage points" if any(column.max_points for column in columns) else unit
+        column = replace(column, returns=None, max_points=None)
     shares = (share for share in (gap.difference, gap.low, gap.high) if share is not None)
-    text, *ends = (return_text(share * returns.width, returns, sign=True) for share in shares)
-    return f"{text} [{', '.join(ends)}]{mark}" if ends else text + mark
+    text, *ends = (write_gap(column, share) for share in shares)
+    interval = f" [{', '.join(ends)}]" if ends else ""
+    return text + unit * (not column.returns) + interval + OTHER_CODE_MARK * (not gap.same_code)
 
 
 def _higher_control(board: Leaderboard, row: Row, lead: Lead) -> str:
@@ -108,13 +109,15 @@ def _higher_control(board: Leaderboard, row: Row, lead: Lead) -> str:
 def _result(board: Leaderboard, row: Row, mean: float, environments: Sequence[str]) -> str:
     """Return a row's mean and where it has it; in one game the points that the table shows."""
     names = listed([board.short_names[name] for name in environments], "environments", 2)
-    if len(environments) > 1:
-        return f"{percent(mean)} %{' of the maximum' if board.in_points else ''} over {names}"
-    if returns := board.column(environments[0]).returns:
-        return f"a return of {return_text(returns.to_return(mean), returns)} on {names}"
-    if board.in_points:
+    columns = [board.column(name) for name in environments]
+    of_points = " of the maximum" * any(column.family == "jericho" for column in columns)
+    if columns[1:]:
+        return f"{percent(mean)} %{of_points} over {names}"
+    if columns[0].returns:
+        return f"a return of {write_share(columns[0], mean)} on {names}"
+    if columns[0].max_points:
         return f"{points_text(finished(row)[environments[0]].score or 0.0)} game points on {names}"
-    return f"{percent(mean)} % on {names}"
+    return f"{percent(mean)} %{of_points} on {names}"
 
 
 def _without_rivals(board: Leaderboard) -> list[str]:
@@ -177,7 +180,7 @@ def _describe(board: Leaderboard, pair: Comparison) -> str:
     if pair.is_ahead or pair.stands_out:
         verdict = "clearly ahead of" if pair.difference > 0 else "clearly behind"
     place = board.short_names[pair.environment]
-    margin = _margin(board, pair, [pair.environment], "points")
+    margin = _margin(board, pair, [pair.environment])
     return f"{names[pair.row]} is {verdict} {names[pair.against]} on {place}: {margin}."
 
 

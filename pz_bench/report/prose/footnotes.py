@@ -13,22 +13,9 @@ from pz_bench import scores
 from pz_bench.cell.changes import find_change
 from pz_bench.report.content.board import Environment, Leaderboard, PartRow, Remark, Row
 from pz_bench.report.content.cell_warnings import OTHER_DEFAULTS, OtherDefaults
+from pz_bench.report.content.cells import CHANGED, NO_RESULT, TRAINED_ON, return_text
 from pz_bench.report.content.game_tables import points_notes
-from pz_bench.report.content.headline import (
-    CHANGED_MARK,
-    CONTROL,
-    NO_RESULT,
-    NOT_RUN,
-    PUBLISHED,
-    REFERENCE,
-    SEARCHED,
-    SUCCESS,
-    TIE_MARK,
-    TRAINING_DATA_MARK,
-    is_pairwise,
-    return_text,
-    shows_success,
-)
+from pz_bench.report.content.headline import HIGHEST, is_pairwise, shows_success
 from pz_bench.report.content.names import EARLIER_MARK
 from pz_bench.report.prose.findings import list_doubted, opening, seeds_note
 from pz_bench.report.prose.lists import MOST_NAMES, Place, listed, name_places
@@ -93,21 +80,23 @@ def notes(
 
 
 def legend(board: Leaderboard, columns: Sequence[Environment], *, for_paper: bool = False) -> str:
-    """Return the line under a first table: its unit, and the marks that change how it reads.
+    """Return the line under a first table: what its marks mean.
 
     ``for_paper`` leaves out the advice on seeds.
     """
     if board.standings and board.standings.tables and not for_paper:
         return describe_measure(board.standings)
-    unit = "Game points" if board.in_points else "Percent"
-    if returns := sum(column.returns is not None for column in columns):
-        unit = "Mean return" if returns == len(columns) else f"{unit} or mean return"
-    sentences = [f"{unit}, with 95 % intervals.", *marks(board, columns)]
+    sentences = ["Intervals are 95 %.", *marks(board, columns)]
     names = {column.name for column in columns}
     if sources := dict.fromkeys(
         f.source.rstrip(".") for f in board.quoted if f.environment in names
     ):
         sentences.append(f"Sources: {'; '.join(sources)}.")
+    if any(name in method.points for method in board.published_methods for name in names):
+        sentences.append(
+            f"{HIGHEST.capitalize()}: under other protocols, often with more turns, and mostly "
+            "read second-hand."
+        )
     if any(row.ahead_in for row in _shown_rows(board)):
         sentences.append("Bold: clearly ahead.")
     if for_paper:
@@ -122,7 +111,10 @@ def _shown_rows(board: Leaderboard) -> Sequence[Row | PartRow]:
 def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
     """Return what a reader must know of these columns, in a few words each."""
     shown = [score for column in columns for _, score in board.results(column)]
-    is_trained_on = any(score.on_training_data for score in shown) and not board.in_points
+    is_trained_on = any(score.on_training_data for score in shown)
+    trained_on = f"{TRAINED_ON.capitalize()}: scored on tasks that were trained on."
+    if board.in_points:
+        trained_on = "A trained row is scored in the game that it was trained in."
     names = {column.name for column in columns}
     searched = {score.environment for score in shown if score.searched is not None}
     idle = searched - {s.environment for s in shown if (s.searched or 0.0) >= _HARDLY_SEARCHED}
@@ -130,31 +122,25 @@ def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
     other_defaults = [place for remark in remarks for place in remark.places if place[1] in names]
     texts = (
         (seeds_note(board), any(score.seeds_needed for score in shown)),
-        (f"{TIE_MARK}: not clearly apart.", any(row.ties for row in _shown_rows(board))),
-        (f"{NO_RESULT}: no episode has finished.", any(map(_has_no_result, shown))),
-        ("(…): not ranked.", any(s.status == "unranked" and s.value is not None for s in shown)),
-        (f"{CONTROL}: control.", any(row.control for row in board.rows)),
-        (f"{TRAINING_DATA_MARK}: scored on training data.", is_trained_on),
+        ("Tie: not clearly apart.", any(row.ties for row in _shown_rows(board))),
+        (f"{NO_RESULT.capitalize()}: no episode has finished.", any(map(_has_no_result, shown))),
+        (trained_on, is_trained_on),
         (
-            f"{CHANGED_MARK}: the agent changed while it was scored; train it with `learn`.",
+            f"{CHANGED.capitalize()}: it did so while it was scored; train it with `learn`.",
             any(score.agent_changed for score in shown),
         ),
         (f"{scores.TINY_LABEL}.", any(row.tiny for row in board.rows)),
         (
-            f"{PUBLISHED}: published, not measured here.",
-            any(f.environment in names for f in board.quoted),
-        ),
-        (
             "Return: the game's score has no maximum, is negative or clipped, or never changes.",
             any(column.returns for column in columns),
         ),
-        (f"{SEARCHED.capitalize()}: moves that the search chose.", bool(searched)),
+        ("Searched: moves that the search chose.", bool(searched)),
         (
             f"The planner does not search in {len(idle)} of {len(searched)} columns.",
             bool(idle),
         ),
         (
-            f"{OTHER_CODE_MARK}: compares rows of different code or releases.",
+            "Other code: the two rows were measured with different code or releases.",
             OTHER_CODE_MARK in " ".join(opening(board)),
         ),
     )
@@ -186,7 +172,7 @@ def _signs(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[str]:
     if any(row.ahead_in for row in board.rows):
         yield "A bold score is ahead of every other row but the expert (corrected p < 0.05)."
     if any(shows_success(board, column) for column in columns):
-        yield f"{SUCCESS.capitalize()}: the success rate, beside a score with partial credit."
+        yield "Won: the success rate, beside a score with partial credit."
     if bare := [s for s in shown if s.value is not None and s.low == s.high]:
         single = [score.episodes for score in bare if score.low is None]
         causes = [f"every {'seed' if board.in_points else 'episode'} had the same result"]
@@ -196,11 +182,9 @@ def _signs(board: Leaderboard, columns: Sequence[Environment]) -> Iterator[str]:
     if any(score.failures for score in shown):
         yield "A failed episode counts as 0, unless its request got no reply."
     if kinds := sorted({_REFERENCES[row.algorithm] for row in board.rows if row.anchor}):
-        yield f"{REFERENCE}: a reference without a rank ({', '.join(kinds)})."
+        yield f"References: {', '.join(kinds)}."
     if not all(absent):
         yield f"{ABSENT}: not in the matrix."
-    if any(absent) or any(score.status == "not_run" for score in shown):
-        yield f"{NOT_RUN}: in the matrix, and not measured."
     if any(score.status == "unranked" and score.value is not None for score in shown):
         yield "In parentheses: incomplete or not comparable, so not ranked."
 
@@ -271,9 +255,13 @@ def _by_environment(board: Leaderboard, count: Callable[[Score], int]) -> str:
     return "; ".join(f"{text} ({listed(group, 'environments')})" for text, group in names.items())
 
 
-def warnings(board: Leaderboard) -> list[str]:
-    """Return what may explain a score: the cells' warnings, equal weights, no reward, limits."""
-    sentences = [*list_doubted(board), *_mixed_code(board), *_remarks(board)]
+def warnings(board: Leaderboard, *, by_seed: bool = True) -> list[str]:
+    """Return what may explain a score: the cells' warnings, equal weights, no reward, limits.
+
+    Without ``by_seed``, each kind of warning stands once, and names no seed.
+    """
+    remarks = _remarks(board) if by_seed else _join_remarks(board)
+    sentences = [*list_doubted(board), *_mixed_code(board), *remarks]
     if board.answer_problem:
         sentences.insert(0, f"The matrix's answer is not shown. {board.answer_problem}")
     groups: dict[tuple[str, ...], list[str]] = {}
@@ -303,8 +291,8 @@ def _mixed_code(board: Leaderboard) -> Iterator[str]:
     versions = f" (release{'s' * (len(releases) > 1)} {', '.join(releases)})" if releases else ""
     yield (
         f"The rows of {names} were measured with different code of pz{versions}. A difference "
-        f"between two such rows has a {OTHER_CODE_MARK}: the code may be its cause. To measure a "
-        "row again, add --fresh ALGORITHM to pz-bench run."
+        "between two such rows may come from the code. To measure a row again, add --fresh "
+        "ALGORITHM to pz-bench run."
     )
 
 
@@ -328,6 +316,31 @@ def _remarks(board: Leaderboard) -> Iterator[str]:
             continue
         place = name_places(board, first.places) + (seeds if first.seeds else "")
         yield f"{place}: {first.text.rstrip('.')}{more}."
+
+
+def _join_remarks(board: Leaderboard) -> Iterator[str]:
+    """Yield each kind of warning once, with all its places."""
+    kinds: dict[str, list[Remark]] = {}
+    for remark in board.warnings:
+        if not remark.text.startswith("Stand-in:"):
+            kind = _NUMBER.sub("0", remark.text) if remark.places else remark.text
+            kinds.setdefault(kind, []).append(remark)
+    for alike in kinds.values():
+        places = list(dict.fromkeys(place for remark in alike for place in remark.places))
+        if not places:
+            yield alike[0].text
+            continue
+        warned = {(*place, seed) for r in alike for place in r.places for seed in r.seeds}
+        played = {
+            (row.label, score.environment, seed)
+            for row in board.rows
+            for score in row.scores
+            if (row.label, score.environment) in places
+            for seed in score.seeds
+        }
+        some = ", in some seeds" * bool(warned and played - warned)
+        example = ", for example" * any(remark.text != alike[0].text for remark in alike)
+        yield f"{name_places(board, places)}{some}{example}: {alike[0].text.rstrip('.')}."
 
 
 def _cut_short(board: Leaderboard) -> list[str]:
@@ -368,7 +381,7 @@ def curves_caption(board: Leaderboard) -> str:
     if any(curve.start is not None for curve in board.curves):
         sentences.append("Level line: the start, as a mean over the first tenth of training.")
     sentences.append(
-        "Small panels show one row each, with the others in grey. Dots beside a shared panel are "
-        "the table's scores, which have their own tasks and protocol."
+        "Small panels show one row each, with the others in grey. The table's scores have their "
+        "own tasks and protocol."
     )
     return " ".join(sentences)

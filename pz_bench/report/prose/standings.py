@@ -7,7 +7,8 @@ from dataclasses import replace
 
 from pz_agents.rollout.doubts import describe_doubts
 from pz_bench.protocol.schema import OVERALL
-from pz_bench.report.content.board import Leaderboard, Placing, Standings, StandingTable
+from pz_bench.report.content.board import Leaderboard, Macro, Placing, Standings, StandingTable
+from pz_bench.report.content.cells import mean_cell
 from pz_bench.texttable import ABSENT, Cell, Header, Table, count, mean_text, number, percent, share
 
 DOLLARS = "Dollars"
@@ -20,11 +21,11 @@ def standing_table(standing: StandingTable) -> Table:
     groups = standing.groups if len(standing.groups) > 1 else ()
     has_dollars = any(placing.usd is not None for placing in standing.placings)
     heads = (
-        Header("#", "Place by the overall score"),
+        Header("Place", "By the overall score"),
         Header("Model"),
-        Header(OVERALL, _count_games(standing)),
+        Header(OVERALL, _count_games(standing), note="%"),
         *([Header(DOLLARS, "What the API has billed for this row")] if has_dollars else []),
-        *(Header(name, f"{played} of {total} games") for name, played, total in groups),
+        *(Header(name, f"{played} of {total} games", note="%") for name, played, total in groups),
     )
     lines = []
     for row in standing.placings:
@@ -36,12 +37,12 @@ def standing_table(standing: StandingTable) -> Table:
         cells = (
             number(str(place), place),
             Cell(name, name, row.source or "", "label"),
-            number(mean_text(row.value, row.low, row.high), row.value),
+            mean_cell(Macro(row.value, row.low, row.high)),
             *([dollars] if has_dollars else []),
             *map(share, row.groups if groups else ()),
         )
         lines.append(tuple(replace(cell, strong=is_measured) for cell in cells))
-    return Table(heads, tuple(lines))
+    return Table(heads, tuple(lines)).select(range(0 if standing.has_places else 1, len(heads)))
 
 
 def describe_places(standings: Standings) -> Iterator[str]:
@@ -51,9 +52,12 @@ def describe_places(standings: Standings) -> Iterator[str]:
     for standing, row in (*measured[:_MOST_NAMED], *doubted):
         cost = "" if row.usd is None else f", for ${_usd(row.usd)}"
         games = f" on {_count_games(standing)}" if standing.missing else ""
+        place = f"place {_find_place(standing, row)} of {len(standing.placings)}"
+        place += _neighbors(standing, row)
+        if not standing.has_places:
+            place = "no place, which needs half of the games"
         yield (
-            f"{row.system} scores {mean_text(row.value, row.low, row.high)}{games}{cost}: place "
-            f"{_find_place(standing, row)} of {len(standing.placings)}{_neighbors(standing, row)}"
+            f"{row.system} scores {mean_text(row.value, row.low, row.high)}{games}{cost}: {place}"
             f"{describe_doubts(row.doubts)}."
         )
     for standing, row in measured:
@@ -98,9 +102,8 @@ def list_departures(board: Leaderboard) -> list[str]:
 
 
 def _count_games(standing: StandingTable) -> str:
-    played = sum(games for _, games, _ in standing.groups)
-    total = count(played + len(standing.missing), "game")
-    return f"{played} of {total}" if standing.missing else total
+    total = count(standing.played + len(standing.missing), "game")
+    return f"{standing.played} of {total}" if standing.missing else total
 
 
 def _find_place(standing: StandingTable, row: Placing) -> int:

@@ -78,15 +78,16 @@ def _overall_lines(board: Leaderboard) -> Iterator[dict[str, Any]]:
     """Yield each measured row's score by the protocol; its rank is among the published rows."""
     rows = {row.label.removeprefix(f"{TEMPLATED} · "): row for row in board.rows}
     for table in board.standings.tables if board.standings else ():
-        played, games = (sum(counts) for counts in list(zip(*table.groups, strict=True))[1:])
+        played, games = table.played, table.played + len(table.missing)
         for placing in table.placings:
             if placing.source is None:
                 part = [f"on {played} of {games} games"] * (played < games)
+                rank = 1 + sum(other.value > placing.value for other in table.placings)
                 yield {
                     **_head_of(rows[placing.system]),
                     **{name: getattr(placing, name) for name in ("value", "low", "high", "usd")},
                     **dict.fromkeys(("environment", "column"), OVERALL),
-                    "rank": 1 + sum(other.value > placing.value for other in table.placings),
+                    "rank": rank if table.has_places else None,
                     "status": "ranked",
                     "reason": "; ".join([*part, *placing.changes, *placing.doubts]),
                 }

@@ -194,16 +194,21 @@ def _tabular(table: Table) -> Iterator[str]:
     yield rf"\begin{{tabular}}{{{''.join(sides)}}}"
     yield r"\toprule"
     yield " & ".join(escape(head.text) for head in table.headers) + r" \\"
+    yield from _notes([head.note for head in table.headers])
     for index, row in enumerate(table.rows):
         is_reference = [table.rows[n][0].kind == "reference" for n in (index - 1, index)]
         if index == 0 or is_reference == [False, True]:
             yield r"\midrule"
         yield " & ".join(map(_cell, row)) + r" \\"
-        if any(cell.note for cell in row):
-            notes = (rf"{{\scriptsize {escape(c.note)}}}" if c.note else "" for c in row)
-            yield " & ".join(notes) + r" \\"
+        yield from _notes([cell.note for cell in row])
     yield r"\bottomrule"
     yield r"\end{tabular}}"
+
+
+def _notes(notes: Sequence[str]) -> Iterator[str]:
+    """Yield a line of small text, unless all of it is empty."""
+    if any(notes):
+        yield " & ".join(rf"{{\scriptsize {escape(n)}}}" if n else "" for n in notes) + r" \\"
 
 
 def _cell(cell: Cell) -> str:

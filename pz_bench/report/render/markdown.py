@@ -1,4 +1,7 @@
-"""The Markdown page: the answer, the first tables and one picture; the rest folds away."""
+"""The Markdown page: the answer, the first tables, one picture, and what changes how they read.
+
+Tests of pairs, each environment's details and lists of seeds are in the HTML page and the JSON.
+"""
 
 from __future__ import annotations
 
@@ -6,14 +9,16 @@ import html
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from urllib.parse import quote
 
 from pz_bench.report.content import tables
 from pz_bench.report.content.board import Leaderboard
 from pz_bench.report.content.headline import first_tables, headline_columns
 from pz_bench.report.prose import findings, footnotes, protocol, standings
-from pz_bench.report.prose.definitions import definitions
-from pz_bench.texttable import Cell, Table
+from pz_bench.report.prose.definitions import define_scores
+from pz_bench.report.prose.left_out import list_lacks
+from pz_bench.texttable import Bar, Cell, Header, Table
 from pz_envs._terminal import printable
 
 _ENTITIES = str.maketrans({"&": "&amp;", "<": "&lt;", "~": "&#126;", "$": "&#36;"})
@@ -25,6 +30,7 @@ _PLOTS = {
     "cost": "Score by sampled tokens",
     "profiles": "Performance profiles",
 }
+_BAR_LETTERS = 25
 
 
 def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
@@ -37,66 +43,75 @@ def to_markdown(board: Leaderboard, pictures: Sequence[str] = ()) -> str:
     columns = headline_columns(board)
     images = _images(pictures)
     shown = 0 if board.standings else 1  # the plots have pz's own mean, not the leaderboard's
+    first = list(_first_tables(board))
+    shading = " Bars are shaded over the interval." * any("░" in part for part in first)
     parts = [
-        f"# {_escape(board.title)}",
-        f"**{_escape(board.question)}**" if board.question else "",
+        f"# {escape(board.title)}",
+        f"**{escape(board.question)}**" if board.question else "",
         _paragraph(" ".join(findings.opening(board))),
-        *_first_tables(board),
-        _paragraph(footnotes.legend(board, columns)),
+        *first,
+        _paragraph(footnotes.legend(board, columns) + shading),
+        "\n".join(
+            f"- {_paragraph(sentence)}" + (f" To add it: {_code(command)}" if command else "")
+            for sentence, command in list_lacks(board)
+        ),
         *images[:shown],
     ]
     if departures := standings.list_departures(board):
         parts += ["## Departures from the original", _bullets(departures)]
-    notes = [*findings.further_findings(board), *footnotes.notes(board, columns)]
+    notes = [*findings.further_findings(board), *footnotes.notes(board, columns), *_left_out(board)]
     if any(name.endswith("-training.svg") for name in pictures):
         notes.append(f"Learning curves. {footnotes.curves_caption(board)}")
-    command = shlex.join(["pz-bench", "view", "ROW", "--suite", board.suite, "--failed"])
-    failures = f"Why episodes failed: {_code(command)}" if board.origin else ""
-    parts.append(_fold("Notes", [_bullets(notes), failures]))
-    if warnings := footnotes.warnings(board):
+    view = shlex.join(["pz-bench", "view", "ROW", "--suite", board.suite, "--failed"])
+    failures = f"Why episodes failed: {_code(view)}" if board.origin else ""
+    parts.append(_fold("Notes", [_bullets([*notes, *define_scores(board)]), failures]))
+    if warnings := footnotes.warnings(board, by_seed=False):
         parts.append(_fold(f"Warnings ({len(warnings)})", [_bullets(warnings)]))
-    parts.append(_fold("Protocol", [_escape(protocol.paragraph(board)), *_versions(board)]))
+    parts.append(_fold("Protocol", [escape(protocol.paragraph(board))]))
     if images[shown:]:
         parts.append(_fold("More plots", images[shown:]))
-    for section in tables.sections(board):
-        content = [_table(section.table, section.code), _escape(section.note)]
-        parts.append(_fold(section.title, [f'<a id="{section.anchor}"></a>', *content]))
-    parts.append(_fold("Each environment", _environments(board)))
-    if board.left_out:
-        parts.append(_fold("Left out", [_bullets(board.left_out)]))
-    parts.append(_fold("Definitions", _definitions(board)))
+    for section in tables.short_sections(board):
+        parts.append(_fold(section.title, [pipe_table(section.table), escape(section.note)]))
+    command = shlex.join(["pz-bench", "report", "--suite", board.suite])
+    parts.append(
+        f"Tests of pairs, settings, seeds and definitions are in {escape(board.suite)}.json, and "
+        f"on the HTML page that {_code(command)} writes."
+    )
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
 def _first_tables(board: Leaderboard) -> Iterator[str]:
     for section in first_tables(board):
-        yield f"## {_escape(section.title)}" if section.title else ""
-        yield from (_table(section.table), _paragraph(section.note))
+        yield f"## {escape(section.title)}" if section.title not in ("", board.title) else ""
+        yield from (pipe_table(_with_bars(section.table)), _paragraph(section.note))
 
 
-def _environments(board: Leaderboard) -> Iterator[str]:
-    for environment in board.environments:
-        if any(score.episodes for _, score in board.results(environment)):
-            yield f"### {_escape(environment.short)}"
-            yield _table(tables.details(board, environment))
-        published = tables.published(board, environment)
-        if published.rows:
-            yield _fold("Published figures, not ranked", [_table(published)])
+def _with_bars(table: Table) -> Table:
+    """Return the table with a column of bars, if only its last column has any."""
+    drawn = {column for row in table.rows for column, cell in enumerate(row) if cell.bar}
+    if drawn != {len(table.headers) - 1}:
+        return table
+    rows = (
+        (*row[:-1], replace(row[-1], note=""), Cell(_draw(row[-1].bar)), Cell(row[-1].note))
+        for row in table.rows
+    )
+    wider = Table((*table.headers, Header(""), Header("")), tuple(rows))
+    return wider.select(range(len(table.headers) + 1 + any(row[-1].note for row in table.rows)))
 
 
-def _versions(board: Leaderboard) -> Iterator[str]:
-    yield _escape(f"Each row's settings are in {board.suite}.json.")
-    if board.versions:
-        versions = (f"{name} {', '.join(texts)}" for name, texts in board.versions.items())
-        yield _escape(f"Versions: {'; '.join(versions)}.")
+def _draw(bar: Bar | None) -> str:
+    """Return a bar of letters: solid up to the interval, and shaded over it."""
+    if bar is None:
+        return ""
+    ends = (bar.value if end is None else end for end in (bar.low, bar.high))
+    low, high = (round(_BAR_LETTERS * min(max(end, 0.0), 1.0)) for end in ends)
+    return "█" * low + "░" * (high - low)
 
 
-def _definitions(board: Leaderboard) -> Iterator[str]:
-    for link, title, text in definitions(board):
-        yield f'<a id="{html.escape(link)}"></a>**{_escape(title)}.** {_escape(text)}'
-    if sources := tables.published_sources(board):
-        yield '<a id="published"></a>**Published figures.** Conditions differ from ours.'
-        yield _bullets(sources)
+def _left_out(board: Leaderboard) -> Iterator[str]:
+    for first in board.left_out[:1]:
+        more = len(board.left_out) - 1
+        yield first + f" ({more} more such notes in {board.suite}.json)" * bool(more) + "."
 
 
 def _images(pictures: Sequence[str]) -> list[str]:
@@ -119,35 +134,33 @@ def _bullets(lines: Iterable[str]) -> str:
 
 def _paragraph(text: str) -> str:
     """Return escaped text; one that begins like a list item or a heading stays text."""
-    return re.sub(r"^(\d*)([-+.)#])", r"\1\\\2", _escape(text))
+    return re.sub(r"^(\d*)([-+.)#])", r"\1\\\2", escape(text))
 
 
-def _table(table: Table, code: Sequence[int] = ()) -> str:
-    """Return a pipe table; columns in ``code`` are set as code."""
-    heads = [
-        f"[{_escape(head.text)}](#{quote(head.link)})" if head.link else _escape(head.text)
-        for head in table.headers
-    ]
+def pipe_table(table: Table) -> str:
+    """Return a table; notes stand on a line of their own, in small letters."""
+    heads = [_with_note(escape(head.text), head.note) for head in table.headers]
     align = ["---:" if table.is_numeric(column) else "---" for column in range(len(heads))]
-    rows = [[_cell(cell, column in code) for column, cell in enumerate(row)] for row in table.rows]
+    rows = [list(map(_cell, row)) for row in table.rows]
     return "\n".join(f"| {' | '.join(cells)} |" for cells in (heads, align, *rows))
 
 
-def _cell(cell: Cell, code: bool) -> str:
-    if code and cell.text:
-        return _code(cell.text)
-    text = _escape(cell.text)
-    text = f"**{text}**" if cell.strong else text
-    return f"{text}<br>{_escape(cell.note)}" if cell.note else text
+def _cell(cell: Cell) -> str:
+    text = escape(cell.text)
+    return _with_note(f"**{text}**" if cell.strong else text, cell.note)
+
+
+def _with_note(text: str, note: str) -> str:
+    return f"{text}<br><sub>{escape(note)}</sub>" if note else text
 
 
 def _code(text: str) -> str:
     """Return ``text`` as code; parsers disagree on backticks, bars and tags within backticks."""
     line = _one_line(text)
-    return f"<code>{_escape(line)}</code>" if re.search(r"[`|<\\]", line) else f"`{line}`"
+    return f"<code>{escape(line)}</code>" if re.search(r"[`|<\\]", line) else f"`{line}`"
 
 
-def _escape(text: str) -> str:
+def escape(text: str) -> str:
     """Return ``text`` as one line in which no character is markup.
 
     A backslash escapes only a few characters in Python-Markdown. The others become entities, which

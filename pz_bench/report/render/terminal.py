@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.text import Text
 
+from pz_bench.protocol.schema import OVERALL
 from pz_bench.report.content import replication, tables
 from pz_bench.report.content.board import Environment, Leaderboard
 from pz_bench.report.content.headline import headline, headline_columns, standing_sections, turn
@@ -28,6 +30,7 @@ from pz_bench.texttable import (
 from pz_envs._terminal import printable
 
 _MOST_COMPARISONS = 6
+_NOTE_WIDTH = 11
 _MOST_LINES = 6
 """Lines after the table. The command adds two: where the page is, and what to type next."""
 
@@ -69,10 +72,11 @@ class _Standing:
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         """Yield the table."""
-        form = fit_table(self.title, self.table, always=3)
+        always = 1 + [head.text for head in self.table.headers].index(OVERALL)
+        form = fit_table(self.title, self.table, always)
         if not form.fits(console, options.max_width):
-            kept = range(3 + (DOLLARS in form.names))
-            form = fit_table(self.title, self.table.select(kept), always=3)
+            kept = range(always + (DOLLARS in form.names))
+            form = fit_table(self.title, self.table.select(kept), always)
         yield form
 
 
@@ -119,6 +123,7 @@ def _details(board: Leaderboard) -> list[tuple[str, str]]:
     notes = [*footnotes.marks(board, board.columns), *footnotes.notes(board, board.columns)]
     lines = [(note, "dim") for note in notes]
     lines += [(f"Warning: {warning}", "yellow") for warning in footnotes.warnings(board)]
+    lines += [(f"Left out: {sentence}", "yellow") for sentence in board.absent]
     for head, table in (("Not run", tables.not_run(board)), ("Not ranked", tables.unranked(board))):
         for row in table.rows:
             environment, name, reason, command = (cell.text for cell in row)
@@ -155,13 +160,10 @@ class _Headline:
         is_wide = len(self.columns) > max(6, len(board.rows))
         if board.question:
             yield Text(printable(board.question), style="bold")
-        unit = "game points" if board.in_points else "percent"
-        if returns := sum(column.returns is not None for column in self.columns):
-            unit = "mean return" if returns == len(self.columns) else f"{unit} or mean return"
-        if len(self.columns) < len(board.columns):
-            unit = f"{len(self.columns)} of {len(board.columns)} environments, {unit}"
-        with_intervals = f"{board.title} ({unit}, with 95 % intervals)"
-        bare = f"{board.title} ({unit}; the page has the intervals)"
+        is_cut = len(self.columns) < len(board.columns)
+        shown = f"{len(self.columns)} of {len(board.columns)} environments; " * is_cut
+        with_intervals = f"{board.title} ({shown}with 95 % intervals)"
+        bare = f"{board.title} ({shown}the page has the intervals)"
         for title, table in ((with_intervals, full), (bare, _without_intervals(full))):
             forms = [fit_table("", table, always=3), fit_table("", turn(table), always=2)]
             for form in reversed(forms) if is_wide else forms:
@@ -190,10 +192,14 @@ def _part(table: Table, columns: Sequence[int]) -> Table:
 
 
 def _without_intervals(table: Table) -> Table:
-    """Return the table with bare numbers, and with success rates as whole numbers."""
+    """Return the table with bare numbers, and with narrow notes that have whole numbers."""
+
+    def narrow(note: str) -> str:
+        whole = re.sub(r"([\d.]+) %", lambda rate: f"{float(rate[1]):.0f}%", note)
+        return textwrap.fill(whole, _NOTE_WIDTH, break_long_words=False)
 
     def shorten(cell: Cell) -> Cell:
-        note = re.sub(r"([\d.]+) %", lambda rate: f"{float(rate[1]):.0f}%", cell.note)
-        return replace(cell, text="".join(split_interval(cell)[::2]), note=note)
+        return replace(cell, text="".join(split_interval(cell)[::2]), note=narrow(cell.note))
 
-    return Table(table.headers, tuple(tuple(map(shorten, row)) for row in table.rows))
+    heads = tuple(replace(head, note=narrow(head.note)) for head in table.headers)
+    return Table(heads, tuple(tuple(map(shorten, row)) for row in table.rows))
