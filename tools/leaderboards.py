@@ -5,15 +5,16 @@
 
 The question, the answer and the layout are those of today's built-in matrix. Where they were
 edited, they are written into the store too, so that `pz-bench report --check` holds. The repository
-keeps Markdown, CSV, JSON, the pictures that the Markdown shows, and a front page, README.md. As a
-hook of MkDocs, this file adds the rest to the site, as leaderboards/SUITE.html and so on.
+keeps Markdown, CSV, JSON and the pictures that the Markdown shows; results.py then writes the pages
+that quote them. As a hook of MkDocs, this file adds the rest to the site, as
+leaderboards/SUITE.html and so on.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import re
+import runpy
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -29,16 +30,6 @@ from pz_envs.files import write_atomic
 LEADERBOARDS = Path(__file__).resolve().parents[1] / "leaderboards"
 
 _PAGE = ("question", "answer", "tables", "published", "controls", "claims")
-
-_FIRST = ("quickstart", "priorzero", "reflection", "study", "public-games", "untuned-games")
-_INTRODUCTION = """# Leaderboards
-
-<!-- Written by tools/leaderboards.py. -->
-
-Each table answers one question; its page has the controls, the caveats and the protocol. Brackets
-are 95 % intervals. `pz-bench run --matrix NAME` measures a table again.
-[Results](../docs/results.md) says what each method was tuned on.
-"""
 
 
 def suites() -> list[str]:
@@ -65,23 +56,6 @@ def update_store(suite: str) -> None:
             paths = sorted(filter(Path.is_file, runs.rglob("*")))
             files = ((path.relative_to(runs).as_posix(), path.read_bytes()) for path in paths)
             write_atomic(archive, pack.compress(files))
-
-
-def front_page() -> str:
-    """Return README.md: each committed table's question, the start of its answer, and a picture."""
-    sections = [_INTRODUCTION]
-    for suite in sorted(suites(), key=lambda name: [*_FIRST, name].index(name)):
-        board = json.loads((LEADERBOARDS / f"{suite}.json").read_bytes())
-        answer = " ".join(re.split(r"(?<=\.) (?=[A-Z])", board["answer"])[:2])
-        mark = " §: rows of different code." if "§" in answer else ""
-        has_curves = (LEADERBOARDS / f"{suite}-training.svg").is_file()
-        words, kind = ("Learning curves", "training") if has_curves else ("Scores", "scores")
-        sections.append(
-            f"## [{board['title']}]({suite}.md)\n\n**{board['question']}**\n\n"
-            f"{answer}{mark} More in [`{suite}`]({suite}.md).\n\n"
-            f"![{words} of {suite}]({suite}-{kind}.svg)\n"
-        )
-    return "\n".join(sections)
 
 
 def all_files(names: Sequence[str]) -> Iterator[tuple[str, bytes]]:
@@ -129,4 +103,4 @@ if __name__ == "__main__":
     if not arguments.all:
         for suite in arguments.suites or suites():
             update_store(suite)
-        write_atomic(LEADERBOARDS / "README.md", front_page())
+        runpy.run_path(str(Path(__file__).with_name("results.py")), run_name="__main__")

@@ -4,7 +4,8 @@ name: priors
 title: A pretrained model as the planner's prior
 question: Does a pretrained model help the planner, and can the planner teach a language model?
 answer: >-
-  A learned prior helps, but pretraining adds little to it. After 256 episodes of TWC with one object,
+  A learned prior helps, but pretraining adds little to it. After 256 episodes of TextWorld
+  Commonsense (TWC) with one object,
   the planner scores {pretrained prior @ TWC, one object} % with a prior on SmolLM2-135M, {random
   weights @ TWC, one object} % with one on random weights, and {no prior @ TWC, one object} %
   without. The planner does not search TWC, and adds

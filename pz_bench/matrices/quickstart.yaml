@@ -5,10 +5,11 @@ name: quickstart
 title: Quickstart
 question: What do one or two minutes of training on a CPU change?
 answer: >-
-  PriorZero wins {priorzero @ NumberLine} % in NumberLine, where its prior, the small language model
-  mini, wins {zeroshot @ NumberLine} %. From random weights, the planner learns to win {planner @
-  Sokoban 6×6} % of Sokoban levels in new rooms, and GRPO takes mini from {zeroshot @ Generated
-  households} to {grpo @ Generated households} % of the household tasks. This is a demonstration with
+  From random weights, the planner learns to win {planner @ Sokoban 6×6} % of Sokoban levels in new
+  rooms. GRPO takes the small language model mini from {zeroshot @ Generated households} to {grpo @
+  Generated households} % of the household tasks. PriorZero wins {priorzero @ NumberLine} % of the
+  NumberLine tasks that it trained on; random play wins {random @ NumberLine} %.
+  This is a demonstration with
   one seed: games and steps were chosen after trials on the scored tasks.
 seeds: [0]
 controls: ["planner, search switched off"]
@@ -17,7 +18,7 @@ tables:
     columns: ["Zork1*"]
     note: >-
       The preset exploring trains for 1,500 environment steps, and is scored in the same fixed game.
-      Its prior is mini-prior, which never saw Zork. The maximum is 350 points. The table priorzero
+      Its prior is mini-prior, which never saw Zork. The table priorzero
       has longer runs, and published scores.
   - title: Planning in a learned model
     columns: [Sokoban 6×6]

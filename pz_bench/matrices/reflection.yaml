@@ -4,7 +4,7 @@ name: reflection
 title: What R3L's reflection is worth
 question: When does reflecting on a lost episode beat learning from rewards alone?
 answer: >-
-  When wins are rare and the game states the correction. With six keys, R3L wins {r3l @ 6 keys,
+  When wins are rare and the game states the correction. In the game Vault with six keys, R3L wins {r3l @ 6 keys,
   correction} %: {r3l > grpo @ 6 keys, correction} points more than GRPO. The best row that learns
   from wins alone has {opmd-reweight @ 6 keys, correction} %. R3L without advice, at a lower
   learning rate, has {r3l without advice @ 6 keys, correction} %. With ten keys R3L learns the game
@@ -15,8 +15,8 @@ answer: >-
   advice ({r3l ~ r3l without advice @ 3 keys, correction} %); GRPO has {grpo @ 3 keys, correction}
   %, and its seeds differ widely. R3L ties with GRPO where the game only names the mistake ({r3l ~
   grpo @ 6 keys, mistake} %), and where it says nothing ({r3l ~ grpo @ 6 keys, no feedback} %). The
-  game was built for this table and gives the answer away: it prints the right key, and the start
-  was taught to copy that into its report. So the gain comes from reading, not from reasoning.
+  game was built for this table and gives the answer away: it prints the right key, and the initial
+  model was taught to copy that into its report. So the gain comes from reading, not from reasoning.
 seeds: [0, 1, 2, 3, 4]
 defaults:
   episodes: all

@@ -16,10 +16,11 @@ import pytest
 from matplotlib.image import imsave
 from sweeps import sweep_all_but
 
-from pz_bench import report, store, texttable
+from pz_bench import report, store
 from pz_bench.matrix import load_matrix
 from pz_bench.report._check import number_differences
 from pz_bench.report.content.answer import FIGURE
+from pz_bench.report.content.cells import score_cell
 from pz_bench.report.plots.curves import trained_environments
 from pz_bench.store.pack import unpack
 from pz_envs._formats import NewerFormatError
@@ -27,6 +28,7 @@ from pz_envs._formats import NewerFormatError
 ROOT = Path(__file__).parents[2]
 LEADERBOARDS = ROOT / "leaderboards"
 TOOL = runpy.run_path(str(ROOT / "tools" / "leaderboards.py"))
+RESULTS = runpy.run_path(str(ROOT / "tools" / "results.py"))
 SUITES = TOOL["suites"]()
 
 
@@ -43,10 +45,25 @@ def test_the_repository_keeps_stores_tables_and_the_pictures_they_show():
     assert set(listed.split()) <= {*kept, "README.md"}
 
 
-def test_the_front_page_is_that_of_the_committed_tables():
-    page = (LEADERBOARDS / "README.md").read_text("utf-8")
-    assert page == TOOL["front_page"]()
-    assert all((LEADERBOARDS / link).is_file() for link in re.findall(r"\]\((.*?)\)", page))
+def test_the_pages_that_quote_results_have_those_of_the_committed_tables():
+    for path, text in RESULTS["pages"]().items():
+        assert path.read_text("utf-8") == text, "run: python tools/results.py"
+        links = re.findall(r"\]\(([\w./-]+)[#)]", text)
+        assert [link for link in links if not (path.parent / link).exists()] == []
+
+
+def test_every_table_but_the_demonstration_and_the_tuning_answers_a_question():
+    asked = {entry["suite"] for entry in RESULTS["LIST"]["questions"]}
+    assert asked == {*SUITES} - {"quickstart", "study-rates"}
+
+
+def test_a_question_gets_the_strongest_control_also_if_it_names_a_weaker_one():
+    board = RESULTS["read_board"]("reflection")
+    column = next(column for column in board.environments if column.short == "6 keys, correction")
+    entry = {"row": "r3l", "controls": {"grpo": "GRPO"}}
+    assert RESULTS["find_strongest"](entry, board, column).label == "grpo with partial rewards"
+    with pytest.raises(ValueError, match="gpro"):
+        RESULTS["find_strongest"](entry | {"controls": {"gpro": ""}}, board, column)
 
 
 @pytest.mark.sweep
@@ -82,7 +99,7 @@ def test_a_committed_table_has_the_numbers_of_its_store(suite, tmp_path):
     for row in board.rows:
         for score in row.scores:
             if score.value is not None:
-                assert texttable.mean_text(score.value, score.low, score.high) in written["md"]
+                assert score_cell(row, board.column(score.environment)).text in written["md"]
 
 
 @pytest.mark.parametrize("suite", SUITES)

@@ -1,0 +1,156 @@
+"""Writes the list of results, tools/results.yaml, into the pages that show them.
+
+    python tools/results.py
+
+The READMEs get its tables, docs/results.md its questions, and leaderboards/README.md both, each
+between the lines `<!-- results -->` and `<!-- end of results -->`. Every figure is read from a
+committed leaderboards/SUITE.json, which tests hold against its store.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+import re
+import typing
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pydantic
+import yaml
+
+from pz_bench.report.content.board import Environment, Leaderboard, Row
+from pz_bench.report.content.cells import score_cell, unit_name
+from pz_bench.report.content.headline import first_tables
+from pz_bench.report.render.markdown import pipe_table
+from pz_bench.texttable import Cell, Header, Table, percent, split_interval
+from pz_envs.files import write_atomic
+
+ROOT = Path(__file__).resolve().parents[1]
+LIST = yaml.safe_load(Path(__file__).with_suffix(".yaml").read_text("utf-8"))
+
+_PART = re.compile(r"(?<=<!-- results -->\n).*?(?=<!-- end of results -->)", re.DOTALL)
+_BASELINES = {"random": "random play", "zeroshot": "the initial model"}
+_INTERVALS = "Brackets are 95 % intervals."
+
+Entry = Mapping[str, Any]
+
+
+@functools.cache
+def read_board(suite: str) -> Leaderboard:
+    """Return a committed leaderboard; reading its JSON is much quicker than building it."""
+    values = json.loads((ROOT / "leaderboards" / f"{suite}.json").read_bytes())
+    types = typing.get_type_hints(Leaderboard)
+    names = types.keys() & values.keys()
+    return Leaderboard(
+        **{n: pydantic.TypeAdapter(types[n]).validate_python(values[n]) for n in names}
+    )
+
+
+def write_questions() -> str:
+    """Return the table of all questions and answers."""
+    lines = ["| Question | Game | Score | Strongest control | Answer |", "|---|---|---:|---|---|"]
+    for entry in LIST["questions"]:
+        question = f"[{entry['question']}](leaderboards/{entry['suite']}.md)"
+        figures = _write_figures(entry) if "row" in entry else (entry["game"], "", "")
+        lines.append(f"| {' | '.join((question, *figures, entry['answer']))} |")
+    return "\n".join(lines)
+
+
+def _write_figures(entry: Entry) -> tuple[str, str, str]:
+    """Return a question's game with its unit, its score, and its strongest control."""
+    board, is_won = read_board(entry["suite"]), entry.get("won", False)
+    rows = {row.label: row for row in board.rows}
+    column = {column.short: column for column in board.environments}[entry["column"]]
+
+    def write(row: Row) -> str:
+        if is_won:
+            return percent(row.score(column.name).success_rate)
+        value, interval, _ = split_interval(score_cell(row, column))
+        return f"{value}&nbsp;<sub>{interval.replace(' ', '&nbsp;')}</sub>" if interval else value
+
+    control = find_strongest(entry, board, column)
+    name = entry.get("controls", {}).get(control.label) or _BASELINES.get(control.algorithm)
+    unit = "% won" if is_won else unit_name(column)
+    return (
+        f"{entry['game']}<br><sub>{unit}</sub>",
+        write(rows[entry["row"]]),
+        f"{write(control)}<br><sub>{name or control.name}</sub>",
+    )
+
+
+def find_strongest(entry: Entry, board: Leaderboard, column: Environment) -> Row:
+    """Return the best of a question's controls, the table's, random play and the initial model."""
+    named = entry.get("controls", {})
+    scores = {row.label: score for row, score in board.results(column) if score.status == "ranked"}
+    if unknown := {entry["row"], *named} - scores.keys():
+        raise ValueError(f"{board.suite} has no score of {sorted(unknown)} in {column.short}")
+    controls = (
+        row
+        for row in board.rows
+        if row.label in scores and row.label not in entry.get("not_controls", ())
+        if row.label in named or row.control or row.algorithm in _BASELINES
+    )
+    measure = "success_rate" if entry.get("won") else "value"
+    return max(controls, key=lambda row: getattr(scores[row.label], measure))
+
+
+def write_tables(level: str, *, chinese: bool = False) -> str:
+    """Return the list's tables under headings of this ``level``."""
+    parts = []
+    for entry in LIST["tables"]:
+        table = pipe_table(_shorten(read_board(entry["suite"]), entry.get("names", {})))
+        table, texts = f"{table}\n\n{_INTERVALS}", entry["zh"] if chinese else entry
+        for english in sorted(LIST["zh"], key=len, reverse=True) if chinese else ():
+            table = table.replace(english, LIST["zh"][english])
+        parts.append(f"{level} [{texts['title']}](leaderboards/{entry['suite']}.md)")
+        parts.append(f"{table} {texts['note']}")
+    return "\n\n".join(parts)
+
+
+def _shorten(board: Leaderboard, names: Mapping[str, str]) -> Table:
+    """Return a leaderboard's first table without ranks and mean, and with small intervals."""
+    table = first_tables(board)[0].table
+    scores = [n for n, head in enumerate(table.headers) if head.text in board.short_names.values()]
+
+    def name(rank: Cell, label: Cell) -> Cell:
+        is_measured = rank.text != "published"
+        text = names.get(str(label.sort), label.text) if is_measured else label.text
+        is_said = rank.text[0].isdigit() or rank.text in text
+        return Cell(text, note="" if is_said else rank.text)
+
+    def figure(cell: Cell) -> Cell:
+        value, interval, rest = split_interval(cell)
+        return replace(cell, text=value + rest, note=f"{interval} {cell.note}".strip())
+
+    rows = ((name(*row[:2]), *(figure(row[n]) for n in scores)) for row in table.rows)
+    return Table((Header("Method"), *(table.headers[n] for n in scores)), tuple(rows))
+
+
+def pages() -> dict[Path, str]:
+    """Return each page that shows results, with today's."""
+    parts = {
+        "README.md": write_tables("###"),
+        "README.zh.md": write_tables("###", chinese=True),
+        "docs/results.md": write_questions(),
+        "leaderboards/README.md": f"{write_questions()}\n\n{write_tables('##')}",
+    }
+    return {ROOT / name: _fill(ROOT / name, part) for name, part in parts.items()}
+
+
+def _fill(page: Path, part: str) -> str:
+    """Return a page with ``part`` between its markers; the links in that begin at the root."""
+    part = re.sub(r"(?<=\]\()[\w./-]+", lambda m: os.path.relpath(ROOT / m[0], page.parent), part)
+    text, found = _PART.subn(lambda _: f"\n{part}\n\n", page.read_text("utf-8"))
+    if found != 1:
+        raise ValueError(f"{page} needs one <!-- results --> and one <!-- end of results -->")
+    return text
+
+
+if __name__ == "__main__":
+    for path, content in pages().items():
+        write_atomic(path, content)
+        print(path)

@@ -1,0 +1,155 @@
+# The one list of results. `python tools/results.py` writes it into the READMEs, docs/results.md and
+# leaderboards/README.md. Write no measured figure here: all are read from leaderboards/SUITE.json.
+
+# The tables that the READMEs and the front page show: the first one of each suite.
+#   names: what to call rows, by their labels.
+tables:
+  - suite: priorzero
+    title: PriorZero in text adventures
+    names:
+      priorzero exploring: PriorZero
+      unizero exploring: UniZero (no prior)
+      its policy head alone: PriorZero's policy head alone
+      its prior alone: PriorZero's prior alone
+      no fitting or safe ending: PriorZero without fitting and safe ending
+      go-explore: Go-Explore
+    note: >-
+      Each method trains for 10,000 turns, and is scored in the same game with the same game seed.
+      PriorZero and UniZero have the preset `exploring`, which was
+      [tuned on both games](docs/results.md#what-was-tuned-on). Zork I is release 88; pz downloads
+      release 119. The published scores have [other protocols](docs/results.md#beside-published-figures).
+    zh:
+      title: PriorZero 在文字冒险游戏中
+      note: >-
+        各方法训练 10,000 回合，并在同一游戏中用同一游戏种子评分。PriorZero 和 UniZero 使用预设
+        `exploring`，它[在这两个游戏上调过参](docs/results.md#what-was-tuned-on)。Zork I 为第 88 版；pz
+        下载的是第 119 版。已发表的成绩使用[其他评测协议](docs/results.md#beside-published-figures)。
+
+# The questions, in the order of the page. Each has one row of its suite in one column.
+#   controls: further rows that could explain the score, with their names. The strongest is shown,
+#     of these, the table's own controls, random play and the untrained model.
+#   not_controls: the table's controls that explain nothing, such as a teacher.
+#   won: show the success rate, where the score has partial credit.
+#   Without `row`, the question is about the whole table, and has no figure.
+questions:
+  - suite: priorzero
+    question: Does PriorZero learn a text adventure?
+    game: Zork I
+    row: priorzero exploring
+    column: Zork1
+    controls: {go-explore: Go-Explore, its prior alone: its prior alone}
+    answer: Yes, by exploration. Go-Explore does as well without a network.
+  - suite: priorzero
+    question: Does PriorZero's small prior help?
+    game: Zork I
+    row: priorzero exploring
+    column: Zork1
+    controls: {unizero exploring: no prior}
+    answer: Not measurably.
+  - suite: priorzero
+    question: Does PriorZero's search help?
+    game: Zork I
+    row: priorzero exploring
+    column: Zork1
+    controls: {its policy head alone: its policy head}
+    answer: Not measurably.
+  - suite: priorzero
+    question: Does PriorZero learn without directed exploration?
+    game: Detective
+    row: priorzero
+    column: Detective
+    controls: {unizero: UniZero, mini-prior alone: its prior alone}
+    answer: Yes, in this easy game. UniZero does as well without a prior.
+  - suite: study
+    question: Does GRPO on a small model beat imitation?
+    game: ALFWorld's unseen games
+    row: grpo
+    column: ALFWorld unseen
+    controls: {dagger: imitation (DAgger)}
+    answer: No. It beats shuffled rewards, and ties with eight other RL algorithms.
+  - suite: study
+    question: Does GRPO learn arithmetic puzzles?
+    game: Countdown
+    row: grpo
+    column: Countdown (3 numbers)
+    answer: It learns to try more often. A blind search does better.
+  - suite: pretrained
+    question: Does GRPO train SmolLM2-135M in 120 episodes?
+    game: BabyAI
+    row: grpo
+    column: BabyAI
+    controls: {"lookahead, no prior": lookahead without a language model}
+    not_controls: [teacher]
+    answer: It beats the initial model, but not a method that has no language model.
+  - suite: reflection
+    question: Does R3L's reflection help when wins are rare?
+    game: Vault with six keys, a game built for it
+    row: r3l
+    column: 6 keys, correction
+    controls: {grpo with partial rewards: GRPO with partial rewards}
+    answer: It beats learning from wins alone. Partial rewards do about as well.
+  - suite: any-game
+    question: Does the planner learn a puzzle from scratch?
+    game: Sokoban in new rooms
+    row: planner
+    column: Sokoban 6×6, new rooms
+    controls: {breadth-first search: breadth-first search in its model}
+    answer: Yes, through its world model. A plain search in that model does as well.
+  - suite: public-games
+    question: Does the planner's search help against an opponent?
+    game: Connect Four 6 × 5
+    row: planner
+    column: ConnectFour
+    controls: {planner without search: no search}
+    answer: Not clearly.
+  - suite: public-games
+    question: Does the planner learn TextWorldExpress?
+    game: MapReader
+    row: planner
+    column: TWX-MapReader
+    won: true
+    answer: Most games. It rarely wins Arithmetic, Sorting and Cooking.
+  - suite: untuned-games
+    question: Does the planner learn games that it was not tuned on?
+    game: TextArena's Secretary
+    row: planner
+    column: Secretary
+    answer: Two of four. It stays near random play in the others.
+  - suite: priors
+    question: Does a pretrained model give the planner a better prior?
+    game: TextWorld Commonsense
+    row: pretrained prior
+    column: TWC, one object
+    controls: {random weights: a prior on random weights}
+    answer: Hardly. A learned prior helps, with or without pretraining.
+  - suite: new-tasks
+    question: Does the lookahead's search help on new tasks?
+    game: ALFWorld's unseen games
+    row: lookahead
+    column: ALFWorld unseen
+    controls: {"lookahead, no search": no search}
+    not_controls: ["lookahead, while a copy of its prior is tuned"]
+    answer: Not clearly. In WebShop it adds partial credit.
+
+# The tables' words in README.zh.md.
+zh:
+  Method: 方法
+  points of: 得分，满分
+  "% of max": 占满分的 %
+  "% won": "% 获胜"
+  "% solved": "% 解出"
+  seen in training: 训练中见过
+  not run: 未运行
+  no update: 无更新
+  control: 对照
+  reference: 参照
+  highest published: 已发表的最高分
+  published: 已发表
+  best of a run: 单次运行的最好成绩
+  steps: 步
+  random: 随机策略
+  (no prior): （无先验）
+  "'s policy head alone": " 仅用策略头"
+  "'s prior alone": " 仅用先验"
+  without fitting and safe ending: 不做拟合与安全收尾
+  Brackets are 95 % intervals.: 方括号内为 95 % 置信区间。
