@@ -636,6 +636,11 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
         )
         if sums["peak_bytes"] > store.free_bytes(runs):
             rows.append(f"warning: {runs} has too little room; name a larger disk with --runs")
+    if spread := [line.estimate for line in cells if line.job.trains and line.estimate.gpus > 1]:
+        rows.append(
+            f"{len(spread)} cells train on several GPUs and are then evaluated on one, which takes "
+            f"up to {max(guess.evaluation_hours for guess in spread):,.1f} hours a cell"
+        )
     plans = [line.job.memory for line in cells if line.job.memory and line.job.fits]
     if short := [plan.longest_row for plan in plans if not plan.fits_every_row]:
         rows.append(

@@ -70,6 +70,12 @@ def test_all_fifty_cells_fit_eight_gpus_and_none_is_asked_for_twice(plan):
     assert planned["left"]["kept_bytes"] == pytest.approx(25 * 4 * (1.544e9 + 7.616e9), rel=1e-3)
 
 
+def test_the_plan_says_that_a_trained_cell_is_evaluated_on_one_gpu(tmp_path, capsys):
+    options = f"--matrix r3l --gpus 8x80 --models {SMALL} -e pz/Countdown-v0 -a grpo,raft"
+    assert cli.main(["plan", "--runs", str(tmp_path), *options.split()]) == 0
+    assert "2 cells train on several GPUs and are then evaluated on one" in capsys.readouterr().out
+
+
 def test_cells_that_take_half_the_node_run_side_by_side(plan):
     options = f"--gpus 8x80 --models {SMALL} --environments pz/Count* --algorithms grpo,raft,r3l"
     cells = plan(f"{options} --set train.engines=2 --set best=false")["cells"]
