@@ -12,7 +12,7 @@ from pz_agents.commands.bug_report import redact, write_report
 from pz_envs.errors import ConfigError
 
 PARTS = """
-import platform, time
+import time
 
 class Trials:
     def __init__(self, number):
@@ -22,10 +22,17 @@ class Trials:
         if part == "sampler":
             time.sleep(600)
         if part == "learner":
-            print(f"reading {folder}/weights on {platform.node()}", flush=True)
+            print(f"reading {folder}/weights on node7", flush=True)
             raise ValueError(f"no room for {folder}/weights | twice")
         return ["fine", "", 10**9]
 """
+
+
+@pytest.fixture(autouse=True)
+def _names(monkeypatch):
+    """The machine's own may be equal, missing, or words of these tests."""
+    monkeypatch.setattr(platform, "node", lambda: "node7")
+    monkeypatch.setattr(getpass, "getuser", lambda: "grace")
 
 
 def test_a_part_that_hangs_or_fails_hides_no_other(tmp_path, monkeypatch):
@@ -75,7 +82,7 @@ def test_what_identifies_a_machine_is_taken_out(text, public, monkeypatch):
 
 
 def test_the_names_of_host_and_user_are_taken_out():
-    assert redact(f"{getpass.getuser()}@{platform.node()}") == "<user>@<host>"
+    assert redact("grace@node7") == "<user>@<host>"
 
 
 def test_a_report_that_cannot_be_written_is_refused(tmp_path):

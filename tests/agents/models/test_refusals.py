@@ -1,6 +1,6 @@
 """What a refusal is taken for, and that nothing is learned from one unless its cause is sure."""
 
-import time
+import threading
 
 import pytest
 
@@ -115,10 +115,12 @@ def test_a_long_reply_may_take_longer(option, tokens, seconds):
 
 
 def test_a_reply_that_takes_too_long_is_paid_for_twice_at_most():
-    with StrictServer(lambda body: time.sleep(1)) as server:
+    given_up = threading.Event()
+    with StrictServer(lambda body: given_up.wait(60) and None) as server:
         model = load_model(f"{server.spec}?timeout=0.3")
         with pytest.raises(ModelError, match="did not answer"):
             ask(model)
+        given_up.set()
     assert model.meter.total.requests == 2
 
 
