@@ -10,11 +10,12 @@ import hashlib
 import os
 import time
 
+import toy_envs
+
 from pz_agents.cluster.engine import Engine
 from pz_agents.errors import ModelError
 from pz_agents.llm_rl.worker import RolloutWorker
 from pz_agents.runtime import connect
-from pz_envs.textenv import Outcome, TextEnv
 
 ENGINE_MARK = "engine-mark"
 """A file in the folder of the engine's model."""
@@ -57,36 +58,23 @@ def first_to_ask(mark):
     return True
 
 
-class ParityEnv(TextEnv):
-    """Two turns; pays 1 for a reply of an even number of characters, other than none."""
+class ParityEnv(toy_envs.ParityEnv):
+    """Has three tasks, and may break."""
 
-    family = "toy"
+    tasks = 3
 
     def __init__(self, fault="", mark="", **kwargs):
         """Take a fault: ``die`` at the mark, ``third`` of the tasks, or ``always``."""
         super().__init__()
         self._fault, self._mark = fault, mark
 
-    @staticmethod
-    def on_step():
-        """Do nothing; tests put in its place what happens while episodes are played."""
-
-    def _start(self, seed, options):
-        self._seed, self._turns, self._total, self._max_score = seed, 0, 0.0, 2.0
-        self._task_id = f"parity-{seed % 3}"
-        return Outcome(f"Go {seed % 7}.", 0.0)
-
     def _advance(self, command):
-        self.on_step()
-        self._turns += 1
-        if "die" in self._fault and self._turns == 2 and first_to_ask(self._mark):
+        outcome = super()._advance(command)
+        if "die" in self._fault and self._turn == 2 and first_to_ask(self._mark):
             os.kill(os.getpid(), 9)
-        if self._fault == "always" or ("third" in self._fault and self._seed % 3 == 0):
+        if self._fault == "always" or ("third" in self._fault and self._task_id == "parity-0"):
             raise RuntimeError("the engine broke")
-        reward = float(len(command) % 2 == 0)
-        self._total += reward
-        over = self._turns == 2
-        return Outcome("Again.", self._total, reward, terminated=over, success=self._total == 2)
+        return outcome
 
 
 class ClientWorker(RolloutWorker):

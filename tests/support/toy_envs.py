@@ -1,4 +1,4 @@
-"""Environments that a model of random weights can learn in seconds."""
+"""Small environments for a model of random weights, which learns some of them in seconds."""
 
 from __future__ import annotations
 
@@ -45,6 +45,40 @@ class Echo(TextEnv):
             terminated=over,
             success=self._right == 3,
         )
+
+
+class ParityEnv(TextEnv):
+    """Two turns; pays 1 for a reply of an even number of characters, other than none."""
+
+    family = "toy"
+    turns, tasks, terminates = 2, 7, True
+
+    @staticmethod
+    def on_step():
+        """Do nothing; tests put in its place what happens while episodes are played."""
+
+    def _start(self, seed, options):
+        self._turn, self._total, self._max_score = 0, 0.0, float(self.turns)
+        self._task_id = f"parity-{seed % self.tasks}"
+        return Outcome(f"Go {seed % 7}.", 0.0)
+
+    def _advance(self, command):
+        self.on_step()
+        reward = float(len(command) % 2 == 0)
+        self._turn += 1
+        self._total += reward
+        over = self.terminates and self._turn == self.turns
+        return Outcome("Again.", self._total, reward, over, success=self._total >= self.turns)
+
+
+class ShortParity(ParityEnv):
+    turns = 1
+
+
+class EndlessParity(ParityEnv):
+    """Ends at a limit and never by itself."""
+
+    terminates = False
 
 
 class Long(TextEnv):

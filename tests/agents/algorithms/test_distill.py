@@ -195,9 +195,10 @@ def test_a_student_that_equals_its_teacher_has_nothing_to_learn(choose):
     assert max(abs(row.advantages).max() for row in credit.rows) < 1e-4
 
 
-def test_a_run_nears_its_teacher_with_one_episode_a_task(relative, tmp_path):
+def test_a_run_nears_its_teacher_with_one_episode_a_task(relative, tmp_path, seed, expect):
     values = {"algorithm": "distill", "model": "mini", "options": {"teacher_model": relative}}
     sizes = {
+        "seed": seed,
         "steps": 6,
         "groups_per_step": 16,
         "group_size": 1,
@@ -206,7 +207,7 @@ def test_a_run_nears_its_teacher_with_one_episode_a_task(relative, tmp_path):
     }
     train(TrainSettings(env="pz/NumberLine-v0", learning_rate=3e-4, **values, **sizes), tmp_path)
     first, *_, last = read_metrics(tmp_path / "metrics.jsonl")
-    assert last["teacher_kl"] < 0.5 * first["teacher_kl"]
+    expect(last["teacher_kl"], "<", 0.5 * first["teacher_kl"])
 
 
 def test_playing_loads_no_teacher_and_learning_loads_one(monkeypatch):

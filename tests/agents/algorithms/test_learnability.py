@@ -30,8 +30,6 @@ from tests.support.toy_envs import Bandit, Echo
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
-SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.sweep) for seed in (1, 2))]
-
 
 def as_played(algorithm, played, step):
     return algorithm.credit(played, algorithm.defaults).rows
@@ -135,36 +133,37 @@ def quick(name: str) -> Algorithm:
     return algorithm._replace(defaults=defaults)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("name", sweep_all_but(["grpo", "gigpo", "opmd", "raft", "r3l"], NAMES))
-def test_a_bandit_is_solved(tmp_path, name, seed):
+def test_a_bandit_is_solved(tmp_path, name, seed, expect):
     algorithm = quick(name)
     success = learn(Bandit, tmp_path, steps=60, algorithm=algorithm, seed=seed)
-    assert np.mean(success[:3]) < 0.5
-    assert np.mean(success[-10:]) >= 0.95
+    expect(np.mean(success[:3]), "<", 0.5)
+    expect(np.mean(success[-10:]), ">=", 0.95)
 
 
-def test_three_turns_are_learned_from_the_return_of_the_episode(tmp_path):
-    success = learn(Echo, tmp_path, steps=100, turns=3)
-    assert np.mean(success[:5]) < 0.4
-    assert np.mean(success[-10:]) >= 0.9
+def test_three_turns_are_learned_from_the_return_of_the_episode(tmp_path, seed, expect):
+    success = learn(Echo, tmp_path, steps=100, seed=seed, turns=3)
+    expect(np.mean(success[:5]), "<", 0.4)
+    expect(np.mean(success[-10:]), ">=", 0.9)
 
 
 @pytest.mark.parametrize("name", sweep_all_but(["grpo"], NAMES))
-def test_shuffled_rewards_do_not_learn(tmp_path, name):
+def test_shuffled_rewards_do_not_learn(tmp_path, name, seed, expect):
     algorithm = quick(name)
-    success = learn(Bandit, tmp_path, steps=60, algorithm=algorithm, change=with_shuffled_rewards)
-    assert np.mean(success[-10:]) < 0.7
+    success = learn(
+        Bandit, tmp_path, steps=60, algorithm=algorithm, seed=seed, change=with_shuffled_rewards
+    )
+    expect(np.mean(success[-10:]), "<", 0.7)
 
 
-def test_the_negative_control_of_the_tables_does_not_learn(tmp_path):
-    success = learn(Bandit, tmp_path, steps=60, algorithm=quick(CONTROL))
-    assert np.mean(success[-10:]) < 0.7
+def test_the_negative_control_of_the_tables_does_not_learn(tmp_path, seed, expect):
+    success = learn(Bandit, tmp_path, steps=60, algorithm=quick(CONTROL), seed=seed)
+    expect(np.mean(success[-10:]), "<", 0.7)
 
 
-def test_inverted_masks_do_not_learn(tmp_path):
-    success = learn(Bandit, tmp_path, steps=120, change=with_inverted_masks)
-    assert np.mean(success[-10:]) < 0.7
+def test_inverted_masks_do_not_learn(tmp_path, seed, expect):
+    success = learn(Bandit, tmp_path, steps=120, seed=seed, change=with_inverted_masks)
+    expect(np.mean(success[-10:]), "<", 0.7)
 
 
 def told(base, expert):
@@ -182,24 +181,24 @@ def scripted_r3l(**options) -> Algorithm:
     )
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_r3l_with_a_scripted_reflector_solves_a_bandit(tmp_path, seed):
+def test_r3l_with_a_scripted_reflector_solves_a_bandit(tmp_path, seed, expect):
     success = learn(Bandit, tmp_path, steps=60, algorithm=scripted_r3l(), seed=seed)
-    assert np.mean(success[:3]) < 0.5
-    assert np.mean(success[-10:]) >= 0.95
+    expect(np.mean(success[:3]), "<", 0.5)
+    expect(np.mean(success[-10:]), ">=", 0.95)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_r3l_with_a_scripted_reflector_learns_three_turns(tmp_path, seed):
+def test_r3l_with_a_scripted_reflector_learns_three_turns(tmp_path, seed, expect):
     success = learn(Echo, tmp_path, steps=100, algorithm=scripted_r3l(), seed=seed, turns=3)
-    assert np.mean(success[:5]) < 0.4
-    assert np.mean(success[-10:]) >= 0.9
+    expect(np.mean(success[:5]), "<", 0.4)
+    expect(np.mean(success[-10:]), ">=", 0.9)
 
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("change", [with_shuffled_rewards, with_inverted_masks])
-def test_r3l_with_a_scripted_reflector_learns_nothing_from_what_says_nothing(tmp_path, change):
+def test_r3l_with_a_scripted_reflector_learns_nothing_from_what_says_nothing(
+    tmp_path, change, seed, expect
+):
     # Which retries are imitated is decided while they are played, before anything is shuffled.
     algorithm = scripted_r3l(meta_weight=0.0)
-    success = learn(Bandit, tmp_path, steps=60, algorithm=algorithm, change=change)
-    assert np.mean(success[-10:]) < 0.7
+    success = learn(Bandit, tmp_path, steps=60, algorithm=algorithm, seed=seed, change=change)
+    expect(np.mean(success[-10:]), "<", 0.7)

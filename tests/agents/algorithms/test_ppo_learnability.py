@@ -28,7 +28,6 @@ from tests.support.toy_envs import Bandit, Echo
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 EPISODES = 32
-SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.sweep) for seed in (1, 2))]
 
 
 def as_played(rows, step):
@@ -108,22 +107,21 @@ def with_inverted_masks(rows, step):
     return changed
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_a_bandit_is_solved(tmp_path, seed):
+def test_a_bandit_is_solved(tmp_path, seed, expect):
     success, _ = learn(Bandit, tmp_path, steps=60, seed=seed)
-    assert np.mean(success[:3]) < 0.5
-    assert np.mean(success[-10:]) >= 0.95
+    expect(np.mean(success[:3]), "<", 0.5)
+    expect(np.mean(success[-10:]), ">=", 0.95)
 
 
-def test_three_turns_are_learned_and_the_critic_explains_their_returns(tmp_path):
-    success, explained = learn(Echo, tmp_path, steps=150, turns=3)
-    assert np.mean(success[:5]) < 0.4
-    assert np.mean(success[-10:]) >= 0.9
-    assert abs(explained[0]) < 0.3
-    assert np.mean(explained[-10:]) >= 0.8
+def test_three_turns_are_learned_and_the_critic_explains_their_returns(tmp_path, seed, expect):
+    success, explained = learn(Echo, tmp_path, steps=150, seed=seed, turns=3)
+    expect(np.mean(success[:5]), "<", 0.4)
+    expect(np.mean(success[-10:]), ">=", 0.9)
+    expect(abs(explained[0]), "<", 0.3)
+    expect(np.mean(explained[-10:]), ">=", 0.8)
 
 
 @pytest.mark.parametrize("change", [with_shuffled_rewards, with_inverted_masks])
-def test_what_says_nothing_teaches_nothing(tmp_path, change):
-    success, _ = learn(Bandit, tmp_path, steps=60, change=change)
-    assert np.mean(success[-10:]) < 0.7
+def test_what_says_nothing_teaches_nothing(tmp_path, change, seed, expect):
+    success, _ = learn(Bandit, tmp_path, steps=60, seed=seed, change=change)
+    expect(np.mean(success[-10:]), "<", 0.7)

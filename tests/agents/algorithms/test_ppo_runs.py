@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from stopping import StopHereError, stop_at
+from stopping import StopHereError, check_resuming, stop_at
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -29,26 +29,9 @@ from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
-from pz_envs.textenv import Outcome, TextEnv
 from tests.support.learner_cases import random_rows
 
 pytestmark = pytest.mark.timeout(280)
-
-
-class ParityEnv(TextEnv):
-    """Pays 1 for a reply of an even number of characters; ends at a limit and never by itself."""
-
-    family = "toy"
-
-    def _start(self, seed, options):
-        self._total, self._max_score = 0.0, 2.0
-        self._task_id = f"parity-{seed % 7}"
-        return Outcome(f"Go {seed % 7}.", 0.0)
-
-    def _advance(self, command):
-        reward = float(len(command) % 2 == 0)
-        self._total += reward
-        return Outcome("Again.", self._total, reward, success=self._total >= 2)
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -60,7 +43,7 @@ def _toy_env_and_one_thread():
 
 def settings(model: Path | str, options: dict[str, Any] | None = None, **changes: Any):
     given = {
-        "env": f"{__name__}:ParityEnv",
+        "env": "tests.support.toy_envs:EndlessParity",
         "algorithm": "ppo",
         "options": {"critic_learning_rate": 1e-2, "critic_update_steps": 3, **(options or {})},
         "model": str(model),
@@ -145,11 +128,7 @@ def test_a_run_cut_short_and_called_again_equals_one_that_was_not(
     ids=["adapter-and-adaptive-kl", "minibatches", "kl-in-loss"],
 )
 def test_runs_with_other_settings_resume_exactly(micro, tmp_path, changes):
-    for folder, stops in (("straight", []), ("cut", [3])):
-        for stop in stops:
-            with pytest.raises(StopHereError):
-                train(settings(micro, **changes), tmp_path / folder, on_progress=stop_at(stop))
-        train(settings(micro, **changes), tmp_path / folder)
+    check_resuming(settings(micro, **changes), tmp_path, stop=3)
     assert files_of(tmp_path / "straight") == files_of(tmp_path / "cut")
     lines = read_metrics(tmp_path / "cut" / "metrics.jsonl")
     assert all(np.isfinite(line["value_loss"]) for line in lines)
@@ -227,14 +206,14 @@ def test_the_critics_loss_is_that_of_all_rows_however_they_are_cut(policy):
     assert norms == pytest.approx([norms[0]] * 3, rel=1e-4)
 
 
-def test_a_critic_learns_returns_that_its_rows_tell(policy):
-    rows = random_rows(tuple(range(5, 21)))
-    returns = returns_for(rows)
+def test_a_critic_learns_returns_that_its_rows_tell(policy, seed, expect):
+    rows = random_rows(tuple(range(5, 21)), seed)
+    returns = returns_for(rows, seed)
     critic = critic_of(policy, critic_update_steps=2)
     first = critic.learn(rows, critic.values(rows), returns)["value_loss"]
     for _ in range(30):
         last = critic.learn(rows, critic.values(rows), returns)["value_loss"]
-    assert last < 0.1 * first
+    expect(last, "<", 0.1 * first)
 
 
 def test_memory_that_runs_out_changes_nothing_but_the_micro_batches(policy, monkeypatch):

@@ -130,7 +130,7 @@ def test_all_replies_are_learned_from_and_nothing_else():
     assert all(np.all(row.advantages[row.mask] == 1) for row in rows)
 
 
-def test_a_run_learns_what_the_expert_does(tmp_path):
+def test_a_run_learns_what_the_expert_does(tmp_path, seed, expect):
     settings = TrainSettings(
         algorithm="sft",
         env=HERE,
@@ -143,11 +143,12 @@ def test_a_run_learns_what_the_expert_does(tmp_path):
         learning_rate=2e-3,
         eval_episodes=30,
         save_every=25,
+        seed=seed,
     )
     train(settings, tmp_path)
     metrics = read_metrics(tmp_path / "metrics.jsonl")
-    assert metrics[-1]["eval_success"] > 0.8  # a blind player wins one in 27
-    assert metrics[-1]["loss"] < 0.2 * metrics[0]["loss"]
+    expect(metrics[-1]["eval_success"], ">", 0.8)  # a blind player wins one in 27
+    expect(metrics[-1]["loss"], "<", 0.2 * metrics[0]["loss"])
 
 
 CHAT = [
@@ -184,7 +185,7 @@ def test_what_does_not_fit_into_the_context_is_left_out():
         recite(model, task, long[5:], "chats.jsonl:3")
 
 
-def test_a_run_learns_chats_from_a_file(tmp_path):
+def test_a_run_learns_chats_from_a_file(tmp_path, seed, expect):
     path = tmp_path / "chats.jsonl"
     path.write_text("".join(json.dumps({"messages": CHAT, "more": 1}) + "\n" for _ in range(3)))
     settings = TrainSettings(
@@ -198,10 +199,11 @@ def test_a_run_learns_chats_from_a_file(tmp_path):
         learning_rate=2e-3,
         eval_episodes=0,
         save_every=12,
+        seed=seed,
     )
     train(settings, tmp_path / "run")
     metrics = read_metrics(tmp_path / "run" / "metrics.jsonl")
-    assert metrics[-1]["loss"] < 0.5 * metrics[0]["loss"]
+    expect(metrics[-1]["loss"], "<", 0.5 * metrics[0]["loss"])
     assert metrics[-1]["epoch"] == 8
 
 

@@ -43,26 +43,12 @@ from pz_agents.training.settings import TrainSettings
 from pz_agents.types import Action
 from pz_envs.errors import DataError, InfraError
 from pz_envs.seeding import derive_seed
-from pz_envs.textenv import Outcome, TextEnv
 from tests.support.network import VARIABLES, Proxy, serving
+from tests.support.toy_envs import ShortParity
 
 pytestmark = pytest.mark.timeout(600)
 
 GROUPS = 2
-
-
-class ParityEnv(TextEnv):
-    """Pays 1 for a reply of an even number of characters, other than none."""
-
-    family = "toy"
-
-    def _start(self, seed, options):
-        self._max_score, self._task_id = 1.0, f"parity-{seed % 7}"
-        return Outcome(f"Go {seed % 7}.", 0.0)
-
-    def _advance(self, command):
-        reward = float(len(command) % 2 == 0)
-        return Outcome("Done.", reward, reward, terminated=True, success=reward == 1)
 
 
 @pytest.fixture(autouse=True)
@@ -74,7 +60,7 @@ def _one_thread():
 
 def settings(model: Path | str, **changes: Any) -> TrainSettings:
     given = {
-        "env": f"{__name__}:ParityEnv",
+        "env": "tests.support.toy_envs:ShortParity",
         "model": str(model),
         "steps": 4,
         "groups_per_step": GROUPS,
@@ -247,7 +233,7 @@ def test_a_second_run_in_the_same_folder_is_refused_and_a_dead_one_is_no_obstacl
 # E19: an environment that hangs.
 
 
-class HangingEnv(ParityEnv):
+class HangingEnv(ShortParity):
     """Task 7's step does not return until it is told to."""
 
     go_on = threading.Event()
@@ -323,7 +309,7 @@ def test_episodes_survive_a_network_that_is_away_for_seconds(monkeypatch, second
         played = run_episodes(
             agent,
             specs,
-            make_env=lambda env_id: ParityEnv(),
+            make_env=lambda env_id: ShortParity(),
             limits=Limits(turns=2),
             seed=0,
             concurrency=4,
@@ -371,7 +357,7 @@ def test_two_thousand_episodes_leave_no_memory_files_or_threads_behind(tmp_path)
             played = run_episodes(
                 Counts(),
                 specs,
-                make_env=lambda env_id: ParityEnv(),
+                make_env=lambda env_id: ShortParity(),
                 limits=Limits(turns=2),
                 seed=step,
                 concurrency=16,

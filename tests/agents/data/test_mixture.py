@@ -10,7 +10,7 @@ from typing import Any
 import pyarrow
 import pyarrow.parquet
 import pytest
-from stopping import StopHereError, stop_at
+from stopping import check_resuming
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -208,14 +208,9 @@ def test_a_run_over_two_files_resumes_at_the_exact_next_row(micro, files, tmp_pa
     given = {"algorithm": "ppo", "options": {"critic_update_steps": 1}}
     chosen = settings(micro, files, **given, steps=None, epochs=0.4)
     assert chosen.steps == 4
-    train(chosen, tmp_path / "straight")
-    with pytest.raises(StopHereError):
-        train(chosen, tmp_path / "cut", on_progress=stop_at(3))
-    train(chosen, tmp_path / "cut")
+    check_resuming(chosen, tmp_path, stop=3)
     played = rows_played(tmp_path / "straight")
     assert rows_played(tmp_path / "cut") == played
-    for file in ("metrics.jsonl", "policy/model.safetensors"):
-        assert (tmp_path / "cut" / file).read_bytes() == (tmp_path / "straight" / file).read_bytes()
     mixture = Mixture(sources(files), 0)
     names = [mixture.question(ORDERED + draw)[1] for draw in range(20)]
     assert [task for _, task in played] == [name for name in names for _ in range(2)]

@@ -42,16 +42,16 @@ def play(folder, concurrency):
     return {e.key: (e.success, [step.action for step in e.steps]) for e in played}
 
 
-def test_a_trained_agent_wins_and_concurrency_changes_no_episode():
+def test_a_trained_agent_wins_and_concurrency_changes_no_episode(seed, expect):
     for concurrency in (1, 66):
-        given = {"concurrency": concurrency, "out": f"run{concurrency}"}
+        given = {"concurrency": concurrency, "out": f"run{concurrency}", "seed": seed}
         verdict = train(**VAULT, agent="./mine.py:Learning", **given).verdict
     assert saved("run1") == saved("run66")
     assert verdict.learned
-    assert verdict.comparisons[0].before["success"].mean < 0.1
+    expect(verdict.comparisons[0].before["success"].mean, "<", 0.1)
     assert verdict.comparisons[0].trained_tasks == 0
     assert play("run1", 1) == play("run1", 66)
-    assert sum(won for won, _ in play("run1", 66).values()) >= 0.95 * 66
+    expect(sum(won for won, _ in play("run1", 66).values()), ">=", 0.95 * 66)
     assert read_metrics(Path("run1/metrics.jsonl"))[-1]["agent/doors"] == 8
 
 
@@ -167,10 +167,13 @@ def test_learning_through_an_api_stops_at_its_limit_and_pays_nothing_twice():
     assert not Path("run/replies").exists()
 
 
-def test_the_template_without_a_model_learns():
+def test_the_template_without_a_model_learns(seed, expect):
     write_agent("table", Path(), learning=True)
     given = {"algorithm": "learn", "env": "pz/NumberLine-v0", "steps": 10, "max_turns": 10}
-    assert train(**given, agent="table/table.py", out="run", verdict_episodes=64).verdict.learned
+    policy = train(**given, agent="table/table.py", out="run", verdict_episodes=64, seed=seed)
+    [played] = policy.verdict.comparisons
+    expect(played.after["success"].mean, ">", played.random["success"].high)
+    assert played.learned
 
 
 def test_the_baseline_shows_its_own_wins_and_explores_only_in_training():

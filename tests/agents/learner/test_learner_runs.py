@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from stopping import StopHereError, stop_at
+from stopping import check_resuming
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -17,24 +17,8 @@ from pz_agents.models import load_model
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
-from pz_envs.textenv import Outcome, TextEnv
 
 pytestmark = pytest.mark.timeout(280)
-
-
-class ParityEnv(TextEnv):
-    """One turn; pays 1 for a reply of an even number of characters, other than none."""
-
-    family = "toy"
-
-    def _start(self, seed, options):
-        self._max_score = 1.0
-        self._task_id = f"parity-{seed % 7}"
-        return Outcome(f"Go {seed % 7}.", 0.0)
-
-    def _advance(self, command):
-        reward = float(len(command) % 2 == 0)
-        return Outcome("", reward, reward, terminated=True, success=reward == 1)
 
 
 @pytest.fixture(autouse=True)
@@ -46,7 +30,7 @@ def _one_thread():
 
 def settings(model: Path, **changes: Any) -> TrainSettings:
     given = {
-        "env": f"{__name__}:ParityEnv",
+        "env": "tests.support.toy_envs:ShortParity",
         "model": str(model),
         "steps": 4,
         "groups_per_step": 3,
@@ -78,18 +62,9 @@ def scores(folder: Path) -> list[float]:
     ],
 )
 def test_a_run_cut_short_and_called_again_equals_one_that_was_not(micro, tmp_path, changes):
-    straight, halved = tmp_path / "straight", tmp_path / "halved"
-    train(settings(micro, **changes), straight)
-    with pytest.raises(StopHereError):
-        train(settings(micro, **changes), halved, on_progress=stop_at(3))
-    train(settings(micro, **changes), halved)
-    name = "adapter_model.safetensors" if "lora_rank" in changes else "model.safetensors"
-    weights = [folder / "policy" / name for folder in (straight, halved)]
-    assert weights[0].read_bytes() == weights[1].read_bytes()
-    lines = [(folder / "metrics.jsonl").read_text() for folder in (straight, halved)]
-    assert lines[0] == lines[1]
-    found = scores(straight / "policy")
-    assert found == scores(halved / "policy")
+    straight, cut = check_resuming(settings(micro, **changes), tmp_path, stop=3)
+    found = scores(straight)
+    assert found == scores(cut)
     assert found != pytest.approx(scores(micro), abs=1e-3)
 
 

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 import torch
 
-from tests.support.stopping import StopHereError
+from tests.support.stopping import StopHereError, stop_at
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -34,25 +34,11 @@ from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
 from pz_envs import catalog
 from pz_envs.errors import ConfigError
-from pz_envs.textenv import Outcome, TextEnv
 
 pytestmark = pytest.mark.timeout(280)
 
 GROUPS = 2
-
-
-class ParityEnv(TextEnv):
-    """Pays 1 for a reply of an even number of characters, other than none."""
-
-    family = "toy"
-
-    def _start(self, seed, options):
-        self._max_score, self._task_id = 1.0, f"parity-{seed % 7}"
-        return Outcome(f"Go {seed % 7}.", 0.0)
-
-    def _advance(self, command):
-        reward = float(len(command) % 2 == 0)
-        return Outcome("Done.", reward, reward, terminated=True, success=reward == 1)
+PARITY = "tests.support.toy_envs:ShortParity"
 
 
 @pytest.fixture(autouse=True)
@@ -64,7 +50,7 @@ def _toy_env_and_one_thread():
 
 def settings(model: Path | str, **changes: Any) -> TrainSettings:
     given = {
-        "env": f"{__name__}:ParityEnv",
+        "env": PARITY,
         "model": str(model),
         "steps": 4,
         "groups_per_step": GROUPS,
@@ -180,14 +166,9 @@ def test_groups_that_are_too_old_are_dropped_and_counted(micro, tmp_path):
 
 def test_a_trainer_that_goes_on_loses_no_group_and_trains_on_none_twice(micro, tmp_path):
     chosen = settings(micro, max_staleness=1, steps=5)
-
-    def on_progress(step, steps, metrics):
-        if step == 3:
-            raise StopHereError
-
     wait = explorer_beside(chosen, tmp_path)
     with pytest.raises(StopHereError):
-        train(chosen, tmp_path, wait=wait, on_progress=on_progress)
+        train(chosen, tmp_path, wait=wait, on_progress=stop_at(3))
     told = checkpoint.newest_weights(tmp_path / "weights")
     train(chosen, tmp_path, wait=wait)
     assert checkpoint.newest_weights(tmp_path / "weights").number > told.number
@@ -203,14 +184,9 @@ def test_a_trainer_that_goes_on_loses_no_group_and_trains_on_none_twice(micro, t
 
 def test_groups_are_used_twice_where_that_is_asked_for_and_a_resume_is_exact(micro, tmp_path):
     chosen = settings(micro, max_uses=2, max_staleness=1)
-
-    def on_progress(step, steps, metrics):
-        if step == 3:
-            raise StopHereError
-
     train(chosen, tmp_path / "straight")
     with pytest.raises(StopHereError):
-        train(chosen, tmp_path / "cut", on_progress=on_progress)
+        train(chosen, tmp_path / "cut", on_progress=stop_at(3))
     train(chosen, tmp_path / "cut")
     assert weights(tmp_path / "cut") == weights(tmp_path / "straight")
     for name in ("straight", "cut"):
@@ -223,12 +199,8 @@ def test_groups_are_used_twice_where_that_is_asked_for_and_a_resume_is_exact(mic
 
 
 def test_a_store_that_was_damaged_goes_on_from_the_checkpoint_s_copy(micro, in_turn, tmp_path):
-    def on_progress(step, steps, metrics):
-        if step == 3:
-            raise StopHereError
-
     with pytest.raises(StopHereError):
-        train(settings(micro), tmp_path, on_progress=on_progress)
+        train(settings(micro), tmp_path, on_progress=stop_at(3))
     (tmp_path / "experience.db").write_bytes(b"\xa5" * 9000)
     train(settings(micro), tmp_path)
     assert weights(tmp_path) == weights(in_turn)
@@ -359,7 +331,7 @@ def opened(monkeypatch):
     return envs, purposes
 
 
-@pytest.mark.parametrize(("env", "kept"), [("pz/Countdown-v0", 2), (f"{__name__}:ParityEnv", 0)])
+@pytest.mark.parametrize(("env", "kept"), [("pz/Countdown-v0", 2), (PARITY, 0)])
 def test_only_the_environments_of_a_family_stay_open_between_batches(micro, opened, env, kept):
     envs, purposes = opened
     player = Player(settings(micro, env=env, concurrency=2))

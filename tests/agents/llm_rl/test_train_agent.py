@@ -216,8 +216,10 @@ def vault(tmp_path_factory):
     }
 
 
-def test_grpo_teaches_a_script_two_tool_calls_and_shuffled_rewards_do_not(vault, tmp_path):
-    values = {**vault, "steps": 5, "groups_per_step": 2, "group_size": 12}
+def test_grpo_teaches_a_script_two_tool_calls_and_shuffled_rewards_do_not(
+    vault, tmp_path, seed, expect
+):
+    values = {**vault, "steps": 5, "groups_per_step": 2, "group_size": 12, "seed": seed}
 
     def held_out_success(model):
         player = Player(settings_of(values), model)
@@ -230,7 +232,7 @@ def test_grpo_teaches_a_script_two_tool_calls_and_shuffled_rewards_do_not(vault,
         held_out_success(train(settings_of({**values, "algorithm": name}), tmp_path / name))
         for name in ("grpo", "grpo-shuffled")
     )
-    assert grpo > max(start, shuffled) + 0.15
+    expect(grpo, ">", max(start, shuffled) + 0.15)
 
 
 @pytest.mark.parametrize("runtime", [pytest.param("local", marks=pytest.mark.sweep), "ray"])

@@ -42,16 +42,19 @@ def test_credit_deceives_if_it_comes_sooner_than_a_better_win(defeat, wins, expe
 
 
 @pytest.mark.parametrize("drops", [True, False])
-def test_it_climbs_only_without_the_credit_also_after_a_resume(drops, tmp_path):
+def test_it_climbs_only_without_the_credit_also_after_a_resume(drops, tmp_path, seed, expect):
     (tmp_path / "game.py").write_text(LADDER)
     values = {"algorithm": "planner", "env": f"{tmp_path}/game.py:Ladder", "width": 8, "layers": 1}
     tuning = {"drop_partial_credit": drops, "kept_graph": False, "policy_loss": 0}
-    settings, saved = settings_of(values | {"tuning": tuning, "episodes_per_step": 64}), None
+    # The first step must find a win, which chance does once in 16 episodes.
+    values |= {"tuning": tuning, "episodes_per_step": 128, "seed": seed}
+    settings, saved = settings_of(values), None
     for step in (1, 2, 3):
         with closing(PlannerTrainer(settings, tmp_path, saved)) as trainer:
             trainer.collect(step)
             trainer.learn(step)
             trainer.save(saved := tmp_path / str(step))
             (played,) = trainer.play_held_out([0])
-    assert played.score == (1 if drops else 0.9)
+    expect(played.score, ">=", 1 if drops else 0.9)
+    assert played.success == drops
     assert any(0.9 in episode.rewards for episode in trainer.episodes) != drops

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-from stopping import stop_at
+from stopping import check_resuming
 from typer.testing import CliRunner
 
 from pz_agents import cli
@@ -42,12 +42,14 @@ def success(folder, *words):
 
 
 @pytest.mark.parametrize(("game", "steps"), [("chain.py:Chain", 2), ("memory.py:Memory", 5)])
-def test_auto_learns_a_small_game_and_eval_needs_only_the_run(game, steps, tmp_path, monkeypatch):
+def test_auto_learns_a_small_game_and_eval_needs_only_the_run(
+    game, steps, tmp_path, monkeypatch, seed, expect
+):
     monkeypatch.chdir(GAMES)
-    lines = run(tmp_path, env=f"./{game}", steps=steps)
+    lines = run(tmp_path, env=f"./{game}", steps=steps, seed=seed)
     monkeypatch.chdir(tmp_path)
     assert lines[-1]["train/memory"] == game.startswith("memory")
-    assert success(tmp_path) >= 0.8  # random play wins a third, and one in sixteen
+    expect(success(tmp_path), ">=", 0.8)  # random play wins a third, and one in sixteen
     assert ("memory" in step_line(lines[-1])) == game.startswith("memory")
     played = CliRunner().invoke(cli.app, ["eval", "--model", str(tmp_path), "-n", "40"])
     assert f"Won {100 * success(tmp_path):.1f} % of episodes" in played.stderr
@@ -58,11 +60,12 @@ def test_auto_learns_a_small_game_and_eval_needs_only_the_run(game, steps, tmp_p
     assert episode["actions"][0] in episode["commands"][0]
 
 
-def test_the_world_model_learns_to_predict_new_steps_and_is_searched(tmp_path):
-    first, *_, last = run(tmp_path, **SOKOBAN, steps=4)
+def test_the_world_model_learns_to_predict_new_steps_and_is_searched(tmp_path, seed, expect):
+    first, *_, last = run(tmp_path, **SOKOBAN, steps=5, seed=seed)  # it predicts from step 4 on
     assert first["model/right"] == 0
-    assert last["model/right"] > 2 * (last["model/wrong"] + last["model/withheld"])
-    assert last["collector_iter/searched_mean"] > 0.3 > first["collector_iter/searched_mean"]
+    expect(last["model/right"], ">", 2 * (last["model/wrong"] + last["model/withheld"]))
+    expect(last["collector_iter/searched_mean"], ">", 0.3)
+    expect(first["collector_iter/searched_mean"], "<", 0.3)
 
 
 @pytest.mark.parametrize("game", [SOKOBAN, {"env": f"{GAMES / 'memory.py:Memory'}"}])
@@ -74,15 +77,11 @@ def test_a_stopped_run_resumes_to_the_same_bytes(game, tmp_path):
         "tuning": {"confidence": 0},
     }  # although the model is barely trained
     settings = settings_of(values | searched, "test")
-
-    train(settings, tmp_path / "whole")
-    with pytest.raises(KeyboardInterrupt):
-        train(settings, tmp_path / "stopped", on_progress=stop_at(2, KeyboardInterrupt))
-    train(settings, tmp_path / "stopped")
+    check_resuming(settings, tmp_path, stop=2, error=KeyboardInterrupt)
     for name in ("policy/model.pt", "policy/planner.json", "replay.json", "learner.pt"):
         whole, stopped = (
             max((tmp_path / part / "checkpoints").glob(f"*3/{name}")).read_bytes()
-            for part in ("whole", "stopped")
+            for part in ("straight", "cut")
         )
         assert whole == stopped, name
 
@@ -187,12 +186,12 @@ class Game(TextEnv):
 """
 
 
-def test_a_reward_at_every_turn_is_learned_and_a_clipped_score_is_named(tmp_path):
+def test_a_reward_at_every_turn_is_learned_and_a_clipped_score_is_named(tmp_path, seed, expect):
     (tmp_path / "game.py").write_text(BERRIES)
     game = f"{tmp_path}/game.py:Game"
-    run(tmp_path / "run", env=game, steps=6, max_turns=8, verdict_episodes=20)
+    run(tmp_path / "run", env=game, steps=6, max_turns=8, verdict_episodes=20, seed=seed)
     verdict = read_verdict(tmp_path / "run")
-    assert verdict.comparisons[0].after["success"].mean >= 0.9  # random play wins 1 of 256
+    expect(verdict.comparisons[0].after["success"].mean, ">=", 0.9)  # random play wins 1 of 256
     assert "above the game's maximum" in str(verdict)
 
 
@@ -211,23 +210,24 @@ class Game(TextEnv):
 """
 
 
-def test_a_fixed_game_of_costs_is_solved_in_its_kept_graph(tmp_path, caplog):
+def test_a_fixed_game_of_costs_is_solved_in_its_kept_graph(tmp_path, caplog, seed, expect):
     (tmp_path / "game.py").write_text(COSTS)
     values = {"env": f"{tmp_path}/game.py:Game", "steps": 2, "updates": 1, "verdict_episodes": 0}
-    first, last = run(tmp_path / "run", **values, eval_episodes=2)
-    assert first["reward"] < -8  # the game has no score, so its rewards are shown
+    first, last = run(tmp_path / "run", **values, eval_episodes=2, seed=seed)
+    expect(first["reward"], "<", -8)  # the game has no score, so its rewards are shown
     assert last["evaluator_step/reward_mean"] == -5
     assert last["evaluator_step/searched"] == 1
     assert "kept graph" in caplog.text
 
 
-def test_a_run_stops_once_it_has_converged_and_another_starts_from_it(tmp_path):
+def test_a_run_stops_once_it_has_converged_and_another_starts_from_it(tmp_path, seed, expect):
     chain = f"{GAMES / 'chain.py:Chain'}"
-    lines = run(tmp_path / "first", env=chain, verdict_episodes=0)
-    assert 4 < len(lines) < 15
-    assert run(tmp_path / "first", env=chain, verdict_episodes=0) == lines
-    values = {"steps": 1, "updates": 1, "start_from": str(tmp_path / "first")}
+    lines = run(tmp_path / "first", env=chain, verdict_episodes=0, seed=seed)
+    expect(len(lines), ">", 4)
+    expect(len(lines), "<", 15)
+    assert run(tmp_path / "first", env=chain, verdict_episodes=0, seed=seed) == lines
+    values = {"steps": 1, "updates": 1, "start_from": str(tmp_path / "first"), "seed": seed}
     (line,) = run(tmp_path / "second", env=chain, envs=["pz/NumberLine-v0"], **values)
     rewards = [value for name, value in line.items() if name.count("/") == 2]
     assert (line["episodes"], len(rewards)) == (64, 2)
-    assert rewards[0] > 0.6  # random play wins a third of Chain
+    expect(rewards[0], ">", 0.6)  # random play wins a third of Chain

@@ -130,21 +130,26 @@ def test_any_text_decodes_to_itself(text):
     assert TOKENIZER.decode(TOKENIZER.encode(text).ids, skip_special_tokens=False) == text
 
 
-def test_a_model_from_random_weights_learns_a_file_and_an_environments_commands(tmp_path):
+def test_a_model_from_random_weights_learns_a_file_and_an_environments_commands(
+    tmp_path, seed, expect
+):
     file = tmp_path / "chats.jsonl"
     rows = [{"prompt": thing, "completion": thing[0]} for thing in THINGS] * 50
     file.write_text("\n".join(map(json.dumps, rows)))
     source = Demonstrations(env=LINE, episodes=60, mistakes=0.0)
-    recipe = Recipe(demonstrations=[source], data=[str(file)], epochs=12, batch_tokens=128, **SMALL)
+    recipe = Recipe(
+        demonstrations=[source], data=[str(file)], epochs=12, batch_tokens=128, seed=seed, **SMALL
+    )
     said = []
     make_model(recipe, tmp_path / "model", said.append)
     assert said[-1] == "the model is usable"
     model = load_model(str(tmp_path / "model"))
     prompts = [model.render([{"role": "user", "content": thing}]) for thing in THINGS]
     replies = model.generate([GenerateRequest(prompt, 4, 0, 0.0) for prompt in prompts])
-    assert [reply.text for reply in replies] == [thing[0] for thing in THINGS]
+    right = [reply.text == thing[0] for reply, thing in zip(replies, THINGS, strict=True)]
+    expect(sum(right), ">=", len(THINGS))
     agent = ZeroShot(model, temperature=0.0, max_new_tokens=4)
-    specs = [EpisodeSpec(str(seed), LINE, 1000 + seed) for seed in range(8)]
+    specs = [EpisodeSpec(str(number), LINE, 1000 + number) for number in range(8)]
     played = run_episodes(agent, specs, make_env=make_env, seed=0, limits=Limits(turns=3))
     assert {step.action for episode in played for step in episode.steps} in (
         {"+"},

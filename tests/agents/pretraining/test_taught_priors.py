@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 from contextlib import closing
 from dataclasses import replace
 
@@ -250,13 +251,13 @@ def test_the_loss_counts_the_wrong_commands_that_were_not_drawn():
     assert loss.item() == pytest.approx(-math.log(0.4 / (0.4 + 3 * 0.2)) - 0.2 * math.log(0.4))
 
 
-def test_a_small_prior_learns_its_lessons(cache, tmp_path):
+def test_a_small_prior_learns_its_lessons(cache, tmp_path, seed, expect):
     recipe = small_recipe(
-        layers=1, width=32, vocabulary=300, epochs=30, batch=2, learning_rate=0.02
+        layers=1, width=32, vocabulary=300, epochs=30, batch=2, learning_rate=0.02, seed=seed
     )
     said = []
     make.make_taught_prior(recipe, tmp_path / "prior", cache, said.append)
-    assert said[-1].endswith("in 100.0%; chance is 33.3%")
+    expect(float(re.search(r"in ([\d.]+)%; chance is 33.3%$", said[-1])[1]), ">=", 100)
     with pytest.raises(ConfigError, match="is there already"):
         make.make_taught_prior(recipe, tmp_path / "prior", cache, said.append)
 

@@ -156,16 +156,18 @@ def test_only_the_new_spelling_takes_a_look():
         kind(algorithm="priorzero", language={"kind": "auto"})
 
 
-def test_the_planner_teaches_a_model_that_plays_alone_and_then_keeps_its_scores(tmp_path):
+def test_the_planner_teaches_a_model_that_plays_alone_and_then_keeps_its_scores(
+    tmp_path, seed, expect
+):
     teaching = {"learning_rate": 3e-3, "template": "brief", "accumulate": 1, "updates": 8}
-    given = SMALL | {"algorithm": "planner", "updates": 1, "steps": 3}
+    given = SMALL | {"algorithm": "planner", "updates": 1, "steps": 3, "seed": seed}
     policy = train(settings_of(given | {"language_learner": teaching}), tmp_path / "run")
     assert json.loads((policy / "prior_weights.json").read_text())["kind"] == "learned"
-    assert wins(load_agent(str(policy.parent), kwargs={"mode": "prior"})) == 10
-    assert wins(load_agent(str(policy.parent), kwargs={"mode": "llm"})) == 10
+    expect(wins(load_agent(str(policy.parent), kwargs={"mode": "prior"})), ">=", 10)
+    expect(wins(load_agent(str(policy.parent), kwargs={"mode": "llm"})), ">=", 10)
     alone = {"choose": "whole", "template": "brief", "temperature": 0.0}
     start, taught = (load_model(spec) for spec in ("tiny", str(policy / "language")))
-    assert wins(load_agent("zeroshot", model=taught, kwargs=alone)) == 10
+    expect(wins(load_agent("zeroshot", model=taught, kwargs=alone)), ">=", 10)
     assert wins(load_agent("zeroshot", model=start, kwargs=alone)) == 0
     again = settings_of(given | {"model": str(policy / "language")})
     assert short_look.choose_kind(again.language, again) == "own"

@@ -4,7 +4,6 @@ import numpy as np
 import pytest
 import torch
 from stopping import stop_at
-from sweeps import sweep
 
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.algorithms import load_trainer
@@ -106,8 +105,9 @@ def test_max_updates_limits_each_step_and_keeps_the_share_of_the_models(turns, m
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *sweep(1, 2, 3, 4)])
-def test_the_latent_search_with_the_reader_learns_a_small_game(tmp_path, seed):
+def test_the_latent_search_with_the_reader_learns_a_small_game(tmp_path, seed, expect):
     values = {"algorithm": "unizero", "preset": "reader", "env": "pz/NumberLine-v0", "steps": 14}
     values |= {"seed": seed, "max_turns": 6, "eval_episodes": 0, "verdict_episodes": 100}
-    assert train(settings_of(values), tmp_path).verdict.comparisons[0].learned
+    [played] = train(settings_of(values), tmp_path).verdict.comparisons
+    expect(played.after["success"].mean, ">", played.random["success"].high)
+    assert played.learned

@@ -508,12 +508,12 @@ def test_what_plays_plays_with_the_new_weights(folder):
 # Learning
 
 
-def taught(folder: Path, *, shuffled: bool) -> float:
+def taught(folder: Path, seed: int, *, shuffled: bool) -> float:
     """KL(visits || prior) on a fixed little set after 120 updates; the control shuffles them."""
     model = fresh(folder)
     one = learner(model, rft_weight=0.0, sft_weight=1.0, learning_rate=1e-2, max_grad_norm=1.0)
-    lessons = decisions(model, count=8)
-    random = np.random.default_rng(3)
+    lessons = decisions(model, seed=seed, count=8)
+    random = np.random.default_rng(3 + seed)
     for update in range(120):
         # At a constant rate the KL swings, and the CPU's rounding decides where it ends.
         one.learning_rate = 1e-2 * min(1.0, (120 - update) / 60)
@@ -526,13 +526,12 @@ def taught(folder: Path, *, shuffled: bool) -> float:
     return one.learn(lessons)["llm_sft_kl"]
 
 
-def test_the_prior_learns_the_visits(folder):
-    kl = taught(folder, shuffled=False)
-    assert kl <= 0.01
+def test_the_prior_learns_the_visits(folder, seed, expect):
+    expect(taught(folder, seed, shuffled=False), "<=", 0.01)
 
 
-def test_shuffled_visits_teach_nothing(folder):
-    assert taught(folder, shuffled=True) >= 0.1
+def test_shuffled_visits_teach_nothing(folder, seed, expect):
+    expect(taught(folder, seed, shuffled=True), ">=", 0.1)
 
 
 # A model from scratch
@@ -553,8 +552,10 @@ def invented_lessons(seed: int, count: int) -> list[Lesson]:
     return lessons
 
 
-def test_a_model_from_scratch_learns_to_rank_and_is_a_prior_like_any_other(tmp_path):
-    recipe = WarmupRecipe(layers=1, hidden=32, words=400, context=256, epochs=4, rate=1e-2)
+def test_a_model_from_scratch_learns_to_rank_and_is_a_prior_like_any_other(tmp_path, seed, expect):
+    recipe = WarmupRecipe(
+        layers=1, hidden=32, words=400, context=256, epochs=4, rate=1e-2, seed=seed
+    )
     losses: list[float] = []
     warm_up(
         tmp_path / "model",
@@ -563,13 +564,13 @@ def test_a_model_from_scratch_learns_to_rank_and_is_a_prior_like_any_other(tmp_p
         on_progress=lambda done, updates, loss: losses.append(loss),
     )
     assert len(losses) == 16
-    assert losses[-1] < losses[0]
+    expect(losses[-1], "<", losses[0])
     model = load_model(str(tmp_path / "model"), device="cpu")
     assert model.template == "compact"
     found = ranks(LanguagePrior(model, LanguageSettings()), invented_lessons(1, 40))
     assert found["uniform_top1"] == 0.5
-    assert found["top1"] >= 0.9
-    assert found["rank"] <= 1.1
+    expect(found["top1"], ">=", 0.9)
+    expect(found["rank"], "<=", 1.1)
     assert found["states"] == 40.0
 
 

@@ -189,30 +189,31 @@ def early_and_late(folder, name):
     return np.mean(values[:3]), np.mean(values[-3:])
 
 
-MANY = {"rollout_batch_size": 8, "n_samples_per_prompt": 8, "actor_learning_rate": 3e-3}
+MANY = {"rollout_batch_size": 8, "n_samples_per_prompt": 8, "actor_learning_rate": 2e-3}
+"""At a rate of 3e-3, one update can cost this small model the form of its replies."""
 
 
-def test_both_halves_change_and_better_what_they_are_trained_for(tmp_path, formed):
-    train(settings(formed, steps=1, **MANY), tmp_path)
+def test_both_halves_change_and_better_what_they_are_trained_for(tmp_path, formed, seed, expect):
+    train(settings(formed, steps=1, seed=seed, **MANY), tmp_path)
     before = halves(tmp_path)
-    train(settings(formed, steps=10, **MANY), tmp_path)
+    train(settings(formed, steps=12, seed=seed, **MANY), tmp_path)
     after = halves(tmp_path)
     assert not any(same(before[name], after[name]) for name in ("world", "policy", "critic"))
     early, late = early_and_late(tmp_path, "train/wm_total_loss")
-    assert late < 0.8 * early
+    expect(late, "<", 0.8 * early)
     early, late = early_and_late(tmp_path, "train/llm_reward_mean")
-    assert late > early + 0.1
+    expect(late, ">", early + 0.1)
     # One update a rollout of what was just sampled: the policy ratio is 1.
     assert all(abs(each - 1.0) < 1e-4 for each in values_of(tmp_path, "train/llm_ratio"))
     assert all(each < 1e-3 for each in values_of(tmp_path, "train/llm_engine_gap"))
 
 
-def test_the_critic_learns_what_a_policy_that_stands_still_is_paid(tmp_path, formed):
+def test_the_critic_learns_what_a_policy_that_stands_still_is_paid(tmp_path, formed, seed, expect):
     still = {**MANY, "actor_learning_rate": 1e-9, "rewards": {"score_gain": 0.0}}
-    train(settings(formed, steps=8, **still), tmp_path)
+    train(settings(formed, steps=8, seed=seed, **still), tmp_path)
     values = values_of(tmp_path, "train/llm_value_loss")
     # The critic learns fast, and what is left is what no critic can know.
-    assert np.mean(values[-3:]) < 0.8 * values[0]
+    expect(np.mean(values[-3:]), "<", 0.8 * values[0])
 
 
 def test_grpo_learns_from_what_replies_to_one_prompt_are_paid(tmp_path, formed):
@@ -365,16 +366,16 @@ def test_engines_play_what_the_learner_would_have_played(tmp_path, formed):
 
 @pytest.mark.slow
 @pytest.mark.sweep
-def test_a_true_game_on_ray_betters_both_halves(tmp_path, formed):
+def test_a_true_game_on_ray_betters_both_halves(tmp_path, formed, seed, expect):
     pytest.importorskip("ray")
     engine = {"runtime": "ray", "vllm_num_engines": 1, "total_num_nodes": 1, "colocate_all": True}
     given = {**MANY, **engine, "wm_llm_ratio": 0.5, "wm_training_mode": "parallel", "max_turns": 4}
-    train(settings(formed, steps=1, **given), tmp_path)
+    train(settings(formed, steps=1, seed=seed, **given), tmp_path)
     before = halves(tmp_path)
-    train(settings(formed, steps=6, **given), tmp_path)
+    train(settings(formed, steps=6, seed=seed, **given), tmp_path)
     after = halves(tmp_path)
     assert not any(same(before[name], after[name]) for name in ("world", "policy", "critic"))
     early, late = early_and_late(tmp_path, "train/wm_total_loss")
-    assert late < 0.8 * early
+    expect(late, "<", 0.8 * early)
     early, late = early_and_late(tmp_path, "train/llm_reward_mean")
-    assert late > early
+    expect(late, ">", early)

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from stopping import StopHereError, stop_at
+from stopping import StopHereError, check_resuming, stop_at
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -27,33 +27,9 @@ from pz_agents.training.metrics import MetricsLog, read_metrics
 from pz_agents.training.run import train
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError, DataError
-from pz_envs.textenv import Outcome, TextEnv
+from tests.support.toy_envs import ParityEnv
 
 pytestmark = pytest.mark.timeout(280)
-
-
-class ParityEnv(TextEnv):
-    """Two turns; pays 1 for a reply of an even number of characters, other than none."""
-
-    family = "toy"
-
-    @staticmethod
-    def on_step():
-        """Do nothing; tests put in its place what happens while episodes are played."""
-
-    def _start(self, seed, options):
-        self._turns, self._total, self._max_score = 0, 0.0, 2.0
-        self._task_id = f"parity-{seed % 7}"
-        return Outcome(f"Go {seed % 7}.", 0.0)
-
-    def _advance(self, command):
-        self.on_step()
-        reward = float(len(command) % 2 == 0)
-        self._turns += 1
-        self._total += reward
-        return Outcome(
-            "Again.", self._total, reward, terminated=self._turns == 2, success=self._total == 2
-        )
 
 
 @pytest.fixture(autouse=True)
@@ -65,7 +41,7 @@ def _toy_env_and_one_thread():
 
 def settings(model: Path | str, **changes: Any) -> TrainSettings:
     given = {
-        "env": f"{__name__}:ParityEnv",
+        "env": "tests.support.toy_envs:ParityEnv",
         "model": str(model),
         "steps": 6,
         "groups_per_step": 2,
@@ -186,10 +162,7 @@ def test_a_run_cut_short_and_called_again_equals_one_that_was_not(
 @pytest.mark.parametrize("name", ["dapo", "opmd", "raft"])
 def test_other_algorithms_learn_from_all_they_played_and_resume_exactly(micro, tmp_path, name):
     changes = {"algorithm": name, "steps": 4, "group_size": 2, "seed": 1}
-    train(settings(micro, **changes), tmp_path / "straight")
-    with pytest.raises(StopHereError):
-        train(settings(micro, **changes), tmp_path / "cut", on_progress=stop_at(3))
-    train(settings(micro, **changes), tmp_path / "cut")
+    check_resuming(settings(micro, **changes), tmp_path, stop=3)
     same_run(tmp_path / "straight", tmp_path / "cut")
     metrics = read_metrics(tmp_path / "cut" / "metrics.jsonl")
     assert sum(line["tokens"] for line in metrics) > 0
@@ -207,10 +180,7 @@ def test_other_algorithms_learn_from_all_they_played_and_resume_exactly(micro, t
 @pytest.mark.slow
 def test_the_reference_of_a_resumed_run_is_still_the_starting_weights(micro, tmp_path):
     changes = {"options": {"beta": 0.5}, "steps": 4, "iterations": 2}
-    train(settings(micro, **changes), tmp_path / "straight")
-    with pytest.raises(StopHereError):
-        train(settings(micro, **changes), tmp_path / "cut", on_progress=stop_at(3))
-    train(settings(micro, **changes), tmp_path / "cut")
+    check_resuming(settings(micro, **changes), tmp_path, stop=3)
     same_run(tmp_path / "straight", tmp_path / "cut")
     kl = [line["kl"] for line in read_metrics(tmp_path / "cut" / "metrics.jsonl")]
     assert kl[0] < kl[-1]

@@ -124,18 +124,22 @@ def test_a_verdict_changes_no_byte_of_the_training_and_survives_a_resume(tmp_pat
             )
 
 
-def test_a_run_that_learns_says_so_and_an_extended_one_is_measured_again(tmp_path, capsys):
+def test_a_run_that_learns_says_so_and_an_extended_one_is_measured_again(
+    tmp_path, capsys, seed, expect
+):
     values = {
         "algorithm": "unizero", "preset": "tasks", "env": ERRANDS, "steps": 1, "max_turns": 4,
-        "replay_ratio": 0.3, "eval_episodes": 4, "verdict_episodes": 32,
+        "replay_ratio": 0.3, "eval_episodes": 4, "verdict_episodes": 32, "seed": seed,
         "network": {"embed": 32, "buckets": 512}, "replay": {"horizon": 2},
         "learner": {"learning_rate": 5e-3, "target_rate": 0.1, "batch_windows": 16},
     }  # fmt: skip
     first = train(settings_of(values), tmp_path).verdict
     longer = settings_of(values | {"steps": 5})
     policy = train(longer, tmp_path)
+    [played] = policy.verdict.comparisons
+    expect(played.after["success"].mean, ">", played.random["success"].high)
     assert (first.step, policy.verdict.step, policy.verdict.learned) == (1, 5, True)
-    assert policy.verdict.comparisons[0].before == first.comparisons[0].before
+    assert played.before == first.comparisons[0].before
     show_result(longer, tmp_path, policy)
     evaluation, *lines = capsys.readouterr().out.splitlines()
     assert evaluation.startswith("evaluation at step 5")

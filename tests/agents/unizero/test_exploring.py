@@ -98,15 +98,15 @@ def play(policy, env=LOCK):
     return episode
 
 
-def test_the_search_alone_plays_what_was_learned(tmp_path, monkeypatch):
-    policy = shutil.copytree(train(settings(), tmp_path / "run"), tmp_path / "policy")
+def test_the_search_alone_plays_what_was_learned(tmp_path, monkeypatch, seed, expect):
+    policy = shutil.copytree(train(settings(seed=seed), tmp_path / "run"), tmp_path / "policy")
     shutil.rmtree(tmp_path / "run")
     for path in policy.iterdir():
         if path.name not in ("config.json", "commands.json", "model.pt"):
             path.unlink()
     monkeypatch.setattr(StateGraph, "__init__", None)
     episode = play(policy)
-    assert episode.score == 10
+    expect(episode.score, ">=", 10)
     assert [sum(step.notes["visits"].values()) for step in episode.steps] == [8] * len(CODE)
 
 
@@ -290,16 +290,17 @@ def test_a_run_stopped_while_it_collects_ends_with_the_same_bytes(tmp_path, monk
         assert (cut / name).read_bytes() == (whole / name).read_bytes(), name
 
 
-def test_one_model_learns_two_games(tmp_path):
-    policy = train(settings(envs=[HOUSE]), tmp_path)
-    assert (play(policy).score, play(policy, HOUSE).score) == (10, 4)
+def test_one_model_learns_two_games(tmp_path, seed, expect):
+    policy = train(settings(envs=[HOUSE], seed=seed), tmp_path)
+    expect(play(policy).score, ">=", 10)
+    expect(play(policy, HOUSE).score, ">=", 4)
 
 
-def test_a_game_whose_start_never_repeats_is_learned_with_a_warning(tmp_path, caplog):
+def test_a_game_whose_start_never_repeats_is_learned_with_a_warning(tmp_path, caplog, seed, expect):
     chosen = settings(
-        env=NUMBERED, steps=3, read_instruction=True, exploring={"new_best_updates": 15}
+        env=NUMBERED, steps=3, read_instruction=True, exploring={"new_best_updates": 15}, seed=seed
     )
-    assert play(train(chosen, tmp_path), NUMBERED).score >= 2  # chance has 1/3
+    expect(play(train(chosen, tmp_path), NUMBERED).score, ">=", 2)  # chance has 1/3
     assert caplog.text.count("can return only from a first state that repeats") == 1
 
 

@@ -104,14 +104,14 @@ def test_a_number_stays_that_repeats_follows_the_command_or_alone_names_the_plac
     assert not counters_in(lambda turn, command: f"Round {turn}.")
 
 
-def test_a_game_with_a_move_counter_has_few_places_and_its_policy_wins(tmp_path):
+def test_a_game_with_a_move_counter_has_few_places_and_its_policy_wins(tmp_path, seed, expect):
     env = f"{__name__}:Timed"
     sizes = {"steps": 2, "turns_per_step": 200, "max_turns": 15, "verdict_episodes": 0}
-    policy = pz_agents.train(algorithm="go-explore", env=env, out=tmp_path, **sizes)
+    policy = pz_agents.train(algorithm="go-explore", env=env, out=tmp_path, seed=seed, **sizes)
     first, last = (line["frontier/places"] for line in read_metrics(tmp_path / "metrics.jsonl"))
     assert first == last <= 5 + 2 * 15  # the first two episodes did not know of the counter
     [episode] = play_held_out(pz_agents.load_agent(policy), env, 1, limits=Limits(turns=15))
-    assert episode.success
+    expect(episode.score, ">=", 1)
 
 
 def test_an_old_path_is_followed_through_rooms_that_are_read_otherwise_now():

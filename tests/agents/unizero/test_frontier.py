@@ -308,9 +308,10 @@ def test_the_best_episodes_agree_on_their_targets_and_have_their_share_of_a_batc
 
 
 @pytest.mark.parametrize("algorithm", SMALL)
-def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, algorithm):
-    steps = 5 if algorithm == "graph" else 12
-    policy = train(settings(algorithm, steps=steps, save_every=99, eval_every=99), tmp_path)
+def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, algorithm, seed, expect):
+    steps = 10 if algorithm == "graph" else 12  # exploration finds the garden in 2 to 7 steps
+    chosen = settings(algorithm, steps=steps, save_every=99, eval_every=99, seed=seed)
+    policy = train(chosen, tmp_path)
     lines = read_metrics(tmp_path / "metrics.jsonl")
     assert [line["env_steps"] for line in lines] == [23 * n for n in range(1, steps + 1)]
     played = run_episodes(
@@ -321,7 +322,7 @@ def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, algorithm):
         seed=0,
     )
     # Chance passes a third of a room. DRRN samples its commands, and the rewards are small.
-    assert np.mean([each.score for each in played]) >= (1 if algorithm == "drrn" else 4)
+    expect(np.mean([each.score for each in played]), ">=", 1 if algorithm == "drrn" else 4)
 
 
 @pytest.mark.parametrize("algorithm", SMALL)

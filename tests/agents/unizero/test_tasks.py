@@ -137,20 +137,22 @@ def test_the_hand_rule_adds_to_the_prior():
     assert played == 0
 
 
-def test_it_wins_tasks_that_it_has_never_seen(run):
+def test_it_wins_tasks_that_it_has_never_seen(run, tmp_path, seed, expect):
+    if seed:
+        train(settings(seed=seed), run := tmp_path)
     lines = read_metrics(run / "metrics.jsonl")
-    assert lines[0]["success"] < 0.6
-    assert lines[-1]["evaluator_step/success"] == 1.0
+    expect(lines[0]["success"], "<", 0.6)
+    expect(lines[-1]["evaluator_step/success"], ">=", 1.0)
     assert (lines[0]["collector_iter/trust"], lines[-1]["collector_iter/trust"] > 0) == (0, True)
     assert next(read_episodes(run))["commands"][0] == ["wait", "open door"]
 
 
 @pytest.mark.quick
-def test_without_search_the_same_network_learns_too(tmp_path):
-    train(settings("tasks,no-search", steps=4), tmp_path)
+def test_without_search_the_same_network_learns_too(tmp_path, seed, expect):
+    train(settings("tasks,no-search", steps=4, seed=seed), tmp_path)
     last = read_metrics(tmp_path / "metrics.jsonl")[-1]
     assert last["collector_iter/searched_nodes_mean"] == 0
-    assert last["evaluator_step/success"] == 1.0
+    expect(last["evaluator_step/success"], ">=", 1.0)
 
 
 def test_an_imagined_win_is_worth_its_reward_and_nothing_more(run):

@@ -30,7 +30,6 @@ from pz_agents.unizero.agent import UniZeroAgent
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.seeding import evaluation_seed
 from tests.support.house import HOUSE, House
-from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.timeout(280)
 
@@ -94,8 +93,7 @@ def greedy_score(folder):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *sweep(1, 2, 3, 4)])
-def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, seed):
+def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, seed, expect):
     folder = tmp_path / "run"
     train(settings(**LEARNING, seed=seed), folder)
     random = list(
@@ -108,15 +106,15 @@ def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, seed):
         )
     )
     assert np.mean([each.score for each in random]) < 0.6
-    assert late_reward(folder) > 1.2
-    assert greedy_score(folder) > 1.0
+    expect(late_reward(folder), ">", 1.2)
+    expect(greedy_score(folder), ">", 1.0)
 
 
 @pytest.mark.slow
 @pytest.mark.sweep
-def test_shuffled_rewards_teach_nothing(tmp_path):
+def test_shuffled_rewards_teach_nothing(tmp_path, seed, expect):
     """The rewards of a step's episodes are dealt out anew over all their turns."""
-    random = np.random.default_rng(0)
+    random = np.random.default_rng(seed)
 
     def shuffled(segments):
         rewards = [reward for each in segments for reward in each.rewards]
@@ -126,8 +124,8 @@ def test_shuffled_rewards_teach_nothing(tmp_path):
         ]
 
     folder = tmp_path / "run"
-    train(settings(**LEARNING), folder, alter=shuffled)
-    assert late_reward(folder) < 0.9
+    train(settings(**LEARNING, seed=seed), folder, alter=shuffled)
+    expect(late_reward(folder), "<", 0.9)
 
 
 def weights(folder):

@@ -568,13 +568,13 @@ def corridor(texts, random, turns=6):
     )  # fmt: skip
 
 
-def test_it_learns_what_pays_where_and_what_comes_next():
-    random = np.random.default_rng(0)
+def test_it_learns_what_pays_where_and_what_comes_next(seed, expect):
+    random = np.random.default_rng(seed)
     texts = Texts(SMALL.buckets)
     replay = Replay(texts, ReplaySettings(horizon=5))
     for _ in range(20):
         replay.add(corridor(texts, random))
-    torch.manual_seed(0)
+    torch.manual_seed(seed)
     settings = LearnerSettings(
         learning_rate=3e-3, batch_windows=16, precision="fp32", td_steps=2, discount=0.9
     )  # fmt: skip
@@ -584,8 +584,9 @@ def test_it_learns_what_pays_where_and_what_comes_next():
         last = learner.learn(replay, random)
     # a reward of 1 lies between two atoms: its cross-entropy cannot fall below .68, and one step
     # in four has it
-    assert last["reward"] < 0.25 < first["reward"]
-    assert last["latent"] < 0.2 * max(first["latent"], 0.1)
+    assert first["reward"] > 0.25
+    expect(last["reward"], "<", 0.25)
+    expect(last["latent"], "<", 0.2 * max(first["latent"], 0.1))
     imagined = Imagination(
         learner.model, texts, slots=1, nodes_per_tree=4, dtype=torch.float32, branching=2
     )
@@ -594,7 +595,7 @@ def test_it_learns_what_pays_where_and_what_comes_next():
     _, policies = imagined.roots([0], [[texts.intern("open"), texts.intern("wait")]])
     assert policies[0] == pytest.approx([0.9, 0.1], abs=0.08)
     wave = Leaves(*map(np.array, ([0], [0], [0], [1])))
-    assert imagined.step(wave).reward[0] > 0.6
+    expect(imagined.step(wave).reward[0], ">", 0.6)
 
 
 def test_a_loss_that_is_not_finite_changes_nothing():
@@ -658,8 +659,10 @@ def test_a_softmax_over_all_commands_adds_the_surprise_at_the_list():
     torch.testing.assert_close(entropy, same_entropy)
 
 
-@pytest.mark.parametrize(("mended", "low", "high"), [(False, 3.0, math.inf), (True, 0.0, 1.0)])
-def test_the_search_learns_that_a_death_is_worth_nothing(mended, low, high):
+@pytest.mark.parametrize(
+    ("mended", "relation", "value"), [(False, ">=", 3.0), (True, "<", 1.0)], ids=["plain", "mended"]
+)
+def test_the_search_learns_that_a_death_is_worth_nothing(mended, relation, value, seed, expect):
     texts = Texts(64)
     room, grave, dig, jump = map(texts.intern, ("room", "grave", "dig", "jump"))
     replay = Replay(texts, ReplaySettings(horizon=3, alpha=0.0))
@@ -667,7 +670,7 @@ def test_the_search_learns_that_a_death_is_worth_nothing(mended, low, high):
     played, rewards = (dig, dig, dig, jump), (5.0, 5.0, 5.0, 0.0)
     replay.add(Segment((room, room, room, room, grave), played, rewards, lists, visits, True))
     replay.add(Segment((room,) * 5, (dig,) * 4, (5.0,) * 4, lists, visits, False))
-    torch.manual_seed(0)
+    torch.manual_seed(seed)
     sizes = {"embed": 16, "layers": 1, "heads": 2, "context_steps": 1, "buckets": 64}
     world = WorldModel(NetworkSettings(**sizes, dropout=0.0, unit_scale=True))
     settings = LearnerSettings(
@@ -679,13 +682,13 @@ def test_the_search_learns_that_a_death_is_worth_nothing(mended, low, high):
         absorbing=mended,
         imagined_weight=float(mended),
     )
-    learner, random = WorldModelLearner(world, settings), np.random.default_rng(0)
-    for _ in range(60):
+    learner, random = WorldModelLearner(world, settings), np.random.default_rng(seed)
+    for _ in range(150):
         learner.learn(replay, random)
     planner = Planner(SearchSettings(simulations=4, rule="gumbel"))
     imagination = Imagination(world, texts, slots=1, nodes_per_tree=planner.nodes_per_tree)
     imagination.observe([0], [room], [None])
     roots, _ = imagination.roots([0], [(dig, jump)])
     digging, jumping = planner.search(roots, imagination).q
-    assert digging > 8.0
-    assert low <= abs(jumping) < high
+    expect(digging, ">", 8.0)
+    expect(abs(jumping), relation, value)
