@@ -8,3 +8,8 @@ def take_row_steps(updater, first, last, rows_of, after_step):
     for step in range(first, last + 1):
         if not after_step(step, update_policy(updater, step, rows_of(step))):
             return
+
+
+def is_solved(success):
+    """Return whether the last ten steps won so often that further steps would only take time."""
+    return sum(success[-10:]) >= 9.8

@@ -13,7 +13,7 @@ from sweeps import sweep_all_but
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
-from row_steps import take_row_steps
+from row_steps import is_solved, take_row_steps
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
@@ -95,7 +95,7 @@ def learn(
         partial(algorithm.loss, options=algorithm.defaults),
         reference,
     )
-    take_row_steps(learner, 1, steps, collect, lambda step, metrics: True)
+    take_row_steps(learner, 1, steps, collect, lambda step, metrics: not is_solved(success))
     kept.close()
     return success
 

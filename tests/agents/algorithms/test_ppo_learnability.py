@@ -11,7 +11,7 @@ import torch
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
-from row_steps import take_row_steps
+from row_steps import is_solved, take_row_steps
 from tiny_recipe import Recipe, tiny_config, tiny_tokenizer
 from transformers import Qwen2ForCausalLM
 
@@ -82,7 +82,7 @@ def learn(make_env, folder, *, steps, seed=0, turns=1, change=as_played):
 
     loss = partial(PPO.loss, options=options)
     learner = PolicyUpdater(model.network, settings, loss)
-    take_row_steps(learner, 1, steps, collect, lambda step, metrics: True)
+    take_row_steps(learner, 1, steps, collect, lambda step, metrics: not is_solved(success))
     kept.close()
     return success, explained
 
