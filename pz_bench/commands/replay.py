@@ -15,13 +15,16 @@ from pathlib import Path
 
 from rich.console import Console
 
+from pz_agents.models.prices import override_prices, without_address
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.training.run_notes import read_rollouts
+from pz_agents.training.spending import read_bill
 from pz_bench.commands import api_notes, notes
 from pz_bench.commands.measuring import measure_selection
 from pz_bench.commands.sides import find_side
 from pz_bench.commands.view import Shown, select
 from pz_bench.matrix.selection import read_options
+from pz_bench.runner.metering import api_models
 from pz_envs.errors import ConfigError
 
 PAGE = "replay.html"
@@ -64,9 +67,9 @@ def play(
         env: the environment; None: those of the run.
         overrides: ``path=value`` texts, as for ``pz-bench run --set``.
         failed_only: leave out episodes that succeeded.
-        prices: of API models, as for ``pz-bench run --price``.
+        prices: of API models, as for ``pz-bench run --price``; others are those of the run.
         max_usd: what they may bill.
-        warn: is given a line on what they have billed.
+        warn: is given a line before they are asked, and one on what they have billed.
 
     Raises:
         ConfigError: the run cannot play so.
@@ -80,10 +83,19 @@ def play(
         episodes=str(max(episodes, int(number or 0) + 1)), models=[run] if agent else None,
         seeds="0", overrides=overrides, suite="replay", prices=prices, max_usd=max_usd,
     )  # fmt: skip
+    stored = read_bill(Path(run)).prices
+    priced = {"prices": override_prices(stored, selection.matrix.prices)}
+    selection = replace(selection, matrix=selection.matrix.model_copy(update=priced))
+    models = {without_address(model) for spec in selection.cells for model in api_models(spec)}
+    if models:
+        limit = "To limit it: --max-usd USD" if max_usd is None else f"The limit is ${max_usd:g}."
+        warn([f"Playing may send requests to {', '.join(sorted(models))}. {limit}"])
     with tempfile.TemporaryDirectory(prefix="pz-replay-") as folder:
         runs = Path(folder)
         jobs = measure_selection(selection, runs, Console(quiet=True), lambda lines: None)
-        warn(api_notes.describe_spending(runs, jobs, selection.matrix))
+        free = "API total: no request. Kept replies were enough." if models else ""
+        spending = next(api_notes.describe_spending(runs, jobs, selection.matrix), free)
+        warn(filter(None, [spending]))
         if problem := next(notes.list_problems(runs, jobs), None):
             raise ConfigError(f"{name} cannot be replayed. {problem.partition('  log: ')[0]}")
         parts = [
@@ -92,7 +104,9 @@ def play(
         ]
     rollouts = tuple(read_rollouts(Path(run)))
     groups = [
-        replace(group, row=name, rollouts=rollouts) for part in parts for group in part.groups
+        replace(group, row=name, rollouts=rollouts, note=spending)
+        for part in parts
+        for group in part.groups
     ]
     return Shown(groups, is_episode=bool(number))
 

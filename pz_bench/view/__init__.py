@@ -35,7 +35,7 @@ from pz_envs.errors import ConfigError, did_you_mean
 
 _FOLDED_WORDS = 24
 _FOLDED_COMMANDS = 6
-_BAR = 24
+_BAR = 5
 _COLD = -4.0
 _MOST_TASKS = 10
 _MOST_EPISODES = 40
@@ -126,12 +126,13 @@ def overview(cell: CellResult) -> RenderableType:
 
 
 def summary(group: Group, *, full: bool = False) -> RenderableType:
-    """Return the list of a group's episodes, and its failures by ending and by task.
+    """Return how a group's episodes went, their list, and the failures by task.
 
     The list of several cells is cut short unless ``full``.
     """
+    results, *tasks = _failures(group, full)
     if len(group.cells) == 1:
-        return Stack(overview(group.cells[0]), *_failures(group, full), *list_transcripts(group))
+        return Stack(results, overview(group.cells[0]), *tasks, *list_transcripts(group))
     episodes = [
         (f"{cell.id[:_SHORT_ID]}:{episode.episode}", episode)
         for cell in group.cells
@@ -139,7 +140,7 @@ def summary(group: Group, *, full: bool = False) -> RenderableType:
     ]
     table = _list(f"{group.row} on {group.column}", episodes[: None if full else _MOST_EPISODES])
     more = _more(len(episodes) - table.row_count)
-    return Stack(table, *more, *_failures(group, full), *list_transcripts(group))
+    return Stack(results, table, *more, *tasks, *list_transcripts(group))
 
 
 def list_transcripts(group: Group) -> list[Text]:
@@ -157,7 +158,9 @@ def list_transcripts(group: Group) -> list[Text]:
 
 
 def _list(title: str, episodes: Sequence[tuple[str, EpisodeRecord]]) -> Table:
-    table = _table(title, "episode", "task", "score", "turns", "invalid", "tokens", "ending")
+    # A search has no tokens of its own, whatever its prior has spent.
+    tokens = ["tokens"] * any(episode.sampled_tokens for _, episode in episodes)
+    table = _table(title, "episode", "task", "score", "turns", "invalid", *tokens, "ending")
     table.columns[0].no_wrap = True
     for name, episode in episodes:
         style = "red" if episode.status != "ok" else "green" if episode.success else ""
@@ -167,7 +170,7 @@ def _list(title: str, episodes: Sequence[tuple[str, EpisodeRecord]]) -> Table:
             failures.score_text(episode),
             str(episode.turns),
             str(episode.invalid),
-            str(episode.sampled_tokens),
+            *[str(episode.sampled_tokens)] * len(tokens),
             _text(episode.error or failures.ending(episode), style),
         )
     return table
@@ -179,11 +182,12 @@ def _more(count: int) -> list[Text]:
 
 def _failures(group: Group, full: bool) -> list[RenderableType]:
     endings = failures.count_endings(group.counted)
-    total = f"{sum(count for _, count in endings)} of {len(group.counted)} episodes had no success"
+    total = failures.describe_results(group.counted).capitalize()
     by_ending = ", ".join(f"{ending}: {count}" for ending, count in endings)
     tasks = {t: n for t, n in failures.count_tasks(group.counted).items() if n.won < n.played}
     # The list above says as much, where each task was played once.
-    if not any(tally.played > 1 for tally in tasks.values()):
+    is_repeated = any(tally.played > 1 for tally in tasks.values())
+    if not (is_repeated and failures.is_about_wins(group.counted)):
         return [_text(f"{total} ({by_ending})." if endings else f"{total}.", "bold")]
     table = _table("", "task", "no success")
     for task, tally in list(tasks.items())[: None if full else _MOST_TASKS]:
@@ -256,7 +260,7 @@ def turn_by_turn(cell: CellResult, *, full: bool = False) -> RenderableType:
     """
     parts: list[RenderableType] = []
     for episode in cell.episodes:
-        title = f"{cell.title}, episode {episode.episode}: {outcome(episode)}"
+        title = f"{cell.title}, episode {episode.episode}: {failures.headline(episode)}"
         parts.append(Rule(_text(title)))
         if episode.scores_only:
             score = f"score {failures.score_text(episode)} in {episode.turns} turns"
@@ -305,6 +309,11 @@ def _step(
         parts.append(_text(f"  thinks: {' '.join(kept)}{more}", style="dim italic"))
     parts += _requests(thinking.requests) if full else []
     parts += [_text(f"  calls {call}", style="dim") for call in thinking.tool_calls]
+    if thinking.reply:
+        parts.append(_panel(thinking.reply, "the language model's reply"))
+    if thinking.proposed:
+        names = (name + " (no effect)" * (name in thinking.idle) for name in thinking.proposed)
+        parts.append(_text(f"  proposed: {' · '.join(names)}", style="dim"))
     if step.get("pieces"):
         parts.append(_heat(step["pieces"], step["log_probs"]))
     marks = [] if step["valid"] else ["not valid"]
@@ -321,6 +330,8 @@ def _step(
         parts.append(_options(thinking, action))
     if thinking.plan:
         parts.append(_text(f"  plan: {' > '.join(thinking.plan)}", style="dim"))
+    if thinking.best_line:
+        parts.append(_text(f"  best line, imagined: {' > '.join(thinking.best_line)}", style="dim"))
     if thinking.imagined and (full or not thinking.is_foreseen):
         parts.append(_panel(thinking.imagined, "imagined next state"))
     return parts
@@ -339,16 +350,19 @@ def _commands(commands: Sequence[str], action: str, full: bool) -> Text:
 
 
 def _options(thinking: Thinking, action: str) -> Table:
-    """Return a bar for each of the best commands, the chosen one marked."""
-    table = Table.grid(padding=(0, 1))
+    """Return the figures and bars of the best commands, the chosen one marked."""
+    figures = (Column(no_wrap=True) for _ in thinking.columns)
+    table = Table.grid(Column(no_wrap=True), Column(overflow="fold"), *figures, padding=(0, 1))
+    table.add_row("", "", *(Text(heading, style="dim") for heading in thinking.columns))
     for option in thinking.options:
         chosen = option.command == action
         table.add_row(
             Text("  ▸" if chosen else "   ", style="cyan"),
             _text(option.command, style="bold cyan" if chosen else ""),
-            Text("█" * max(1, round(_BAR * option.bar)), style="cyan"),
-            Text(str(option.visits or "")),
-            Text(option.figures, style="dim"),
+            *(
+                Text.assemble(f"{text:>5} ", ("█" * round(_BAR * (bar or 0)), "cyan"))
+                for text, bar in option.figures
+            ),
         )
     if thinking.others:
         table.add_row("", Text(thinking.others, style="dim"))

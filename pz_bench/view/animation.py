@@ -97,7 +97,9 @@ def _draw_choice(draw: ImageDraw.ImageDraw, left: int, width: int, turn: TurnVie
         colour = _ACCENT if option.command == turn.command else _SOFT
         _write(draw, left, top, option.command, colour, 15, width)
         draw.rectangle((left, top + 20, left + max(option.bar * width, 1), top + 25), colour)
-        _write(draw, left, top + 29, option.figures, _SOFT, 12, width)
+        pairs = zip(turn.thinking.columns, option.figures, strict=True)
+        figures = [f"{name} {figure.text}" for name, figure in pairs if figure.text]
+        _write(draw, left, top + 29, ", ".join(reversed(figures)), _SOFT, 12, width)
 
 
 def _fill_card(

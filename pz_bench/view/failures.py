@@ -1,12 +1,15 @@
-"""Counts of episodes without success, by how they ended and by task; pure functions."""
+"""How episodes went: their scores, and counts of those without success; pure functions."""
 
 from __future__ import annotations
 
+import statistics
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from pz_agents.rollout.failures import select_scored
 from pz_bench.store import EpisodeRecord
+from pz_bench.texttable import count
 
 _LIMITS = {
     "turns": "turn limit",
@@ -47,6 +50,36 @@ def outcome(episode: EpisodeRecord) -> str:
 def score_text(episode: EpisodeRecord) -> str:
     """Return the score, with its maximum if the game tells one."""
     return f"{episode.score:g}" + (f" of {episode.max_score:g}" if episode.max_score else "")
+
+
+def has_points(episode: EpisodeRecord) -> bool:
+    """Return whether an episode's score tells more than whether it was won."""
+    return episode.status == "ok" and (episode.max_score != 1 or episode.score not in (0, 1))
+
+
+def headline(episode: EpisodeRecord) -> str:
+    """Return how an episode went: its score in a game with points, and else its outcome."""
+    if not has_points(episode):
+        return outcome(episode)
+    return f"score {score_text(episode)}" + ", won" * episode.success
+
+
+def describe_results(episodes: Sequence[EpisodeRecord]) -> str:
+    """Return how episodes went: their mean score in a game with points, and else their failures."""
+    if not any(map(has_points, episodes)):
+        return f"{sum(map(has_failed, episodes))} of {len(episodes)} episodes had no success"
+    scored = select_scored(episodes)
+    mean = statistics.fmean(episode.score if episode.status == "ok" else 0 for episode in scored)
+    maxima = {episode.max_score for episode in episodes if episode.status == "ok"}
+    most = f" of {max(maxima):g}" if len(maxima) == 1 and any(maxima) else ""
+    wins = sum(episode.success for episode in episodes)
+    text = f"mean score {round(mean, 2):zg}{most} in {count(len(scored), 'episode')}"
+    return text + f", {wins} won" * bool(wins)
+
+
+def is_about_wins(episodes: Sequence[EpisodeRecord]) -> bool:
+    """Return whether tasks should be listed by their wins: not in a game of points without any."""
+    return any(episode.success for episode in episodes) or not any(map(has_points, episodes))
 
 
 def has_failed(episode: EpisodeRecord) -> bool:

@@ -27,7 +27,7 @@ class Group:
     """What is shown of one row on one environment.
 
     ``cells`` hold the episodes to show, and ``counted`` are all that were played. ``rollouts`` are
-    those of one training, as ``read_rollouts`` gives them. ``note`` says what is left out.
+    those of one training, as ``read_rollouts`` gives them. ``note`` is shown with the counts.
     """
 
     row: str
@@ -118,6 +118,7 @@ def episode_data(episode: EpisodeRecord) -> dict[str, Any]:
 def _page_data(episode: EpisodeRecord) -> dict[str, Any]:
     """Return ``episode_data`` with each turn's ``thinking`` in place of those notes."""
     values = episode_data(episode)
+    values |= {"headline": failures.headline(episode), "has_points": failures.has_points(episode)}
     if notes := values.pop("error_notes"):
         values["requests"] = describe_requests(notes)
     if not episode.scores_only:
@@ -135,6 +136,8 @@ def _group_data(group: Group, tasks: dict[str, int]) -> Mapping[str, Any]:
         "row": group.row,
         "column": group.column,
         "played": len(group.counted),
+        "results": failures.describe_results(group.counted),
+        "is_about_wins": failures.is_about_wins(group.counted),
         "endings": failures.count_endings(group.counted),
         "tasks": [[tasks.setdefault(task, len(tasks)), *tally] for task, tally in tallies],
         "cells": [

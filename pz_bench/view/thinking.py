@@ -12,29 +12,53 @@ from typing import Any, NamedTuple
 from pz_agents.rollout.request_log import REQUEST_LOG
 from pz_bench.view.requests import describe_requests
 
-NOTES = ("visits", "values", "prior", "plan", "imagined", "no_search", "tool_calls", REQUEST_LOG)
+_COLUMNS = {
+    "llm_prior": "language model",
+    "policy": "policy",
+    "prior": "prior",
+    "search_policy": "search",
+    "visits": "visits",
+    "values": "value",
+}
+"""The notes with a number for each command, and their headings, in the order of a choice."""
+
+NOTES = (
+    *_COLUMNS,
+    *("plan", "best_line", "imagined", "no_search", "llm_reply", "proposed", "idle"),
+    *("tool_calls", REQUEST_LOG),
+)
 """The keys of the notes that are read."""
 
 _MOST_OPTIONS = 8
 
 
-class Option(NamedTuple):
-    """A command that the agent weighed, with its value and prior as the text ``figures``.
+class Figure(NamedTuple):
+    """A number as text, and its bar from 0 to 1; None: it has no bar."""
 
-    ``bar`` is from 0 to 1: the visits over the most visits, or else the value within its range.
+    text: str
+    bar: float | None = None
+
+
+class Option(NamedTuple):
+    """A command that the agent weighed, with a figure for each column.
+
+    ``bar`` is that of the column by which the commands are ranked.
     """
 
     command: str
     bar: float
-    visits: int | None
-    figures: str
+    figures: list[Figure]
 
 
 class Thinking(NamedTuple):
     """How the agent chose in one turn.
 
-    options: the best commands and the played one, best first.
+    columns: the headings of the options' figures.
+    options: the best commands, each prior's favourite and the played one, best first.
     others: a line about the commands that are not among them; may be empty.
+    best_line: the most visited path of a tree search.
+    reply: what a language model wrote as the search's prior.
+    proposed: its commands, the best first. Those that are ``idle`` had no effect in this state.
     imagined: the next observation as the world model predicted it.
     is_foreseen: whether that is the real one, but for case and spacing.
     no_search: why no search ran.
@@ -42,9 +66,14 @@ class Thinking(NamedTuple):
     """
 
     title: str
+    columns: list[str]
     options: list[Option]
     others: str
     plan: list[str]
+    best_line: list[str]
+    reply: str
+    proposed: list[str]
+    idle: list[str]
     imagined: str
     is_foreseen: bool
     no_search: str
@@ -54,38 +83,60 @@ class Thinking(NamedTuple):
 
 def read_thinking(notes: Mapping[str, Any], command: str, next_observation: str) -> Thinking:
     """Return what ``notes`` say about the choice of ``command``."""
-    visits = {name: int(n) for name, n in _numbers(notes.get("visits")).items() if n > 0}
-    values, prior = _numbers(notes.get("values")), _numbers(notes.get("prior"))
-    sizes: Mapping[str, float] = visits or values
-    ranked = sorted(sizes, key=lambda name: -sizes[name])
-    shown = [name for n, name in enumerate(ranked) if n < _MOST_OPTIONS or name == command]
-    low, high = min([0, *sizes.values()]), max(sizes.values(), default=0)
-    options = [
-        Option(
-            name,
-            round((sizes[name] - low) / (high - low), 3) if high > low else 0.0,
-            visits.get(name),
-            ", ".join(
-                f"{label} {figures[name]:.2f}"
-                for label, figures in (("value", values), ("prior", prior))
-                if name in figures
-            ),
-        )
-        for name in shown
-    ]
-    left = [count for name, count in visits.items() if name not in shown]
+    numbers = {note: _numbers(notes.get(note)) for note in _COLUMNS}
+    visits = numbers["visits"] = {name: int(n) for name, n in numbers["visits"].items() if n >= 1}
+    columns = {note: column for note, column in numbers.items() if column}
+    options = _list_options(columns, command)
+    left = [visits[name] for name in visits.keys() - {option.command for option in options}]
+    headings = _COLUMNS | ({"prior": "mixed prior"} if "llm_prior" in columns else {})
+    title = "values of the commands" if "values" in columns else "search"
     imagined = _text(notes.get("imagined"))
     return Thinking(
-        f"visits of the search, {sum(visits.values())}" if visits else "values of the commands",
+        f"search, {sum(visits.values())} visits" if visits else title,
+        [headings[note] for note in columns] if options else [],
         options,
         f"{len(left)} others, {sum(left)} visits" if left else "",
         _texts(notes.get("plan")),
+        _texts(notes.get("best_line")),
+        _text(notes.get("llm_reply")),
+        _texts(notes.get("proposed")),
+        _texts(notes.get("idle")),
         imagined,
         bool(imagined) and _letters(imagined) == _letters(next_observation),
         _text(notes.get("no_search")),
         _texts(notes.get("tool_calls")),
         describe_requests(notes),
     )
+
+
+def _list_options(columns: Mapping[str, Mapping[str, float]], command: str) -> list[Option]:
+    """Return the commands to show; ``columns`` are the notes that have any number."""
+    leading = next((name for name in ("visits", "search_policy", "values") if name in columns), "")
+    if not leading:
+        return []
+    sizes = columns[leading]
+    priors = [columns[note] for note in ("llm_prior", "policy") if note in columns]
+    names = dict.fromkeys(name for column in (sizes, *priors) for name in column)
+    ranked = sorted(names, key=lambda name: [-column.get(name, 0) for column in (sizes, *priors)])
+    kept = {command, *ranked[:_MOST_OPTIONS], *(max(one, key=one.__getitem__) for one in priors)}
+    low, high = min(0, *sizes.values()), max(sizes.values())
+
+    def figure(note: str, name: str) -> Figure:
+        value = columns[note].get(name)
+        if note == "visits":
+            return Figure(str(value or 0), round((value or 0) / sum(sizes.values()), 3))
+        if value is None:
+            return Figure("")
+        if note != "values":
+            return Figure(f"{100 * value:.0f} %", round(min(max(value, 0), 1), 3))
+        share = round((value - low) / (high - low), 3) if high > low else 0.0
+        return Figure(f"{value:z.2f}", share if note == leading else None)
+
+    return [
+        Option(name, figure(leading, name).bar or 0.0, [figure(note, name) for note in columns])
+        for name in ranked
+        if name in kept
+    ]
 
 
 def _numbers(value: object) -> dict[str, float]:

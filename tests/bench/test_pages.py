@@ -135,8 +135,8 @@ def test_commands_unfold_and_visits_are_bars_with_the_chosen_one_marked(tmp_path
       seen.push(texts(turn, "summary")[0], texts(turn, ".commands span"));
       seen.push(texts(turn, ".commands .chosen"));
     }
-    seen.push(texts(turns[0], ".visits span"), texts(turns[0], ".visits .chosen"));
-    const bars = [...turns[0].querySelectorAll(".bar")];
+    seen.push(texts(turns[0], ".options span"), texts(turns[0], ".options .chosen"));
+    const bars = [...turns[0].querySelectorAll(".figure:nth-child(3n) .bar")];
     seen.push(bars.map((bar) => bar.getBoundingClientRect().width));
     document.title = JSON.stringify(seen);
     """
@@ -146,7 +146,7 @@ def test_commands_unfold_and_visits_are_bars_with_the_chosen_one_marked(tmp_path
     assert rest[:3] == ["3 admissible commands", ["look", "take it", "wait"], ["take it"]]
     outside = "3 admissible commands, the action is not among them"
     assert rest[3:6] == [outside, ["look", "take it", "drop it"], []]
-    assert rest[6] == ["take it", "8", "prior 0.25", "look", "2", "prior 0.50"]
+    assert rest[6] == ["", "take it", "25 %", "8", "look", "50 %", "2"]
     assert rest[7] == ["take it"]
     assert rest[8][0] == pytest.approx(4 * rest[8][1], rel=0.01)
 

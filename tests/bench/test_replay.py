@@ -3,6 +3,7 @@
 import html
 import io
 import json
+import re
 from dataclasses import replace
 
 import pytest
@@ -10,13 +11,16 @@ from browser import CHROMIUM, browse, noted
 from PIL import Image
 from tool_chats import PlannedModel, ask, calling, write_rows
 
+from pz_agents.models.prices import Price
 from pz_agents.sdk import load_agent
 from pz_agents.training.run import settings_of, train
+from pz_agents.training.spending import meter_run
 from pz_bench import cli
 from pz_bench.store.episodes import record
 from pz_bench.view import page
 from pz_bench.view.animation import to_gif
-from pz_bench.view.thinking import read_thinking
+from pz_bench.view.thinking import NOTES, read_thinking
+from tests.support.chat_prior import ESCAPE, ChatPrior, small_run
 
 LINE = "pz/NumberLine-v0"
 MARKUP = "<img src=x onerror=alert(1)></script>"
@@ -29,7 +33,7 @@ const look = (frame) => {
   const page = frame.contentDocument;
   const shown = () => page.querySelectorAll(".turn:not(.instruction, [hidden])");
   const all = (what) => [...shown()[0].querySelectorAll(what)].map((one) => one.innerText);
-  const seen = {turns: shown().length, first: shown()[0].innerText, options: all(".visits span")};
+  const seen = {turns: shown().length, first: shown()[0].innerText, columns: all(".options b")};
   Object.assign(seen, {imagined: all(".imagined pre"), real: all(".real pre")});
   seen.overflow = page.documentElement.scrollWidth - frame.contentWindow.innerWidth;
   seen.images = page.images.length;
@@ -91,13 +95,33 @@ def test_the_planner_shows_values_its_plan_and_the_imagined_state(tmp_path, caps
     for seen in play(tmp_path, replay("planner", tmp_path, capsys)):
         assert "plan: " in seen["first"]
         assert len(seen["imagined"]) == len(seen["real"]) == 1
-        assert {"value", "prior"} <= set(seen["options"][2].split())
+        assert seen["columns"] == ["prior", "value"]
 
 
 def test_unizero_shows_visits_and_values(tmp_path, capsys):
     for seen in play(tmp_path, replay("unizero", tmp_path, capsys)):
-        assert int(seen["options"][1]) > 0
-        assert "value" in seen["options"][2]
+        assert seen["columns"] == ["prior", "visits", "value"]
+        assert "best line, as imagined: " in seen["first"]
+
+
+def test_priorzero_shows_each_part_and_what_the_replay_has_cost(tmp_path, capsys):
+    run, words = tmp_path / "run", ["-n", "1", "--runs", str(tmp_path / "store")]
+    with ChatPrior(lambda body: f"{MARKUP}\n1. open safe\n2. take key") as server:
+        values = small_run(server.spec, env=ESCAPE, steps=1, max_turns=1, turns_per_step=8)
+        with meter_run(run, prices={"*": Price(read=2, write=8)}):
+            train(settings_of(values), run)
+        before = len(server.seen)
+        assert cli.main(["view", str(run), "-e", ESCAPE, "--set", "max_turns=6", *words]) == 0
+        requests = len(server.seen) - before
+    printed = capsys.readouterr()
+    assert requests > 0
+    assert "may send requests to openai:" in printed.err
+    assert re.search(rf"API total: \$0\.\d+ for {requests} requests", printed.err)
+    assert printed.out.startswith("Mean score ")
+    for seen in play(tmp_path, (run / "replay.html").read_text("utf-8")):
+        assert seen["columns"] == ["language model", "policy", "mixed prior", "visits", "value"]
+        assert MARKUP in seen["first"]
+        assert "proposed: open safe take key" in " ".join(seen["first"].split())
 
 
 def test_a_language_model_shows_reasoning_and_tool_calls_as_text(tmp_path, make_cell):
@@ -127,9 +151,15 @@ def test_the_played_command_is_shown_however_low_its_value():
     assert thinking.is_foreseen
 
 
+def test_the_language_models_favourite_is_shown_without_a_visit():
+    notes = {"visits": {f"go {n}": 20 - n for n in range(12)}, "llm_prior": {"sing": 0.9}}
+    last = read_thinking(notes, "go 0", "").options[-1]
+    assert (last.command, [figure.text for figure in last.figures]) == ("sing", ["90 %", "0"])
+
+
 @pytest.mark.parametrize("odd", [3, None, {"up": "high"}, {"up": float("nan")}])
 def test_notes_of_another_shape_are_passed_over(odd):
-    thinking = read_thinking(dict.fromkeys(("visits", "values", "plan", "imagined"), odd), "up", "")
+    thinking = read_thinking(dict.fromkeys(NOTES, odd), "up", "")
     assert (thinking.options, thinking.plan, thinking.imagined) == ([], [], "")
 
 

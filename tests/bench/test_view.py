@@ -123,10 +123,7 @@ def test_a_turn_shows_reasoning_action_tokens_and_visits(runs):
         "The end.",
     ):
         assert part in text
-    chosen, other = (line for line in text.splitlines() if "prior" in line)
-    assert re.fullmatch(r"  ▸ up   (█+) 6 prior 0.25 *", chosen)
-    assert re.fullmatch(r"    down █+ +2 prior 0.50 *", other)
-    assert chosen.count("█") == 3 * other.count("█")
+    assert "prior visits ▸ up 25 % █ 6 ████ down 50 % ██ 2 █ " in " ".join(text.split())
 
 
 def test_commands_are_folded_until_they_are_asked_for(runs):
@@ -307,6 +304,25 @@ def test_inspect_gets_its_header_and_no_epochs_for_unequal_repeats(make_cell):
     assert [sample["id"] for sample in log["samples"]] == ["a", "b", "a #2"]
     assert (log["eval"]["dataset"]["samples"], log["eval"]["config"]["epochs"]) == (3, 1)
     assert (is_listed(name_log(cell)), is_listed("log.json")) == (True, False)
+
+
+def test_a_game_with_points_leads_with_its_score(make_cell):
+    cell = make_cell("random", "pz/Zork1-v0", [0, 0, 0])
+    points = zip(cell.episodes, (44.0, 49.0, 0.0), ("ok", "ok", "failed"), strict=True)
+    episodes = tuple(
+        replace(episode, score=score, max_score=350.0, task_id="zork1", status=status)
+        for episode, score, status in points
+    )
+    cell = replace(cell, episodes=episodes)
+    text = text_of(view.summary(view_page.Group("random", "Zork1", (cell,), episodes)))
+    assert text.startswith("Mean score 31 of 350 in 3 episodes")
+    assert "no success" not in text
+    assert list(map(failures.headline, episodes)) == [
+        "score 44 of 350",
+        "score 49 of 350",
+        "failed",
+    ]
+    assert json.loads(view_page.to_json(cell))["episodes"][0]["outcome"] == "no success"
 
 
 def test_a_game_without_a_maximum_is_not_called_lost(make_cell):
