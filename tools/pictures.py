@@ -1,8 +1,11 @@
-"""Makes the manual's picture of the viewer from a committed store; it needs Chromium.
+"""Makes the pictures of the viewer in docs/images; it needs Chromium.
 
-    python tools/pictures.py [SUITE] [--out FOLDER]
+    python tools/pictures.py [SUITE]      # viewer-dark.png, from a committed store
+    python tools/pictures.py --run RUN    # priorzero-zork.png, one turn of the run's replay
 
-viewer-dark.png is the top of the suite's page of episodes.
+The README's picture is of this run, which takes a CPU-minute:
+
+    pz-agents train --algorithm priorzero --preset adventure --env pz/Zork1-v0 --steps 3 --out zork
 """
 
 from __future__ import annotations
@@ -15,12 +18,15 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from PIL import Image
+from PIL import Image, ImageChops
+
+from pz_bench.commands import replay
+from pz_bench.view import page
 
 TOOLS = Path(__file__).resolve().parent
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "chrome")
 
-_WIDTH = 1100
+_ONE_TURN = "nav, #why, .instruction { display: none } #frame { display: block }"
 _OFFLINE = (
     *("--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars"),
     *("--disable-background-networking", "--disable-component-update", "--disable-sync"),
@@ -28,37 +34,58 @@ _OFFLINE = (
 )
 
 
-def screenshot(browser: str, page: bytes, height: int, *, dark: bool) -> Image.Image:
-    """Return the top of a page, as a browser shows it."""
+def screenshot(
+    browser: str, html: bytes, size: tuple[int, int], *, scale: int = 1, anchor: str = ""
+) -> Image.Image:
+    """Return the top of a page in a window of ``size``, as a browser in dark mode shows it."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
         path, picture = Path(name, "page.html"), Path(name, "page.png")
-        path.write_bytes(page)
+        path.write_bytes(html)
         words = [browser, *_OFFLINE, f"--user-data-dir={Path(name, 'profile')}"]
-        words += [f"--window-size={_WIDTH},{height}", f"--screenshot={picture}"]
-        words += [f"--blink-settings=preferredColorScheme={0 if dark else 1}"]
+        words += [f"--window-size={size[0]},{size[1]}", f"--screenshot={picture}"]
+        words += ["--blink-settings=preferredColorScheme=0", f"--force-device-scale-factor={scale}"]
         if hasattr(os, "geteuid") and os.geteuid() == 0:  # Chromium refuses root otherwise
             words.append("--no-sandbox")
-        subprocess.run([*words, path.as_uri()], check=True, capture_output=True, timeout=300)
+        words.append(path.as_uri() + anchor)
+        subprocess.run(words, check=True, capture_output=True, timeout=300)
         with Image.open(picture) as image:
             return image.convert("RGB")
 
 
+def draw_turn(browser: str, run: str, opening: str) -> Image.Image:
+    """Play the run's first held-out episode, and return the first turn whose text begins so."""
+    shown = replay.play(run, 1)
+    steps = shown.groups[0].cells[0].episodes[0].steps
+    turns = [n for n, step in enumerate(steps) if step["observation"].startswith(opening)]
+    if not turns:
+        raise SystemExit(f"no observation of the episode begins with `{opening}`; see --turn")
+    text = page.to_html(shown.groups, replay=True).replace("</style>", f"{_ONE_TURN}</style>")
+    image = screenshot(browser, text.encode(), (820, 900), scale=2, anchor=f"#turn={turns[0]}")
+    page_colour = Image.new("RGB", image.size, image.getpixel((0, 0)))
+    _, top, _, bottom = ImageChops.difference(image, page_colour).getbbox()
+    return image.crop((0, 0, image.width, bottom + top))
+
+
 def main() -> None:
-    """Write the picture."""
+    """Write one of the pictures."""
     leaderboards = runpy.run_path(str(TOOLS / "leaderboards.py"))
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("suite", nargs="?", default="quickstart", choices=leaderboards["suites"]())
+    parser.add_argument("--run", help="the folder of a PriorZero run in Zork I")
+    parser.add_argument("--turn", default="Living Room", help="how the turn's observation begins")
     parser.add_argument("--out", type=Path, default=TOOLS.parent / "docs" / "images")
     given = parser.parse_args()
     browser = next(filter(None, map(shutil.which, BROWSERS)), None)
     if browser is None:
         parser.error(f"none of {', '.join(BROWSERS)} is on the PATH; install Chromium")
-    files = dict(leaderboards["all_files"]([given.suite]))
-    episodes = files[f"{given.suite}-episodes.html"]
+    if given.run:
+        name, image = "priorzero-zork.png", draw_turn(browser, given.run, given.turn)
+    else:
+        episodes = dict(leaderboards["all_files"]([given.suite]))[f"{given.suite}-episodes.html"]
+        name, image = "viewer-dark.png", screenshot(browser, episodes, (1100, 720))
     given.out.mkdir(parents=True, exist_ok=True)
-    path, image = given.out / "viewer-dark.png", screenshot(browser, episodes, 720, dark=True)
-    image.quantize(128, dither=Image.Dither.NONE).save(path, optimize=True)
-    print(path)
+    image.quantize(128, dither=Image.Dither.NONE).save(given.out / name, optimize=True)
+    print(given.out / name)
 
 
 if __name__ == "__main__":

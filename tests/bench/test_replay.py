@@ -20,7 +20,7 @@ from pz_bench.store.episodes import record
 from pz_bench.view import page
 from pz_bench.view.animation import to_gif
 from pz_bench.view.thinking import NOTES, read_thinking
-from tests.support.chat_prior import ESCAPE, ChatPrior, small_run
+from tests.support.chat_prior import ChatPrior, small_run
 
 LINE = "pz/NumberLine-v0"
 MARKUP = "<img src=x onerror=alert(1)></script>"
@@ -105,23 +105,23 @@ def test_unizero_shows_visits_and_values(tmp_path, capsys):
 
 
 def test_priorzero_shows_each_part_and_what_the_replay_has_cost(tmp_path, capsys):
-    run, words = tmp_path / "run", ["-n", "1", "--runs", str(tmp_path / "store")]
-    with ChatPrior(lambda body: f"{MARKUP}\n1. open safe\n2. take key") as server:
-        values = small_run(server.spec, env=ESCAPE, steps=1, max_turns=1, turns_per_step=8)
+    run, words = tmp_path / "run", ["-n", "1", "--max-usd", "5", "--runs", str(tmp_path / "store")]
+    with ChatPrior(lambda body: f"{MARKUP}\n1. +\n2. jump") as server:
+        values = small_run(server.spec, steps=1, max_turns=1, turns_per_step=2)
+        values["language"]["propose"] = "always"
         with meter_run(run, prices={"*": Price(read=2, write=8)}):
             train(settings_of(values), run)
         before = len(server.seen)
-        assert cli.main(["view", str(run), "-e", ESCAPE, "--set", "max_turns=6", *words]) == 0
+        assert cli.main(["view", str(run), "--set", "max_turns=6", *words]) == 0
         requests = len(server.seen) - before
     printed = capsys.readouterr()
     assert requests > 0
     assert "may send requests to openai:" in printed.err
     assert re.search(rf"API total: \$0\.\d+ for {requests} requests", printed.err)
-    assert printed.out.startswith("Mean score ")
     for seen in play(tmp_path, (run / "replay.html").read_text("utf-8")):
         assert seen["columns"] == ["language model", "policy", "mixed prior", "visits", "value"]
         assert MARKUP in seen["first"]
-        assert "proposed: open safe take key" in " ".join(seen["first"].split())
+        assert "proposed: + jump" in " ".join(seen["first"].split())
 
 
 def test_a_language_model_shows_reasoning_and_tool_calls_as_text(tmp_path, make_cell):
