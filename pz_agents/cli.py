@@ -314,7 +314,7 @@ def _train_with_progress(settings: Any, out: Path, mode: Mode, resume: str) -> N
     if not torch.cuda.device_count():  # garbage may hold a GPU's scarce memory
         collect_rarely()
     run = train_only if mode is Mode.train else train_both
-    with StepConsole(settings).opened() as console:
+    with StepConsole(settings, out).opened() as console:
         policy = run(settings, out, resume=resume, on_progress=console.show_step)
     show_result(settings, out, policy)
 

@@ -16,6 +16,7 @@ from typing import Any
 import typer
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+from rich.text import Text
 
 from pz_agents.algorithms import imitates
 from pz_agents.commands.shared import say
@@ -24,10 +25,11 @@ from pz_agents.policy_records.play import spell_setting
 from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import format_seconds, show_status
-from pz_agents.training.run_notes import WARNINGS, read_warnings
+from pz_agents.training.run_notes import WARNINGS, read_rollouts, read_warnings
 from pz_agents.training.spending import read_bill
 from pz_agents.training.verdict import VERDICT, read_verdict
 from pz_agents.training.verdict.judge import explain_no_verdict
+from pz_envs._terminal import printable
 
 PIPED_SECONDS = 20.0
 """In a pipe, a status line comes after so long without any line."""
@@ -38,10 +40,13 @@ _IDLE_STEPS = 4
 
 
 class StepConsole:
-    """Shows a run on standard error: a bar in a terminal, and plain lines in a pipe."""
+    """Shows a run on standard error: a bar in a terminal, and plain lines in a pipe.
 
-    def __init__(self, settings: Any) -> None:
-        self._settings, self._console = settings, Console(stderr=True)
+    A terminal also gets sample episodes, if the run in ``folder`` keeps any.
+    """
+
+    def __init__(self, settings: Any, folder: Path | None = None) -> None:
+        self._settings, self._folder, self._console = settings, folder, Console(stderr=True)
         columns = (
             TextColumn("{task.description}"),
             BarColumn(),
@@ -91,6 +96,7 @@ class StepConsole:
         idle = self._idle_steps = self._idle_steps + 1 if is_idle else 0
         if self._console.is_terminal:
             self._shown = time.monotonic()
+            self._show_sample(step)
         elif idle <= _IDLE_STEPS:
             self._print(f"{epoch}step {step}/{total} | {line}")
         elif idle.bit_count() == 1 or is_evaluated or step == total:
@@ -104,6 +110,14 @@ class StepConsole:
                 self._bar.update(self._task, line=line)
         elif silence >= PIPED_SECONDS:
             self._print(line)
+
+    def _show_sample(self, step: int) -> None:
+        """Print the replies of the best episode that ``rollouts.jsonl`` has of this step."""
+        rollouts = read_rollouts(self._folder) if self._folder else []
+        if best := next((rollout for rollout in rollouts if rollout["step"] == step), None):
+            replies = " ".join(" > ".join(turn["reply"] for turn in best["turns"]).split())
+            line = printable(f"step {step}, an episode with reward {best['reward']:g}: {replies}")
+            self._console.print(Text(line, "dim"), no_wrap=True, overflow="ellipsis")
 
     def _print(self, text: str) -> None:
         self._shown = time.monotonic()

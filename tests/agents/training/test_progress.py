@@ -101,3 +101,14 @@ def test_steps_without_a_usable_group_do_not_fill_the_console(capsys):
     lines = capsys.readouterr().err.splitlines()
     assert len(lines) == 9
     assert lines[-1] == "step 115/115 | usable 0/8 | no usable group for 115 steps"
+
+
+def test_a_terminal_shows_a_sample_episode_as_one_line_of_text(tmp_path, capsys, monkeypatch):
+    monkeypatch.setenv("TTY_COMPATIBLE", "1")
+    turns = [{"reply": "[red]up\n\x07"}, {"reply": "down"}]
+    (tmp_path / "rollouts.jsonl").write_text(json.dumps({"step": 2, "reward": 1.0, "turns": turns}))
+    console = StepConsole(settings_of({"env": LINE, "steps": 3}), tmp_path)
+    for step in (1, 2, 3):
+        console.show_step(step, 3, {})
+    [line] = capsys.readouterr().err.splitlines()
+    assert r"step 2, an episode with reward 1: [red]up \x07 > down" in line
