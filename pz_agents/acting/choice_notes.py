@@ -17,6 +17,9 @@ from pz_agents.search.tree import Floats
 _FAVOURITES = 3
 """So many of each part's best commands are noted, even if the search did not visit them."""
 
+_LEAST_RATIO = 0.01
+"""A favourite has at least this share of the best one's probability."""
+
 _REPLY_CHARS = 800
 
 
@@ -35,8 +38,7 @@ def describe_parts(
         For each of ``parts``, command -> probability. ``llm_reply`` is what the model wrote,
         ``proposed`` are its commands, and ``idle`` those that had no effect in this state.
     """
-    best = (np.argsort(-shares, kind="stable")[:_FAVOURITES].tolist() for shares in parts.values())
-    noted = sorted({*tried}.union(*best))
+    noted = sorted({*tried}.union(*map(_find_favourites, parts.values())))
     notes: dict[str, Any] = {
         name: {moment.commands[index]: round(float(shares[index]), 4) for index in noted}
         for name, shares in parts.items()
@@ -48,6 +50,11 @@ def describe_parts(
         replies.insert(0, offer.reply)
     notes["llm_reply"] = "\n\n".join(filter(None, map(shorten_reply, replies)))
     return {name: note for name, note in notes.items() if note}
+
+
+def _find_favourites(shares: Floats) -> list[int]:
+    best = np.argsort(-shares, kind="stable")[:_FAVOURITES].tolist()
+    return [index for index in best if shares[index] >= _LEAST_RATIO * shares[best[0]]]
 
 
 def shorten_reply(text: str) -> str:

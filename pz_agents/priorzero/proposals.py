@@ -82,10 +82,11 @@ def read_memory(policy: Path | None) -> Memory:
     if policy is None or not (policy / FILE).is_file():
         return Memory({}, {})
     stored = read_json(policy / FILE)
-    offers = (
-        Offer(*(tuple(part) if isinstance(part, list) else part for part in row))
+    rows: list[list[Any]] = [
+        [tuple(part) if isinstance(part, list) else part for part in row]
         for row in stored["states"]
-    )
+    ]
+    offers = (Offer(*row) for row in rows)
     return Memory({offer.key: offer for offer in offers}, stored["places"])
 
 

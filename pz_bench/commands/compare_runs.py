@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -35,6 +35,7 @@ PLOT = "compare.png"
 """The picture of the curves, in the first run's folder."""
 
 _SIDES = ("A", "B")
+_TASKS = {"env", "envs", "datasets"}
 _REWARDS = ("reward_function", "reward_model")
 _CONDITIONS = {*_REWARDS, "env_reward", "format_penalty", "env_kwargs", "max_turns", "grow_to"}
 """Settings that change how an episode is played or paid, whoever plays it."""
@@ -115,7 +116,7 @@ def compare_runs(left: Path, right: Path) -> ComparedRuns:
 def _list_differences(runs: Mapping[str, Run]) -> Iterator[Difference]:
     """Yield what differs. It is minor if only one method or release has it, and nobody chose it."""
     stored = [run.stored.values for run in runs.values()]
-    for path, *pair in compare_values(*stored):
+    for path, *pair in compare_values(stored[0], stored[1]):
         values = {side: v for side, v in zip(runs, pair, strict=True) if v is not ABSENT}
         origins = {side: origin for side in values if (origin := runs[side].origin_of(path))}
         kinds = {origin.kind for origin in origins.values()}
@@ -147,6 +148,9 @@ def render(compared: ComparedRuns, *, details: bool) -> Iterator[str | Table]:
             yield f"\n{side} by itself, in {verdict.env}: {verdict.headline()}"
             yield from verdict.table()
     yield ""
+    yield from _list_notes(compared)
+    if not compared.verdicts:
+        yield _suggest_playing(compared)
 
 
 def _tabulate(settings: list[Difference]) -> Table:
@@ -180,14 +184,14 @@ def _headline(verdict: Comparison) -> str:
     return f"no clear difference in {verdict.measure}."
 
 
-def list_notes(compared: ComparedRuns) -> Iterator[str]:
+def _list_notes(compared: ComparedRuns) -> Iterator[str]:
     """Yield what could not be compared, and what limits the rest."""
     runs, names = compared.runs, [item.name for item in compared.settings]
     if old := [side for side, run in runs.items() if run.stored.is_guessed]:
         yield f"{' and '.join(old)}: the settings have no origins. Runs record them since 0.7.0."
-    if {"env", "envs", "datasets"} & {name.partition(".")[0] for name in names}:
+    if _list_differing(compared, _TASKS):
         yield "The runs were trained on different tasks, so their curves are not comparable."
-    elif conditions := [item.name for item in compared.settings if _is_condition(item)]:
+    elif conditions := _list_differing(compared, _CONDITIONS):
         yield f"Their episodes were played or paid differently: {', '.join(conditions)}."
     if compared.verdicts:
         if len({run.verdict[FORMAT_KEY] for run in runs.values()}) > 1:
@@ -204,9 +208,13 @@ def list_notes(compared: ComparedRuns) -> Iterator[str]:
     yield f"No paired verdict: {cause}."
 
 
-def _is_condition(setting: Difference) -> bool:
-    is_set = any(setting.values.values()) or not setting.is_minor
-    return is_set and not _CONDITIONS.isdisjoint(setting.name.split("."))
+def _list_differing(compared: ComparedRuns, keys: Set[str]) -> list[str]:
+    """Return the settings that differ under ``keys``. Empty and missing ones are equal."""
+    return [
+        name
+        for name, values, _, is_minor in compared.settings
+        if keys & set(name.split(".")) and (any(values.values()) or not is_minor)
+    ]
 
 
 def _explain_lack(run: Run) -> str:
@@ -219,7 +227,7 @@ def _explain_lack(run: Run) -> str:
     return "ended without a verdict" if is_over else "has not finished"
 
 
-def suggest_playing(compared: ComparedRuns) -> str:
+def _suggest_playing(compared: ComparedRuns) -> str:
     """Return the command with which both runs play the same tasks."""
     words = [word for run in compared.runs.values() for word in ("-a", str(run.folder))]
     is_paid = any('"openai:' in json.dumps(run.stored.values) for run in compared.runs.values())
@@ -254,6 +262,6 @@ def as_data(compared: ComparedRuns) -> dict[str, Any]:
         "settings": [item._asdict() for item in compared.settings],
         "curves": [panel._asdict() for panel in compared.panels],
         "verdicts": verdicts,
-        "notes": list(list_notes(compared)),
+        "notes": list(_list_notes(compared)),
     }
     return dict(json.loads(json.dumps(data), parse_constant=lambda name: None))

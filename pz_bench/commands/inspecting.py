@@ -7,17 +7,13 @@ from __future__ import annotations
 
 import shlex
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from pz_bench._legacy.cli import add_old_compare_keys
 from pz_bench.commands import options
 from pz_bench.commands.printing import open_console, print_json, say, warn
-
-if TYPE_CHECKING:
-    from pz_bench.commands.compare import Compared
-    from pz_bench.commands.compare_runs import ComparedRuns
 
 
 def compare(
@@ -42,64 +38,51 @@ def compare(
 
     from pz_bench.commands import compare as comparing
     from pz_bench.commands.replay import find_run
+    from pz_bench.texttable import count, fit_table
     from pz_envs.errors import ConfigError
 
-    first, second = find_run(runs, left), find_run(runs, right)
-    rows, data = None, {}
     try:
-        rows = comparing.compare(runs, left, right, suite)
+        compared = comparing.compare(runs, left, right, suite)
     except ConfigError as error:
-        if not (first or second) or suite is not None:
+        first, second = find_run(runs, left), find_run(runs, right)
+        if suite is not None or not (first or second):
             raise
-        if not (first and second):
-            run, other = (left, right) if first else (right, left)
-            raise ConfigError(
-                f"`{run}` is a training run, and `{other}` is not. Name two runs, or let both "
-                f"play first: pz-bench run {shlex.join(['-a', run, '-a', other])}\n{error}"
-            ) from None
-    if rows and as_json:
-        data = add_old_compare_keys(asdict(rows))
-    elif rows:
-        _show_rows(rows)
-    if first and second:
-        from pz_bench.commands.compare_runs import as_data, compare_runs
-
-        compared = compare_runs(first, second)
-        if as_json:
-            data |= as_data(compared)
-        else:
-            _show_runs(compared, details=details, has_rows=rows is not None)
+        if first and second:
+            _compare_runs(first, second, as_json=as_json, details=details)
+            return
+        run, other = (left, right) if first else (right, left)
+        raise ConfigError(
+            f"`{run}` is a training run, and `{other}` is not. Name two runs, or put both into a "
+            f"table: pz-bench run {shlex.join(['-a', run, '-a', other])}\n{error}"
+        ) from None
     if as_json:
-        print_json(data)
-
-
-def _show_rows(compared: Compared) -> None:
-    from pz_bench.commands.compare import table
-    from pz_bench.texttable import count, fit_table
-
+        print_json(add_old_compare_keys(asdict(compared)))
+        return
     title = f"A: {compared.left}   B: {compared.right}   (percent)"
-    open_console().print(fit_table(title, table(compared), always=5))
+    open_console().print(fit_table(title, comparing.table(compared), always=5))
     if needed := max(line.seeds_needed for line in compared.lines):
         say(f"for these trained models only: add {count(needed, 'seed')} to compare algorithms")
     for name in compared.not_shared:
         say(f"not compared: {name}: they played no task in common there")
 
 
-def _show_runs(compared: ComparedRuns, *, details: bool, has_rows: bool) -> None:
-    from pz_bench.commands import compare_runs
+def _compare_runs(left: Path, right: Path, *, as_json: bool, details: bool) -> None:
+    from pz_bench.commands import compare_runs as comparing
     from pz_envs.files import write_atomic
 
-    for part in (
-        *compare_runs.render(compared, details=details),
-        *compare_runs.list_notes(compared),
-    ):
-        (say if isinstance(part, str) else open_console().print)(part)
-    if not (compared.verdicts or has_rows):
-        say(compare_runs.suggest_playing(compared))
+    compared = comparing.compare_runs(left, right)
+    if as_json:
+        print_json(comparing.as_data(compared))
+        return
+    for part in comparing.render(compared, details=details):
+        if isinstance(part, str):
+            say(part)
+        else:
+            open_console().print(part)
     if compared.panels:
-        path = compared.runs["A"].folder / compare_runs.PLOT
+        path = compared.runs["A"].folder / comparing.PLOT
         try:
-            write_atomic(path, compare_runs.draw(compared))
+            write_atomic(path, comparing.draw(compared))
         except OSError as error:
             warn([f"the curves were not drawn: {error}"])
         else:

@@ -310,7 +310,7 @@ def _step(
     parts += _requests(thinking.requests) if full else []
     parts += [_text(f"  calls {call}", style="dim") for call in thinking.tool_calls]
     if thinking.reply:
-        parts.append(_panel(thinking.reply, "the language model's reply"))
+        parts.append(_panel(thinking.reply, "the language model's last reply"))
     if thinking.proposed:
         names = (name + " (no effect)" * (name in thinking.idle) for name in thinking.proposed)
         parts.append(_text(f"  proposed: {' · '.join(names)}", style="dim"))

@@ -48,7 +48,9 @@ def test_two_runs_show_their_differing_settings_curves_and_verdict(tmp_path, com
     first = write_run(
         tmp_path / "a", [1] * 8, origins=origins, learner={"rate": 0.5}, env_kwargs={"size": "[b]"}
     )
-    second = write_run(tmp_path / "b", [0] * 8, learner={"rate": 0.1}, env_kwargs={}, slots=4)
+    second = write_run(
+        tmp_path / "b", [0] * 8, learner={"rate": 0.1}, env_kwargs={}, slots=4, envs=[]
+    )
     text = compare(first, second)
     assert "learner.rate 0.5 (given) 0.1 (default)" in text
     assert "env_kwargs.size [b] (preset small) –" in text
