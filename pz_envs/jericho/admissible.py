@@ -379,8 +379,12 @@ class AdmissibleCommands:
             *self._lights(surroundings),
             *beyond.spells(self._spell_books(descriptions), held),
             *beyond.keys([surroundings.look, *descriptions.values()]),
-            *beyond.pushes(held, working),
+            *beyond.pushes(self._pushable(held, working), working),
         ]
+
+    def _pushable(self, held: Mapping[str, bool], working: Collection[str]) -> Mapping[str, bool]:
+        """Return the things in reach that are worth pushing through an exit."""
+        return held
 
     def _lights(self, surroundings: Surroundings) -> list[beyond.Sentence]:
         """Return the sentences that turn on a light that cannot be seen in the dark."""

@@ -3,7 +3,7 @@
 It differs from ``fast`` in four ways.
 
 - ``fast`` has a trial of every pair of things. Here a thing has trials with one plain stand-in, and
-  with the things that its own code or properties name.
+  with the things that its own code or properties name. One thing of a pair must be held.
 - A command is also listed if it changes a variable that the object tree does not show, such as a
   position in a desert. Variables that the parser uses are found once, in the story's opening.
 - A few common verbs, such as `unlock`, are tried on all that the room shows.
@@ -16,13 +16,13 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
 from pz_envs.jericho._batches import Names
-from pz_envs.jericho._beyond_grammar import DIRECTION
+from pz_envs.jericho._beyond_grammar import DIRECTION, pushes
 from pz_envs.jericho.admissible import AdmissibleCommands, plainness
 from pz_envs.jericho.commands import refusal, was_refused
 from pz_envs.jericho.grammar import (
@@ -42,6 +42,8 @@ from pz_envs.jericho.screening import Referent, Screening, Thing, has_tool_first
 _GLOBAL_BYTES = 480
 _MOST_STAND_INS = 24
 """Objects that are examined for whether they can stand in."""
+_MOST_MEANINGS = 2
+"""Things of one name that are tried in pairs."""
 _MOST_TOPICS = 40
 _MOST_VERBS = 2
 """A variable that more verbs change alike belongs to the parser, as that for "him" does."""
@@ -89,11 +91,22 @@ class WideScreening(Screening):
         asked = topics[:_MOST_TOPICS] if referent.is_around else ()
         return commands + [f"ask {referent.name} about {word}" for word in asked]
 
+    def _pair_commands(self, first: Referent, second: Referent) -> list[str]:
+        # Where the game would pick a thing up by itself, taking it is listed.
+        if not (first.is_held or second.is_held):
+            return []
+        return super()._pair_commands(self._likeliest(first), self._likeliest(second))
+
+    def _likeliest(self, referent: Referent) -> Referent:
+        """Return a referent with only the first few of its things that a trial finds."""
+        things = [thing for thing in referent.things if self._trial(thing) is not None]
+        return referent._replace(things=tuple(things[:_MOST_MEANINGS]) or referent.things)
+
     def _pair_texts(self, first: Thing, second: Thing) -> Sequence[str]:
         if self._stand_in is None or self._are_related(first.number, second.number):
             return super()._pair_texts(first, second)
         texts: list[str] = []
-        if first.is_held or (self._is_inform and not second.is_held):
+        if first.is_held:
             texts += self._trial(self._stand_in, second) or ()
         if second.is_held:
             texts += self._trial(first, self._stand_in) or ()
@@ -165,6 +178,17 @@ class WideCommands(AdmissibleCommands):
         self._probe.watch(self._watched)
         return super()._screened_search(screening, memory, deadline)
 
+    def _pushable(self, held: Mapping[str, bool], working: Collection[str]) -> Mapping[str, bool]:
+        """Return the things that do not get the game's usual answer at one of the exits."""
+        tries = list(pushes(held, [*filter(DIRECTION.fullmatch, working)][:1]))
+        outcomes = self._probe.attempt([fill_text(*sentence) for sentence in tries])
+        counts = Counter(outcome.reply for outcome in outcomes)
+        return {
+            name: False
+            for (_, (name,)), outcome in zip(tries, outcomes, strict=True)
+            if counts[outcome.reply] == 1 or outcome.effect
+        }
+
     def _more_tries(
         self, screening: Any, surroundings: Surroundings, examine: Callable[[str], str | None]
     ) -> list[str]:
@@ -180,7 +204,8 @@ class WideCommands(AdmissibleCommands):
             is_turn = reply is not None and not (refused and self._counts_turns)
             if is_turn and effect in (None, idle) and ALL not in command.split():
                 by_trace[trace].append(command)
-        by_trace.pop(self._probe.attempt(["look"])[0].trace, None)
+        for outcome in self._probe.attempt(["look", "inventory"]):
+            by_trace.pop(outcome.trace, None)
         moves, others = [], []
         for commands in by_trace.values():
             verbs = {command.partition(" ")[0] for command in commands}

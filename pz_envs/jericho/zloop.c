@@ -139,11 +139,11 @@ typedef struct {
 static void run(engine *e, memo *calls) {
     static const void *const labels[4][32] = {
         {&&other, &&je, &&jl, &&jg, &&dec_chk, &&inc_chk, &&jin, &&test,
-         &&or, &&and, &&test_attr, &&other, &&other, &&store, &&other, &&loadw,
+         &&or, &&and, &&test_attr, &&other, &&other, &&store, &&unlink, &&loadw,
          &&loadb, &&get_prop, &&get_prop_addr, &&other, &&add, &&sub, &&mul, &&divide,
          &&divide, &&call_s, &&call_n, X4(other), &&other},
         {&&jz, &&get_sibling, &&get_child, &&get_parent, &&get_prop_len, &&inc, &&dec, &&other,
-         &&call_s, X2(other), &&ret, &&jump, &&other, &&load, &&call_n, X8(other), X8(other)},
+         &&call_s, &&unlink, &&other, &&ret, &&jump, &&other, &&load, &&call_n, X8(other), X8(other)},
         {&&rtrue, &&rfalse, X4(other), X2(other), &&ret_popped, X4(other), X2(other), &&other,
          X8(other), X8(other)},
         {&&call_s, &&storew, &&storeb, X4(other), &&other, &&push, &&pull, X4(other), X2(other),
@@ -281,6 +281,20 @@ divide:
     /* The interpreter would report a division by zero, then do it, and the process would die. */
     if (b == 0) goto halt;
     STORE_NEXT((ip->op & 31) == 0x17 ? (int16_t)a / (int16_t)b : (int16_t)a % (int16_t)b);
+
+    /* insert_obj and remove_obj. The interpreter looks for the object among its parent's children,
+     * and would never stop if a story's mistake has left it out. */
+unlink:
+    FETCH(a, 0);
+    at = (word)(tree + a * entry + link);
+    b = old ? BYTE(at) : WORD(at);
+    if (a == 0 || b == 0) goto other;
+    at = (word)(tree + b * entry + link + (old ? 2 : 4));
+    for (c = 0; (b = old ? BYTE(at) : WORD(at)) != a; c++) {
+        if (c > highest) goto halt;
+        at = (word)(tree + b * entry + link + (old ? 1 : 2));
+    }
+    goto other;
 
     /* One operand. */
 jz:

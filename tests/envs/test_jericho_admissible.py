@@ -21,6 +21,7 @@ jericho = pytest.importorskip("jericho")
 from pz_envs.jericho.admissible import AdmissibleCommands, OutOfTime, Refusals  # noqa: E402
 from pz_envs.jericho.cache import CommandCache  # noqa: E402
 from pz_envs.jericho.commands import refusal, refused_verbs  # noqa: E402
+from pz_envs.jericho.objects import CHILD, PARENT, SIBLING, ObjectTable  # noqa: E402
 from pz_envs.jericho.probe import Probe, load_loop  # noqa: E402
 
 pytestmark = pytest.mark.data
@@ -179,6 +180,21 @@ def test_a_turn_that_is_too_long_is_given_up_and_changes_nothing(game, monkeypat
     assert env.step("north")[2]
     env.restore(saved)
     assert env.snapshot() == saved
+
+
+def test_moving_an_object_that_its_parent_does_not_hold_ends_the_turn(game):
+    if load_loop() is None:
+        pytest.skip("no C compiler")
+    memory, *rest = game.get_state()
+    table = ObjectTable(memory.tobytes())
+    player = game.player_obj_num
+    other = next(x for x in table.children(table.link(player, PARENT)) if x != player)
+    table._set_link(table.link(player, PARENT), CHILD, other)
+    table._set_link(other, SIBLING, other)
+    game.set_state((np.frombuffer(table.memory, np.uint8), *rest))
+    probe = Probe(game)
+    with probe.remembered():
+        assert probe.attempt(["north"]) == [(None, False, None, 0)]
 
 
 def test_without_a_compiler_the_list_is_the_same(game, monkeypatch):

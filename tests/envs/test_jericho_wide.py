@@ -26,11 +26,12 @@ def test_moves_through_a_desert_are_listed_and_fast_keeps_its_list():
         ("murdac", "unlock door", "unlock door"),
         ("zenon", "ask barman about job", " about job"),
         ("library", "ask technician about security gates", "about fix"),
+        ("curses", "push wireless north", "push wireless north"),
         ("zork1", "kill troll with sword", "hit troll with "),
         ("zork1", "tie rope to railing", "tie rope to railing"),
     ],
 )
-def test_a_lock_a_question_and_a_tool_are_listed(game, move, wanted):
+def test_a_lock_a_question_a_push_and_a_tool_are_listed(game, move, wanted):
     assert any(wanted in command for command in before_move(make(game, "wide"), move))
 
 
