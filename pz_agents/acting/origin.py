@@ -46,9 +46,11 @@ class Origin:
         prefixes = self.prefixes and [
             None if ids is None else torch.from_numpy(np.asarray(ids)) for ids in self.prefixes
         ]
-        observations, game = list(self.observations), list(map(sys.intern, self.game))
-        moved = [self.played_as] if self.played_as else []
-        return [self.instruction, prefixes, self.env, self.env_seed, observations, game, *moved]
+        # Pickle writes a text once if it is one object, so equal texts must be one.
+        observations, game = (list(map(sys.intern, x)) for x in (self.observations, self.game))
+        instruction, env = sys.intern(self.instruction), sys.intern(self.env)
+        moved = [sys.intern(self.played_as)] if self.played_as else []
+        return [instruction, prefixes, env, self.env_seed, observations, game, *moved]
 
     @staticmethod
     def of(

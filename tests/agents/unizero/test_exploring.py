@@ -286,7 +286,8 @@ def test_a_run_stopped_while_it_collects_ends_with_the_same_bytes(tmp_path, monk
     assert checkpoint.last_step(tmp_path / "cut") == 2
     train(chosen, tmp_path / "cut")
     whole, cut = (checkpoint.newest(tmp_path / name / "checkpoints") for name in ("whole", "cut"))
-    for name in ("policy/model.pt", "policy/commands.json", "graphs.json", "replay.pt", "run.json"):
+    policy = "policy/model.pt", "policy/commands.json"
+    for name in (*policy, "graphs.json", "replay.pt", "memory.pt", "run.json"):
         assert (cut / name).read_bytes() == (whole / name).read_bytes(), name
 
 
