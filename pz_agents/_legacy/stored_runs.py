@@ -15,12 +15,13 @@ from pz_agents.algorithms import TRAINERS, load_algorithm
 from pz_agents.training.configure.origins import USER, Origin, SettingPath, merge_sources
 from pz_agents.training.configure.presets import AUTO, list_preset_sources, split_names
 from pz_envs._formats import FORMAT_KEY
+from pz_envs.catalog import find, find_family
 from pz_envs.errors import PzError
 
 
 def upgrade_run(saved: Mapping[str, Any]) -> dict[str, Any]:
     """Return a run's stored settings, which have their format version, as today's are."""
-    values = merge_schedule_settings(saved)
+    values = merge_schedule_settings(upgrade_rooms(saved))
     values.pop(FORMAT_KEY, None)
     algorithm = str(values.get("algorithm"))
     if isinstance(values.get("datasets"), list):
@@ -32,6 +33,17 @@ def upgrade_run(saved: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(values.get("options"), Mapping):
         values["options"] = _find_earlier_options(algorithm, values["options"]) | values["options"]
     return values
+
+
+def upgrade_rooms(saved: Mapping[str, Any]) -> dict[str, Any]:
+    """Return stored settings, with their format version, that read rooms as the run has done."""
+    reads_rooms = bool(saved.get("read_room"))
+    if saved.get("frontier") or saved.get("exploring"):
+        with contextlib.suppress(PzError):  # a user's game may have moved
+            games = (saved.get("env"), *(saved.get("envs") or ()))
+            reads_rooms |= any(find_family(find(str(env)).family).has_rooms for env in games)
+    is_old = reads_rooms and (saved.get(FORMAT_KEY) or 0) <= 6
+    return {**saved, "old_rooms": True} if is_old else dict(saved)
 
 
 def upgrade_proposals(saved: Mapping[str, Any]) -> dict[str, Any]:

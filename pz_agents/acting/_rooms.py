@@ -15,6 +15,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 DARKNESS = "Darkness"
+STEPS = re.compile(r" \(-?\d+ east, -?\d+ north of .*")
+"""How the name of a place ends that only the steps tell from others."""
 
 _TITLE = re.compile(
     r"(?!(An?|Some) [a-z]|\d+\. )[<=\- ]*[A-Z0-9](?:[^\n:/]|(?<=[NSEW])/){0,58}[A-Za-z0-9)>=\-]"
@@ -35,7 +37,7 @@ _DESCRIPTION = re.compile(
 _COMPASS = re.compile(r"(?:north|south)(?:east|west)?|east|west")
 _EXIT = re.compile(rf"{_COMPASS.pattern}|up|down")
 _MOVE = re.compile(rf"(?:{_EXIT.pattern}|[ns]?[ew]|[nsud]|in|out)$|(?:go|enter|exit|leave|climb)\b")
-_NAME_CHARS, _MAZE_CHARS = 120, 50
+NAME_CHARS, _MAZE_CHARS = 120, 50
 _MOST_STEPS = 5
 """Greater distances count as this one in a place, so that the places of a desert are finite."""
 
@@ -81,41 +83,44 @@ class Rooms:
             if not self.current.startswith(DARKNESS):
                 self.current = self.place = f"{DARKNESS} near {self.current}"
         elif has_moved and not self._has_headings:
-            self._enter_without_heading(" ".join(observation.split()), exits, played)
+            self._enter_without_heading(observation, exits, played)
         self._exits = exits
 
     def _find_heading(self, lines: Sequence[str], played: str, *, has_moved: bool) -> int | None:
-        """Return the number of the last title or, after a move, of a first line in brackets.
-
-        Letters, signs and menus have titles too. So after another command than a move, a new title
-        must begin a paragraph that goes on with a sentence.
-        """
-        is_sure = not played or _MOVE.match(played) is not None
+        """Return the number of the last title or, after a move, of a first line in brackets."""
         titles = [
             number
             for number, (before, line, after) in enumerate(
                 zip(["", *lines], lines, [*lines[1:], ""], strict=False)
             )
-            if _TITLE.fullmatch(line)
+            if self._is_heading(before, line, after, played)
             and not _NO_TITLE.fullmatch(line)
             and not before.endswith(":")  # the contents of something
-            and not (self._described and after[:1].islower())  # a sentence in two lines
-            and (
-                is_sure
-                or line.partition(" (")[0] in self._seen
-                or (_ENDS_SENTENCE.fullmatch(before or ".") and _ENDS_SENTENCE.fullmatch(after))
-            )
         ]
         is_bracketed = has_moved and lines and _BRACKETED.fullmatch(lines[0])
         return max(titles, default=0 if is_bracketed else None)
 
-    def _enter_without_heading(self, text: str, exits: frozenset[str], played: str) -> None:
+    def _is_heading(self, before: str, line: str, after: str, played: str) -> bool:
+        """Return whether a line between two others is the title of a room.
+
+        Letters, signs and menus have titles too. So after another command than a move, a new title
+        must begin a paragraph that goes on with a sentence.
+        """
+        is_wrapped = self._described and after[:1].islower()  # a sentence in two lines
+        if not _TITLE.fullmatch(line) or is_wrapped:
+            return False
+        if not played or _MOVE.match(played) or line.partition(" (")[0] in self._seen:
+            return True
+        return all(map(_ENDS_SENTENCE.fullmatch, (before or ".", after)))
+
+    def _enter_without_heading(self, observation: str, exits: frozenset[str], played: str) -> None:
         """Enter the room that a sentence describes, which may be a short form of a known one."""
+        text = " ".join(observation.split())
         sentences = [sentence.strip() for sentence in text.split(".")]
         described = next(filter(_DESCRIPTION.match, sentences), None)
         if described is None and self._seen and not self._described:
             return  # the game began with a title, so this may be a move that failed
-        name = (described or sentences[0])[:_NAME_CHARS]
+        name = (described or sentences[0])[:NAME_CHARS]
         words = _read_words(name)
         same = [room for room in self._described if room.name == name] or [
             room
@@ -169,7 +174,7 @@ class Rooms:
                     -len(room.exits ^ exits),
                 ),
             ).name
-        known.append(_Room(f"{heading}: {first}"[:_NAME_CHARS], "\n".join(lines), exits))
+        known.append(_Room(f"{heading}: {first}"[:NAME_CHARS], "\n".join(lines), exits))
         return known[-1].name
 
 

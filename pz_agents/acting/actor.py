@@ -8,6 +8,7 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
+from pz_agents._legacy.old_rooms import OldRooms
 from pz_agents.acting._rooms import Rooms
 from pz_agents.acting.root_prior import (
     OFFER,
@@ -132,7 +133,7 @@ class BaseActor:
         moment = self._moment(slot, observation, info, before)
         commands, score = moment.commands, float(info["score"])
         if before is None:
-            self._rooms[slot] = Rooms()
+            self._rooms[slot] = OldRooms() if self._play.old_rooms else Rooms()
         rooms = self._rooms[slot]
         rooms.read(observation, commands, "" if before is None else self._texts.string(before))
         if self._play.read_room:

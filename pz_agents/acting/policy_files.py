@@ -8,12 +8,12 @@ from typing import Any
 
 import torch
 
-from pz_agents._legacy.stored_runs import upgrade_proposals
+from pz_agents._legacy.stored_runs import upgrade_proposals, upgrade_rooms
 from pz_agents.algorithms import load_trainer
 from pz_agents.config import parse_settings
 from pz_agents.training import checkpoint
-from pz_agents.training._run_files import check_json_format, read_json
-from pz_envs._formats import NewerFormatError
+from pz_agents.training._run_files import check_json_format, read_versioned_json
+from pz_envs._formats import FORMAT_KEY, NewerFormatError
 from pz_envs.errors import ConfigError, DataError
 
 
@@ -43,15 +43,22 @@ def policy_folder(folder: Path, file: str = "model.pt") -> Path:
 
 def read_settings(policy: Path) -> Any:
     """Return the settings of the run that trained a policy."""
-    saved = upgrade_proposals(read_part(policy, "config.json"))
+    saved = upgrade_proposals(upgrade_rooms(_read_versioned_part(policy, "config.json")))
+    del saved[FORMAT_KEY]
     kind = load_trainer(saved.get("algorithm", "unizero")).Settings
     return parse_settings(kind, {**saved, "preset": ""}, str(policy))
 
 
 def read_part(policy: Path, name: str) -> dict[str, Any]:
     """Return the JSON file ``name`` of a policy's folder."""
+    values = _read_versioned_part(policy, name)
+    del values[FORMAT_KEY]
+    return values
+
+
+def _read_versioned_part(policy: Path, name: str) -> dict[str, Any]:
     try:
-        return read_json(policy / name)
+        return read_versioned_json(policy / name)
     except NewerFormatError:
         raise
     except DataError as error:

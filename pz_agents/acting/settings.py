@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pydantic
 
 from pz_agents.methods import method_name
@@ -28,6 +30,16 @@ class PlaySettings(RunSettings):
 
     read_room: bool = False
     """Whether a state's text begins with the score and the heading of the player's room."""
+
+    old_rooms: bool = False
+    """Read rooms as releases up to 0.6.0 did. What those have stored gets this when it is read."""
+
+    def identity(self) -> dict[str, Any]:
+        """Return what weights depend on; `old_rooms` only if it is set, so that ids stay."""
+        values = super().identity()
+        if not self.old_rooms:
+            del values["old_rooms"]
+        return values
 
     @property
     def games(self) -> tuple[str, ...]:

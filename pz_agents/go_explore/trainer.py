@@ -13,7 +13,6 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from pz_agents._legacy.old_paths import RenamingFollower, choose_follower
 from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
 from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import policy_folder, read_settings
@@ -52,10 +51,9 @@ class PathActor(BaseActor):
         slots: int,
         paths: Sequence[Sequence[Move]],
         counters: Sequence[str] = (),
-        follower: type[Follower] = Follower,
     ) -> None:
         super().__init__(texts, settings, slots)
-        self._counters, self._follower = counters, follower
+        self._counters = counters
         self._paths: Mapping[State, Sequence[Move]] = {path[0][0]: path for path in paths}
         # The same task may be played with another kind of list than in training.
         self._by_place = {path[0][0].place: path for path in paths}
@@ -72,7 +70,7 @@ class PathActor(BaseActor):
             state = state_of(position, by_room=self._by_room, counters=self._counters)
             if position.before is None:
                 path = self._paths.get(state) or self._by_place.get(state.place, ())
-                self._followers[position.slot] = self._follower(path)
+                self._followers[position.slot] = Follower(path)
             command = self._followers[position.slot].command(state) or self._stop
             command = command or state.commands[stream.integers(len(state.commands))]
             choices.append(Choice(self._texts.intern(command), np.zeros(0), 0.0))
@@ -88,10 +86,8 @@ class GraphTrainer(ActingTrainer):
 
     def __init__(self, settings: GraphSettings, folder: Path, resumed: Path | None) -> None:
         self.graph = StateGraph(undo_weight=settings.frontier.undo_weight)
-        self._follower: type[Follower] = Follower
         if resumed:
             load_graphs({"": self.graph}, resumed)
-            self._follower = choose_follower(read_json(resumed / "policy" / _PATHS), settings.env)
         self._keep_best_paths()
         super().__init__(settings, folder, resumed, Texts())
 
@@ -108,24 +104,21 @@ class GraphTrainer(ActingTrainer):
             ]
             for path in stored["ways"]
         ]
-        reading = (stored.get("counters", ()), choose_follower(stored, settings.env))
+        counters = stored.get("counters", ())
         return ActorAgent(
-            texts, lambda env: PathActor(texts, settings, slots, paths, *reading), slots=slots
+            texts, lambda env: PathActor(texts, settings, slots, paths, counters), slots=slots
         )
 
     def save(self, folder: Path) -> None:
         """Also write the graph, and its best paths as the policy."""
         super().save(folder)
         save_graphs({"": self.graph}, folder)
-        old = {"old_rooms": True} if self._follower is RenamingFollower else {}
-        stored = {"ways": self._paths, "counters": self._counters, **old}
-        write_json(folder / "policy" / _PATHS, stored)
+        write_json(folder / "policy" / _PATHS, {"ways": self._paths, "counters": self._counters})
 
     def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:
         settings = self.settings
         if not explore:
-            reading = (self._counters, self._follower)
-            return PathActor(self.texts, settings, settings.slots, self._paths, *reading)
+            return PathActor(self.texts, settings, settings.slots, self._paths, self._counters)
         actor = GraphActor(self.texts, settings, settings.slots)
         actor.use_graph(self.graph, settings.frontier, settings.env)
         return actor

@@ -16,12 +16,18 @@ import torch
 from safetensors.torch import load_file
 from stored_samples import list_formats
 
+from pz_agents.acting import policy_files
+from pz_agents.acting.actor import BaseActor
 from pz_agents.algorithms import load_trainer
 from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import read_settings
+from pz_agents.training.configure.origins import DEFAULT
 from pz_agents.training.configure.presets import read_config
 from pz_agents.training.metrics import read_metrics
+from pz_agents.training.resuming import keep_stored_values
 from pz_agents.training.run import train
+from pz_agents.training.settings import change_values
+from pz_agents.worldmodel.texts import Texts
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, NewerFormatError
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import sha256_file
@@ -174,3 +180,20 @@ def test_old_weights_of_another_shape_are_refused(unpack):
     saved = {"optimizer": torch.load(run / LAST / "optimizer/state.pt")}
     with pytest.raises(DataError, match=r"does not fit the model of this run \(`weight` differs"):
         upgrade_updater_state(saved, torch.nn.Linear(1, 1), run / LAST / "policy")
+
+
+@pytest.mark.parametrize(
+    ("release", "room"), [("format-6", "Adventure: Welcome."), ("format-7", "You are in a wood")]
+)
+def test_a_stored_network_reads_rooms_as_in_its_training(unpack, release, room):
+    run = unpack(release, "exploring")
+    # The command that began the run does not name the setting.
+    command = change_values(longer(run), {("old_rooms",): False}, {("old_rooms",): DEFAULT})
+    played = policy_files.read_settings(policy_files.policy_folder(run))
+    for settings in (played, keep_stored_values(command, run, "must")):
+        actor, before = BaseActor(Texts(), settings, 1), None
+        info = {"score": 0, "instruction": "", "admissible_commands": ("north",)}
+        for text in ("Adventure\nWelcome.\nYou are on a road.", "You are in a wood."):
+            position = actor.position(0, text, info, before)
+            before = position.commands[0]
+        assert actor.texts.string(position.state).startswith(room)

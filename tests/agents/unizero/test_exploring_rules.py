@@ -1,25 +1,20 @@
 """Counters in a text, the novelty of what undoes, direct returns, and a turn limit that grows."""
 
 import json
-from contextlib import closing
 
 import numpy as np
 import pytest
 
 import pz_agents
-from pz_agents._legacy.old_paths import RenamingFollower, choose_follower
 from pz_agents.evaluation.plan import find_record
 from pz_agents.go_explore.counters import hide_counters
 from pz_agents.go_explore.goal_selection import choose_return
 from pz_agents.go_explore.graph import StateGraph
-from pz_agents.go_explore.paths import Follower
 from pz_agents.go_explore.states import State
-from pz_agents.go_explore.trainer import GraphTrainer
 from pz_agents.go_explore.visits import Visit
 from pz_agents.latent.sections import ExploreSettings
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
-from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_envs.textenv import Outcome, TextEnv
@@ -43,20 +38,6 @@ class Timed(TextEnv):
     def _show(self):
         text = f"You are in the {ROOMS[self._room]}. Moves: {self._moves}."
         return Outcome(text, 0.0, admissible_commands=WAYS)
-
-
-class Icy(Timed):
-    """The same rooms without the counter. Three moves in ten go nowhere."""
-
-    def _start(self, seed, options):
-        self._luck = np.random.default_rng(seed)
-        return super()._start(seed, options)
-
-    def _advance(self, command):
-        return self._show() if self._luck.random() < 0.3 else super()._advance(command)
-
-    def _show(self):
-        return Outcome(f"You are in the {ROOMS[self._room]}.", 0.0, admissible_commands=WAYS)
 
 
 class Road(TextEnv):
@@ -112,44 +93,6 @@ def test_a_game_with_a_move_counter_has_few_places_and_its_policy_wins(tmp_path,
     assert first == last <= 5 + 2 * 15  # the first two episodes did not know of the counter
     [episode] = play_held_out(pz_agents.load_agent(policy), env, 1, limits=Limits(turns=15))
     expect(episode.score, ">=", 1)
-
-
-def test_an_old_path_is_followed_through_rooms_that_are_read_otherwise_now():
-    lists = [("north",), ("east", "south"), ("west",)]
-    path = [(State("0 title", 0, listed), listed[0]) for listed in lists]
-    states = [State(f"0 room {number}", 0, listed) for number, listed in enumerate(lists)]
-    assert list(map(RenamingFollower(path).command, states)) == ["north", "east", "west"]
-    assert RenamingFollower(path).command(states[1]) is None
-
-
-def test_an_old_policy_still_repeats_a_move_that_failed_in_a_game_without_rooms(tmp_path):
-    def wins():
-        agent = pz_agents.load_agent(policy)
-        return {e.key: e.success for e in play_held_out(agent, env, 20, limits=Limits(turns=30))}
-
-    env = f"{__name__}:Icy"
-    sizes = {"steps": 3, "turns_per_step": 200, "max_turns": 30, "verdict_episodes": 0}
-    policy = pz_agents.train(algorithm="go-explore", env=env, out=tmp_path, **sizes)
-    today, stored = wins(), json.loads((file := policy / "ways.json").read_text())
-    del stored["counters"]
-    file.write_text(json.dumps(stored))
-    assert wins() == today
-    assert sum(today.values()) > 10
-
-
-def test_a_resumed_run_still_follows_the_path_through_its_old_rooms(tmp_path, monkeypatch):
-    monkeypatch.setattr("pz_agents._legacy.old_paths.has_rooms", lambda env: True)
-    env, old = f"{__name__}:Icy", tmp_path / "old"
-    sizes = {"steps": 1, "turns_per_step": 20, "max_turns": 10, "verdict_episodes": 0}
-    policy = pz_agents.train(algorithm="go-explore", env=env, out=old, **sizes)
-    assert choose_follower(json.loads((policy / "ways.json").read_text()), env) is Follower
-    resumed = checkpoint.newest(old / "checkpoints")
-    (resumed / "policy/ways.json").write_text('{"ways": []}')
-    settings = build_settings({"algorithm": "go-explore", "env": env, **sizes}, "test")
-    with closing(GraphTrainer(settings, old, resumed)) as trainer:
-        trainer.save(tmp_path / "new")
-    stored = json.loads((tmp_path / "new/policy/ways.json").read_text())
-    assert choose_follower(stored, env) is RenamingFollower
 
 
 def test_the_way_back_and_dropping_are_less_novel_by_the_undo_weight():
