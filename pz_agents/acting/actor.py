@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Literal
@@ -35,6 +37,9 @@ Mode = Literal["wm", "both", "llm"]
 
 
 _NO_COMMANDS = ("look",)
+
+_VISIT_BYTES = 48
+"""Of the hash of a visit, which is written as words of two bytes."""
 
 _IDLE_NATS = 10.0
 """What a proposal's score loses in a state where it has changed nothing."""
@@ -102,6 +107,7 @@ class BaseActor:
         self._last: list[tuple[str, float]] = [("", 0.0)] * slots
         self._lists: list[list[tuple[str, ...]]] = [[] for _ in range(slots)]
         self._rooms = [Rooms() for _ in range(slots)]
+        self._visits: list[Counter[object]] = [Counter() for _ in range(slots)]
         self.game = GameKind()
 
     @property
@@ -116,7 +122,12 @@ class BaseActor:
 
     @property
     def turn_limit(self) -> int:
-        """The most turns of an episode, as of the last whole step."""
+        """The most turns of a held-out episode, as of the last whole step."""
+        return self._play.max_turns
+
+    @property
+    def training_turns(self) -> int:
+        """The most turns of a training episode."""
         return self._play.max_turns
 
     def note_step(self, slot: int, env: TextEnv | None, reward: float) -> None:
@@ -134,8 +145,15 @@ class BaseActor:
         commands, score = moment.commands, float(info["score"])
         if before is None:
             self._rooms[slot] = OldRooms() if self._play.old_rooms else Rooms()
+            self._visits[slot].clear()
         rooms = self._rooms[slot]
         rooms.read(observation, commands, "" if before is None else self._texts.string(before))
+        if self._play.read_visit:
+            # Repeated visits then differ by many features, and a long route is learned quickly.
+            seen = rooms.place, score, commands
+            self._visits[slot][seen] += 1
+            digest = hashlib.shake_128(ascii((seen, self._visits[slot][seen])).encode())
+            observation = f"{digest.digest(_VISIT_BYTES).hex(' ', 2)}\n{observation}"
         if self._play.read_room:
             observation = f"{rooms.current}\nScore {score:g}\n{observation}"
         if self._play.read_instruction:

@@ -194,7 +194,7 @@ class Collector:
     def collect(self, step: int) -> list[Played]:
         """Play the episodes of a step and return them in their order."""
         settings, slots = self._settings, self._collecting.idle
-        quota, self.collected_tasks = _Quota(settings, self.actor.turn_limit), set()
+        quota, self.collected_tasks = _Quota(settings, self.actor.training_turns), set()
         while len(slots) < min(settings.slots, quota.most_episodes):
             slots.append(self._new_slot())
         played: list[Played] = []

@@ -31,14 +31,19 @@ class PlaySettings(RunSettings):
     read_room: bool = False
     """Whether a state's text begins with the score and the heading of the player's room."""
 
+    read_visit: bool = False
+    """Whether a state's text has a hash of its room, score and commands, and of how often the
+    episode has met them. A network can then learn a route that passes a state several times."""
+
     old_rooms: bool = False
     """Read rooms as releases up to 0.6.0 did. What those have stored gets this when it is read."""
 
     def identity(self) -> dict[str, Any]:
-        """Return what weights depend on; `old_rooms` only if it is set, so that ids stay."""
+        """Return what weights depend on; later settings only if they are set, so that ids stay."""
         values = super().identity()
-        if not self.old_rooms:
-            del values["old_rooms"]
+        for name in ("read_visit", "old_rooms"):
+            if not values[name]:
+                del values[name]
         return values
 
     @property

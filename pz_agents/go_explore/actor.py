@@ -25,9 +25,14 @@ class GraphActor(BaseActor):
 
     @property
     def turn_limit(self) -> int:
-        """`max_turns` or, up to `grow_to`, what leaves room to explore behind the best path."""
+        """`max_turns` or, up to `grow_to`, what the best path needs with turns to spare."""
         first, most = super().turn_limit, self._exploring.grow_to
         return first if most <= first else min(max(first, self._graph.route_turns + HORIZON), most)
+
+    @property
+    def training_turns(self) -> int:
+        """`max_turns`, or `grow_to` if that is more."""
+        return max(super().turn_limit, self._exploring.grow_to)
 
     def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
         """Choose where the episode returns to."""

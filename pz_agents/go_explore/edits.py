@@ -35,6 +35,7 @@ class _Key(NamedTuple):
     target: the place that it leaves the player in.
     is_needed: False for an opening that no later move is seen to depend on.
     walked: the exits that its episode had used by then, by place and command.
+    depth: its turn in that episode; 0 if the edit adds it.
     """
 
     place: str
@@ -42,6 +43,7 @@ class _Key(NamedTuple):
     target: str
     is_needed: bool
     walked: dict[str, dict[str, str]]
+    depth: int = 0
 
 
 class Editor:
@@ -108,8 +110,12 @@ class Editor:
                 if wanted and self._random.random() < 0.5:
                     yield _Key(place, before.state.lying[thing], place, False, walked)
             things.update(before.state.lying)
-            if visit.depth in needed or (visit.is_gain and self._lasts(path[visit.depth - 1 :])):
-                yield _Key(place, visit.command, target, visit.depth in needed, walked)
+            if (is_needed := visit.depth in needed) or self._may_help(path, visit.depth):
+                yield _Key(place, visit.command, target, is_needed, walked, visit.depth)
+
+    def _may_help(self, path: Sequence[Visit], turn: int) -> bool:
+        """Return whether a move is worth keeping, though no later one is seen to need it."""
+        return path[turn].is_gain and self._lasts(path[turn - 1 :])
 
     def _lasts(self, path: Sequence[Visit]) -> bool:
         """Return whether the first move of a path closed no exit, and was not soon undone."""
@@ -131,13 +137,13 @@ class Editor:
             return turns(here, key)
         return turns(here, key) + turns(key.target, keys[at]) - turns(here, keys[at])
 
-    def _moves(self, keys: Sequence[_Key]) -> list[Move]:
+    def _moves(self, keys: Sequence[_Key], start: str = "") -> list[Move]:
         """Return the key moves with walks between them, but for those that no walk leads to."""
         moves: list[Move] = []
-        place = self._start
+        place = start or self._start
         for key in keys:
             if (walk := self._walk(place, key)) is not None:
-                moves += [*walk, _planned(key.place, key.command)]
+                moves += [*walk, plan_move(key.place, key.command, is_key=True)]
                 place = key.target
         return moves
 
@@ -149,7 +155,7 @@ class Editor:
             place = queue.popleft()
             for command, target in (self._exits(place) | key.walked.get(place, {})).items():
                 if target not in walks:
-                    walks[target] = [*walks[place], _planned(place, command)]
+                    walks[target] = [*walks[place], plan_move(place, command)]
                     queue.append(target)
         return walks.get(key.place)
 
@@ -173,6 +179,6 @@ def _stays(visit: Visit) -> bool:
     return visit.before is not None and visit.before.state.place == visit.state.place
 
 
-def _planned(place: str, command: str) -> Move:
-    """Return a move whose state is known only by its place."""
-    return State(place, math.nan, ()), command
+def plan_move(place: str, command: str, *, is_key: bool = False) -> Move:
+    """Return a move whose state is known only by its place. That of a key move lists it."""
+    return State(place, math.nan, (command,) * is_key), command

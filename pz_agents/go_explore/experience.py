@@ -57,14 +57,18 @@ class Experience:
         place = self.places.setdefault(state.place, Place())
         for command in state.commands:
             if command not in place.outcomes:
-                kinds = kinds_of(command, state, self._news.things)
-                place.outcomes[command] = Outcomes(place, kinds, undoes=gets_rid(command))
+                place.outcomes[command] = self._describe(place, state, command)
             place.outcomes[command].on_entry += visit.episode not in place.episodes
         back = place.outcomes.get(WAYS_BACK.get(visit.command, ""))
         if back and not back.tries and visit.before and visit.before.state.place != state.place:
             back.undoes = True
         place.episodes.add(visit.episode)
         place.brought |= state.held
+
+    def _describe(self, place: Place, state: State, command: str) -> Outcomes:
+        """Return the record of a command that a place admits for the first time."""
+        kinds = kinds_of(command, state, self._news.things)
+        return Outcomes(place, kinds, undoes=gets_rid(command))
 
     def _count(self, visit: Visit, origin: State, *, is_news: bool) -> None:
         state, command = visit.state, visit.command
@@ -89,6 +93,9 @@ class Experience:
         outcomes.takings += visit.is_gain and state.held != origin.held
         outcomes.idles += state == origin
         if moved:
-            outcomes.strays += outcomes.target not in ("", state.place)
-            outcomes.target = state.place
-            outcomes.place.exits[command] = outcomes
+            self._add_exit(outcomes, command, state.place)
+
+    def _add_exit(self, outcomes: Outcomes, command: str, target: str) -> None:
+        outcomes.strays += outcomes.target not in ("", target)
+        outcomes.target = target
+        outcomes.place.exits[command] = outcomes

@@ -8,6 +8,9 @@ from collections.abc import Sequence
 import numpy as np
 
 from pz_agents.acting.actor import Position
+from pz_agents.go_explore.adventure_edits import ReplanningFollower
+from pz_agents.go_explore.adventure_knowledge import AdventureExperience
+from pz_agents.go_explore.adventure_values import AdventureValues
 from pz_agents.go_explore.counters import hide_counters
 from pz_agents.go_explore.goal_selection import Return, choose_return
 from pz_agents.go_explore.graph import StateGraph
@@ -77,12 +80,16 @@ class Explorer:
         self._visit = Visit(None, "", start, position.state, edit=edit)
         graph.add(self._visit)
         self._values = ActionValues(graph.known, start, seeks_known=not chosen.is_direct)
+        self._follower = Follower(moves)
+        if isinstance(known := graph.known, AdventureExperience):
+            self._values = AdventureValues(known, start, random, seeks_known=not chosen.is_direct)
+            self._follower = ReplanningFollower(moves, known) if edit else self._follower
         self._news = News()
         self._news.read(start)
         best = graph.last_reward(start)
         self._limit = max(best.depth if best else 0, len(moves)) + HORIZON
+        self._limit = max(self._limit, settings.grow_to)
         self._dull_turns = 0
-        self._follower = Follower(moves)
         self.recorded_command = self._follower.command(start)
 
     @property

@@ -2,7 +2,7 @@
 
 In training, a graph of the recorded turns gives start states, the novelty at the search's root,
 value and policy targets, and the best episodes to imitate. The graph is no part of the policy: in
-evaluation, the search in the learned model chooses every command.
+evaluation, the search in the learned model chooses every command, or every one up to a stop score.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Exploring(GraphMethod):
     def __init__(self, search: LatentMethod) -> None:
         assert search.settings.exploring is not None
         self._exploring = search.settings.exploring
-        super().__init__(search)
+        super().__init__(search, stops=self._exploring.stops_at_best)
         self._backups: dict[str, Backups] = {}
         self._best: dict[str, dict[State, str]] = {}
         self._imitated: list[Segment] = []
@@ -53,10 +53,10 @@ class Exploring(GraphMethod):
     def actor(self, model: WorldModel, texts: Texts, **kwargs: Any) -> BaseActor:
         """Return an actor that searches, without a graph."""
         search = self._search.actor(model, texts, **kwargs)
-        if kwargs.get("alone"):
-            return search
-        assert isinstance(search, SearchActor)
-        return LoopAvoidingActor(search, self.settings, kwargs["slots"], kwargs.get("prior"))
+        if not kwargs.get("alone"):
+            assert isinstance(search, SearchActor)
+            search = LoopAvoidingActor(search, self.settings, kwargs["slots"], kwargs.get("prior"))
+        return self._stop_at_best(search, **kwargs)
 
     def collecting_actor(
         self, model: WorldModel, texts: Texts, env: str, **kwargs: Any

@@ -111,8 +111,8 @@ class LoopAvoidingActor(PriorActor):
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Count the commands that led here, and search from all positions."""
-        by_room = find_family(self.game.family).has_rooms
         for position in positions:
+            by_room = find_family(position.moment.game.family).has_rooms
             slot, state = position.slot, state_of(position, by_room=by_room)
             if position.before is None:
                 self._loops[slot] = defaultdict(float)

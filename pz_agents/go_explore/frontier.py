@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -16,12 +15,6 @@ from pz_agents.go_explore.actor import GraphActor
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.imitation import best_segments
 from pz_agents.go_explore.method import GraphMethod
-from pz_agents.go_explore.stopping import (
-    StoppingActor,
-    find_stop_scores,
-    read_stop_scores,
-    save_stop_scores,
-)
 from pz_agents.latent.method import LatentMethod, SearchActor
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.search.mcts import softmax
@@ -36,17 +29,11 @@ class Frontier(GraphMethod):
     def __init__(self, search: LatentMethod) -> None:
         assert search.settings.frontier is not None
         self._frontier = search.settings.frontier
-        super().__init__(search, self._frontier.prior_power)
-        self._stored_stop_scores: Mapping[str, float] | None = None
+        super().__init__(search, self._frontier.prior_power, stops=True)
 
     def actor(self, model: WorldModel, texts: Texts, **kwargs: Any) -> BaseActor:
         """Return an actor that searches until it has the best score of training."""
-        search, scores = self._search.actor(model, texts, **kwargs), self._stored_stop_scores
-        if scores is None:
-            scores = find_stop_scores(self.graphs)
-        if not scores:
-            return search
-        return StoppingActor(search, scores, self.settings, kwargs["slots"], kwargs.get("prior"))
+        return self._stop_at_best(self._search.actor(model, texts, **kwargs), **kwargs)
 
     def collecting_actor(
         self, model: WorldModel, texts: Texts, env: str, **kwargs: Any
@@ -60,15 +47,6 @@ class Frontier(GraphMethod):
         """Give the best episodes their share of every batch."""
         best = [best_segments(graph, texts) for graph in self.graphs.values()]
         replay.favour(list(itertools.chain(*best)), self._frontier.best_share)
-
-    def save(self, folder: Path, texts: Texts, count: int) -> dict[str, Any]:
-        """Write the graphs, and the policy's stop scores."""
-        save_stop_scores(self.graphs, folder / "policy")
-        return super().save(folder, texts, count)
-
-    def load_policy(self, policy: Path) -> None:
-        """Read the stop scores."""
-        self._stored_stop_scores = read_stop_scores(policy)
 
 
 class FrontierActor(GraphActor, PriorActor):

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from pz_agents.go_explore.adventure_edits import AdventureEditor
 from pz_agents.go_explore.edits import Editor
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.novelty import NOVEL
@@ -66,7 +67,8 @@ def choose_return(
     """
     if start not in graph.goals:
         return Return([], [])
-    editor, share = Editor(graph.known, start.place, random), settings.improve_share
+    kind = AdventureEditor if settings.adventure_rules else Editor
+    editor, share = kind(graph.known, start.place, random), settings.improve_share
     if best := graph.last_reward(start):
         found = _with_missing_reward(graph, editor, best, share, random)
         if found and len(found.moves) <= turns:

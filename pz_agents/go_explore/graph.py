@@ -12,12 +12,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from pz_agents.go_explore.adventure_knowledge import AdventureExperience
 from pz_agents.go_explore.counters import Counters
 from pz_agents.go_explore.experience import Experience
 from pz_agents.go_explore.novelty import NOVEL
 from pz_agents.go_explore.places import Outcomes
 from pz_agents.go_explore.states import State, is_dark, read_state, write_state
 from pz_agents.go_explore.visits import Edge, Replays, Visit
+from pz_agents.latent.sections import ExploreSettings
 from pz_agents.training._run_files import read_json, write_json
 
 FILE = "graphs.json"
@@ -34,7 +36,7 @@ class StateGraph:
 
     Args:
         prior_power: how much a language model's advice counts at first.
-        undo_weight: the factor on the novelty of a command that undoes something.
+        settings: say what it learns of places and commands.
 
     Attributes:
         known: what the visits say about places and commands.
@@ -50,8 +52,10 @@ class StateGraph:
         death_cost: the most points that a death has lost.
     """
 
-    def __init__(self, prior_power: float = 0.0, undo_weight: float = 1.0) -> None:
-        self.known = Experience(prior_power, undo_weight)
+    def __init__(self, prior_power: float = 0.0, settings: ExploreSettings | None = None) -> None:
+        settings = settings or ExploreSettings()
+        kind = AdventureExperience if settings.adventure_rules else Experience
+        self.known = kind(prior_power, settings.undo_weight)
         self.counters = Counters()
         self.goals: dict[State, dict[tuple[float, str], Visit]] = {}
         self.rewards: dict[State, dict[str, Visit]] = defaultdict(dict)

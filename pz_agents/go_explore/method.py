@@ -7,8 +7,15 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import Played, merge_means
 from pz_agents.go_explore.graph import StateGraph, load_graphs, save_graphs
+from pz_agents.go_explore.stopping import (
+    StoppingActor,
+    find_stop_scores,
+    read_stop_scores,
+    save_stop_scores,
+)
 from pz_agents.latent.method import LatentMethod
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.texts import Texts
@@ -16,21 +23,24 @@ from pz_envs.catalog import find
 
 
 class GraphMethod(LatentMethod):
-    """Adds a graph of each game to the method ``search``; ``prior_power`` is that of the graphs."""
+    """Adds a graph of each game to the method ``search``.
 
-    def __init__(self, search: LatentMethod, prior_power: float = 0.0) -> None:
+    Args:
+        prior_power: that of the graphs.
+        stops: a held-out episode ends at the best score of training, where the game allows it.
+    """
+
+    def __init__(self, search: LatentMethod, prior_power: float = 0.0, *, stops: bool) -> None:
         super().__init__(search.settings)
-        self._search, self._prior_power = search, prior_power
+        self._search, self._prior_power, self._stops = search, prior_power, stops
+        self._stored_stop_scores: Mapping[str, float] | None = None
 
     @cached_property
     def graphs(self) -> dict[str, StateGraph]:
         """The graph of each game, by id."""
         section = self.settings.exploring or self.settings.frontier
         assert section is not None
-        return {
-            find(env).id: StateGraph(self._prior_power, section.undo_weight)
-            for env in self.settings.games
-        }
+        return {find(env).id: StateGraph(self._prior_power, section) for env in self.settings.games}
 
     def after_collection(
         self, episodes: Sequence[Played], learner: WorldModelLearner
@@ -45,7 +55,9 @@ class GraphMethod(LatentMethod):
         self._search.after_updates()
 
     def save(self, folder: Path, texts: Texts, count: int) -> dict[str, Any]:
-        """Write the graphs."""
+        """Write the graphs, and the policy's stop scores."""
+        if self._stops:
+            save_stop_scores(self.graphs, folder / "policy")
         save_graphs(self.graphs, folder)
         return {}
 
@@ -53,3 +65,16 @@ class GraphMethod(LatentMethod):
         """Also take over the graphs."""
         super().load(folder, state, texts)
         load_graphs(self.graphs, folder)
+
+    def load_policy(self, policy: Path) -> None:
+        """Read the stop scores."""
+        self._stored_stop_scores = read_stop_scores(policy)
+
+    def _stop_at_best(self, player: BaseActor, **kwargs: Any) -> BaseActor:
+        """Return an actor that lets ``player`` play until it has its stop score, if it has one."""
+        scores = self._stored_stop_scores
+        if scores is None and self._stops:
+            scores = find_stop_scores(self.graphs)
+        if not scores:
+            return player
+        return StoppingActor(player, scores, self.settings, kwargs["slots"], kwargs.get("prior"))

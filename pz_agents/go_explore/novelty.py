@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import re
 from collections import Counter, defaultdict
 from collections.abc import Container
 
@@ -35,12 +36,12 @@ WAYS_BACK = {
     for there, back in (pair, pair[::-1])
     for prefix in ("", "go ")
 }
-_RIDDING_VERBS = ("drop", "discard", "put", "insert", "throw", "close")
+_RIDDING = re.compile(r"(drop|discard|put|insert|throw|close|exting\w*|(turn|switch) off)\b")
 
 
 def gets_rid(command: str) -> bool:
-    """Return whether a command gives up a thing or closes it."""
-    return command.partition(" ")[0] in _RIDDING_VERBS
+    """Return whether a command gives up a thing, closes it or turns it off."""
+    return _RIDDING.match(command) is not None
 
 
 def kinds_of(command: str, state: State, things: Container[str]) -> tuple[str, ...]:
@@ -63,10 +64,14 @@ class Novelty:
         prior_power: the advice to this power is the factor on a novelty at first. The factor then
             follows what commands with similar advice have found, so bad advice does little harm.
         undo_weight: the factor on the novelty of a command that undoes something.
+        death_weight: how much the deaths of similar commands count against an untried one. Below 1,
+            it stays ahead of a command that has killed here.
     """
 
-    def __init__(self, prior_power: float, undo_weight: float = 1.0) -> None:
-        self._power, self._undo_weight = prior_power, undo_weight
+    def __init__(
+        self, prior_power: float, undo_weight: float = 1.0, death_weight: float = 0.5
+    ) -> None:
+        self._power, self._undo_weight, self._death_weight = prior_power, undo_weight, death_weight
         self._tries: Counter[str] = Counter()
         self._finds: Counter[str] = Counter()
         self._deaths: Counter[str] = Counter()
@@ -84,11 +89,10 @@ class Novelty:
         return min(chance * finds / (self._expected[grade] + _PSEUDO_FINDS), 1.0)
 
     def safety(self, outcomes: Outcomes) -> float:
-        """Return a factor for a command's danger: by its own tries here, else by its groups.
-
-        Deaths elsewhere count half, so an untried command stays ahead of one that has killed here.
-        """
-        return outcomes.safety if outcomes.tries else 1 - self._estimate(outcomes.kinds)[1] / 2
+        """Return a factor for a command's danger: by its own tries here, else by its groups."""
+        if outcomes.tries:
+            return outcomes.safety
+        return 1 - self._estimate(outcomes.kinds)[1] * self._death_weight
 
     def count(self, outcomes: Outcomes, *, found: bool, died: bool) -> None:
         """Record a command's first try in its place."""

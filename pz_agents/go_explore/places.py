@@ -42,6 +42,7 @@ class Outcomes:
     kinds: the groups of commands that it belongs to, widest first.
     advice: its probability under the language model, relative to uniform; None if not asked.
     undoes: it gets rid of a thing or closes it, or is the opposite of a move that led here.
+    offers: it gives a treasure to someone, or puts it into something that stays here.
     on_entry: episodes in which it was admitted when they first came here.
     episodes: those that played it. tries: how often they did.
     rewards, losses, deaths: tries that earned a reward, lost points, and killed.
@@ -55,6 +56,7 @@ class Outcomes:
     kinds: tuple[str, ...]
     advice: float | None = None
     undoes: bool = False
+    offers: bool = False
     on_entry: int = 0
     episodes: set[int] = field(default_factory=set)
     tries: int = 0

@@ -5,10 +5,10 @@ from __future__ import annotations
 import functools
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Self
 
-from pz_agents.acting._rooms import DARKNESS
+from pz_agents.acting._rooms import DARKNESS, STEPS
 
 _ALL = "all"
 _THING = r"(?:the |an? |my )?(.+?)"
@@ -110,6 +110,11 @@ def is_dark(place: str) -> bool:
     return place.partition(" ")[2].startswith(DARKNESS)
 
 
+def room_of(place: str) -> str:
+    """Return a place without the steps that tell it from others like it, as in a desert."""
+    return STEPS.sub("", place)
+
+
 def words_of(things: Iterable[str]) -> set[str]:
     """Return the words in the names of things."""
     return {word for thing in things for word in thing.split(" ")}
@@ -118,11 +123,15 @@ def words_of(things: Iterable[str]) -> set[str]:
 class News:
     """The lists that were seen so far. Moving known things about is no news, nor is darkness.
 
+    Args:
+        area_of: places for which it returns the same name count as one.
+
     Attributes:
         things: the words of all that was held.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, area_of: Callable[[str], str] = str) -> None:
+        self._area_of = area_of
         self._states: set[State] = set()
         self._listed: set[tuple[str, str]] = set()
         self._words: set[str] = set()
@@ -139,9 +148,10 @@ class News:
         held = words_of(state.held)
         is_news = not (self.things >= held and state.listed)
         self.things |= held
+        area = self._area_of(state.place)
         for command in state.listed:
-            if (state.place, command) not in self._listed:
-                self._listed.add((state.place, command))
+            if (area, command) not in self._listed:
+                self._listed.add((area, command))
                 words = command.split(" ")
                 is_news |= self.things.isdisjoint(words) or not self._words.issuperset(words)
                 self._words.update(words)

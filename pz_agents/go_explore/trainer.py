@@ -85,7 +85,7 @@ class GraphTrainer(ActingTrainer):
     settings: GraphSettings
 
     def __init__(self, settings: GraphSettings, folder: Path, resumed: Path | None) -> None:
-        self.graph = StateGraph(undo_weight=settings.frontier.undo_weight)
+        self.graph = StateGraph(settings=settings.frontier)
         if resumed:
             load_graphs({"": self.graph}, resumed)
         self._keep_best_paths()

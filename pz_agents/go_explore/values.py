@@ -8,6 +8,7 @@ proportion to ``share * (value * safety / sqrt(1 + repeats)) ** 3``.
 from __future__ import annotations
 
 from collections import Counter, deque
+from collections.abc import Iterator
 
 import numpy as np
 
@@ -15,15 +16,15 @@ from pz_agents.go_explore.experience import Experience
 from pz_agents.go_explore.states import State, is_dark
 from pz_agents.search.tree import Floats
 
-_REWARD = 1.0
+REWARD = 1.0
 """Value of a known reward that the episode has not taken; an untried command has at most 1."""
-_OPENING = 0.5
+OPENING = 0.5
 """Value of a known opening, and of taking back a thing that was put down."""
 _STALE = 4
 """After so many episodes have made an opening, its value is half."""
-_BRINGING = 0.08
+BRINGING = 0.08
 """Value of a place for a held thing that was never there, for up to two things."""
-_FLOOR = 0.003
+FLOOR = 0.003
 _IDLE_TRY = 0.2
 """Weight of a try that changed nothing in sight: a blow may need repeating."""
 _MOVE = 0.6
@@ -87,17 +88,22 @@ class ActionValues:
             * self._known.novelty.safety(outcomes[command])
             for command in commands
         ]
-        shares = np.array([self._state.shares[command] for command in commands])
+        shares = np.array([self._share(command) for command in commands])
         return np.asarray(shares * np.array(values) ** _GREED)
 
+    def _share(self, command: str) -> float:
+        return self._state.shares[command]
+
     def _left_lying(self) -> str | None:
-        """Return a command that usually gets a new thing here, and that the episode has left."""
+        """Return a command that takes a thing along before the player leaves."""
+        return next(self._list_takings(), None)
+
+    def _list_takings(self) -> Iterator[str]:
+        """Yield the commands that usually get a new thing here, and that the episode has left."""
         place, _, commands = self._state
         outcomes = self._known.places[place].outcomes
         takings = (c for c in commands if 2 * outcomes[c].takings > outcomes[c].tries)
-        return next(
-            (c for c in takings if c not in self._done and not self._played[place, c]), None
-        )
+        return (c for c in takings if c not in self._done and not self._played[place, c])
 
     def _of(self, place: str, command: str) -> float:
         """Return the value of playing a command in a place, apart from where it leads."""
@@ -109,11 +115,11 @@ class ActionValues:
             # What has only led into darkness may lead further with a light.
             value /= (1 + tries) ** (1 if is_dark(outcomes.target) and not outcomes.strays else 2)
         if self._seeks_known and outcomes.tries and (outcomes.target or command) not in self._done:
-            opening = _OPENING / (1 + outcomes.openings / _STALE) if outcomes.openings else 0.0
-            value += (_REWARD * outcomes.rewards / len(outcomes.episodes) + opening) / repeats
+            opening = OPENING / (1 + outcomes.openings / _STALE) if outcomes.openings else 0.0
+            value += (REWARD * outcomes.rewards / len(outcomes.episodes) + opening) / repeats
         if state and any(state.lying.get(thing) == command for thing in self._put_down):
-            value += _OPENING / repeats**2
-        return max(value, _FLOOR)
+            value += OPENING / repeats**2
+        return max(value, FLOOR)
 
     def _of_place(self, name: str) -> float:
         """Return the value of going to another place: mostly that of its best command."""
@@ -126,7 +132,15 @@ class ActionValues:
                 for command, outcomes in place.outcomes.items()
                 if state is None or command in state.commands
             )
-        return max(self._of_places[name], _BRINGING * min(len(self._state.held - place.brought), 2))
+        return max(self._of_places[name], self._of_visit(name))
+
+    def _of_visit(self, name: str) -> float:
+        """Return the value of going to another place for commands that it has not admitted yet."""
+        return BRINGING * min(len(self._state.held - self._known.places[name].brought), 2)
+
+    def _open(self, state: State, command: str) -> str | None:
+        """Return what to play for an exit that a state does not admit; None to leave it alone."""
+        return None
 
     def _beyond(self) -> dict[str, float]:
         """Return, for each exit of this place, the value of the best place behind it."""
@@ -138,14 +152,15 @@ class ActionValues:
             state = self._last_in.get(place)
             for command, outcomes in self._known.places[place].exits.items():
                 target = outcomes.target
-                if (
-                    target in reached
-                    or is_dark(target)
-                    or (state and command not in state.commands)
-                ):
+                if target in reached or is_dark(target):
+                    continue
+                way: str | None = command
+                if state and command not in state.commands:
+                    way = self._open(state, command)
+                if way is None:
                     continue
                 reached.add(target)
-                exit_, further = first or command, safety * outcomes.safety
+                exit_, further = first or way, safety * outcomes.safety
                 there = further * self._of_place(target) / (1 + _MOVE * moves)
                 values[exit_] = max(values.get(exit_, 0.0), there)
                 queue.append((target, exit_, further, moves + 1))

@@ -19,15 +19,19 @@ class ExploreSettings(Settings):
 
     undo_weight: float = Field(default=1.0, gt=0, le=1)
     """Factor on the novelty of the way back (`south` after `north`), and of commands that drop,
-    put, throw or close a thing."""
+    put, throw, close or turn off a thing."""
 
     direct_returns: bool = False
     """The first go-back to a state leaves out the detours for rewards, if that saves a quarter of
     its turns. False: only where the recorded path leaves no turns to explore."""
 
     grow_to: int = Field(default=0, ge=0)
-    """The turn limit grows from `max_turns` up to this, so that it is 50 turns beyond the best
-    path. Evaluation and the stored policy have that limit too. 0: it does not grow."""
+    """A training episode may go on up to this turn, until its `patience` ends. The limit of
+    evaluation and of the stored policy grows from `max_turns`, to 50 turns beyond the best path."""
+
+    adventure_rules: bool = False
+    """Rules of thumb for text adventures: open doors again, revisit places after a deed, bring
+    treasures to where they pay, drop ballast, and plan anew where an edited path fails."""
 
 
 class FrontierSettings(ExploreSettings):
@@ -75,6 +79,10 @@ class ExploringSettings(ExploreSettings):
     safe_ending: bool = False
     """Where a death costs points, the imitated episodes go on after their last reward, into a
     recorded loop that has lost none."""
+
+    stops_at_best: bool = False
+    """In Jericho, a held-out episode stops once it has the score of the best training episode, as
+    `go-explore` does. False: it plays on to its limit, and may lose points."""
 
     prior_power: float = Field(default=1.0, ge=0, le=8)
     """A command's novelty is multiplied by its probability under the language model to this

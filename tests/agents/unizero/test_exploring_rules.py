@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 import pz_agents
+from pz_agents.acting.actor import BaseActor
 from pz_agents.evaluation.plan import find_record
 from pz_agents.go_explore.counters import hide_counters
 from pz_agents.go_explore.goal_selection import choose_return
@@ -17,6 +18,7 @@ from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
+from pz_agents.worldmodel.texts import Texts
 from pz_envs.textenv import Outcome, TextEnv
 from tests.agents.unizero.test_frontier_exploring import TO_GOLD, follow, record
 
@@ -96,7 +98,7 @@ def test_a_game_with_a_move_counter_has_few_places_and_its_policy_wins(tmp_path,
 
 
 def test_the_way_back_and_dropping_are_less_novel_by_the_undo_weight():
-    plain, ruled = StateGraph(), StateGraph(undo_weight=0.25)
+    plain, ruled = StateGraph(), StateGraph(settings=ExploreSettings(undo_weight=0.25))
     state, _ = (record(graph, "take rake, north").state for graph in (plain, ruled))
     factors = {
         command: ruled.known.untried_novelty(state, command)
@@ -158,8 +160,48 @@ def test_the_preset_adventure_brings_wide_lists_to_jericho_alone(algorithm):
     assert zork.env_kwargs == {"admissible_mode": "wide", "fixed_seed": True}
     assert build(env=f"{__name__}:Road").env_kwargs == {}
     section = zork.frontier or zork.exploring
-    assert (section.undo_weight, section.direct_returns, section.grow_to) == (0.15, True, 300)
+    assert (section.undo_weight, section.adventure_rules, section.grow_to) == (0.15, True, 400)
     if algorithm != "graph":
         plain = build(env="pz/Zork1-v0", preset="exploring").resolved()
         changed = {name for name, value in zork.resolved().items() if value != plain[name]}
-        assert changed == {"preset", "env_kwargs", "exploring"}
+        assert changed == {
+            "preset",
+            "env_kwargs",
+            "exploring",
+            "read_visit",
+            "steps",
+            "turns_per_step",
+        }
+
+
+def test_the_network_of_adventure_tells_visits_of_one_state_apart():
+    def read_turns(preset):
+        given = {"algorithm": "unizero", "preset": preset, "env": "pz/Zork1-v0"}
+        actor = BaseActor(Texts(), build_settings(given, "a test"), 1)
+        info = {"score": 0, "instruction": "", "admissible_commands": ("wait",)}
+        befores = [None, actor.texts.intern("wait")] * 2
+        return [actor.position(0, "Hall", info, before).state for before in befores]
+
+    first, second, *again = read_turns("adventure")
+    assert first != second
+    assert again == [first, second]
+    assert len(set(read_turns("exploring"))) == 1
+
+
+@pytest.mark.parametrize("stops", [True, False])
+def test_the_policy_of_exploring_stops_at_the_best_score_only_if_asked(
+    tmp_path, monkeypatch, stops
+):
+    monkeypatch.setattr("pz_agents.go_explore.stopping.find_stop_command", lambda env: "stay")
+    env, section = f"{__name__}:Road", {"fit_updates": 0, "new_best_updates": 0}
+    sizes = {"steps": 1, "turns_per_step": 12, "verdict_episodes": 0, "eval_episodes": 0}
+    policy = pz_agents.train(
+        algorithm="unizero",
+        preset="exploring",
+        env=env,
+        out=tmp_path,
+        exploring=section | {"stops_at_best": stops},
+        **sizes,
+    )
+    [episode] = play_held_out(pz_agents.load_agent(policy), env, 1, limits=Limits(turns=11))
+    assert [step.action for step in episode.steps] == ["on"] * 10 + ["stay" if stops else "on"]
