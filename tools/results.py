@@ -124,7 +124,7 @@ def _shorten(board: Leaderboard, names: Mapping[str, str]) -> Table:
 
     def figure(cell: Cell) -> Cell:
         value, interval, rest = split_interval(cell)
-        return replace(cell, text=value + rest, note=f"{interval} {cell.note}".strip())
+        return replace(cell, text=value + rest, note=", ".join(filter(None, (interval, cell.note))))
 
     rows = ((name(*row[:2]), *(figure(row[n]) for n in scores)) for row in table.rows)
     return Table((Header("Method"), *(table.headers[n] for n in scores)), tuple(rows))

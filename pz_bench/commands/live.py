@@ -32,8 +32,8 @@ from pz_bench.texttable import Bar
 from pz_envs._terminal import printable
 from pz_envs.files import write_atomic
 
-_PAUSE_RATIO = 50
-_FIRST_PAUSE_RATIO = 5
+_PAUSE_RATIO = 100
+_FIRST_PAUSE_RATIO = 10
 """Most of the first time goes into imports."""
 
 _SILENT_SECONDS = 120.0

@@ -135,7 +135,7 @@ def test_many_small_cells_build_the_table_at_the_first_and_then_seldom(run, monk
         writer(board, board.jobs[1])
         writer(board, None)
         assert built
-    assert len(built) == 3
+    assert len(built) == 2
 
 
 def test_a_run_that_fails_stops_its_page_but_leaves_a_finished_one(run, tmp_path):

@@ -2,9 +2,9 @@
 
 A panel has one protocol: training episodes, or the evaluations during training. Its axis is the
 episodes played, since a step means something else in each method. A band goes from the lowest to
-the highest seed, and a level line marks the starting model. Percentages have one scale, 0 to
-100. Curves by steps, sampled tokens and hours are in the leaderboard's JSON. A table of games shows
-its evaluations by environment steps instead, because its training episodes explore.
+the highest seed, and a level line marks the starting model. Percentages all have one scale, and
+so have rewards up to 1. Curves by steps, sampled tokens and hours are in the leaderboard's JSON. A
+table of games shows its evaluations by environment steps, because its training episodes explore.
 """
 
 from __future__ import annotations
@@ -287,8 +287,9 @@ def _draw(axes: Any, board: Leaderboard, curves: Sequence[Curve]) -> None:
 def _finish(axes: Any, board: Leaderboard, curves: Sequence[Curve], protocol: str) -> None:
     """Give a panel of curves its limits, its ticks and its names."""
     measure = curves[0].measure
-    low, high = min(axes.dataLim.y0, 0.0), max(axes.dataLim.y1, 0.0)
-    top = high + (0.08 * (high - low) or 1.0) if measure == "reward" else 102.0
+    low, high = min(axes.dataLim.y0, 0.0), axes.dataLim.y1
+    whole = _scale(curves)  # rewards up to 1 are shares too
+    top = 1.02 * whole if high <= 1.001 * whole else high + 0.08 * (high - low)
     axes.set_ylim(low - 0.02 * (top - low), top)
     axes.set_xlim(left=0)
     axes.xaxis.set_major_locator(MaxNLocator(5, integer=True, steps=[1, 2, 2.5, 5, 10]))

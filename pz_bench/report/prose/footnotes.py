@@ -136,7 +136,8 @@ def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
         ),
         ("Searched: moves that the search chose.", bool(searched)),
         (
-            f"The planner does not search in {len(idle)} of {len(searched)} columns.",
+            f"The planner does not search in {len(idle)} of {len(searched)} columns; its log says "
+            "why, unless it only needs more training.",
             bool(idle),
         ),
         (
