@@ -18,6 +18,7 @@ from pz_envs.errors import DataError
 
 def run(folder, runs, seeds):
     words = ["run", "-a", str(folder / "mine.py"), "-e", "pz/NumberLine-v0", "-n", "6"]
+    words += ["--out", str(folder / "leaderboards")]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(report, "write", lambda board, out: [])  # plots take seconds
         assert main([*words, "--suite", "s", "--seeds", seeds, "--runs", str(runs)]) == 0

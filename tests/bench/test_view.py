@@ -16,6 +16,7 @@ from pz_bench import cell as cells
 from pz_bench import report, store, view
 from pz_bench.cli import main
 from pz_bench.commands.view import render, select
+from pz_bench.report.content.headline import headline
 from pz_bench.store.inspect_log import is_listed, name_log, to_inspect
 from pz_bench.view import failures
 from pz_bench.view import page as view_page
@@ -274,7 +275,7 @@ def test_the_leaderboard_links_to_a_page_that_counts_all_episodes_and_holds_some
     monkeypatch.setattr(report.episodes, "_FEWEST_BYTES", 1)
     board = report.load(rows, "s")
     assert "s-episodes.html#row=Mine&column=Countdown" in (
-        cell.link for row in report.tables.headline(board).rows for cell in row
+        cell.link for row in headline(board).rows for cell in row
     )
     page = report.episodes.sample_page(board, board.origin)
     groups = json.loads(re.search(r'type="application/json">(.*?)</script>', page)[1])["groups"]
