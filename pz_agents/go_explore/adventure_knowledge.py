@@ -26,6 +26,11 @@ def is_deed(command: str) -> bool:
     return not (command in WAYS_BACK or _CARRYING.match(command) or gets_rid(command))
 
 
+def infer_held(before: frozenset[str], command: str, state: State) -> frozenset[str]:
+    """Return what the player holds after a command, also where nothing may be dropped."""
+    return state.held if state.held or gets_rid(command) else before
+
+
 @dataclass(slots=True)
 class Notes:
     """What is known of a place beside its commands.
@@ -61,13 +66,13 @@ class AdventureExperience(Experience):
         self._tools: set[str] = set()
         self._places_of: Counter[str] = Counter()
         self._deeds: defaultdict[int, set[str]] = defaultdict(set)
+        self._held: defaultdict[int, frozenset[str]] = defaultdict(frozenset)
 
     def add(self, visit: Visit) -> None:
         """Record what led to a visit, and what it admits."""
         state, deeds = visit.state, self._deeds[visit.episode]
-        # Where nothing may be dropped, a list does not show what the player holds.
-        has_moved = visit.before is not None and visit.before.state.place != state.place
-        held = state.held | visit.before.state.held if visit.before and has_moved else state.held
+        held = infer_held(self._held[visit.episode], visit.command, state)
+        self._held[visit.episode] = held
         self._places_of.update(held - self.places.get(state.place, Place()).brought)
         super().add(visit)
         if visit.ending:
@@ -78,7 +83,7 @@ class AdventureExperience(Experience):
         self.places[state.place].brought |= held
         notes = self.notes[state.place]
         notes.seen_after |= deeds
-        notes.lightest = min(notes.lightest, len(state.held))
+        notes.lightest = min(notes.lightest, len(held))
 
     def find_ballast(self) -> set[str]:
         """Return the things that were carried far and never of use."""

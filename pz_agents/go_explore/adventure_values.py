@@ -12,13 +12,15 @@ from collections import Counter
 
 import numpy as np
 
-from pz_agents.go_explore.adventure_knowledge import AdventureExperience, is_deed
+from pz_agents.go_explore.adventure_knowledge import AdventureExperience, infer_held, is_deed
 from pz_agents.go_explore.novelty import gets_rid
-from pz_agents.go_explore.states import State, is_dark
+from pz_agents.go_explore.states import State, is_dark, room_of
 from pz_agents.go_explore.values import BRINGING, FLOOR, OPENING, REWARD, ActionValues
 
 _AFTER_DEED = 0.03
 """Value of a place that no episode has seen after one of this episode's deeds."""
+_IN_DESERT = 0.01
+"""Value of bringing a new thing to one of the equal rooms of a desert."""
 _LIGHT_SHARE = 0.5
 _LIGHTER_BY = 2
 """With so many things fewer than any episode before, a place may have more to take."""
@@ -46,6 +48,7 @@ class AdventureValues(ActionValues):
         self._takings = {f"take {thing}" for thing in self._ballast}
         self._takings |= {"take all"} if self._ballast else set()
         self._droppings = {f"drop {thing}" for thing in self._ballast}
+        self._held = start.held
         self._deeds: set[str] = set()
         self._entries: Counter[str] = Counter()
 
@@ -53,6 +56,7 @@ class AdventureValues(ActionValues):
         """Note where a command led."""
         self._entries[state.place] += state.place != self._state.place
         self._deeds.update(filter(is_deed, [command]))
+        self._held = infer_held(self._held, command, state)
         super().arrive(command, state)
 
     def _share(self, command: str) -> float:
@@ -72,8 +76,10 @@ class AdventureValues(ActionValues):
     def _of_visit(self, name: str) -> float:
         if self._has_deposit(name):
             return REWARD / (1 + self._entries[name])
-        notes, value = self._known.notes[name], super()._of_visit(name)
-        if self._ballast and len(self._state.held) + _LIGHTER_BY <= notes.lightest:
+        notes, value = self._known.notes[name], self._of_bringing(name, self._held)
+        if room_of(name) != name:  # the many rooms of a desert would outweigh all others
+            value = min(value, _IN_DESERT)
+        elif self._ballast and len(self._held) + _LIGHTER_BY <= notes.lightest:
             value = 2 * BRINGING
         elif not (value or self._deeds <= notes.seen_after):
             value = _AFTER_DEED

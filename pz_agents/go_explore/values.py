@@ -136,7 +136,10 @@ class ActionValues:
 
     def _of_visit(self, name: str) -> float:
         """Return the value of going to another place for commands that it has not admitted yet."""
-        return BRINGING * min(len(self._state.held - self._known.places[name].brought), 2)
+        return self._of_bringing(name, self._state.held)
+
+    def _of_bringing(self, name: str, held: frozenset[str]) -> float:
+        return BRINGING * min(len(held - self._known.places[name].brought), 2)
 
     def _open(self, state: State, command: str) -> str | None:
         """Return what to play for an exit that a state does not admit; None to leave it alone."""
