@@ -86,6 +86,18 @@ class Rooms:
             self._enter_without_heading(observation, exits, played)
         self._exits = exits
 
+    def walk_on(self, observation: str, played: str) -> bool:
+        """Follow a turn that changed no object; return whether it was a step, as in a desert.
+
+        The reply to such a step begins with the room's heading. A refusal begins otherwise.
+        """
+        heading = observation.lstrip().partition("\n")[0].strip()
+        if not (_COMPASS.fullmatch(played) and self.current.startswith(f"{heading}:")):
+            return False
+        self._steps = _walk(self._steps, played)
+        self._name_place()
+        return True
+
     def _find_heading(self, lines: Sequence[str], played: str, *, has_moved: bool) -> int | None:
         """Return the number of the last title or, after a move, of a first line in brackets."""
         titles = [
@@ -145,8 +157,12 @@ class Rooms:
             self._came_from, self._steps = self.current[:_MAZE_CHARS], (0, 0)
         elif played in exits and _COMPASS.fullmatch(played):
             self._steps = _walk(self._steps, played)
-        self.current = name
-        self.place = " ".join([short, *sorted(exits)]) if short in self._mazes else name
+        self.current, self._exits = name, exits
+        self._name_place()
+
+    def _name_place(self) -> None:
+        short, exits = self.current[:_MAZE_CHARS], sorted(self._exits)
+        self.place = " ".join([short, *exits]) if short in self._mazes else self.current
         if any(self._steps):
             east, north = (min(max(steps, -_MOST_STEPS), _MOST_STEPS) for steps in self._steps)
             self.place += f" ({east} east, {north} north of {self._came_from})"

@@ -13,7 +13,15 @@ from pz_envs._thoughts import drop_thoughts
 _FLOOR = 1e-9
 """The share of a command that a ranked list leaves out."""
 
-_RANKED = re.compile(r"^\s*(\d+)\s*[.):]\s*(\S.*?)\s*$", re.MULTILINE)
+_RANKED = re.compile(r"^[\s#]*(\*\*)?(\d+)\s*[.):](\*\*(?=\s))?\s*(\S.*?)\s*$", re.MULTILINE)
+"""A numbered line. Its number may be bold, alone or with the text behind it."""
+
+_BULLETED = re.compile(r"^\s*[-*\u2022] +(\S.*?)\s*$", re.MULTILINE)
+
+_TAGGED = re.compile(r"<(?:action|answer)>(.+?)</")
+
+_BARE = re.compile(r"(?:Action: |> )?((?:\S+ ){0,4}\S*[^\s.:!?])")
+"""A line that may be a command as it stands: it is short, and no sentence."""
 
 _REMARK = re.compile(r" [-\u2013\u2014] |[:(]")
 
@@ -44,9 +52,16 @@ def read_ranking(text: str, commands: Sequence[str]) -> Floats | None:
 
 
 def read_listed_commands(text: str) -> list[str]:
-    """Return the commands in the last numbered list of a reply, without marks and remarks."""
-    lists = _split_lists(drop_thoughts(text)[0])
-    return [_bare_command(line) for line in (lists[-1] if lists else ())]
+    """Return the commands in the last list of a reply, without marks and remarks.
+
+    A reply without a list may have its commands in tags, or consist of nothing else.
+    """
+    text = drop_thoughts(text)[0]
+    if lists := _split_lists(text):
+        return list(map(_bare_command, lists[-1]))
+    lines = [line for part in text.splitlines() if (line := part.strip().strip("`"))]
+    bare = [match[1] for match in map(_BARE.fullmatch, lines) if match]
+    return _TAGGED.findall(text) or (bare if len(bare) == len(lines) else [])
 
 
 def _bare_command(line: str) -> str:
@@ -56,15 +71,16 @@ def _bare_command(line: str) -> str:
 
 
 def _split_lists(text: str) -> list[list[str]]:
-    """Return the lines of each numbered list in a text."""
+    """Return the lines of each numbered list in a text; if it has none, those with a bullet."""
     lists: list[list[str]] = []
     previous = 0.0
-    for number, line in _RANKED.findall(text):
+    for opening, number, closing, line in _RANKED.findall(text):
         if not lists or float(number) <= previous:
             lists.append([])
         previous = float(number)
-        lists[-1].append(line)
-    return lists
+        lists[-1].append(line if closing else opening + line)
+    bulleted = _BULLETED.findall(text)
+    return lists or ([bulleted] if bulleted else [])
 
 
 def _match_command(line: str, commands: Sequence[str]) -> int | None:

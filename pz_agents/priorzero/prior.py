@@ -261,7 +261,7 @@ class LanguagePrior:
     def propose(self, moments: Sequence[PriorInput]) -> list[Proposals]:
         """Return the commands that the model writes for each state.
 
-        A moment's ``commands`` are the game's own. What fails, or is cut off, proposes nothing.
+        A moment's ``commands`` are the game's own. What fails proposes nothing.
         """
         requests, owners = [], []
         for number, moment in enumerate(moments):
@@ -274,8 +274,8 @@ class LanguagePrior:
         texts: list[list[str]] = [[] for _ in moments]
         for number, request, reply in zip(owners, requests, self._generate(requests), strict=True):
             texts[number] += [reply.text.strip()] if reply else []
-            if reply and (reply.finish != "length" or any(x in reply.text for x in request.stops)):
-                written = self._read_proposals(reply.text, moments[number])
+            if reply and (whole := self._whole_text(request, reply)) is not None:
+                written = self._read_proposals(whole, moments[number])
                 commands = [" ".join(text.split()) for text in written[: self.settings.proposals]]
                 for weight, command in enumerate(filter(None, reversed(commands)), start=1):
                     votes[number][command] += weight
@@ -295,6 +295,11 @@ class LanguagePrior:
         prompt = self._prompt(moment, tokens + len(opening), proposes=True)
         stops = () if thinks else ("\n",)
         return GenerateRequest(np.concatenate([prompt, opening]), tokens, 0, stops=stops)
+
+    def _whole_text(self, request: GenerateRequest, reply: Completion) -> str | None:
+        """Return the part of a reply that may hold proposals; None if it was cut off before."""
+        is_whole = reply.finish != "length" or any(stop in reply.text for stop in request.stops)
+        return reply.text if is_whole else None
 
     def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
         """Return the commands in a reply to ``_request_proposal``, the best first."""
@@ -550,6 +555,10 @@ class RankingPrior(LanguagePrior):
     def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
         prompt = self._list_prompt(moment, top=self.settings.proposals, proposes=True)
         return GenerateRequest(prompt, self._reply_tokens, 0)
+
+    def _whole_text(self, request: GenerateRequest, reply: Completion) -> str:
+        """A list that was cut off loses only its last line."""
+        return reply.text.rpartition("\n")[0] if reply.finish == "length" else reply.text
 
     def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
         return read_listed_commands(reply)

@@ -5,7 +5,8 @@ From there on they are scored, searched and learned from as listed commands are.
 outside an episode, so every try is a step.
 
 - A state is known by the game's ``state_key`` and score, whatever was proposed in it. Its list only
-  grows, at its end, so that recorded paths and targets stay valid.
+  grows, at its end, so that recorded paths and targets stay valid. Where a move shows the same
+  room anew and the key stays, as in a desert, the steps belong to the state too.
 - A proposal that left its state as it was is idle there, until the model proposes it again.
 - A new state of a place also gets the proposals that had an effect there, and the newest untried
   ones. In a game of rooms it gets the ten directions.
@@ -15,6 +16,7 @@ outside an episode, so every try is a step.
 from __future__ import annotations
 
 import logging
+import re
 import zlib
 from collections import ChainMap, Counter
 from collections.abc import Iterable, Mapping, MutableMapping, Sequence
@@ -38,6 +40,15 @@ DIRECTIONS = (
     *("north", "south", "east", "west", "up", "down"),
     *("northeast", "northwest", "southeast", "southwest"),
 )
+
+_SHORT_MOVES = dict(
+    zip(("n", "s", "e", "w", "u", "d", "ne", "nw", "se", "sw"), DIRECTIONS, strict=True)
+)
+_WALKING = re.compile(r"^(?:go|walk|move|head) (?:to the )?")
+_REMARK = re.compile(r": | \(")
+
+_MOST_WORDS = 9
+"""Of a command in a text adventure. What is longer is a model's prose."""
 
 _PATIENCE = 4
 """Idle turns in a state before the model is asked a second time."""
@@ -92,7 +103,11 @@ def read_memory(policy: Path | None) -> Memory:
 
 @dataclass(slots=True)
 class _Episode:
-    """What a proposer follows of an episode. Its history leaves the idle turns out."""
+    """What a proposer follows of an episode. Its history leaves the idle turns out.
+
+    world: the game's last ``state_key``.
+    walked_to: the place, if steps that this key does not show have led there.
+    """
 
     memory: Memory
     rooms: Rooms = field(default_factory=Rooms)
@@ -103,6 +118,18 @@ class _Episode:
     score: float = 0.0
     key: str = ""
     task: str = ""
+    world: str | None = None
+    walked_to: str = ""
+
+    def read_room(self, arrival: Arrival, world: str, listed: tuple[str, ...]) -> None:
+        """Follow the rooms. Some games print the room after a failed move, which is no step."""
+        rooms, command = self.rooms, arrival.command or ""
+        if world != self.world:
+            rooms.read(arrival.observation, listed or DIRECTIONS, command)
+            self.walked_to = self.walked_to if rooms.place == self.walked_to else ""
+        elif rooms.walk_on(arrival.observation, command):
+            self.walked_to = rooms.place
+        self.world = world
 
 
 class Proposer:
@@ -184,13 +211,14 @@ class Proposer:
         is_refused = not arrival.info.get("valid", True)
         if is_refused and episode.key and (score, listed) == (episode.score, episode.listed):
             return episode.key
-        if _has_rooms(arrival):
-            episode.rooms.read(arrival.observation, listed or DIRECTIONS, arrival.command or "")
         env = arrival.env
         world = arrival.observation if env is None else env.state_key()
+        if _has_rooms(arrival):
+            episode.read_room(arrival, world, listed)
         # Of a game that knows no key but its text, the way here may matter too.
         is_whole = world != arrival.observation or (env is not None and env.fully_observed)
         way = () if is_whole else (episode.key, arrival.command or "")
+        world += episode.walked_to
         return f"{derive_seed(episode.task, world, repr(score), *way, *listed):x}"
 
     def _first_offer(self, arrival: Arrival, episode: _Episode) -> Offer:
@@ -256,9 +284,11 @@ class Proposer:
         spellings = {command.casefold(): command for command in offer.commands}
         weights: dict[str, float] = {}
         for written, weight in answer.weights.items():
-            command = _spell_move(written) if _has_rooms(arrival) else written
+            command = spell_command(written) if _has_rooms(arrival) else written
             command = spellings.get(command.casefold(), command)
-            if not templates or command in offer.commands or _fills(command, templates):
+            if command and (
+                not templates or command in offer.commands or _fills(command, templates)
+            ):
                 weights[command] = weights.get(command, 0.0) + weight
         commands = _join(offer.commands, weights)
         old = dict(zip(offer.commands, offer.votes, strict=True))
@@ -315,10 +345,15 @@ def _fills(command: str, templates: Sequence[str]) -> bool:
     return any(command.startswith(head) and command.endswith(tail) for head, tail in ends)
 
 
-def _spell_move(command: str) -> str:
-    """Return a command of a text adventure in lower case, and ``go north`` as ``north``."""
-    short = command.lower().removeprefix("go ")
-    return short if short in DIRECTIONS else command.lower()
+def spell_command(written: str) -> str:
+    """Return a text adventure's command in lower case, with one spelling for each move.
+
+    A remark behind it is left out, and of a long sentence nothing is left.
+    """
+    command = _REMARK.split(written.lower())[0].rstrip(" .!")
+    move = _WALKING.sub("", command)
+    move = _SHORT_MOVES.get(move, move)
+    return move if move in DIRECTIONS else command * (len(command.split()) <= _MOST_WORDS)
 
 
 def _join(commands: Iterable[str], added: Iterable[str]) -> tuple[str, ...]:

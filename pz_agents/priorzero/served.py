@@ -140,11 +140,12 @@ class ServedModel:
         return [futures[key] for key in keys]
 
     def _complete(self, key: str, request: GenerateRequest) -> Completion:
-        if (kept := self._recall(key)) is None:
+        """Return a request's reply. A whole one fits any limit, and another only its own."""
+        limited = f"{key} {request.max_new_tokens}"
+        if (kept := self._recall(key) or self._recall(limited)) is None:
             [reply] = self._model.generate([request])
             kept = {"ids": reply.token_ids.tolist(), "text": reply.text, "finish": reply.finish}
-            if reply.text and reply.finish != "length":  # a whole reply fits any limit
-                self._keep(key, kept)
+            self._keep(key if reply.text and reply.finish != "length" else limited, kept)
         ids, log_probs = np.array(kept["ids"], np.int32), np.empty(0, np.float32)
         return Completion(ids, log_probs, kept["text"], kept["finish"], self._model.version)
 

@@ -58,6 +58,11 @@ class Player:
         ("1. `north` (to explore)\n2. east - it may lead on", ["north", "east"]),
         ("1. (8 - 3) * 2\n2. <answer>7 - x</answer>\n3. 0.5", ["(8 - 3) * 2", "7 - x", "0.5"]),
         ("<think>1. west</think>I do not know.", []),
+        ("**1.** north\n**2. open safe** to see\n### 3. wait", ["north", "open safe", "wait"]),
+        ("I would try:\n- north\n* **take key**", ["north", "take key"]),
+        ("It is shut, so <action>open safe</action>.", ["open safe"]),
+        ("```\nnorth\n> take key\n```", ["north", "take key"]),
+        ("Kitchen\nYou are in a kitchen, and a window is open.", []),
     ],
 )
 def test_a_list_of_proposals_loses_its_marks_and_keeps_its_formulas(reply, commands):
@@ -113,6 +118,40 @@ def test_a_room_offers_the_directions_and_hands_on_all_but_its_idle_proposals():
     opened = player.play("open safe")
     assert (opened.place, opened.idle) == (first.place, ())
     assert set(opened.commands) == {*DIRECTIONS, "open safe", "take key", "jump"}
+
+
+def test_a_room_takes_one_spelling_of_a_move_and_no_prose():
+    prose = "You will be acting as a detective in a film about a safe"
+    offer = Player(Room(), ["N", "Head to the north", "Open safe: it is shut", prose]).play()
+    assert offer.commands == (*DIRECTIONS, "open safe")
+    assert offer.votes[0] == pytest.approx(0.7)
+
+
+class Desert(Room):
+    """No move changes its key. One to the south fails, and prints the room too."""
+
+    def _start(self, seed, options):
+        return replace(super()._start(seed, options), observation="Desert\nYou are in the sand.")
+
+    def _advance(self, command):
+        refusal = "You can't go south!\n\n" * (command == "south")
+        if command in DIRECTIONS:
+            return replace(self._outcome, observation=f"{refusal}Desert\nYou are in the sand.")
+        return super()._advance(command)
+
+
+def test_steps_through_a_desert_lead_to_new_states_and_the_model_is_told_of_them():
+    player = Player(Desert(), *[["dig"]] * 4)
+    _, east, further, dug, back = map(player.play, [None, "east", "east", "dig", "west"])
+    assert back.key == east.key != further.key == dug.key
+    assert (east.place != further.place, dug.idle) == (True, ("dig",))
+    assert player.prompts[-1].count("Action: east") == 2
+
+
+def test_a_failed_move_that_prints_the_room_changes_neither_state_nor_place():
+    player = Player(Desert(), ["open safe"], ["take key"])
+    first, refused, opened = map(player.play, [None, "south", "open safe"])
+    assert (refused.key, refused.idle, opened.place) == (first.key, ("south",), first.place)
 
 
 def test_a_list_is_left_alone_unless_proposals_are_asked_for():

@@ -1,6 +1,8 @@
 """A model behind a server as the prior: one flag, requests side by side, and each paid once."""
 
 import json
+import subprocess
+import sys
 import threading
 
 import numpy as np
@@ -21,6 +23,12 @@ from tests.support.strict_server import Refused, error
 pytestmark = pytest.mark.usefixtures("no_plots")
 
 MOMENTS = [PriorInput(f"Room {number}.", "", ("+", "-")) for number in range(4)]
+
+TRAIN = """
+import json, pathlib, sys
+from pz_agents.training.run import settings_of, train
+train(settings_of(json.loads(sys.argv[1])), pathlib.Path(sys.argv[2]))
+"""
 
 
 def ranks(body):
@@ -102,6 +110,18 @@ def test_a_failed_request_costs_the_others_nothing_and_a_lost_key_ends_the_run()
             prior.score_actions([PriorInput("Room 9.", "", ("+",))])
 
 
+def test_a_list_that_was_cut_off_keeps_its_whole_lines_and_is_paid_once_for_each_limit():
+    def cut_off(body):
+        message = {"role": "assistant", "content": "1. jump\n2. sing\n3. op"}
+        return Refused({"choices": [{"message": message, "finish_reason": "length"}]}, 200)
+
+    with ChatPrior(cut_off) as server:
+        for tokens in (20, 20, 30):
+            [answer] = prior_of(server.spec, max_new_tokens=tokens).propose(MOMENTS[:1])
+            assert list(answer.weights) == ["jump", "sing"]
+    assert sum("Room" in str(body) for body in server.seen) == 2
+
+
 def test_a_lost_run_resumes_without_paying_twice_and_another_seed_pays_less(tmp_path):
     def lose_the_step(step, steps, metrics):
         raise KeyboardInterrupt
@@ -117,6 +137,26 @@ def test_a_lost_run_resumes_without_paying_twice_and_another_seed_pays_less(tmp_
     assert len(distinct(server.seen)) == len(server.seen)
     assert 0 < len(server.seen) - first < first
     assert read_metrics(tmp_path / "first/metrics.jsonl")[-1]["failed_priors"] == 0
+
+
+@pytest.mark.slow
+def test_a_killed_run_pays_again_only_for_the_request_that_was_open(tmp_path):
+    def kill_at_a_request(body):
+        if len(server.seen) == 12:
+            child.kill()
+            child.wait()
+        return ranks(body)
+
+    with ChatPrior(kill_at_a_request) as server:
+        given = small_run(f"{server.spec}?concurrency=1", language={"history": 1})
+        words = [sys.executable, "-c", TRAIN, json.dumps(given), str(tmp_path)]
+        with subprocess.Popen(words) as child:
+            assert child.wait() != 0
+        assert len(server.seen) == 12
+        train(settings_of(given), tmp_path)
+    assert len(server.seen) > 13
+    assert len(server.seen) - len(distinct(server.seen)) == 1
+    assert read_metrics(tmp_path / "metrics.jsonl")[-1]["env_steps"] == 48
 
 
 def test_a_preset_that_trains_its_prior_refuses_a_served_one(tmp_path):
