@@ -9,7 +9,7 @@ outside an episode, so every try is a step.
   room anew and the key stays, as in a desert, the steps belong to the state too.
 - A proposal that left its state as it was is idle there, until the model proposes it again.
 - A new state of a place also gets the proposals that had an effect there, and the newest untried
-  ones. In a game of rooms it gets the ten directions.
+  ones. In a game of rooms it gets the ten directions, and old states get what has had an effect.
 - The model is asked again in a state whose turns pile up, each time after twice as many.
 """
 
@@ -121,6 +121,10 @@ class _Episode:
     world: str | None = None
     walked_to: str = ""
 
+    def kept(self, place: str) -> Mapping[str, bool]:
+        """Return the proposals that a place of this task hands on; see ``Memory``."""
+        return self.memory.places.get(f"{self.task} {place}", {})
+
     def read_room(self, arrival: Arrival, world: str, listed: tuple[str, ...]) -> None:
         """Follow the rooms. Some games print the room after a failed move, which is no step."""
         rooms, command = self.rooms, arrival.command or ""
@@ -194,6 +198,9 @@ class Proposer:
         episode.key, episode.score = key, score
         if key and key not in episode.memory.states:
             episode.memory.states[key] = self._first_offer(arrival, episode)
+        elif key and not is_idle and _has_rooms(arrival):
+            offer = episode.memory.states[key]
+            episode.memory.states[key] = _extend(offer, _effective(episode.kept(offer.place)))
         return episode
 
     def _proposes(self, arrival: Arrival) -> bool:
@@ -224,13 +231,12 @@ class Proposer:
     def _first_offer(self, arrival: Arrival, episode: _Episode) -> Offer:
         """Return a new state's list, before the model is asked."""
         place = episode.rooms.place or arrival.observation
-        kept = episode.memory.places.get(f"{episode.task} {place}", {})
-        effective = [command for command in kept if kept[command]][-_MOST_EFFECTIVE:]
+        kept = episode.kept(place)
         untried = [command for command in kept if not kept[command]]
         directions = DIRECTIONS if _has_rooms(arrival) and not episode.listed else ()
-        added = [*directions, *effective, *untried[-self._prior.settings.proposals :]]
-        commands = _join(episode.listed, added)
-        return Offer(episode.key, place, commands, len(episode.listed), (0.0,) * len(commands))
+        added = [*directions, *_effective(kept), *untried[-self._prior.settings.proposals :]]
+        offer = Offer(episode.key, place, (), len(episode.listed), ())
+        return _extend(offer, [*episode.listed, *added])
 
     def _note_turn(self, episode: _Episode, command: str, *, is_idle: bool) -> None:
         """Record what a command has done in the episode's last state, and in its place."""
@@ -333,6 +339,17 @@ def make_proposer(
 
 def _is_due(offer: Offer) -> bool:
     return offer.turns >= offer.patience
+
+
+def _effective(kept: Mapping[str, bool]) -> list[str]:
+    return [command for command in kept if kept[command]][-_MOST_EFFECTIVE:]
+
+
+def _extend(offer: Offer, added: Iterable[str]) -> Offer:
+    """Return an offer that also has these commands, without votes."""
+    commands = _join(offer.commands, added)
+    votes = offer.votes + (0.0,) * (len(commands) - len(offer.votes))
+    return offer._replace(commands=commands, votes=votes)
 
 
 def _has_rooms(arrival: Arrival) -> bool:

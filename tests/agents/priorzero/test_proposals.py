@@ -120,6 +120,14 @@ def test_a_room_offers_the_directions_and_hands_on_all_but_its_idle_proposals():
     assert set(opened.commands) == {*DIRECTIONS, "open safe", "take key", "jump"}
 
 
+def test_an_old_state_gets_what_has_since_had_an_effect_in_its_room():
+    player = Player(Room(), ["open safe"], ["take key", "sing"])
+    first = player.play()
+    for command in ("open safe", "take key"):
+        player.play(command)
+    assert player.play().commands == (*first.commands, "take key")
+
+
 def test_a_room_takes_one_spelling_of_a_move_and_no_prose():
     prose = "You will be acting as a detective in a film about a safe"
     offer = Player(Room(), ["N", "Head to the north", "Open safe: it is shut", prose]).play()
