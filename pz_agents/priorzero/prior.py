@@ -7,31 +7,27 @@ trained, ``decision`` turns a stored turn into what it learns from. Where a game
 ``proposals.py`` first lets ``propose`` write one.
 
 To add another prior, write a subclass of ``LanguagePrior``, with its own ``score_actions``, and
-name it in ``PRIORS`` at the end of this file: ``language.kind`` chooses it there. It may also lie
-in a file of its own, which ``kind`` names as ``path/file.py:Name``. The one of ``priorzero-ppo``,
-which reads other prompts, is in ``trials.py``.
+name it in ``PRIORS`` at the end of this file and among the kinds of ``prior_settings.py``. It may
+also lie in a file of its own, which ``language.kind`` names as ``path/file.py:Name``. The one of
+``priorzero-ppo``, which reads other prompts, is in ``trials.py``.
 """
 
 from __future__ import annotations
 
 import hashlib
 import logging
-import sys
 import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Literal, NamedTuple, Self, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 import numpy as np
 from numpy.typing import NDArray
-from pydantic import Field, field_validator, model_validator
 
 from pz_agents._legacy.priorzero import use_old_judge
-from pz_agents._legacy.run_settings import merge_reasoning_into_kind
 from pz_agents.acting.root_prior import ActionScores, PriorInput
-from pz_agents.config import Settings
 from pz_agents.errors import EngineStartError, ModelError
 from pz_agents.models._scoring import score_batch
 from pz_agents.models.openai import OpenAIModel
@@ -53,7 +49,12 @@ from pz_agents.priorzero._prompts import shorten as shorten
 from pz_agents.priorzero._ranked_lists import read_listed_commands
 from pz_agents.priorzero._ranked_lists import read_ranking as read_ranking
 from pz_agents.priorzero.own_prompt import OwnPrompt, reads_transcripts
-from pz_agents.priorzero.served import ServedModel, is_chat_only, is_served
+from pz_agents.priorzero.prior_settings import AUTO as AUTO
+from pz_agents.priorzero.prior_settings import LEARNED as LEARNED
+from pz_agents.priorzero.prior_settings import RANDOM_WEIGHTS as RANDOM_WEIGHTS
+from pz_agents.priorzero.prior_settings import SCORING
+from pz_agents.priorzero.prior_settings import LanguageSettings as LanguageSettings
+from pz_agents.priorzero.served import ServedModel, is_served
 from pz_agents.search.mcts import entropy, softmax
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids, LogProbs
@@ -61,17 +62,8 @@ from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.seeding import derive_seed
 
-AUTO, LEARNED, RANDOM_WEIGHTS = "auto", "learned", "learned-random"
-"""The kinds that are no ``LanguagePrior``; see ``short_look.py`` and ``learned_prior.py``."""
-
-_SCORING = ("score", "reason", "transcript", "own")
-"""The kinds that need log-probs of given tokens."""
-
 _MOST_REMEMBERED = 2**16
 """Most states whose scores a prior keeps, and most commands whose token ids it keeps."""
-
-_SERVED_REPLY = 4096
-"""Tokens for the ranked list of a served model, which may reason at length before it."""
 
 _COMMAND_TOKENS = 48
 """Most tokens of a proposal that is written without a thought."""
@@ -88,98 +80,6 @@ _Root = tuple[Ids, tuple[str, ...], Completion | None]
 
 
 _logger = logging.getLogger(__name__)
-
-
-class LanguageSettings(Settings):
-    """Which language model gives the prior, and how it is asked."""
-
-    model: str = "tiny"
-    """``tiny``, a folder, a name of the hub; see ``pz_agents.models``."""
-    kind: str = "score"
-    """``score`` scores every command; ``reason`` does so after the model has thought aloud;
-    ``generate`` lets the model write a ranked list; ``transcript`` scores behind a short prompt
-    that the fine-tuned rankers know; ``own`` scores zero-shot, behind the prompt that the model
-    plays with, and sets `reduction` and `history` itself; ``learned`` trains a head on the frozen
-    model's vectors, and ``learned-random`` is its control with random weights; ``auto``, for the
-    planner, takes ``own`` or ``learned`` after a short look; ``path/file.py:Name`` is a prior of
-    yours. A server that cannot score is asked by ``generate``."""
-    reduction: Literal["mean", "sum"] = "mean"
-    """A command's score: the mean of its tokens' log-probs, terminator included, or their sum."""
-    history: int = Field(default=25, ge=0)
-    """Most past turns that the prompt shows; fewer where they do not fit."""
-    max_new_tokens: int = Field(default=256, ge=1)
-    """Most tokens of a ranked list or of a line of reasoning. At this default, a server that cannot
-    score gets up to 4,096, unless `kind` names ``generate``."""
-    top: int = Field(default=5, ge=1)
-    """Length of the ranked list that kind ``generate`` asks for."""
-    tries: int = Field(default=3, ge=1)
-    """Attempts, each with its own seed, before the prior of a state counts as failed."""
-    seconds: float = Field(default=30.0, gt=0)
-    """No further attempt starts later than this many seconds after the first."""
-    history_jump: int = Field(default=1, ge=1)
-    """The oldest past turns leave the prompt this many at a time. In between, vLLM or a CPU
-    reads only what is new. 13 suits a history of 25."""
-    list_commands: bool = True
-    """Whether prompts of ``score``, ``reason`` and ``generate`` list the admissible commands."""
-    propose: Literal["auto", "always", "never"] = "auto"
-    """When the model writes commands that join the admissible ones at the root. ``auto``: in a
-    state that has none; and, with the tree search, to fill in a command's blank, such as WebShop's
-    query. The planner takes no proposals."""
-    proposals: int = Field(default=8, ge=1, le=256)
-    """Commands that the model is asked for at a time: as one ranked list with kind ``generate``,
-    and else as so many samples."""
-    keep_replies: bool = True
-    """Keep a served model's replies in pz's cache, and reuse them in every run that sends the same
-    request."""
-
-    @property
-    def reasoning(self) -> bool:
-        """Whether the model thinks aloud before its commands are scored."""
-        return self.kind == "reason"
-
-    @property
-    def is_learned(self) -> bool:
-        """Whether the prior is a head on the model's vectors."""
-        return self.kind in (LEARNED, RANDOM_WEIGHTS)
-
-    def as_asked(self) -> LanguageSettings:
-        """Return these settings with what kind ``own``, or a chat API, decides for the model."""
-        if self.kind in _SCORING and is_chat_only(self.model):
-            return self._as_ranking()
-        if self.kind != "own":
-            return self
-        asked = {"reduction": "sum", "history": sys.maxsize, "history_jump": 1}
-        if reads_transcripts(self.model):
-            asked |= {"kind": "transcript", "history": 2}
-        return self.model_copy(update=asked)
-
-    def _as_ranking(self) -> LanguageSettings:
-        """Return the settings for a server that cannot score."""
-        is_default = self.max_new_tokens == type(self).model_fields["max_new_tokens"].default
-        tokens = _SERVED_REPLY if is_default else self.max_new_tokens
-        return self.model_copy(update={"kind": "generate", "max_new_tokens": tokens})
-
-    @model_validator(mode="before")
-    @classmethod
-    def _read_reasoning(cls, values: Any) -> Any:
-        """Take `reasoning: true` with kind ``score``, as earlier versions had it, as ``reason``."""
-        return merge_reasoning_into_kind(values)
-
-    @model_validator(mode="after")
-    def _check_jump(self) -> Self:
-        if self.history_jump > max(self.history, 1):
-            raise ValueError(
-                f"history_jump={self.history_jump} is more than history={self.history}; lower it"
-            )
-        return self
-
-    @field_validator("kind")
-    @classmethod
-    def _check_kind(cls, kind: str) -> str:
-        known = (*PRIORS, LEARNED, RANDOM_WEIGHTS, AUTO)
-        if kind not in known and ":" not in kind:
-            raise ValueError(f"a prior is {', '.join(known)} or path/file.py:Name")
-        return kind
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -695,10 +595,10 @@ def make_prior(model: LanguageModel, settings: LanguageSettings) -> LanguagePrio
     settings = settings.as_asked()
     if isinstance(model, OpenAIModel) and is_served(settings.model) and settings.kind in PRIORS:
         served = ServedModel(model, settings.model, keeps=settings.keep_replies)
-        scores = settings.kind in _SCORING
+        scores = settings.kind in SCORING
         if not served.check(scores=scores) and scores:
             _logger.warning("%s gives no scores: taking language.kind=generate", model.name)
-            settings = settings._as_ranking()
+            settings = settings.as_ranking()
         model = cast(LanguageModel, served)
     prior: LanguagePrior = (PRIORS.get(settings.kind) or load_object(settings.kind))(
         model, settings
