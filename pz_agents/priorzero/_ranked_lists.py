@@ -13,6 +13,9 @@ from pz_envs._thoughts import drop_thoughts
 _FLOOR = 1e-9
 """The share of a command that a ranked list leaves out."""
 
+_DOUBT = 0.3
+"""The share of the uniform distribution in a steep ranking."""
+
 _RANKED = re.compile(r"^[\s#]*(\*\*)?(\d+)\s*[.):](\*\*(?=\s))?\s*(\S.*?)\s*$", re.MULTILINE)
 """A numbered line. Its number may be bold, alone or with the text behind it."""
 
@@ -35,19 +38,26 @@ _FILLERS = frozenset({"the", "a", "an", "go", "walk"})
 _WORD = re.compile(r"\w+")
 
 
-def read_ranking(text: str, commands: Sequence[str]) -> Floats | None:
+def read_ranking(text: str, commands: Sequence[str], *, steep: bool = False) -> Floats | None:
     """Return log weights [A] of a ranked list such as ``1. north``; None where nothing is read.
 
     The k-th of n recognised commands (from 0) weighs n - k, all weights together 1; what is not
     named weighs next to nothing. Thoughts may be numbered too, so the last list that names a
     command counts.
+
+    ``steep`` trusts the first place more and rules out nothing: the k-th weighs 1 / (k + 1)^2, and
+    all commands share ``_DOUBT`` evenly.
     """
     for lines in reversed(_split_lists(text)):
         places = dict.fromkeys(_match_command(line, commands) for line in lines)
         if ranked := [place for place in places if place is not None]:
             weights = np.zeros(len(commands))
-            weights[ranked] = np.arange(len(ranked), 0, -1)
-            return np.asarray(np.log(weights / weights.sum() + _FLOOR))
+            ranks = np.arange(1, len(ranked) + 1)
+            weights[ranked] = 1 / ranks**2 if steep else ranks[::-1]
+            shares = weights / weights.sum()
+            if steep:
+                return np.asarray(np.log((1 - _DOUBT) * shares + _DOUBT / len(commands)))
+            return np.asarray(np.log(shares + _FLOOR))
     return None
 
 

@@ -483,7 +483,8 @@ class RankingPrior(LanguagePrior):
     ) -> ActionScores:
         assert reply is not None
         cut = float(reply.finish == "length")
-        return ActionScores(read_ranking(reply.text, commands), prefix, {"cut": cut}, reply.text)
+        scores = read_ranking(reply.text, commands, steep=self._served is not None)
+        return ActionScores(scores, prefix, {"cut": cut}, reply.text)
 
 
 class TranscriptPrior(LanguagePrior):

@@ -47,7 +47,7 @@ def distinct(requests):
 def test_a_chat_api_ranks_the_commands_whatever_the_kind(kind):
     with ChatPrior(ranks) as server:
         [opinion] = prior_of(server.spec, kind=kind).score_actions(MOMENTS[:1])
-    assert np.exp(opinion.scores) == pytest.approx([2 / 3, 1 / 3])
+    assert np.exp(opinion.scores) == pytest.approx([0.7 * 0.8 + 0.15, 0.7 * 0.2 + 0.15])
 
 
 def scores(body):
