@@ -40,7 +40,7 @@ def test_an_agent_unchanged_passes_its_own_test_and_appears_in_a_table(
         "--suite", "mine", cwd=folder,
     )  # fmt: skip
     assert measured.returncode == 0, measured.stderr
-    table = (folder / "leaderboards" / "mine.md").read_text()
+    table = (folder / "leaderboards" / "mine.csv").read_text()
     assert "rover.py:Rover" in table
     capsys.readouterr()
     assert main(["status", "--json", "--runs", str(folder / "runs")]) == 0

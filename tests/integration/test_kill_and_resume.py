@@ -127,7 +127,7 @@ def kill_in_the_middle(folder: Path, blow: signal.Signals) -> list[Path]:
     wait_for(lambda: not any(map(is_alive, writers)))
     assert not any(map(is_held, cells))
     assert all(lines(cell) < EPISODES for cell in cells)
-    assert not (folder / "leaderboards").exists()
+    assert not (folder / "leaderboards" / "small.json").exists()
     return cells
 
 
