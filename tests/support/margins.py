@@ -1,7 +1,7 @@
 """A pytest plugin that runs the tests of learning with several seeds and prints their margins.
 
 A test of learning takes the fixture ``expect``, which gives it the mark ``learning``, and the
-parameter ``seed``. Seed 0 runs always, 1 and 2 in ``make test-all``; ``--seeds`` chooses others.
+parameter ``seed``. Seeds 1 and 2 are a sweep, unless the whole test is; ``--seeds`` chooses others.
 """
 
 import inspect
@@ -22,13 +22,14 @@ def pytest_generate_tests(metafunc):
     if "expect" not in metafunc.fixturenames:
         return
     given = metafunc.config.getoption("seeds")
+    usual = "0" if metafunc.definition.get_closest_marker("sweep") else "0,1,2"
     seeds = [
         pytest.param(
             seed,
             id=f"seed{seed}" if seed else pytest.HIDDEN_PARAM,
             marks=pytest.mark.sweep if seed and not given else (),
         )
-        for seed in map(int, (given or "0,1,2").split(","))
+        for seed in map(int, (given or usual).split(","))
     ]
     metafunc.parametrize("seed", seeds)
 
