@@ -234,7 +234,7 @@ def train(
         chosen = add_default_engine(chosen)
     trainer = load_trainer(chosen.algorithm)
     if why:
-        say("\n".join(explain_settings(chosen)))
+        say("\n".join(explain_settings(chosen, folder)))
         return
     if print_config:
         typer.echo(json.dumps(chosen.resolved(), indent=1))
@@ -268,14 +268,14 @@ def _start_line(settings: RunSettings, folder: Path) -> str:
     """Return what is about to be trained, and where."""
     from pz_agents.algorithms import short_name
     from pz_agents.methods import method_name
-    from pz_agents.training.configure.remarks import describe_language_model
+    from pz_agents.training.configure.remarks import describe_language_model, name_presets
 
-    model = describe_language_model(settings)
+    model, presets = describe_language_model(settings), name_presets(settings, folder)
     further = (getattr(share, "env", share) for share in getattr(settings, "envs", ()))
     envs = ", ".join(dict.fromkeys((settings.env, *further)))
     return (
         f"{short_name(method_name(settings.resolved()))} on {envs} | {model} | "
-        f"presets {settings.preset or 'none'} | steps {settings.steps} | folder {folder}"
+        f"presets {presets or 'none'} | steps {settings.steps} | folder {folder}"
     )
 
 
@@ -401,8 +401,8 @@ def plan(
         prompts = rehearsal.most_tokens
     if find_workload(chosen) is None:
         raise ConfigError(
-            f"{chosen.algorithm} has no memory plan; plans are for algorithms that train a "
-            "local language model, e.g. --algorithm ppo or priorzero"
+            f"this run of {chosen.algorithm} has no memory plan, as it trains no local language "
+            "model. To estimate its time and an API model's cost: pz-bench plan --help"
         )
     planned = memory.plan_memory(add_default_engine(chosen, machine), machine, prompts)
     print(memory.plan_text(planned))

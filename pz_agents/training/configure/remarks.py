@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from pathlib import Path
 
 from pz_agents.methods import method_name
 from pz_agents.training.configure.auto import describe_choices
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
 from pz_agents.training.configure.origins import DEFAULT, flatten_settings
 from pz_agents.training.configure.presets import CPU, find_family, layers, names_auto, preset_names
+from pz_agents.training.resuming import StoredRun, read_stored_run
 from pz_agents.training.settings import RunSettings, TrainSettings
+from pz_envs.errors import PzError
 
 _CPU_WIDTH = 64
 """Width of the latent world model in the preset `cpu`."""
@@ -22,12 +25,37 @@ _METHOD_SETTINGS = (("phase",), ("language", "kind"), ("root", "mode"), ("langua
 """The settings that tell the variants of PriorZero apart."""
 
 
-def explain_settings(settings: RunSettings) -> Iterator[str]:
-    """Yield a line for each setting, with its value and its origin."""
-    for path, value in flatten_settings(settings.resolved(), in_lists=True):
+def explain_settings(settings: RunSettings, folder: Path) -> Iterator[str]:
+    """Yield a line for each setting, with its value and its origin.
+
+    A value that the run in ``folder`` has stored also says how that run got it, if it has a record.
+    """
+    stored = _read_run(folder)
+    has_record = stored is not None and not stored.is_guessed
+    values = settings.resolved() | {"preset": name_presets(settings, folder)}
+    for path, value in flatten_settings(values, in_lists=True):
         is_word = isinstance(value, str) and value and value.isprintable()
         text = value if is_word else json.dumps(value)
-        yield f"{'.'.join(path)} = {text} ({settings.origin_of(*path)})"
+        origin = settings.origin_of(*path)
+        first = f": {origin._replace(is_stored=False)}" if origin.is_stored and has_record else ""
+        yield f"{'.'.join(path)} = {text} ({origin}{first})"
+
+
+def name_presets(settings: RunSettings, folder: Path) -> str:
+    """Return a run's presets, also where its settings were read from ``folder`` without them."""
+    if settings.preset or not settings.origin_of("preset").is_stored:
+        return settings.preset
+    if (stored := _read_run(folder)) and (names := stored.values.get("preset")):
+        return str(names)
+    # After a resume by its folder alone, only its origins name them.
+    return ",".join(dict.fromkeys(o.name for o in settings.origins.values() if o.is_preset))
+
+
+def _read_run(folder: Path) -> StoredRun | None:
+    try:
+        return read_stored_run(folder / "config.json", folder)
+    except PzError:  # a new run has no such file
+        return None
 
 
 def describe_language_model(settings: RunSettings) -> str:

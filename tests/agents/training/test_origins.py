@@ -1,6 +1,7 @@
 """pz says where each setting comes from, what it trains, and what may surprise."""
 
 import pickle
+from pathlib import Path
 
 import pytest
 from settings_grid import build, write_inputs
@@ -9,6 +10,7 @@ from typer.testing import CliRunner
 from pz_agents.cli import _start_line, app
 from pz_agents.training.configure.origins import USER, Origin, Source, merge_sources
 from pz_agents.training.configure.remarks import explain_settings, list_remarks
+from pz_agents.training.resuming import write_settings
 
 LINE = "--env pz/NumberLine-v0"
 PRIORZERO = f"{LINE} --algorithm priorzero"
@@ -51,14 +53,45 @@ def test_why_prints_each_value_with_its_origin():
         (f"{PRIORZERO} --set overlap=true", "off_policy = 1 (follows from other settings)"),
         ("--from played", "temperature = 0.5 (the model's play record)"),
         ("--from played", "env = pz/NumberLine-v0 (given by --from)"),
-        ("--out played", "group_size = 8 (stored run)"),
+        ("--out played", "group_size = 8 (stored run: default)"),
         ("--data sums.csv --epochs 1", "steps = 5 (given)"),
     ],
 )
 def test_every_kind_of_source_is_named(command, line):
     write_inputs()
-    lines = [text for text in explain_settings(build(command)) if text.startswith(line.split()[0])]
+    lines = list(explain_settings(build(command), Path("played")))
     assert any(text.startswith(line) for text in lines), lines
+
+
+@pytest.mark.parametrize("resumes", [0, 1])
+def test_a_stored_run_says_its_presets_and_how_it_got_each_value(resumes):
+    run = Path("run")
+    run.mkdir()
+    write_settings(run, build(f"{PRIORZERO} --preset exploring --set branching=3"))
+    for _ in range(resumes):
+        write_settings(run, build("--out run"))
+    words = ["train", "--out", "run", "--steps", "900", "--why"]
+    assert {
+        "preset = exploring (stored run: given)",
+        "root.mode = product (stored run: preset exploring)",
+        "branching = 3 (stored run: given)",
+        "seed = 0 (stored run: default)",
+        "steps = 900 (given)",
+    } <= set(CliRunner().invoke(app, words).stdout.splitlines())
+    assert "| presets exploring |" in _start_line(build("--out run"), run)
+
+
+def test_a_run_without_a_record_of_origins_is_given_none():
+    write_inputs()
+    Path("played/origins.json").unlink()
+    assert "group_size = 8 (stored run)" in explain_settings(build("--out played"), Path("played"))
+
+
+def test_a_run_without_a_memory_plan_is_sent_to_the_plan_of_costs():
+    words = f"plan {LINE} --algorithm go-explore"
+    error = CliRunner().invoke(app, words.split()).exception
+    assert "trains no local language model" in str(error)
+    assert "pz-bench plan" in str(error)
 
 
 def test_origins_are_neither_compared_nor_pickled():
@@ -81,7 +114,7 @@ def test_origins_are_neither_compared_nor_pickled():
     ],
 )
 def test_the_first_line_says_whether_the_language_model_is_trained(command, said):
-    assert f"| language model {said} |" in _start_line(build(command), "run")
+    assert f"| language model {said} |" in _start_line(build(command), Path("run"))
 
 
 @pytest.mark.parametrize(
