@@ -117,7 +117,8 @@ def forecast_updates(settings: GuidedSettings) -> str:
     if settings.exploring:
         further = settings.exploring.new_best_updates + settings.exploring.fit_updates
         world += further * sum(due.world > 0 for due in updates)
-    text = f"in {len(updates):,} steps the world model takes up to {world:,} updates, and the "
+    steps = "1 step" if len(updates) == 1 else f"{len(updates):,} steps"
+    text = f"in {steps} the world model takes up to {world:,} updates, and the "
     if not settings.trains_language:
         return f"{text}language model is frozen"
     if not language:
