@@ -13,7 +13,7 @@ The proposers:
   walkthrough's command replaces the first. `nonsense` never writes that command.
 - `rule` lists the ten directions, then take, open and examine with each word of the observation
   that the story's dictionary marks as a noun.
-- `lists` is no language model at all. Any other name is given to ``--model``.
+- `lists` is no language model at all. Any other name is a model, as ``--model`` takes it.
 
 Each run adds a line to served_priors.jsonl, and is not repeated. The script prints tables of all
 lines. It needs the story files (``PZ_DATA``).
