@@ -1,18 +1,45 @@
-# The seven methods in the six environments, with four controls, in sizes for a CPU. The starts are
-# those of the matrix `study`; `--model M` puts your own in their place. The sizes come from the
-# preset `grid`, so that this tries every cell in small ones:
-#   pz-bench run --matrix grid --set train.preset=smoke --set max_turns=4 --seeds 0 -n 2
+# The seven methods in the six environments, with their controls, in two CPU-hours. The initial
+# models are those of the matrix `study`; `--model M` puts your own in their place. The sizes come
+# from the preset `grid`, so that this tries every cell in small ones, and pretrains no model:
+#   pz-bench run --matrix grid --set train.preset=smoke --set 'models=[mini]' --set max_turns=4 \
+#       --seeds 0 -n 2
 # It needs Zork I, ALFWorld's games, WebShop's 1,000 products (pz-envs data get), and ScienceWorld.
 name: grid
 title: Seven methods in six environments
-question: Which method learns what, from the same small start?
+question: Which method learns what, from the same small model?
+answer: >-
+  No method learns everything. Only the tree search learns Zork I: UniZero scores {unizero points @
+  Zork I} points, and PriorZero {priorzero points @ Zork I}. Only RL on the language model learns the
+  rest: GRPO gains {grpo - baselines @ ScienceWorld} in ScienceWorld, and {grpo - baselines @ Math} in
+  Math. It does not beat a hand rule where there is one. Outside Zork I, the search adds nothing clear
+  to PriorZero's prior at these budgets, and can cost points: in Math it has {priorzero @ Math} %,
+  and the prior alone {prior alone @ Math} %.
 tables:
   - title: Seven methods in six environments
     columns: [Zork I, ALFWorld, WebShop, ScienceWorld, Countdown, Math]
+    note: >-
+      Each column is a reduction. Jericho is Zork I alone, with its fixed seed, and is scored on the
+      game that was trained. ALFWorld is scored on valid_seen. WebShop has 1,000 products and
+      generated goals. ScienceWorld has one task. Countdown has three numbers up to 20. Math has
+      generated problems of level 1, not DAPO's.
+      The four games give every row the admissible commands. In Countdown and Math, PriorZero's
+      model proposes eight answers, and the search merely chooses among them. Proposals use the
+      game's state key.
+      Training has about 2,500 turns in Zork I, where the search has the preset exploring. It has
+      320 episodes in ALFWorld and 192 in ScienceWorld. Elsewhere the three searching methods have
+      320, and the others 768 in WebShop and 7,680 in Countdown and Math.
+      The prior of priorzero is frozen. In Zork I it is mini-prior; the rows without search start
+      from mini, which has never seen an adventure, so that its episodes nearly all earn the same 0.
+      In Math and Zork I, R3L can read no reflection and never retries.
+      The hand rules are the study's: the initial model with a bonus for the instruction's words,
+      WebShop's own baseline, and a blind search of 20 tries.
   - title: PriorZero writes the shop's query
     columns: ["WebShop, own queries"]
+    note: >-
+      The model above, mini-shop, always sends the template that searches for the whole instruction.
+      This smaller one was pretrained to write the query.
 seeds: [0, 1, 2]
-controls: [prior alone]
+controls: [prior alone, hand rule]
 defaults:
   train: {preset: grid}
 rows:
@@ -50,7 +77,8 @@ rows:
     env_kwargs: {admissible_mode: short}
     episodes: 40
     max_turns: 12
-  - <<: *all
+  - &countdown
+    <<: *all
     column_label: Countdown
     models: ["recipe:countdown"]
     environments: [pz/Countdown-v0]
@@ -68,6 +96,12 @@ rows:
     column_label: WebShop, own queries
     algorithms: [priorzero]
     models: ["recipe:shop-query"]
+  - {<<: *all, label: hand rule, algorithms: [hand-rule]}
+  - {<<: *shop, label: hand rule, algorithms: [webshop-rule], models: []}
+  - {<<: *countdown, label: hand rule, algorithms: [blind-search], models: [],
+     agent_kwargs: {tries: 20}}
+# This rule scores commands, which a chat API cannot do.
+exclude: [{algorithm: hand-rule, model: "openai:*"}]
 adjust:
   - {algorithm: "*zero", train: {preset: "cpu,grid", read_instruction: true}}
   - {algorithm: priorzero-ppo, train: {preset: "small,grid", read_instruction: true}}

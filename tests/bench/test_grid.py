@@ -44,13 +44,13 @@ def test_only_unizero_without_a_list_cannot_run_and_a_column_has_one_budget():
     assert refused(cells) == {("unizero", "pz/Countdown-v0"), ("unizero", "pz/Math-v0")}
     runs = [(spec.env, training_settings(spec)) for spec in cells if spec.trains and spec.model]
     budgets = {(env, run.steps * run.groups_per_step * run.group_size) for env, run in runs}
-    assert sorted(episodes for _, episodes in budgets) == [320, 320, 320, 1920, 7680, 7680]
+    assert sorted(episodes for _, episodes in budgets) == [24, 192, 320, 768, 7680, 7680]
 
 
 def test_a_served_model_takes_the_rows_that_do_not_train_it():
     cells = cells_of(f"models=['{API}']")
     left = {spec.algorithm for spec in cells if not explain_refusal(spec)}
-    assert left == {"unizero", "priorzero", "zeroshot", "random"}
+    assert left == {"unizero", "priorzero", "zeroshot", "random", "webshop-rule", "blind-search"}
 
 
 @pytest.mark.slow

@@ -40,9 +40,9 @@ LINE, BOXES, SUMS, ZORK = (
 REFUSED = {"refused": True}
 
 
-def pair_layers(presets):
+def pair_layers(presets, algorithm=""):
     """Return all pairs of layers, without a later preset that would shift which pairs are taken."""
-    later = ("grid", "adventure")
+    later = ("grid", "adventure", *("small", "exploring") * (algorithm == "priorzero-ppo"))
     return itertools.combinations([[x for x in names if x not in later] for names in presets], 2)
 
 
@@ -81,7 +81,7 @@ def list_method_commands():
             yield algorithm, [f"{start} {name} {more}" for name in names]
         if algorithm == own:
             yield algorithm, [f"{algorithm}: --env {LINE} {name}" for name in names]
-            layer_pairs = pair_layers(presets)
+            layer_pairs = pair_layers(presets, own)
             pairs = [pair for two in layer_pairs for pair in itertools.product(*two)][::3]
             start += " --model mini" * ("priorzero" in own)
             yield algorithm, [f"{start} --preset {','.join(pair)}" for pair in pairs]
