@@ -8,50 +8,38 @@ answer: >-
   No algorithm is clearly best. On ALFWorld's unseen games, nine RL algorithms tie at {grpo ~ gigpo
   ~ dapo ~ rloo ~ ppo ~ opmd ~ opmd-reweight ~ raft ~ r3l @ ALFWorld unseen} %, and GRPO gains {grpo
   > baselines @ ALFWorld unseen}. RL does not beat imitation there ({more-sft | dagger @ ALFWorld
-  unseen} %), or a hand rule ({hand rule @ ALFWorld unseen} %). Four other starts were built to
-  leave room for RL. They imitated weak teachers, which solved many tasks by chance. From these,
-  GRPO gains {grpo > baselines @ Math (level 1)} in Math, {grpo > baselines @ Sokoban (5 x 5)} in
-  Sokoban, on levels that training mostly had, and {grpo > baselines @ ScienceWorld (one task)} in
-  ScienceWorld. Models that imitated solutions come close in Math ({imitated solutions @ Math (level
-  1)} against GRPO's {grpo @ Math (level 1)} %) and in Sokoban ({imitated solutions @ Sokoban (5 x
-  5)} against {grpo @ Sokoban (5 x 5)} %). In Countdown GRPO rises from {zeroshot @ Countdown (3
-  numbers)} to {grpo @ Countdown (3 numbers)} %, which a blind search of seven tries also reaches
-  ({blind search, 7 tries @ Countdown (3 numbers)} %).
+  unseen} %), or a hand rule ({hand rule @ ALFWorld unseen} %). The other initial models imitated
+  weak teachers, to leave room for RL. From these, GRPO gains {grpo > baselines @ Math (level 1)} in
+  Math, and {grpo > baselines @ Sokoban (5 x 5)} in Sokoban, on levels that training mostly had.
+  Models that imitated solutions come close in both. The leaderboard grid has more methods in
+  Countdown and Math, and has WebShop and ScienceWorld, all measured with the same code.
 tables:
   - title: ALFWorld
     columns: [ALFWorld unseen, ALFWorld seen]
     note: >-
-      The start, mini, imitated the expert. All rows choose among the admissible commands. The
-      unseen games informed the design. The nine algorithms, the start and shuffled rewards are of
-      the same code; the other rows are not. R3L retried only 12 to 24 times in a run of about 320
-      episodes.
+      The initial model, mini, imitated the expert. All rows choose among the admissible commands.
+      The unseen games informed the design. The nine algorithms, the initial model and shuffled
+      rewards are of the same code; the other rows are not. R3L retried only 12 to 24 times in a run
+      of about 320 episodes.
   - title: Countdown
     columns: [Countdown (3 numbers)]
+    rows: [grpo, zeroshot, grpo-shuffled, imitated solutions, "blind search, 7 tries",
+           "blind search, 20 tries", random]
     note: >-
-      The start imitated a blind search that gives up early. GRPO mostly learns not to give up:
-      its replies have about seven tries on average, and room for over twenty. Only GRPO, its start
-      and shuffled rewards are of the same code.
+      The initial model imitated a blind search that gives up early. GRPO mostly learns not to give
+      up: its replies have about seven tries on average, and room for over twenty. Only GRPO, the
+      initial model and shuffled rewards are of the same code.
   - title: Math
     columns: [Math (level 1)]
+    rows: [grpo, zeroshot, grpo-shuffled, imitated solutions]
     note: >-
-      The start imitated random operations. Shuffled rewards damage it. All rows have GRPO's best of
-      four rates. R3L could read no reflection and never retried, so its row says nothing about
-      reflection. Only GRPO, its start and shuffled rewards are of the same code.
-  - title: ScienceWorld
-    columns: [ScienceWorld (one task)]
-    note: >-
-      The start imitated a random search of the house. The rows are of releases 0.3 and 0.4. R3L
-      retried only 2 to 9 times in a run.
+      The initial model imitated random operations. Shuffled rewards damage it. GRPO has its best of
+      four rates. The row imitated solutions is of other code.
   - title: Sokoban
     columns: [Sokoban (5 x 5)]
     note: >-
-      The start imitated random moves. Most test levels occur in its pretraining, because the split
-      by position does not hold rooms out. The rows are of different code of release 0.3.
-  - title: WebShop
-    columns: [WebShop-1000]
-    note: >-
-      The start, mini-shop, imitated the expert. The shop's rule baseline wins about as often as
-      the best learner. The rows are of different code of release 0.3.
+      The initial model imitated random moves. Most test levels occur in its pretraining, because the
+      split by position does not hold rooms out. The rows are of different code of release 0.3.
 seeds: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]
 defaults:
   episodes: all
