@@ -4,6 +4,29 @@
 # The tables that the READMEs and the front page show: the first one of each suite.
 #   names: what to call rows, by their labels.
 tables:
+  - suite: grid
+    title: Seven methods in six environments
+    names:
+      unizero: UniZero
+      priorzero: PriorZero
+      priorzero-ppo: PriorZero with PPO
+      grpo: GRPO
+      opmd: OPMD
+      raft: RAFT
+      r3l: R3L
+      zeroshot: initial model
+      prior alone: PriorZero's prior alone
+      grpo-shuffled: GRPO on shuffled rewards
+    note: >-
+      The models have about a million weights, and a cell takes about a CPU-minute. Each
+      environment is [reduced](leaderboards/grid.md), and most initial models imitated an expert or a
+      weak teacher there. UniZero needs admissible commands, which Countdown and Math lack.
+      `pz-bench run --matrix grid` measures the table; `--model` puts your model in it.
+    zh:
+      title: 七种方法，六个环境
+      note: >-
+        模型约有一百万个参数，每格约需一分钟 CPU 时间。各环境均[经过缩减](leaderboards/grid.md)，多数初始模型在其中模仿过专家或较弱的教师。UniZero
+        需要可用命令列表，而 Countdown 和 Math 没有。`pz-bench run --matrix grid` 测量此表；用 `--model` 可换成你的模型。
   - suite: priorzero
     title: PriorZero in text adventures
     names:
@@ -32,6 +55,10 @@ tables:
 #   won: show the success rate, where the score has partial credit.
 #   Without `row`, the question is about the whole table, and has no figure.
 questions:
+  - suite: grid
+    question: Which method learns what?
+    game: Six environments
+    answer: Tree search learns Zork I. RL on the language model learns four others, but beats no hand rule.
   - suite: priorzero
     question: Does PriorZero learn a text adventure?
     game: Zork I
@@ -152,4 +179,8 @@ zh:
   "'s policy head alone": " 仅用策略头"
   "'s prior alone": " 仅用先验"
   without fitting and safe ending: 不做拟合与安全收尾
+  with PPO: 加 PPO
+  initial model: 初始模型
+  on shuffled rewards: 用打乱的奖励
+  hand rule: 手写规则
   Brackets are 95 % intervals.: 方括号内为 95 % 置信区间。

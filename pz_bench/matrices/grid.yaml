@@ -8,12 +8,12 @@ name: grid
 title: Seven methods in six environments
 question: Which method learns what, from the same small model?
 answer: >-
-  No method learns everything. Only the tree search learns Zork I: UniZero scores {unizero points @
-  Zork I} points, and PriorZero {priorzero points @ Zork I}. Only RL on the language model learns the
-  rest: GRPO gains {grpo - baselines @ ScienceWorld} in ScienceWorld, and {grpo - baselines @ Math} in
-  Math. It does not beat a hand rule where there is one. Outside Zork I, the search adds nothing clear
-  to PriorZero's prior at these budgets, and can cost points: in Math it has {priorzero @ Math} %,
-  and the prior alone {prior alone @ Math} %.
+  No method learns everything. The tree search leads in Zork I: UniZero scores {unizero points @
+  Zork I} points, and PriorZero {priorzero points @ Zork I}. RL on the language model leads in
+  ALFWorld, ScienceWorld, Countdown and Math, where GRPO gains {grpo > baselines @ Math}. It beats
+  no hand rule, and gains nothing clear in WebShop. Over its prior alone, PriorZero has {priorzero -
+  prior alone @ ALFWorld} in ALFWorld. In the other columns of new tasks it is behind at these
+  budgets: in Math it has {priorzero @ Math} %, and the prior alone {prior alone @ Math} %.
 tables:
   - title: Seven methods in six environments
     columns: [Zork I, ALFWorld, WebShop, ScienceWorld, Countdown, Math]
@@ -29,7 +29,8 @@ tables:
       320 episodes in ALFWorld and 192 in ScienceWorld. Elsewhere the three searching methods have
       320, and the others 768 in WebShop and 7,680 in Countdown and Math.
       The prior of priorzero is frozen. In Zork I it is mini-prior; the rows without search start
-      from mini, which has never seen an adventure, so that its episodes nearly all earn the same 0.
+      from mini, which has never seen an adventure, so that its episodes nearly all earn the same 0,
+      and one seed makes no update.
       In Math and Zork I, R3L can read no reflection and never retries.
       The hand rules are the study's: the initial model with a bonus for the instruction's words,
       WebShop's own baseline, and a blind search of 20 tries.
