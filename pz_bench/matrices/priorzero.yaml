@@ -184,3 +184,24 @@ rows:
      train: {<<: *short, exploring: {<<: *plain, backups: false}}}
   - {<<: *no_prior, label: no self-imitation,
      train: {<<: *short, exploring: {<<: *plain, best_share: 0}}}
+  # The eight games that recent papers share. A training episode starts with 100 turns, and may grow.
+  - &adventure
+    algorithms: [priorzero]
+    label: priorzero adventure, 1,000 steps
+    environments:
+      - pz/Zork1-v0
+      - pz/Deephome-v0
+      - pz/Ludicorp-v0
+      - pz/Temple-v0
+      - pz/Balances-v0
+      - pz/Ztuu-v0
+      - pz/Pentari-v0
+      - pz/Detective-v0
+    env_kwargs: {admissible_mode: wide}
+    max_turns: 400
+    train: &thousand {preset: adventure, steps: 1, max_turns: 100, eval_episodes: 0, verdict_episodes: 0}
+  - {<<: *adventure, algorithms: [graph], label: "go-explore adventure, 1,000 steps"}
+  - <<: *adventure
+    label: priorzero adventure
+    train: &ten_thousand {<<: *thousand, steps: 10, eval_every: 5, eval_episodes: 1}
+  - {<<: *adventure, algorithms: [graph], label: go-explore adventure, train: *ten_thousand}
