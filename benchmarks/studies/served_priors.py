@@ -54,7 +54,7 @@ RESULTS = Path(__file__).with_suffix(".jsonl")
 SHARE = 0.6
 VERBS = ("sing", "paint", "count", "polish", "juggle", "tickle", "knit", "borrow")
 NOUNS = ("moon", "cloud", "violin", "carrot", "ocean", "pillow", "tiger", "umbrella")
-MOCKED = {"kind": "generate", "history": 100, "keep_replies": False}
+MOCKED = {"kind": "rank", "history": 100, "keep_replies": False}
 """The mocks find their place in the walkthrough from the whole history."""
 REAL = {"history": 0, "max_new_tokens": 40, "tries": 1}
 """Few and short requests, for a model on a CPU. Its seeds share the replies to equal prompts."""
@@ -74,9 +74,9 @@ class Study(NamedTuple):
 
 
 STUDIES = {
-    "ranking": Study("pz/Zork1-v0", "fast", 2500, ("in process", "served"), range(8)),
+    "ranking": Study("pz/Zork1-v0", "fast", 2500, ("in process", "served"), range(8, 16)),
     "zork": Study("pz/Zork1-v0", None, 2000, ("mock", "rule"), range(3, 8)),
-    "inhumane": Study("pz/Inhumane-v0", "fast", 2000, ("mock", "lists", "nonsense")),
+    "inhumane": Study("pz/Inhumane-v0", "fast", 2000, ("mock", "lists", "nonsense"), range(3, 11)),
     "detective": Study("pz/Detective-v0", None, 1500, ("nonsense", "rule")),
 }
 

@@ -1,4 +1,4 @@
-"""Reads the ranked list of commands that a model writes for the prior ``generate``."""
+"""Reads the ranked list of commands that a model writes for the priors ``generate`` and ``rank``."""
 
 from __future__ import annotations
 

@@ -32,10 +32,10 @@ class PriorFailures:
         self._streak = self._streak + 1 if failed >= _FAILED_SHARE * asked > 0 else 0
         if failed <= _WARNING_SHARE * asked:
             return
-        settings, ranks = self._settings, self._settings.guide.kind == "generate"
+        settings = self._settings
         text = f"the prior of {settings.guide.model} failed in {failed} of {asked} turns"
         advice = "The first warning about the prior names the cause"
-        if ranks:
+        if settings.guide.ranks:
             advice = "If it writes no ranked list, raise language.max_new_tokens, or take a larger "
             advice += "model" if is_served(settings.guide.model) else "model or language.kind=score"
         limit = settings.max_failed_collections

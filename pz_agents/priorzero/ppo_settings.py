@@ -72,7 +72,7 @@ class PpoSettings(CriticSettings, PolicySettings, GuidedSettings):
 
     def prior(self, model: LanguageModel) -> LanguagePrior:
         """Return what asks ``model`` for its opinion: in the prompts that it is trained on."""
-        if self.guide.kind == "generate":  # a chat API, which is frozen
+        if self.guide.ranks:  # a chat API, which is frozen
             return super().prior(model)
         return make_answer_prior(model, self)
 

@@ -90,7 +90,7 @@ class Decision:
     visits: [A] shares or counts of the search's visits; all 0: nothing to imitate here.
     played: place of the command that was played.
     advantage: of playing it: the reward, or z - v.
-    ranking: the ids of a ranked list to imitate instead (kind ``generate``); None: the visits.
+    ranking: the ids of a ranked list to imitate instead (``RankingPrior``); None: the visits.
     thought_tokens: how many of the last ``prefix_ids`` are the model's thought and its closing.
     well_formed: the thought, if one was asked for, is neither empty nor cut off nor begun twice.
     """
@@ -483,7 +483,7 @@ class RankingPrior(LanguagePrior):
     ) -> ActionScores:
         assert reply is not None
         cut = float(reply.finish == "length")
-        scores = read_ranking(reply.text, commands, steep=self._served is not None)
+        scores = read_ranking(reply.text, commands, steep=self.settings.kind == "rank")
         return ActionScores(scores, prefix, {"cut": cut}, reply.text)
 
 
@@ -555,7 +555,7 @@ def _score_votes(votes: Sequence[float]) -> ActionScores:
 
 def _warn_of_other_prompt(model: LanguageModel, settings: LanguageSettings) -> None:
     """Warn where a model that knows one prompt only is asked with one of the papers'."""
-    if settings.kind not in ("score", "reason", "generate"):
+    if settings.kind not in ("score", "reason") and not settings.ranks:
         return
     if reads_transcripts(settings.model):
         advice = "transcript, language.reduction=sum and language.history=2"
@@ -578,6 +578,7 @@ PRIORS: Mapping[str, type[LanguagePrior]] = {
     "score": LanguagePrior,
     "reason": LanguagePrior,
     "generate": RankingPrior,
+    "rank": RankingPrior,
     "transcript": TranscriptPrior,
     "own": OwnPromptPrior,
 }
@@ -598,7 +599,7 @@ def make_prior(model: LanguageModel, settings: LanguageSettings) -> LanguagePrio
         served = ServedModel(model, settings.model, keeps=settings.keep_replies)
         scores = settings.kind in SCORING
         if not served.check(scores=scores) and scores:
-            _logger.warning("%s gives no scores: taking language.kind=generate", model.name)
+            _logger.warning("%s gives no scores: taking language.kind=rank", model.name)
             settings = settings.as_ranking()
         model = cast(LanguageModel, served)
     prior: LanguagePrior = (PRIORS.get(settings.kind) or load_object(settings.kind))(

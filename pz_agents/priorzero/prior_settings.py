@@ -18,6 +18,9 @@ AUTO, LEARNED, RANDOM_WEIGHTS = "auto", "learned", "learned-random"
 SCORING = ("score", "reason", "transcript", "own")
 """The kinds that need log-probs of given tokens."""
 
+RANKING = ("generate", "rank")
+"""The kinds that read a ranked list."""
+
 _SERVED_REPLY = 4096
 """Tokens for the ranked list of a served model, which may reason at length before it."""
 
@@ -29,21 +32,22 @@ class LanguageSettings(Settings):
     """``tiny``, a folder, a name of the hub; see ``pz_agents.models``."""
     kind: str = "score"
     """``score`` scores every command; ``reason`` does so after the model has thought aloud;
-    ``generate`` lets the model write a ranked list; ``transcript`` scores behind a short prompt
-    that the fine-tuned rankers know; ``own`` scores zero-shot, behind the prompt that the model
-    plays with, and sets `reduction` and `history` itself; ``learned`` trains a head on the frozen
-    model's vectors, and ``learned-random`` is its control with random weights; ``auto``, for the
-    planner, takes ``own`` or ``learned`` after a short look; ``path/file.py:Name`` is a prior of
-    yours. A server that cannot score is asked by ``generate``."""
+    ``generate`` lets the model write a ranked list; ``rank`` does too, but weighs its first command
+    more and rules out none; ``transcript`` scores behind a short prompt that the fine-tuned rankers
+    know; ``own`` scores zero-shot, behind the prompt that the model plays with, and sets
+    `reduction` and `history` itself; ``learned`` trains a head on the frozen model's vectors, and
+    ``learned-random`` is its control with random weights; ``auto``, for the planner, takes ``own``
+    or ``learned`` after a short look; ``path/file.py:Name`` is a prior of yours. A server that
+    cannot score gets ``rank`` in place of a kind that scores."""
     reduction: Literal["mean", "sum"] = "mean"
     """A command's score: the mean of its tokens' log-probs, terminator included, or their sum."""
     history: int = Field(default=25, ge=0)
     """Most past turns that the prompt shows; fewer where they do not fit."""
     max_new_tokens: int = Field(default=256, ge=1)
     """Most tokens of a ranked list or of a line of reasoning. At this default, a server that cannot
-    score gets up to 4,096, unless `kind` names ``generate``."""
+    score gets up to 4,096, unless `kind` names ``generate`` or ``rank``."""
     top: int = Field(default=5, ge=1)
-    """Length of the ranked list that kind ``generate`` asks for."""
+    """Length of the ranked list that the kinds ``generate`` and ``rank`` ask for."""
     tries: int = Field(default=3, ge=1)
     """Attempts, each with its own seed, before the prior of a state counts as failed."""
     seconds: float = Field(default=30.0, gt=0)
@@ -52,14 +56,14 @@ class LanguageSettings(Settings):
     """The oldest past turns leave the prompt this many at a time. In between, vLLM or a CPU
     reads only what is new. 13 suits a history of 25."""
     list_commands: bool = True
-    """Whether prompts of ``score``, ``reason`` and ``generate`` list the admissible commands."""
+    """Whether prompts of ``score``, ``reason`` and ranked lists show the admissible commands."""
     propose: Literal["auto", "always", "never"] = "auto"
     """When the model writes commands that join the admissible ones at the root. ``auto``: in a
     state that has none; and, with the tree search, to fill in a command's blank, such as WebShop's
     query. The planner takes no proposals."""
     proposals: int = Field(default=8, ge=1, le=256)
-    """Commands that the model is asked for at a time: as one ranked list with kind ``generate``,
-    and else as so many samples."""
+    """Commands that the model is asked for at a time: as one ranked list with the kinds
+    ``generate`` and ``rank``, and else as so many samples."""
     keep_replies: bool = True
     """Keep a served model's replies in pz's cache, and reuse them in every run that sends the same
     request."""
@@ -68,6 +72,11 @@ class LanguageSettings(Settings):
     def reasoning(self) -> bool:
         """Whether the model thinks aloud before its commands are scored."""
         return self.kind == "reason"
+
+    @property
+    def ranks(self) -> bool:
+        """Whether the model writes a ranked list."""
+        return self.kind in RANKING
 
     @property
     def is_learned(self) -> bool:
@@ -89,7 +98,7 @@ class LanguageSettings(Settings):
         """Return the settings for a server that cannot score."""
         is_default = self.max_new_tokens == type(self).model_fields["max_new_tokens"].default
         tokens = _SERVED_REPLY if is_default else self.max_new_tokens
-        return self.model_copy(update={"kind": "generate", "max_new_tokens": tokens})
+        return self.model_copy(update={"kind": "rank", "max_new_tokens": tokens})
 
     @model_validator(mode="before")
     @classmethod
@@ -108,7 +117,7 @@ class LanguageSettings(Settings):
     @field_validator("kind")
     @classmethod
     def _check_kind(cls, kind: str) -> str:
-        known = ("score", "reason", "generate", "transcript", "own", LEARNED, RANDOM_WEIGHTS, AUTO)
+        known = (*SCORING, *RANKING, LEARNED, RANDOM_WEIGHTS, AUTO)
         if kind not in known and ":" not in kind:
             raise ValueError(f"a prior is {', '.join(known)} or path/file.py:Name")
         return kind

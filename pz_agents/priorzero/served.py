@@ -81,7 +81,7 @@ class ServedModel:
         if not can_score and (error := self._try(self._greet)):
             advice = (
                 ". If it is a chat API, leave `?tokenizer=` out: the model then ranks the commands "
-                "in its replies (language.kind=generate)"
+                "in its replies (language.kind=rank or generate)"
             )
             raise WrongModelError(
                 f"{self._model.name} cannot be a prior: {error}{advice * self._model.tells_ids}"

@@ -249,7 +249,7 @@ def _trained(
         turns = _collected_turns(settings)
         reads = turns * (1 + min(guide.history, used / 2)) * _observation_tokens(str(guide.model))
         reads = turns * prompts.later if prompts else reads
-        speaks = guide.reasoning or guide.kind == "generate"
+        speaks = guide.reasoning or guide.ranks
         writes = turns * USED_REPLY * guide.max_new_tokens if speaks else 0.0
         return reads, writes, (reads + writes) if settings.trains_language else 0.0
     from pz_agents.prompting.reflect_retry import RetryOptions  # with it come all agents
@@ -376,7 +376,7 @@ def estimate_prior_usd(spec: CellSpec, prices: Mapping[str, Price]) -> float:
         episodes = spec.episodes if settings.eval_episodes == "all" else settings.eval_episodes
         turns += _collected_turns(settings) + 2 * evaluations * episodes * used
     prompt = (2 + min(language.history, used / 2)) * OBSERVATION_TOKENS  # with the rules
-    if language.as_asked().kind == "generate":
+    if language.as_asked().ranks:
         return price.usd(Spending(round(turns * prompt), round(turns * language.max_new_tokens)))
     return price.usd(Spending(round(turns * prompt * _SCORED_COMMANDS)))
 

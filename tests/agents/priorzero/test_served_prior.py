@@ -43,11 +43,17 @@ def distinct(requests):
     return {json.dumps(body, sort_keys=True) for body in requests}
 
 
-@pytest.mark.parametrize("kind", ["score", "reason", "own", "transcript", "generate"])
+@pytest.mark.parametrize("kind", ["score", "reason", "own", "transcript", "rank"])
 def test_a_chat_api_ranks_the_commands_whatever_the_kind(kind):
     with ChatPrior(ranks) as server:
         [opinion] = prior_of(server.spec, kind=kind).score_actions(MOMENTS[:1])
     assert np.exp(opinion.scores) == pytest.approx([0.7 * 0.8 + 0.15, 0.7 * 0.2 + 0.15])
+
+
+def test_a_chat_api_with_the_kind_generate_keeps_its_linear_weights():
+    with ChatPrior(ranks) as server:
+        [opinion] = prior_of(server.spec, kind="generate").score_actions(MOMENTS[:1])
+    assert np.exp(opinion.scores) == pytest.approx([2 / 3, 1 / 3])
 
 
 def scores(body):
@@ -59,7 +65,7 @@ def writes_only(body):
     return Refused({"choices": [{"text": "1. -", "finish_reason": "stop"}]}, 200)
 
 
-@pytest.mark.parametrize(("answer", "kind"), [(scores, "score"), (writes_only, "generate")])
+@pytest.mark.parametrize(("answer", "kind"), [(scores, "score"), (writes_only, "rank")])
 def test_a_server_with_token_ids_scores_if_it_can_and_is_not_asked_twice(answer, kind):
     with ChatPrior(answer) as server:
         spec = f"{server.spec}?tokenizer={tiny_folder()}"
@@ -67,7 +73,7 @@ def test_a_server_with_token_ids_scores_if_it_can_and_is_not_asked_twice(answer,
         first, asked = prior.score_actions(MOMENTS), len(server.seen)
         again = prior_of(spec).score_actions(MOMENTS)
     assert prior.settings.kind == kind
-    assert len(server.seen) - asked == 2 * (kind == "generate")  # it may score by now
+    assert len(server.seen) - asked == 2 * (kind == "rank")  # it may score by now
     assert [list(one.scores) for one in again] == [list(one.scores) for one in first]
 
 
