@@ -41,7 +41,7 @@ from prior_quality import SyntheticPrior, count_steps, summarise
 
 from pz_agents.acting._rooms import Rooms
 from pz_agents.acting.root_prior import PriorInput
-from pz_agents.priorzero.proposals import DIRECTIONS, spell_command
+from pz_agents.priorzero.proposals import DIRECTIONS, normalize_command
 from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_envs.catalog import make_env
@@ -152,7 +152,7 @@ def read_walkthrough(env_id: str) -> dict[str, list[str]]:
             rooms.read(text, DIRECTIONS, command)
             if (written := env.expert_action()) is None:
                 break
-            by_place[rooms.place].append(command := spell_command(written))
+            by_place[rooms.place].append(command := normalize_command(written))
             text, *_ = env.step(written)
     return dict(by_place)
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
+from functools import partial
 
 from pz_agents.go_explore.adventure_knowledge import AdventureExperience
-from pz_agents.go_explore.edits import Editor, plan_move
+from pz_agents.go_explore.edits import Editor, find_walks, plan_move
 from pz_agents.go_explore.paths import Follower, Move, moves_of
 from pz_agents.go_explore.states import State, is_dark
 from pz_agents.go_explore.visits import Visit
@@ -67,23 +67,19 @@ class ReplanningFollower(Follower):
             opener = self._known.find_opener(state.place, command, state.commands)
             if opener and all(opener != last for _, last in self._moves[: self.played][-2:]):
                 return [plan_move(state.place, opener), *rest]
-        walks = self._find_walks(state)
+        walks = find_walks(state.place, partial(self._safe_exits, state))
         for number, (at, command) in enumerate(rest):
             is_here = at.place == state.place and command in state.commands
             if at.commands and (is_here or walks.get(at.place)):
                 return [*walks[at.place], *rest[number:]]
         return None
 
-    def _find_walks(self, state: State) -> dict[str, list[Move]]:
-        """Return the shortest walk to each place, by all exits that are usually safe."""
-        walks: dict[str, list[Move]] = {state.place: []}
-        queue = deque([state.place] if state.place in self._known.places else [])
-        while queue:
-            place = queue.popleft()
-            for command, outcomes in self._known.places[place].exits.items():
-                is_open = place != state.place or command in state.commands
-                is_safe = outcomes.safety > 0.5 and not is_dark(outcomes.target)
-                if is_open and is_safe and outcomes.target not in walks:
-                    walks[outcomes.target] = [*walks[place], plan_move(place, command)]
-                    queue.append(outcomes.target)
-        return walks
+    def _safe_exits(self, state: State, place: str) -> dict[str, str]:
+        """Return the targets of a place's exits that are usually safe, and open if it is here."""
+        known = self._known.places
+        return {
+            command: outcomes.target
+            for command, outcomes in (known[place].exits.items() if place in known else ())
+            if place != state.place or command in state.commands
+            if outcomes.safety > 0.5 and not is_dark(outcomes.target)
+        }

@@ -10,7 +10,7 @@ import functools
 import itertools
 import math
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -149,15 +149,26 @@ class Editor:
 
     def _walk(self, start: str, key: _Key) -> list[Move] | None:
         """Return the shortest walk to a key move, by exits that are sure or that it has walked."""
-        walks: dict[str, list[Move]] = {start: []}
-        queue = deque([start])
-        while queue and key.place not in walks:
-            place = queue.popleft()
-            for command, target in (self._exits(place) | key.walked.get(place, {})).items():
-                if target not in walks:
-                    walks[target] = [*walks[place], plan_move(place, command)]
-                    queue.append(target)
+        walks = find_walks(start, lambda at: self._exits(at) | key.walked.get(at, {}), key.place)
         return walks.get(key.place)
+
+
+def find_walks(
+    start: str, exits: Callable[[str], Mapping[str, str]], until: str | None = None
+) -> dict[str, list[Move]]:
+    """Return the shortest walk to each place, by a breadth-first search that stops at ``until``.
+
+    ``exits`` gives the targets of a place's commands.
+    """
+    walks: dict[str, list[Move]] = {start: []}
+    queue = deque([start])
+    while queue and until not in walks:
+        place = queue.popleft()
+        for command, target in exits(place).items():
+            if target not in walks:
+                walks[target] = [*walks[place], plan_move(place, command)]
+                queue.append(target)
+    return walks
 
 
 def _needed(path: Sequence[Visit], wanted: set[int]) -> set[int]:

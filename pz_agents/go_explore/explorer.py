@@ -79,11 +79,13 @@ class Explorer:
         moves, self._path, edit = chosen
         self._visit = Visit(None, "", start, position.state, edit=edit)
         graph.add(self._visit)
-        self._values = ActionValues(graph.known, start, seeks_known=not chosen.is_direct)
-        self._follower = Follower(moves)
+        self._values: ActionValues
         if isinstance(known := graph.known, AdventureExperience):
             self._values = AdventureValues(known, start, random, seeks_known=not chosen.is_direct)
-            self._follower = ReplanningFollower(moves, known) if edit else self._follower
+            self._follower = ReplanningFollower(moves, known) if edit else Follower(moves)
+        else:
+            self._values = ActionValues(known, start, seeks_known=not chosen.is_direct)
+            self._follower = Follower(moves)
         self._news = News()
         self._news.read(start)
         best = graph.last_reward(start)

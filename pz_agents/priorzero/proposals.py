@@ -290,7 +290,7 @@ class Proposer:
         spellings = {command.casefold(): command for command in offer.commands}
         weights: dict[str, float] = {}
         for written, weight in answer.weights.items():
-            command = spell_command(written) if _has_rooms(arrival) else written
+            command = normalize_command(written) if _has_rooms(arrival) else written
             command = spellings.get(command.casefold(), command)
             if command and (
                 not templates or command in offer.commands or _fills(command, templates)
@@ -362,7 +362,7 @@ def _fills(command: str, templates: Sequence[str]) -> bool:
     return any(command.startswith(head) and command.endswith(tail) for head, tail in ends)
 
 
-def spell_command(written: str) -> str:
+def normalize_command(written: str) -> str:
     """Return a text adventure's command in lower case, with one spelling for each move.
 
     A remark behind it is left out, and of a long sentence nothing is left.
