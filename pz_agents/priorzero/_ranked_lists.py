@@ -1,4 +1,4 @@
-"""Reads the ranked list of commands that a model writes for the priors ``generate`` and ``rank``."""
+"""Reads the ranked list of commands that a model writes for ``RankingPrior``."""
 
 from __future__ import annotations
 
