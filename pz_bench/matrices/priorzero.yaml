@@ -205,3 +205,5 @@ rows:
     label: priorzero adventure
     train: &ten_thousand {<<: *thousand, steps: 10, eval_every: 5, eval_episodes: 1}
   - {<<: *adventure, algorithms: [graph], label: go-explore adventure, train: *ten_thousand}
+  - {algorithms: [random], environments: [pz/Deephome-v0, pz/Temple-v0, pz/Balances-v0], seeds: [0],
+     episodes: 10}
