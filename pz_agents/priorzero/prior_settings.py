@@ -60,7 +60,8 @@ class LanguageSettings(Settings):
     propose: Literal["auto", "always", "never"] = "auto"
     """When the model writes commands that join the admissible ones at the root. ``auto``: in a
     state that has none; and, with the tree search, to fill in a command's blank, such as WebShop's
-    query. The planner takes no proposals."""
+    query. In WebShop, the presets `standard`, `cpu` and most others have ``never``. The planner
+    takes no proposals."""
     proposals: int = Field(default=8, ge=1, le=256)
     """Commands that the model is asked for at a time: as one ranked list with the kinds
     ``generate`` and ``rank``, and else as so many samples."""

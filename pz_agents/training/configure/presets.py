@@ -19,8 +19,6 @@ from pz_agents.algorithms import Algorithm, base_name, name_algorithm
 from pz_agents.config import merge_settings as merge_settings
 from pz_agents.config.files import read_settings_file
 from pz_agents.methods import METHODS
-from pz_agents.models._recipes import PREFIX as RECIPE
-from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
 from pz_agents.training.configure._trinity import explain_trinity_file
 from pz_agents.training.configure.default_rate import imitation_rate
 from pz_agents.training.configure.origins import USER, Origin, Source, merge_sources
@@ -42,7 +40,6 @@ CPU = "cpu"
 _WITH_AUTO = ("", PLANNER, METHODS[PLANNER].guided)
 _CONDITIONS = ("with", "with_critic")
 _MODEL_SIZE = Origin("model", "the model's size")
-_MODEL_PROMPT = Origin("model", "the prompt that the model knows")
 
 
 def split_names(text: object, algorithm: str = "") -> list[str]:
@@ -187,19 +184,7 @@ def list_preset_sources(
     if given and "sft" in names and not algorithm and not (adapter and values.get("lora_rank")):
         rate = imitation_rate(str(known.get("model", "")), adapter=adapter)
         sources += [Source(_MODEL_SIZE, {"learning_rate": rate})] if rate else []
-    if _has_other_prompt(merge_settings(values, given)):
-        sources.append(Source(_MODEL_PROMPT, {"language": {"kind": "own"}}))
     return sources
-
-
-def _has_other_prompt(values: Mapping[str, Any]) -> bool:
-    """Return whether PriorZero's usual prompt would go to a model that pz taught on another."""
-    language = values.get("language")
-    if not isinstance(language, Mapping) or values.get("prompt_template"):
-        return False
-    model = str(language.get("model"))
-    is_taught = model in (*PRETRAINED, *TAUGHT_PRIORS) or model.startswith(RECIPE)
-    return is_taught and language.get("kind") == "score"
 
 
 def merge_presets(

@@ -281,10 +281,12 @@ def test_a_run_of_an_earlier_release_keeps_the_shops_template():
     assert "propose" not in upgrade_run(stored | {"env": "pz/Zork1-v0"})["language"]
 
 
-@pytest.mark.parametrize("algorithm", ["priorzero", "priorzero-ppo"])
-def test_a_taught_model_gets_its_own_prompt_unless_a_kind_is_named(algorithm):
+@pytest.mark.parametrize(
+    ("algorithm", "preset"), [("priorzero", "smoke"), ("priorzero-ppo", "debug")]
+)
+def test_a_taught_model_gets_its_own_prompt_unless_a_kind_is_named(algorithm, preset):
     def kind(**language):
-        given = {"algorithm": algorithm, "env": ESCAPE, "preset": "debug", "language": language}
+        given = {"algorithm": algorithm, "env": ESCAPE, "preset": preset, "language": language}
         return settings_of(given).language.kind
 
     assert {kind(model=name) for name in ("mini", "mini-prior", "recipe:math")} == {"own"}
