@@ -168,6 +168,10 @@ HASHED_MODULES = {
     "pz_agents.search.mcts": "pz_agents.search.planner",
     "pz_agents.acting.root_prior": "pz_agents.unizero.root_prior",
     "pz_agents.training.configure.loading": "pz_agents.training.loading",
+    "pz_agents.training.configure.remarks": "pz_agents.training.loading",
     "pz_agents.training.configure.presets": "pz_agents.training.presets",
+    "pz_agents.training.configure.sources": "pz_agents.training.presets",
+    "pz_agents.training.resuming": "pz_agents.training.settings",
+    "pz_agents.priorzero.prior_settings": "pz_agents.priorzero.prior",
 }
 """The names that modules keep in the hash of a script's object, so that its runs resume."""

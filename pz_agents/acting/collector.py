@@ -265,13 +265,16 @@ class Collector:
         whole = {n: one for n in sorted(live) if (one := answers[n]) and one.error is None}
         arrivals = []
         for place, answer in whole.items():
-            command, terminated = None, False
+            command, has_ended = None, False
             if choices := live[place].choices:
-                observation, _, terminated, _, info = answer.value
+                observation, _, has_ended, truncated, info = answer.value
+                # A game that lists its commands need not do so after its last turn.
+                had_list = live[place].positions[-1].moment.offer is None
+                has_ended |= truncated and had_list and info["admissible_commands"] is None
                 command = self._texts.string(choices[-1].command)
             else:
                 observation, info, _ = answer.value
-            arrivals.append(Arrival(place, answer.slot.env, observation, info, command, terminated))
+            arrivals.append(Arrival(place, answer.slot.env, observation, info, command, has_ended))
         for arrival, info in zip(
             arrivals, self.actor.proposer.complete_lists(arrivals), strict=True
         ):

@@ -167,12 +167,16 @@ class LanguagePrior:
         for number, moment in enumerate(moments):
             if request := self._catch(self._request_proposal, moment):
                 before = moment.offer.requests if moment.offer else 0
-                seeds = [self._seed(moment, before, n) for n in range(self._samples)]
+                seeds = [
+                    self._request_seed(moment, before, n) for n in range(self._proposal_samples)
+                ]
                 requests += [replace(request, seed=seed) for seed in seeds]
                 owners += [number] * len(seeds)
         votes: list[Counter[str]] = [Counter() for _ in moments]
         texts: list[list[str]] = [[] for _ in moments]
-        for number, request, reply in zip(owners, requests, self._generate(requests), strict=True):
+        for number, request, reply in zip(
+            owners, requests, self._generate_each(requests), strict=True
+        ):
             texts[number] += [reply.text.strip()] if reply else []
             if reply and (whole := self._whole_text(request, reply)) is not None:
                 written = self._read_proposals(whole, moments[number])
@@ -183,7 +187,7 @@ class LanguagePrior:
         return list(map(Proposals, weights, map("\n".join, texts)))
 
     @property
-    def _samples(self) -> int:
+    def _proposal_samples(self) -> int:
         """The replies that make up one answer of ``propose``."""
         return self.settings.proposals
 
@@ -191,7 +195,7 @@ class LanguagePrior:
         """Return the request that lets the model write a command; ``propose`` sets its seed."""
         thinks = self.settings.reasoning
         opening = begin_reply(self.model, REASONING) if thinks else self._label
-        tokens = min(self._reply_tokens, _COMMAND_TOKENS) + thinks * self._reply_tokens
+        tokens = min(self._reply_limit, _COMMAND_TOKENS) + thinks * self._reply_limit
         prompt = self._prompt(moment, tokens + len(opening), proposes=True)
         stops = () if thinks else ("\n",)
         return GenerateRequest(np.concatenate([prompt, opening]), tokens, 0, stops=stops)
@@ -274,14 +278,14 @@ class LanguagePrior:
             requests = [
                 GenerateRequest(
                     ids,
-                    self._reply_tokens,
-                    seed=self._seed(moments[number], attempt),
+                    self._reply_limit,
+                    seed=self._request_seed(moments[number], attempt),
                     stops=_THOUGHT_ENDS if self.settings.reasoning else (),
                     stops_anywhere=True,
                 )
                 for number, ids in prompts.items()
             ]
-            replies = self._generate(requests)
+            replies = self._generate_each(requests)
         roots = {
             number: (ids, self.replies(moments[number]), reply)
             for (number, ids), reply in zip(prompts.items(), replies, strict=True)
@@ -308,24 +312,24 @@ class LanguagePrior:
             self._remember(key, log_probs)
 
     @property
-    def _reply_tokens(self) -> int:
+    def _reply_limit(self) -> int:
         """The limit of a reply. A server's context is known only now, and half of it stays free."""
         most = self.settings.max_new_tokens
-        return min(most, self.model.max_context // 2) if self._served else most
+        return min(most, self.model.max_context // 2) if self._served_model else most
 
     @property
-    def _served(self) -> ServedModel | None:
+    def _served_model(self) -> ServedModel | None:
         model: object = self.model
         return model if isinstance(model, ServedModel) else None
 
-    def _seed(self, moment: PriorInput, *attempt: int) -> int:
+    def _request_seed(self, moment: PriorInput, *attempt: int) -> int:
         """Return a request's seed. A server gets the same in all runs, so kept replies fit."""
-        return derive_seed(0 if self._served else moment.seed, "prior", *attempt) % 2**31
+        return derive_seed(0 if self._served_model else moment.seed, "prior", *attempt) % 2**31
 
-    def _generate(self, requests: Sequence[GenerateRequest]) -> Sequence[Completion | None]:
+    def _generate_each(self, requests: Sequence[GenerateRequest]) -> Sequence[Completion | None]:
         """Return the reply to each request, or None where it failed."""
-        if self._served:
-            return [self._catch(future.result) for future in self._served.submit(requests)]
+        if self._served_model:
+            return [self._catch(future.result) for future in self._served_model.submit(requests)]
         return self._catch(self.model.generate, requests) or [None] * len(requests)
 
     def _catch(
@@ -449,12 +453,12 @@ class RankingPrior(LanguagePrior):
         )
 
     @property
-    def _samples(self) -> int:
+    def _proposal_samples(self) -> int:
         return 1
 
     def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
         prompt = self._list_prompt(moment, top=self.settings.proposals, proposes=True)
-        return GenerateRequest(prompt, self._reply_tokens, 0)
+        return GenerateRequest(prompt, self._reply_limit, 0)
 
     def _whole_text(self, request: GenerateRequest, reply: Completion) -> str:
         """A list that was cut off loses only its last line."""
@@ -465,12 +469,12 @@ class RankingPrior(LanguagePrior):
 
     def _list_prompt(self, moment: PriorInput, **form: Any) -> Ids:
         opening = begin_reply(self.model, "")
-        prompt = self._prompt(moment, self._reply_tokens + len(opening), **form)
+        prompt = self._prompt(moment, self._reply_limit + len(opening), **form)
         return np.concatenate([prompt, opening])
 
     def _attempt(self, moments: Sequence[PriorInput], attempt: int) -> list[ActionScores]:
         """A served model's proposals are its ranking too, so that a state costs one request."""
-        offers = [moment.offer if self._served else None for moment in moments]
+        offers = [moment.offer if self._served_model else None for moment in moments]
         rest = [moment for moment, offer in zip(moments, offers, strict=True) if offer is None]
         ranked = iter(super()._attempt(rest, attempt))
         return [next(ranked) if offer is None else _score_votes(offer.votes) for offer in offers]
@@ -500,7 +504,7 @@ class TranscriptPrior(LanguagePrior):
         return fit_transcript(self.model, self._shown(moment), room)[1]
 
     def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
-        tokens = min(self._reply_tokens, _COMMAND_TOKENS)
+        tokens = min(self._reply_limit, _COMMAND_TOKENS)
         _, ids = fit_transcript(self.model, self._shown(moment), self.model.max_context - tokens)
         return GenerateRequest(ids, tokens, 0, stops=("\n",))
 
@@ -524,7 +528,7 @@ class OwnPromptPrior(LanguagePrior):
         return self.writer.replies(moment)
 
     def _request_proposal(self, moment: PriorInput) -> GenerateRequest:
-        tokens = min(self._reply_tokens, self.model.max_context // 4)
+        tokens = min(self._reply_limit, self.model.max_context // 4)
         return GenerateRequest(self.writer.prompt_ids(moment, tokens), tokens, 0)
 
     def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:

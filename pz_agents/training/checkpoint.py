@@ -39,7 +39,7 @@ _DIGESTS = ".digests.json"
 _RUN_FILES = (
     *("checkpoints", "logs", "policy", "weights", "tensorboard", "wandb", "trackio"),
     *("config.json", "experience.db*", "*.jsonl", "bench.*", "training_metrics*", "ppo_metrics*"),
-    *("memory.json", "inputs.json", "origins.json", "verdict.json", "spending.json", "replies"),
+    *("memory.json", "inputs.json", "origins.json", "verdict.json", "spending.json", ".replies"),
     FINISH,
 )
 """What a run writes into its folder."""

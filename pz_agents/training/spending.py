@@ -3,7 +3,7 @@
 ``spending.json`` holds what each model has billed since the run began, with the limit and the
 prices. These are no settings: a run may go on with others. Past the limit no request is sent, so
 a run exceeds it only by the requests that were open. Replies since the last checkpoint are logged
-in ``replies/``, and a resumed run gets them again without paying.
+in ``.replies/``, and a resumed run gets them again without paying.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from pz_envs.errors import ConfigError, PzError
 from pz_envs.files import locked
 
 SPENDING = "spending.json"
-REPLIES = "replies"
+REPLIES = ".replies"  # it is deleted, so no folder of a user may have its name
 
 _REFUSAL = ".limit-reached"
 
