@@ -201,7 +201,10 @@ def describe_matrix(name):
         specs = expand(load_matrix(name))
     for spec in specs:
         titles[spec.title] += 1
-        with mock.patch.dict(identity.__globals__, model_identity=str):
+        with (
+            mock.patch.dict(identity.__globals__, model_identity=str),
+            mock.patch("pz_agents.models._revision", return_value=""),  # as if not downloaded
+        ):
             parts = identity(spec)
         parts["versions"] = sorted(parts["versions"])
         for key in ("sft", "trained_on"):  # the ids of other cells, which hold versions
