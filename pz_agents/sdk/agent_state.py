@@ -6,7 +6,9 @@ import builtins
 import gc
 import inspect
 import io
+import queue
 import random
+import subprocess
 import sys
 from collections import Counter, deque
 from collections.abc import Callable
@@ -22,6 +24,7 @@ from pz_envs.textenv import TextEnv
 
 _MOST_OBJECTS, _MOST_VARIABLES = 1_000_000, 50_000
 _MOST_BYTES = 2**20
+_OUTLETS = (subprocess.Popen, queue.Queue, queue.SimpleQueue)
 
 
 class State(NamedTuple):
@@ -32,12 +35,14 @@ class State(NamedTuple):
         generators: its random generators, which are no part of the hash.
         large: the objects that are too large to copy.
         files: the files that it holds.
+        outlets: its databases, programs and queues. What it hands to them lasts.
     """
 
     digest: int | None
     generators: list[Any]
     large: list[Any]
     files: list[Any]
+    outlets: list[Any]
 
 
 def find_code(agent: Any) -> Any:
@@ -55,8 +60,9 @@ def inspect_state(agent: Any, model: Any) -> State:
     package = (find_code(agent).__module__ or "").partition(".")[0]
     is_yours = cache(lambda name: name.split(".")[0] == package or is_users(sys.modules.get(name)))
     seen = {id(item): item for item in (model, vars(builtins))}
+    outlets = (*_OUTLETS, getattr(sys.modules.get("sqlite3"), "Connection", ()))
     own, of_code = deque([agent]), deque[Any]()
-    digest, state, counts = 0, State(None, [], [], []), Counter[bool]()
+    digest, state, counts = 0, State(None, [], [], [], []), Counter[bool]()
     while own or of_code:
         is_own = bool(own)
         counts[is_own] += 1
@@ -73,6 +79,8 @@ def inspect_state(agent: Any, model: Any) -> State:
                 state.generators.extend([] if kind is random.SystemRandom else [item])
             elif kind in (io.TextIOWrapper, io.BufferedWriter, io.FileIO):
                 state.files.append(item)
+            elif issubclass(kind, outlets):
+                state.outlets.append(item)
             elif (is_tensor or issubclass(kind, np.ndarray)) and item.nbytes > _MOST_BYTES:
                 state.large.append(item)
             elif is_tensor or issubclass(kind, np.ndarray):

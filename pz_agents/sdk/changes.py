@@ -6,8 +6,8 @@ cache changes the state and not the behaviour. A repetition gets its replies fro
 can send nothing, so it is free, and an API's varying replies do not matter. What it prints or
 writes is dropped (``sdk/muting.py``).
 
-Only a difference that every repetition shows counts. Programs, and agents that look into the live
-environment, are not judged.
+Only a difference that every repetition shows counts. Programs are not judged, nor are agents that
+look into the live environment, or whose calls have effects that cannot be dropped.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ class ChangeWatch:
             state = inspect_state(self._agent, self._model)
         except Exception:  # foreign objects: the evaluation counts all the same
             return False
-        if state.digest is not None and state.digest == self._state.digest:
+        if state.outlets or (state.digest is not None and state.digest == self._state.digest):
             return False
         differences = set()
         for number in range(_REPETITIONS):
@@ -178,7 +178,9 @@ class ChangeWatch:
                 stack.enter_context(patch.object(owner, name, wrap_way_out(getattr(owner, name))))
             for client in self._clients:
                 stack.enter_context(patch.object(client, "send", wrap_send(client.send)))
-            if generate := getattr(self._model, "generate", None):
+            # An agent's own `model` may be any object, with any `generate`.
+            is_ours = is_pz_module(type(self._model).__module__)
+            if is_ours and (generate := getattr(self._model, "generate", None)):
 
                 def wrapped(requests: Sequence[Any]) -> Any:
                     keys = [np.asarray(request.prompt_ids).tobytes() for request in requests]
@@ -212,7 +214,7 @@ class ChangeWatch:
                 difference = self._repeat(agent, prefix)
             except _Stop as stop:
                 difference = stop.args[0]
-            except Exception:  # foreign code: it need not expect an episode a second time
+            except (Exception, SystemExit):  # foreign code: it need not expect an episode again
                 difference = None
         return None if blocked else difference
 

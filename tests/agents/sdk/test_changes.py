@@ -3,8 +3,15 @@
 import contextlib
 import csv
 import itertools
+import os
 import random
+import sqlite3
+import subprocess
+import sys
+import tempfile
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import numpy as np
 import openai
@@ -208,3 +215,70 @@ def test_a_person_is_not_asked_again(monkeypatch):
     agent = Logging(lambda agent, turn: int(input()))
     assert not is_marked(agent, before_check=lambda: before.append(len(asked)))
     assert before == [len(asked)]
+
+
+def test_an_agents_own_model_keeps_its_generate():
+    class Network:
+        __slots__ = ()
+
+        def generate(self, text, max_new_tokens):
+            return 0
+
+    agent = Logging(lambda agent, turn: agent.model.generate(turn.observation, max_new_tokens=2))
+    agent.model = Network()
+    assert not is_marked(agent, agent.model, concurrency=1, episodes=2)
+
+
+def replace_file(agent, turn):
+    number, name = tempfile.mkstemp(dir=".")
+    os.close(number)
+    Path(name).write_text(turn.episode.key)
+    Path(name).replace("memory")
+
+
+def delete_file(agent, turn):
+    Path("memory").unlink(missing_ok=True)
+    Path("memory").write_text(turn.episode.key)
+
+
+def write_in_thread(agent, turn):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(Path("memory").write_text, turn.episode.key)
+
+
+def open_database(agent, turn):
+    with contextlib.closing(sqlite3.connect("rows")) as database:
+        database.executescript("create table if not exists t(x); insert into t values(1)")
+
+
+def hold_database(agent, turn):
+    agent.database.executescript("create table if not exists t(x); insert into t values(1)")
+
+
+@pytest.mark.parametrize(
+    "effect", [replace_file, delete_file, write_in_thread, open_database, hold_database]
+)
+def test_a_repetition_leaves_files_and_databases_as_they_are(tmp_path, monkeypatch, effect):
+    def read_all():
+        return {path: path.read_bytes() for path in tmp_path.iterdir()}
+
+    monkeypatch.chdir(tmp_path)
+    agent, before = Logging(lambda agent, turn: effect(agent, turn) or 0), []
+    with contextlib.closing(sqlite3.connect("rows")) as database:
+        agent.database = database if effect is hold_database else None
+        is_marked(agent, episodes=2, before_check=lambda: before.append(read_all()))
+    assert before == [read_all()]
+
+
+def test_an_agent_does_not_wait_for_the_answer_to_a_dropped_line():
+    def draw(agent, turn):
+        if turn.episode.key.startswith("again"):
+            pytest.fail("it would wait for ever")
+        agent.engine.stdin.write("0\n")
+        return int(agent.engine.stdout.readline())
+
+    echo = [sys.executable, "-Suc", "import sys; [print(line, end='') for line in sys.stdin]"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
+    agent = Logging(draw)
+    with subprocess.Popen(echo, **pipes) as agent.engine:
+        assert not is_marked(agent, episodes=2)
