@@ -37,7 +37,8 @@ def find_failure(exchanges: Sequence[Exchange], *, was_stopped: bool) -> Request
     """Return the error of the first request that the program had to do without, if there is one.
 
     A refusal is harmless if the same question was answered later: clients retry, and fall back to
-    simpler fields. After a full context or a disconnect, any later reply of that model will do.
+    simpler fields. After a full context or a disconnect, any later reply will do; after a second
+    model's full context, only one of that model.
     The policy may spend its tokens without an answer, but a second model's reply must have one.
     A program may do without a route that pz lacks, such as embeddings, if it got any reply.
     """
@@ -53,7 +54,7 @@ def find_failure(exchanges: Sequence[Exchange], *, was_stopped: bool) -> Request
         later = [other for other in answered if other.ended > exchange.began]
         if exchange.calls or (error and failure != "context"):
             later = [other for other in later if _asks_again(exchange, other)]
-        elif exchange.body:  # else it is not known whose request it was
+        elif is_second and failure == "context":
             later = [other for other in later if other.other_model == exchange.other_model]
         if later:
             continue

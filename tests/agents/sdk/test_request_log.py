@@ -316,3 +316,30 @@ def test_a_replaced_key_for_anthropic_is_warned_of_once(
     monkeypatch.setenv("ANTHROPIC_API_KEY", key)
     assert all(episode.success for episode in play(solve, count=2, models=models))
     assert caplog.text.count("replaced your ANTHROPIC_API_KEY") == count
+
+
+def test_after_a_full_context_the_reply_of_a_second_model_will_do(play):
+    def solve(task, base_url):
+        answer = say(base_url, task)
+        with contextlib.suppress(openai.APIError):
+            say(base_url, "plan " * 500_000)
+        say(base_url, answer, "judge")
+        return answer
+
+    (episode,) = play(solve, models={"judge": "scripted:yes"})
+    assert episode.success
+
+
+def test_after_a_second_models_timeout_the_policys_reply_will_do(play):
+    has_left = threading.Event()
+
+    def solve(task, base_url):
+        with contextlib.suppress(openai.APITimeoutError):
+            say(base_url, "a hint, please", "helper", timeout=0.3)
+        answer = say(base_url, task)
+        has_left.set()
+        return answer
+
+    with StrictServer(lambda body: has_left.wait(10) and None) as slow:
+        (episode,) = play(solve, models={"helper": slow.spec})
+    assert episode.success
