@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 import json
 import warnings
 from collections.abc import Mapping
@@ -64,7 +65,9 @@ class WrappedEnv(TextEnv):
         for name in ("family", "reply_tag", "can_snapshot", "can_copy", "task_range"):
             setattr(self, name, getattr(inner, name))
         vars(self)["fully_observed"] = inner.fully_observed
-        vars(self)["command_templates"] = inner.command_templates
+        # A user's game may mean something else by this name.
+        templates = inspect.getattr_static(inner, "command_templates")
+        vars(self)["command_templates"] = templates if isinstance(templates, tuple) else ()
         self._begun: tuple[int, Mapping[str, Any]] = (0, {})
         self._replies: list[str] = []
         self._bare_start = ""  # the snapshot without wrappers that the episode began at, in hex

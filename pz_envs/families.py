@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
+from pz_envs._legacy.added_fields import added_from
+
 Kwargs = Mapping[str, Any]
 
 
@@ -135,6 +137,7 @@ class Prompt(NamedTuple):
         return self.user.format(observation=observation) + shown
 
 
+@added_from("has_rooms")
 @dataclass(frozen=True, slots=True)
 class Family:
     """Environments that share an engine and the meaning of their score.

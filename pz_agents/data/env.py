@@ -53,9 +53,13 @@ class _QuestionEnv(TextEnv):
         return final_answer(self._answers[0])
 
     @property
-    def solution(self) -> str | None:
-        """The row's gold answer as it is written there, with any working."""
-        return self._answers[0] if self._answers else None
+    def solution(self) -> Any:
+        """The row's gold answer as it is written there, with any working; a subclass may set it."""
+        return vars(self).get("solution", self._answers[0] if self._answers else None)
+
+    @solution.setter
+    def solution(self, value: Any) -> None:
+        vars(self)["solution"] = value
 
     def random_action(self, rng: np.random.Generator) -> str | None:
         """Return a random whole number below 1000."""

@@ -265,3 +265,12 @@ def test_any_row_is_a_clean_chat_or_a_row_error(row, extra, is_in_message):
 
 def test_a_list_of_numbers_is_one_answer_in_parts():
     assert question({"question": "Roots?", "answer": [1, 3]}).answers == ("1, 3",)
+
+
+def test_a_subclass_may_keep_its_own_solution(tmp_path):
+    (tmp_path / "q.jsonl").write_text('{"question": "3 + 4", "answer": "7"}')
+    env = Questions(tmp_path / "q.jsonl", split="all")
+    env.reset(seed=0)
+    assert env.solution == "7"
+    env.solution = ["mine"]
+    assert env.solution == ["mine"]
