@@ -122,7 +122,7 @@ COLUMNS = (
         lambda score: score.usd is not None,
     ),
     Column(
-        Header("Training dollars", "What the API has billed for the training of all seeds"),
+        Header("Training dollars", "The part of the dollars that the training has cost"),
         lambda score: number(dollars(score.training_usd), score.training_usd),
         lambda score: score.training_usd is not None,
     ),

@@ -83,7 +83,7 @@ class Score:
     ``proposed``: a language model added its own.
     ``changes`` say where the requests to an API differed from what the agent asked for, and
     ``doubts`` why the value may not measure the model.
-    ``training_usd`` is what API models billed while all seeds trained; it is no part of ``usd``.
+    ``training_usd`` is the part of ``usd`` that was billed while the seeds trained.
     ``agent_changed`` says that the agent changed while it was scored, in some seed.
     """
 

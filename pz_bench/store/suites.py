@@ -9,7 +9,7 @@ from typing import Any
 
 from pz_agents.config import parse_settings
 from pz_agents.models.metering import Spending, sum_spending
-from pz_agents.models.prices import Price, without_address
+from pz_agents.models.prices import Price, price_of, without_address
 from pz_agents.training.spending import read_bill
 from pz_bench.cell import CellSpec
 from pz_bench.cell.places import is_replaced_by, with_paths_of
@@ -241,6 +241,7 @@ def _bill(folder: Path, cell: SuiteCell) -> tuple[Spending | None, float | None]
     """Return what all API models of a cell have billed, and its dollars if each has a price."""
     prices = (("", cell.price), *cell.other_prices)
     billed = [(spent, price) for model, price in prices if (spent := read_spending(folder, model))]
+    billed += _list_training_costs(folder, cell)
     if not billed:
         return None, None
     dollars = [price.usd(spent) for spent, price in billed if price]
@@ -250,9 +251,18 @@ def _bill(folder: Path, cell: SuiteCell) -> tuple[Spending | None, float | None]
 
 def _bill_training(folder: Path, cell: SuiteCell) -> float | None:
     """Return the dollars of a cell's training; None without an API model, or without its price."""
+    billed = _list_training_costs(folder, cell)
+    dollars = [price.usd(spent) for spent, price in billed if price]
+    return sum(dollars) if billed and len(dollars) == len(billed) else None
+
+
+def _list_training_costs(folder: Path, cell: SuiteCell) -> list[tuple[Spending, Price | None]]:
     bill = read_bill(folder / TRAIN)
     prices = {without_address(model): price for model, price in cell.other_prices if price}
-    return bill.usd(prices) if bill.models else None
+    return [
+        (spent, price_of(model, prices) or price_of(model, bill.prices))
+        for model, spent in bill.models.items()
+    ]
 
 
 def suite_path(runs: Path, name: str) -> Path:

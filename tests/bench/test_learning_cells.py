@@ -76,5 +76,5 @@ def test_a_matrix_limits_a_training_and_shows_its_dollars_beside_those_of_evalua
         code, rows = run([row], "--price", "m=10,0", "--max-usd", "100")
     assert (code, len(api.seen)) == (0, 2 * (6 + 1) + 6)
     (line,) = rows.values()
-    assert (float(line["training_usd"]), float(line["usd"])) == (14, 6)
+    assert (float(line["training_usd"]), float(line["usd"])) == (14, 20)
     assert "$6.00, training $14.00" in Path("leaderboards/t.html").read_text()

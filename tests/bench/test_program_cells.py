@@ -170,6 +170,20 @@ def test_all_players_of_a_training_add_to_the_judges_bill(tmp_path):
         assert read_bill(tmp_path / "train").total.requests == 2
 
 
+def test_a_rows_dollars_include_those_of_its_judge_in_training(tmp_path):
+    spec = CellSpec(algorithm="random", env="pz/NumberLine-v0")
+    folder = store.create_cell(tmp_path, spec, identity(spec))
+    usage = {"prompt_tokens": 1000, "completion_tokens": 0}
+    with StrictServer(usage=usage) as api, meter_training(folder):
+        load_model(api.spec).relay({"messages": [{"role": "user", "content": "?"}]})
+    listed = store.SuiteCell(
+        folder.name, spec, other_prices=((api.spec, Price(read=2000, write=0)),)
+    )
+    store.write_suite(tmp_path, store.Suite("s", "", (listed,)))
+    (cell,) = store.load_suite(tmp_path, "s")
+    assert (cell.usd, cell.training_usd, cell.spending.requests) == (2, 2, 1)
+
+
 SCRIPT = """
 import json, os, urllib.request
 body = json.dumps({"messages": [{"role": "user", "content": open("prompt.txt").read()}]})

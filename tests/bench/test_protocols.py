@@ -262,7 +262,7 @@ def test_a_place_needs_half_of_the_games(place, missing, has_place):
     board = replace(board, standings=replace(board.standings, tables=(table,)))
     page = report.to_markdown(board)
     assert ("| Place |" in page, "no place, which needs half" in page) == (has_place, not has_place)
-    assert report.as_csv(board).splitlines()[-1].startswith(",") != has_place
+    assert report.as_csv(board).splitlines()[-1].partition(",")[0].isdecimal()
 
 
 def test_a_published_row_that_is_left_out_or_not_in_percent_is_named(place, tales):

@@ -624,3 +624,12 @@ def test_signs_and_p_values():
 def test_settings_text_is_ordered_and_plain():
     text = leaderboard.settings_text({"b": [1, 2], "a": "x", "c": {"z": 1, "y": True}})
     assert text == 'a=x, b=[1, 2], c={"y": true, "z": 1}'
+
+
+def test_an_answer_may_name_a_row_whose_label_ends_in_points(make_cell):
+    labelled = [
+        replace(make_cell(name, COUNTDOWN, [value] * 4), row_label=label)
+        for name, value, label in (("random", 0, "plain"), ("expert", 1, "bonus points"))
+    ]
+    board = report.build(labelled, "s", answer="{plain | bonus points @ Countdown}")
+    assert board.answer == "0.0 to 100.0"

@@ -75,7 +75,8 @@ class _Figures:
             raise ConfigError("Write a figure as {ROW @ COLUMN}.")
         is_label = subject in self._cells
         is_success = subject.endswith(_WON) and not is_label
-        as_points = subject.endswith(_POINTS) and not is_label
+        ends_in_label = any(subject.endswith(f" {s} {row}") for s in _SIGNS for row in self._cells)
+        as_points = subject.endswith(_POINTS) and not (is_label or ends_in_label)
         subject = subject.removesuffix(_POINTS) if as_points else subject
         sign = next((sign for sign in _SIGNS if f" {sign} " in subject and not is_label), "|")
         names = [subject] if is_label else subject.removesuffix(_WON).split(f" {sign} ")

@@ -219,7 +219,7 @@ def headline_cell(board: Leaderboard, row: Row, column: Environment) -> Cell:
     if score.searched is not None:
         notes.append(f"{100 * score.searched:.0f} % searched")
     if score.usd is not None:
-        notes.append(dollars(score.usd))
+        notes.append(dollars(score.usd - (score.training_usd or 0.0)))
     if score.training_usd is not None:
         notes.append(f"training {dollars(score.training_usd)}")
     if score.reward is not None and _only_returns_differ(board, column, score):

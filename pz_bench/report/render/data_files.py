@@ -82,12 +82,11 @@ def _overall_lines(board: Leaderboard) -> Iterator[dict[str, Any]]:
         for placing in table.placings:
             if placing.source is None:
                 part = [f"on {played} of {games} games"] * (played < games)
-                rank = 1 + sum(other.value > placing.value for other in table.placings)
                 yield {
                     **_head_of(rows[placing.system]),
                     **{name: getattr(placing, name) for name in ("value", "low", "high", "usd")},
                     **dict.fromkeys(("environment", "column"), OVERALL),
-                    "rank": rank if table.has_places else None,
+                    "rank": 1 + sum(other.value > placing.value for other in table.placings),
                     "status": "ranked",
                     "reason": "; ".join([*part, *placing.changes, *placing.doubts]),
                 }
