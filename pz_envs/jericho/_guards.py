@@ -45,6 +45,18 @@ def guard_printing(frotz: Any) -> None:
         table[index] = ctypes.cast(function, ctypes.c_void_p).value
 
 
+def reset_output(frotz: Any) -> None:
+    """Send a story's output to the screen again, after a turn that was halted.
+
+    Neither a restart nor a restored state does. A story that was printing into its own memory would
+    go on doing so, and after 16 such turns the interpreter would never start again.
+    """
+    lib = frotz.frotz_lib
+    while ctypes.c_int.in_dll(lib, "ostream_memory").value:
+        lib.memory_close()
+    ctypes.c_int.in_dll(lib, "ostream_screen").value = 1
+
+
 def is_plain_text(story: bytes, address: int) -> bool:
     """Return whether a text begins at ``address`` that ends and uses no abbreviation."""
     shifted, spelled = False, 0  # a rare character is spelled out in two codes of any value

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from pz_envs.jericho._guards import guard_printing
+from pz_envs.jericho._guards import guard_printing, reset_output
 
 READ_CHAR = 246
 """The Z-machine's opcode number while a game waits for a single key."""
@@ -97,6 +97,7 @@ class Console:
     def reset(self) -> str:
         """Start the game and return its opening text."""
         self._final.clear()
+        reset_output(self._frotz)
         self._begin_turn()
         text: str = interruptible(self._frotz.reset)[0]
         text = self.opening = self._text or text
@@ -138,6 +139,8 @@ class Console:
         window, status = self.window.value, [counter.value for counter in self.status]
 
         def go_back() -> None:
+            if self.halted.value > 0:
+                reset_output(self._frotz)
             self.halted.value = 0
             self._frotz.set_state(state)
             self.select_window(window)

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from pz_envs.errors import DataError, EnvError, require
+from pz_envs.jericho._guards import reset_output
 from pz_envs.jericho.commands import (
     RefusedVerbs,
     asks_for_help,
@@ -293,6 +294,7 @@ class Engine:
         if md5 != self._md5:
             raise EnvError(f"this state is of a story file with md5 {md5}, not of {self._md5}")
         if self._console.halted.value > 0:
+            reset_output(self._frotz)
             self._frotz.reset()
         set_state(self._frotz, registers, memory)
         window, *status = hidden

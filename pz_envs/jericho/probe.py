@@ -33,7 +33,7 @@ from typing import Any, NamedTuple
 from pz_envs._caching import locked_cache
 from pz_envs.datasets import cache_dir
 from pz_envs.files import write_atomic
-from pz_envs.jericho._guards import guard_printing
+from pz_envs.jericho._guards import guard_printing, reset_output
 
 _LOG = logging.getLogger(__name__)
 _SOURCE = Path(__file__).with_name("zloop.c")
@@ -255,6 +255,7 @@ class Probe:
 
     def _revive(self) -> None:
         """Start a halted interpreter again; its memory moves, and the registers with it."""
+        reset_output(self._frotz)
         self._frotz.reset()
         self._frotz.set_state(self._state)
         saved = self._saved

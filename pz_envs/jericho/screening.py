@@ -30,7 +30,7 @@ from pz_envs.jericho.probe import Probe
 FIGHT_VERBS = ("hit ", "kill ", "attack ", "stab ")
 """Commands that begin so may fail by chance."""
 
-_VERSION = 1
+_VERSION = 2
 """Part of the key of a cached trial; it changes whenever a trial may come out differently."""
 _NOT_FOUND = ("",)
 _SEED = 1000
@@ -136,6 +136,7 @@ class Screening:
             check_time()
             commands += self._singles(first, rooms)
             for second in referents:
+                check_time()
                 commands += self._pairs(first, second)
         return list(dict.fromkeys(commands))
 

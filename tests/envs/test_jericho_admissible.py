@@ -1,3 +1,4 @@
+import ctypes
 import hashlib
 import logging
 import multiprocessing
@@ -180,6 +181,32 @@ def test_a_turn_that_is_too_long_is_given_up_and_changes_nothing(game, monkeypat
     assert env.step("north")[2]
     env.restore(saved)
     assert env.snapshot() == saved
+
+
+def halt_while_printing_into_memory(frotz):
+    lib = frotz.frotz_lib
+    lib.memory_open(0x400, 0, 0)
+    ctypes.c_int.in_dll(lib, "emulator_halted").value = 1
+
+
+def test_a_try_that_halts_while_it_prints_into_memory_leaves_the_screen_working(game):
+    probe = Probe(game)
+    with probe.remembered():
+        reply = probe.ask("look")
+        halt_while_printing_into_memory(game)
+    with probe.remembered():
+        assert probe.ask("look") == reply
+
+
+def test_an_episode_that_halts_while_it_prints_into_memory_spoils_no_later_one():
+    story("zork1.z5")
+    env = JerichoEnv("zork1", isolated=False)
+    opening, saved = env.reset(seed=0)[0], env.snapshot()
+    halt_while_printing_into_memory(env._engine._frotz)
+    env.restore(saved)
+    assert "leaflet" in env.step("open mailbox")[0]
+    halt_while_printing_into_memory(env._engine._frotz)
+    assert env.reset(seed=0)[0] == opening
 
 
 def test_moving_an_object_that_its_parent_does_not_hold_ends_the_turn(game):
