@@ -27,7 +27,7 @@ def upgrade_run(saved: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(values.get("datasets"), list):
         values["datasets"] = upgrade_datasets(saved)
     if algorithm in ("priorzero", "priorzero-ppo"):
-        values = {"search_prior": "trained", **upgrade_proposals(values)}
+        values = {"search_prior": "trained", **values}
     if algorithm in ("planner", "priorzero-planner"):
         values["tuning"] = {"drop_partial_credit": False, **values.get("tuning", {})}
     if isinstance(values.get("options"), Mapping):
@@ -44,14 +44,6 @@ def upgrade_rooms(saved: Mapping[str, Any]) -> dict[str, Any]:
             reads_rooms |= any(find_family(find(str(env)).family).has_rooms for env in games)
     is_old = reads_rooms and (saved.get(FORMAT_KEY) or 0) <= 6
     return {**saved, "old_rooms": True} if is_old else dict(saved)
-
-
-def upgrade_proposals(saved: Mapping[str, Any]) -> dict[str, Any]:
-    """Return stored settings in which a prior from before 0.7.0 writes no query in the shop."""
-    language, games = saved.get("language"), (saved.get("env"), *(saved.get("envs") or ()))
-    if not isinstance(language, Mapping) or not any("webshop" in str(x).lower() for x in games):
-        return dict(saved)
-    return {**saved, "language": {"propose": "never", **language}}
 
 
 def upgrade_datasets(saved: Mapping[str, Any]) -> list[dict[str, Any]]:

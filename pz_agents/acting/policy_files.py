@@ -8,7 +8,7 @@ from typing import Any
 
 import torch
 
-from pz_agents._legacy.stored_runs import upgrade_proposals, upgrade_rooms
+from pz_agents._legacy.stored_runs import upgrade_rooms
 from pz_agents.algorithms import load_trainer
 from pz_agents.config import parse_settings
 from pz_agents.training import checkpoint
@@ -43,7 +43,7 @@ def policy_folder(folder: Path, file: str = "model.pt") -> Path:
 
 def read_settings(policy: Path) -> Any:
     """Return the settings of the run that trained a policy."""
-    saved = upgrade_proposals(upgrade_rooms(_read_versioned_part(policy, "config.json")))
+    saved = upgrade_rooms(_read_versioned_part(policy, "config.json"))
     del saved[FORMAT_KEY]
     kind = load_trainer(saved.get("algorithm", "unizero")).Settings
     return parse_settings(kind, {**saved, "preset": ""}, str(policy))

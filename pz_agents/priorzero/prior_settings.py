@@ -57,11 +57,10 @@ class LanguageSettings(Settings):
     reads only what is new. 13 suits a history of 25."""
     list_commands: bool = True
     """Whether prompts of ``score``, ``reason`` and ranked lists show the admissible commands."""
-    propose: Literal["auto", "always", "never"] = "auto"
+    propose: Literal["auto", "blanks", "always", "never"] = "auto"
     """When the model writes commands that join the admissible ones at the root. ``auto``: in a
-    state that has none; and, with the tree search, to fill in a command's blank, such as WebShop's
-    query. In WebShop, the presets `standard`, `cpu` and most others have ``never``. The planner
-    takes no proposals."""
+    state that has none. ``blanks``: also, with the tree search, to fill in a command's blank, such
+    as WebShop's query. The planner takes no proposals."""
     proposals: int = Field(default=8, ge=1, le=256)
     """Commands that the model is asked for at a time: as one ranked list with the kinds
     ``generate`` and ``rank``, and else as so many samples."""

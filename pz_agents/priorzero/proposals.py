@@ -154,7 +154,7 @@ class Proposer:
     ) -> None:
         self._prior, self._memory, self._seed, self._is_shared = prior, memory, run.seed, is_shared
         self._is_always = prior.settings.propose == "always"
-        self._fills_blanks = not (self._is_always or run.tasks or run.frontier)
+        self._fills_blanks = prior.settings.propose == "blanks" and not (run.tasks or run.frontier)
         self._episodes: dict[int, _Episode] = {}
         self._failures = 0
         self.counts: Counter[str] = Counter()

@@ -139,7 +139,7 @@ class Actor(SearchActor):
                 parts = {}
                 if opinion.scores is not None:
                     liking = softmax(opinion.scores, self._settings.root.temperature)
-                    parts = {"llm_prior": liking, "policy": policies[number]}
+                    parts = {"llm_prior": liking, "policy": policies[number], "mixed_prior": prior}
                 tried = np.flatnonzero(visits).tolist()
                 notes |= describe_parts(positions[number].moment, opinion, parts, tried)
             choices.append(

@@ -199,13 +199,6 @@ def _trained_with(cell: _Stored, *parts: str) -> bool:
     return any(train.get(part) not in (None, False) for part in parts)
 
 
-def _searched_by_template(cell: _Stored) -> bool:
-    """Return whether PriorZero's tree search was trained in WebShop."""
-    is_shop = cell.spec.env == "pz/WebShop-v0" and _trained_with(cell, "language")
-    is_planner = cell.spec.algorithm == "priorzero-planner"
-    return is_shop and not is_planner and not _trained_with(cell, "tasks", "frontier")
-
-
 def _hides_refusals(cell: _Stored) -> bool:
     """Return whether 0.5.0 refused a program's requests, or held `tools` to a guessed context."""
     if cell.release != "0.5.0" or not cell.episodes:
@@ -314,7 +307,5 @@ CHANGES = (
     Change("ppo-valid", "0.7.0", NEW_ID,
            "`priorzero-ppo` now asks the game whether an unlisted command was valid",
            training=_writes_unlisted_commands),
-    Change("shop-queries", "0.7.0", MARK, "PriorZero wrote no query of its own in the shop",
-           stored=_searched_by_template),
 )
 # fmt: on

@@ -16,6 +16,7 @@ _COLUMNS = {
     "llm_prior": "language model",
     "policy": "policy",
     "prior": "prior",
+    "mixed_prior": "mixed prior",
     "search_policy": "search",
     "visits": "visits",
     "values": "value",
@@ -85,15 +86,16 @@ def read_thinking(notes: Mapping[str, Any], command: str, next_observation: str)
     """Return what ``notes`` say about the choice of ``command``."""
     numbers = {note: _numbers(notes.get(note)) for note in _COLUMNS}
     visits = numbers["visits"] = {name: int(n) for name, n in numbers["visits"].items() if n >= 1}
+    if numbers["mixed_prior"]:  # it is `prior`, also for commands without a visit
+        del numbers["prior"]
     columns = {note: column for note, column in numbers.items() if column}
     options = _list_options(columns, command)
     left = [visits[name] for name in visits.keys() - {option.command for option in options}]
-    headings = _COLUMNS | ({"prior": "mixed prior"} if "llm_prior" in columns else {})
     title = "values of the commands" if "values" in columns else "search"
     imagined = _text(notes.get("imagined"))
     return Thinking(
         f"search, {sum(visits.values())} visits" if visits else title,
-        [headings[note] for note in columns] if options else [],
+        [_COLUMNS[note] for note in columns] if options else [],
         options,
         f"{len(left)} others, {sum(left)} visits" if left else "",
         _texts(notes.get("plan")),

@@ -235,10 +235,3 @@ def test_a_cell_that_read_rooms_from_a_story_is_marked(file, names, make_cell):
     parts = {"spec": {"train": {"read_room": True}}, "data": {file: "0"}}
     cell = replace(make_cell("unizero", "pz/Zork1-v0", [1]), identity=parts, release="0.6.0")
     assert [change.name for change in list_changes(cell, Effect.MARK)] == names
-
-
-@pytest.mark.parametrize(("other", "names"), [({}, ["shop-queries"]), ({"tasks": {}}, [])])
-def test_only_the_tree_search_is_marked_for_the_shops_template(other, names, make_cell):
-    parts = {"spec": {"train": {"language": {"kind": "own"}, **other}}}
-    cell = replace(make_cell("priorzero", "pz/WebShop-v0", [1]), identity=parts, release="0.6.0")
-    assert [change.name for change in list_changes(cell, Effect.MARK)] == names

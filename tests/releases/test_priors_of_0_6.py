@@ -60,9 +60,8 @@ def test_the_shops_template_is_filled_in_only_when_that_is_asked_for(algorithm):
     def propose(**given):
         return language_of(**{"algorithm": algorithm, "env": SHOP, **given}).propose
 
-    assert propose() == propose(preset="quick") == propose(env=LINE, envs=[SHOP]) == "never"
-    assert propose(language={"propose": "auto"}) == propose(preset="grid") == "auto"
-    assert propose(env_kwargs={"admissible_commands": False}) == propose(env=LINE) == "auto"
+    assert propose() == propose(preset="exploring") == "auto"
+    assert propose(preset="grid") == propose(preset="smoke") == "blanks"
 
 
 def test_a_run_that_goes_on_by_its_folder_keeps_how_its_prior_is_asked(tmp_path):

@@ -15,12 +15,12 @@ from pz_agents.config import merge_settings
 from pz_agents.models._recipes import PREFIX as RECIPE
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
 from pz_agents.training.configure.origins import DERIVED, USER, Origin, Source, merge_sources
-from pz_agents.training.configure.presets import choose_presets, find_family, list_preset_sources
+from pz_agents.training.configure.presets import choose_presets, list_preset_sources
 
 _MODEL_PROMPT = Origin("model", "the prompt that the model knows")
 
-_FITTING_PRESETS = frozenset({"smoke", "grid", "small", "exploring", "adventure"})
-"""Under these, a prior gets the prompt that it knows, and writes its own queries in the shop."""
+_FITTING_PRESETS = frozenset({"smoke", "grid"})
+"""Under these, a prior gets the prompt that it knows, and fills in the blanks of commands."""
 
 
 def list_sources(
@@ -74,28 +74,18 @@ def list_sources(
 def _fit_prior(
     sources: Sequence[Source], algorithm: str, names: Collection[str]
 ) -> Iterator[Source]:
-    """Yield the settings of PriorZero's prior that follow from its model and its games."""
+    """Yield the settings of PriorZero's prior that follow from its model and its presets."""
     values = merge_sources(sources).values if algorithm in ("priorzero", "priorzero-ppo") else {}
     if not isinstance(language := values.get("language"), Mapping):
         return
-    fits, model = not _FITTING_PRESETS.isdisjoint(names), str(language.get("model"))
+    fits, model = sorted(_FITTING_PRESETS.intersection(names)), str(language.get("model"))
     is_taught = model in (*PRETRAINED, *TAUGHT_PRIORS) or model.startswith(RECIPE)
     has_usual_prompt = language.get("kind") == "score" and not values.get("prompt_template")
     # Such a model can be scored behind the usual prompt, but writes no valid reply to it.
     if is_taught and has_usual_prompt and (fits or algorithm == "priorzero-ppo"):
         yield Source(_MODEL_PROMPT, {"language": {"kind": "own"}})
-    if not fits and _could_write_queries(values):
-        yield Source(Origin("method", algorithm), {"language": {"propose": "never"}})
-
-
-def _could_write_queries(values: Mapping[str, Any]) -> bool:
-    """Return whether a tree search plays the shop, and its games are asked for their lists."""
-    arguments, others = values.get("env_kwargs"), values.get("envs")
-    is_hidden = isinstance(arguments, Mapping) and arguments.get("admissible_commands") is False
-    games = (values.get("env"), *(others if isinstance(others, list | tuple) else ()))
-    has_tree = values.get("tasks") is None and values.get("frontier") is None
-    shops = (str(game) for game in games if "webshop" in str(game).lower())  # no other is imported
-    return has_tree and not is_hidden and "webshop" in map(find_family, shops)
+    if fits:
+        yield Source(Origin("preset", fits[0]), {"language": {"propose": "blanks"}})
 
 
 def resolve(*given: Mapping[str, Any]) -> dict[str, Any]:

@@ -31,7 +31,7 @@ def test_a_turn_has_both_priors_their_mix_the_reply_and_the_best_line(tmp_path):
     assert notes["llm_prior"]["+"] > notes["llm_prior"]["-"]
     for command in "+-":
         mean = (notes["llm_prior"][command] + notes["policy"][command]) / 2
-        assert notes["prior"][command] == pytest.approx(mean, abs=1e-3)
+        assert notes["mixed_prior"][command] == pytest.approx(mean, abs=1e-3)
     assert notes["best_line"][0] == step.action
     assert len(notes["best_line"]) > 1
 

@@ -6,7 +6,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from pz_agents._legacy.stored_runs import upgrade_run
 from pz_agents.acting.root_prior import OFFER, Arrival, PriorInput
 from pz_agents.models import load_model
 from pz_agents.models.scripted import ScriptedModel
@@ -173,7 +172,8 @@ def test_a_list_is_left_alone_unless_proposals_are_asked_for():
 
 def test_in_the_shop_only_queries_are_proposed():
     with make_env("pz/WebShop-v0", admissible_commands=True) as shop:
-        player = Player(shop, ["search[red shoes]", "click[buy now]"])
+        assert Player(shop, ["search[red shoes]"]).play() is None
+        player = Player(shop, ["search[red shoes]", "click[buy now]"], propose="blanks")
         offer = player.play()
         assert offer.commands[offer.listed :] == ("search[red shoes]",)
         assert player.play("search[red shoes]") is None
@@ -273,12 +273,6 @@ def test_a_method_without_proposals_is_refused_where_there_is_no_list(given, tmp
     with pytest.raises(ConfigError, match=r"lists none.*can propose"):
         train(settings_of(given | {"preset": "smoke"}), tmp_path / "run")
     assert not (tmp_path / "run").exists()
-
-
-def test_a_run_of_an_earlier_release_keeps_the_shops_template():
-    stored = {"algorithm": "priorzero", "env": "pz/WebShop-v0", "language": {"model": "mini"}}
-    assert upgrade_run(stored)["language"]["propose"] == "never"
-    assert "propose" not in upgrade_run(stored | {"env": "pz/Zork1-v0"})["language"]
 
 
 @pytest.mark.parametrize(
