@@ -23,8 +23,9 @@ def pretrain(
         str | None,
         typer.Option(
             metavar="FILE",
-            help="`mini`, `mini-shop`, `babyai`, `babyai-short`, `shop`, `countdown`, `math`, "
-            "`sokoban`, `sokoban-expert`, `scienceworld`, `vault`, or a YAML, TOML or JSON file.",
+            help="`mini`, `mini-shop`, `babyai`, `babyai-short`, `shop`, `shop-query`, "
+            "`countdown`, `math`, `sokoban`, `sokoban-expert`, `scienceworld`, `vault`, or a YAML, "
+            "TOML or JSON file.",
         ),
     ] = None,
     assignments: Annotated[

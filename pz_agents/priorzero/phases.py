@@ -100,6 +100,17 @@ class Phases(Schedule):
         return self._at_once * max(math.floor(updates / self._at_once + _ROUNDING), 0)
 
 
+def _describe_other_kind(settings: GuidedSettings) -> str:
+    """Return how a chat API is asked, if that is not as the settings have it."""
+    asked = settings.guide
+    if not asked.ranks or asked == settings.language:
+        return ""
+    return (
+        f". A chat API cannot score, so it gets language.kind={asked.kind} and "
+        f"language.max_new_tokens={asked.max_new_tokens}"
+    )
+
+
 def forecast_updates(settings: GuidedSettings) -> str:
     """Return how often each model will be trained, if every episode reaches its turn limit."""
     turns = settings.turns_per_step or settings.episodes_per_step * settings.max_turns
@@ -120,7 +131,7 @@ def forecast_updates(settings: GuidedSettings) -> str:
     steps = "1 step" if len(updates) == 1 else f"{len(updates):,} steps"
     text = f"in {steps} the world model takes up to {world:,} updates, and the "
     if not settings.trains_language:
-        return f"{text}language model is frozen"
+        return f"{text}language model is frozen{_describe_other_kind(settings)}"
     if not language:
         return f"{text}language model is never trained. {advise_more_updates(settings)}"
     first = next(step for step, due in enumerate(updates, 1) if due.language)

@@ -161,8 +161,8 @@ class ServedModel:
             if rows and not self._has_reused and key not in self._new_keys:
                 self._has_reused = True
                 _logger.warning(
-                    "replies of %s are reused from %s. If the server now has other weights under "
-                    "that name, delete the file or set language.keep_replies=false",
+                    "earlier replies of %s are reused from %s, at no cost. Only if that name now "
+                    "has other weights, delete the file or set language.keep_replies=false",
                     *(self._model.name, cache_dir() / self._file),
                 )
         return json.loads(rows[0][0]) if rows else None

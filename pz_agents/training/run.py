@@ -24,7 +24,13 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import load_trainer, pin_algorithm
-from pz_agents.errors import EngineMemoryError, ModelError, PassTooLargeError, is_out_of_memory
+from pz_agents.errors import (
+    EngineMemoryError,
+    LimitReachedError,
+    ModelError,
+    PassTooLargeError,
+    is_out_of_memory,
+)
 from pz_agents.interrupt import Interrupt
 from pz_agents.runtime import LostError
 from pz_agents.training import checkpoint
@@ -38,7 +44,7 @@ from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.resuming import write_settings as write_settings
 from pz_agents.training.run_notes import store_warnings
 from pz_agents.training.settings import RunSettings
-from pz_agents.training.spending import meter_run
+from pz_agents.training.spending import REPLIES, meter_run, read_bill
 from pz_agents.training.steps import OnProgress as OnProgress
 from pz_agents.training.steps import Steps
 from pz_agents.training.trainer import Trainer
@@ -188,20 +194,24 @@ def _note_what_is_saved(folder: Path) -> Iterator[None]:
         yield
     except BaseException as error:
         with contextlib.suppress(OSError, PzError):
-            error.add_note(_describe_saved(folder))
+            is_limit = isinstance(error, LimitReachedError)
+            command = "With a higher limit, it" if is_limit else "The same command"
+            error.add_note(_describe_saved(folder, command))
+            if (bill := read_bill(folder)).models:
+                error.add_note(f"API total: {bill.describe()}")
         raise
 
 
-def _describe_saved(folder: Path) -> str:
+def _describe_saved(folder: Path, command: str) -> str:
     """Return which step of a run is in a checkpoint, which are lost, and what ``policy`` holds."""
     saved = checkpoint.last_step(folder)
     done = max((int(line["step"]) for line in read_metrics(folder / "metrics.jsonl")), default=0)
     if saved:
-        text = (
-            f"Step {saved} is saved in {folder / 'checkpoints'}. The same command goes on from it."
-        )
+        text = f"Step {saved} is saved in {folder / 'checkpoints'}. {command} goes on from it."
     else:
-        text = f"No step is saved in {folder}. The same command starts again."
+        text = f"No step is saved in {folder}. {command} starts again."
+    if (folder / REPLIES).is_dir():
+        text += " Replies that were paid for are kept."
     if done > saved:
         lost = f"Step {done} is" if done == saved + 1 else f"Steps {saved + 1} to {done} are"
         text += f" {lost} not saved."

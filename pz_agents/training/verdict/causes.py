@@ -73,6 +73,9 @@ def find_cause(
         return Cause(text, more)
     if not rewards:
         return Cause(f"The run had {verdict.step:,} steps of imitation.", more)
+    if any(better := _read_metric(lines, "improve")):
+        text = f"{statistics.fmean(better):.0%} of the retries beat their base attempt."
+        return Cause(f"{text} The base attempts have not improved yet.", more)
     is_cut = count_cut(played) >= _NEARLY_ALL * len(played) > 0
     if is_cut and not any(_read_metric(lines, "success")):
         text = "No training episode was won within the turn limit."

@@ -11,11 +11,14 @@ from typer.testing import CliRunner
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.cli import app
-from pz_agents.errors import NoAccessError, WrongModelError
+from pz_agents.errors import LimitReachedError, NoAccessError, WrongModelError
 from pz_agents.models import load_model, tiny_folder
+from pz_agents.models.prices import Price
+from pz_agents.priorzero.phases import forecast_updates
 from pz_agents.priorzero.prior import LanguageSettings, make_prior
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
+from pz_agents.training.spending import meter_run
 from pz_envs.errors import ConfigError
 from tests.support.chat_prior import ChatPrior, small_run
 from tests.support.strict_server import Refused, error
@@ -174,6 +177,20 @@ def test_a_preset_that_trains_its_prior_refuses_a_served_one(tmp_path):
 
 def evaluate(*words):
     return CliRunner().invoke(app, ["eval", "--env", "pz/NumberLine-v0", *map(str, words)])
+
+
+def test_a_run_says_how_it_asks_a_chat_api_and_what_to_do_at_its_limit(tmp_path):
+    with ChatPrior(ranks) as server:
+        settings = settings_of(small_run(server.spec, steps=1))
+        prices = {"*": Price(read=0, write=100_000)}
+        with pytest.raises(LimitReachedError) as stop, meter_run(tmp_path, 0.25, prices):
+            train(settings, tmp_path)
+    assert "language.kind=rank and language.max_new_tokens=4096" in forecast_updates(settings)
+    saved, total = stop.value.__notes__
+    assert saved.endswith(
+        "With a higher limit, it starts again. Replies that were paid for are kept."
+    )
+    assert total.startswith("API total: $0.")
 
 
 def test_eval_states_and_limits_what_the_prior_costs(tmp_path):

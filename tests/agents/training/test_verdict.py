@@ -191,6 +191,15 @@ def test_more_steps_are_advised_while_an_unsolved_game_improves(won, slope, is_g
     assert (cause is not None and cause.command[-2:] == ("--steps", "60")) == is_given
 
 
+def test_more_steps_are_advised_where_only_the_retries_win():
+    lines = [{"step": step, "reward": 0.0, "improve": 0.1} for step in range(1, 5)]
+    settings = settings_of({"env": LINE, "algorithm": "r3l"})
+    verdict = Verdict(4, (compare(LINE, wins(0), wins(0), wins(0)),))
+    cause = find_cause(verdict, settings, Advice(settings), lines, [])
+    assert cause.text.startswith("10% of the retries")
+    assert cause.command[-2:] == ("--steps", "8")
+
+
 def figures(rewards, *, scores=None, won=None, most=1.0):
     """Return what a verdict keeps of episodes; a reward of None is a failed episode."""
     scores = rewards if scores is None else scores
