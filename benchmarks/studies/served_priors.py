@@ -76,7 +76,7 @@ class Study(NamedTuple):
 STUDIES = {
     "ranking": Study("pz/Zork1-v0", "fast", 2500, ("in process", "served"), range(8, 16)),
     "zork": Study("pz/Zork1-v0", None, 2000, ("mock", "rule"), range(3, 8)),
-    "inhumane": Study("pz/Inhumane-v0", "fast", 2000, ("mock", "lists", "nonsense"), range(3, 11)),
+    "inhumane": Study("pz/Inhumane-v0", "fast", 2000, ("mock", "lists"), range(3, 11)),
     "detective": Study("pz/Detective-v0", None, 1500, ("nonsense", "rule")),
 }
 

@@ -207,3 +207,7 @@ rows:
   - {<<: *adventure, algorithms: [graph], label: go-explore adventure, train: *ten_thousand}
   - {algorithms: [random], environments: [pz/Deephome-v0, pz/Temple-v0, pz/Balances-v0], seeds: [0],
      episodes: 10}
+  - <<: *adventure
+    label: priorzero adventure, 3,000 steps
+    environments: [pz/Inhumane-v0, pz/Murdac-v0]
+    train: {<<: *thousand, steps: 3}
