@@ -22,7 +22,6 @@ from pz_agents.training.verdict import read_verdict
 RESULTS = Path(__file__).with_suffix(".jsonl")
 COMMAND = "pz-agents train --algorithm priorzero --preset adventure --env pz/Zork1-v0 --steps 4"
 SEEDS = range(1001, 1006)
-MAX_POINTS = 350
 
 
 def measure(seed: int, folder: Path) -> dict[str, float]:
@@ -34,8 +33,8 @@ def measure(seed: int, folder: Path) -> dict[str, float]:
     seconds = sum(os.times()[2:4]) - sum(before[2:4])
     verdict = read_verdict(out)
     assert verdict is not None
-    shares = verdict.comparisons[0].shares
-    points = {name: round(MAX_POINTS * shares[f"{name}_score"], 1) for name in ("after", "random")}
+    [game] = verdict.comparisons
+    points = {name: round(getattr(game, name)["reward"].mean, 1) for name in ("after", "random")}
     return {"seed": seed, **points, "cpu_seconds": round(seconds)}
 
 
