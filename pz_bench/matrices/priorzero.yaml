@@ -19,7 +19,25 @@ published:
       10 in Acorncourt (50 turns)
     scores: {Detective: 295, Omniquest: 10}
 tables:
-  - title: PriorZero after 10,000 steps
+  - title: Eight games
+    columns: [Zork1, Deephome, Ludicorp, "Temple*", "Balances*", Ztuu, Pentari, Detective]
+    rows: [priorzero adventure, go-explore adventure, "priorzero adventure, 1,000 steps",
+           "go-explore adventure, 1,000 steps", go-explore, random]
+    note: >-
+      Rows train for 10,000 steps unless they name 1,000. With the preset adventure, an episode may
+      grow to 400 turns, and evaluation stops at the best score of training. go-explore without it,
+      and random, have 100 turns and fast lists.
+      The preset was tuned on Zork I, Pentari and Inhumane, and builds on methods that were tuned on
+      Detective. The other games were scored only after it was fixed.
+      The prior is mini-prior, frozen. It was taught on the walkthroughs of Temple and Balances.
+      Ztuu's story has no free source, and was at hand only for the older rows.
+  - title: Two games that need hidden effects
+    columns: [Inhumane, "Murdac*"]
+    rows: ["priorzero adventure, 3,000 steps", random]
+    note: >-
+      Their first points need commands that fast lists lack. The preset was tuned on Inhumane, with
+      other seeds. Its lists and its reading of rooms were corrected for both games.
+  - title: Search and prior, after 10,000 steps
     columns: [Zork1, Detective]
     rows: [priorzero exploring, its policy head alone, unizero exploring, no fitting or safe ending,
            its prior alone, go-explore, random]
@@ -31,12 +49,6 @@ tables:
       unizero has none, and four seeds in Zork I where the other trained rows have five.
       Fitting takes updates until the policy plays the best episode. A safe ending teaches it to
       survive after that.
-  - title: PriorZero after 2,500 steps
-    columns: [Zork1, Acorncourt, Omniquest, Pentari, Ludicorp]
-    rows: ["priorzero exploring, 2,500 steps", random]
-    note: >-
-      The preset was tuned on Zork I, and tried on Detective and Omniquest. The other games were run
-      only afterwards, but the novelty and the returns are Go-Explore's, which was tuned on Pentari too.
   - title: Search and prior, after 2,500 steps
     columns: [Zork1]
     rows: ["priorzero exploring, 2,500 steps", trained without search, no prior, trains its prior,
@@ -44,12 +56,6 @@ tables:
     note: >-
       "trained without search" has one simulation, so the root's bonus has no effect either. "trains
       its prior" updates the language model in every step, and searches with the new weights.
-  - title: Each part switched off, after 2,500 steps
-    columns: [Zork1]
-    rows: [all four parts, no returns, no novelty, no graph backups, no self-imitation]
-    note: >-
-      All rows are unizero with the preset exploring, without its fitting and its safe ending. Three
-      seeds tell no row apart from "all four parts".
   - title: The papers' MCTS
     columns: [Detective]
     rows: [unizero, priorzero, "unizero, no search", mini-prior alone, "unizero (quick), 2,000 steps",
@@ -62,13 +68,6 @@ tables:
       curves, have 60 turns. The prior is frozen. It was taught on walkthroughs and short
       explorations of 30 other Jericho games. "no search" plays the policy head that the search has
       trained.
-  - title: Go-Explore and frontier
-    columns: ["*"]
-    rows: [go-explore, frontier, "frontier, no search", frontier with prior, frontier's prior alone,
-           "frontier+ppo, 2,000 steps", "drrn, 2,000 steps", first, random]
-    note: >-
-      frontier is Go-Explore with a network that imitates its best episodes. Both were tuned on
-      Zork I, Detective and Pentari.
 seeds: [0, 1, 2]
 defaults:
   episodes: 1
@@ -205,9 +204,12 @@ rows:
     label: priorzero adventure
     train: &ten_thousand {<<: *thousand, steps: 10, eval_every: 5, eval_episodes: 1}
   - {<<: *adventure, algorithms: [graph], label: go-explore adventure, train: *ten_thousand}
-  - {algorithms: [random], environments: [pz/Deephome-v0, pz/Temple-v0, pz/Balances-v0], seeds: [0],
-     episodes: 10}
   - <<: *adventure
     label: priorzero adventure, 3,000 steps
     environments: [pz/Inhumane-v0, pz/Murdac-v0]
     train: {<<: *thousand, steps: 3}
+  - &random {algorithms: [random], environments: [pz/Deephome-v0, pz/Inhumane-v0], seeds: [0],
+             episodes: 10}
+  - {<<: *random, environments: [pz/Temple-v0], column_label: Temple (the prior knows it)}
+  - {<<: *random, environments: [pz/Balances-v0], column_label: Balances (the prior knows it)}
+  - {<<: *random, environments: [pz/Murdac-v0], column_label: Murdac (the prior knows it)}
