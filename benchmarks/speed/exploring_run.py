@@ -3,7 +3,8 @@
 A search has two roots, and includes reading them. Both sides have the same untrained network and
 the same states of the walkthrough, and take turns. The run is `priorzero` with `fast` lists, with
 all its processes. Each side runs it twice, and the second time counts, when the kernels are
-compiled and the trials cached. It needs the story file (``PZ_DATA``).
+compiled and the trials cached. Both sides run at once, so that they meet the same load. It needs
+the story file (``PZ_DATA``).
 
     python benchmarks/speed/exploring_run.py OTHER_CHECKOUT [--steps 8]
 """
@@ -17,6 +18,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -83,7 +85,8 @@ def main() -> None:
     rounds = [[float(run_python(side, "-c", program)) for side in checkouts] for _ in range(ROUNDS)]
     rows = {"A search, ms": [min(times) for times in zip(*rounds, strict=True)]}
     if options.steps:
-        _, second = ([time_run(side, options.steps) for side in checkouts] for _ in range(2))
+        with ProcessPoolExecutor(2) as pool:
+            _, second = (list(pool.map(time_run, checkouts, [options.steps] * 2)) for _ in range(2))
         rows[f"A second run of {options.steps} steps, s"] = second
     print("| CPU time | Other | This | Ratio |\n|---|---:|---:|---:|")
     for part, (other, this) in rows.items():
