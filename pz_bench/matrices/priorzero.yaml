@@ -7,10 +7,10 @@ name: priorzero
 title: PriorZero, UniZero and Go-Explore in Jericho games
 question: Does MCTS in a learned model learn a text adventure, and does a prior help?
 answer: >-
-  With the preset exploring, PriorZero scores {priorzero exploring @ Zork1} points in Zork I after
-  10,000 steps, and {priorzero exploring @ Detective} in Detective.
-  The gain comes from exploration: neither the search nor the small prior adds anything clear, and
-  Go-Explore without a network has {go-explore @ Zork1} in Zork I.
+  With the preset adventure, PriorZero scores {priorzero adventure @ Zork1} points in Zork I after
+  10,000 steps, and {priorzero adventure @ Ludicorp} in Ludicorp. It stalls early in Deephome and
+  Temple. The gain comes from exploration: neither the search nor the small prior adds anything
+  clear, and Go-Explore without a network has {go-explore adventure @ Zork1} in Zork I.
 published:
   - system: UniZero
     source: >-
