@@ -24,6 +24,10 @@ class TableLayout(Settings):
     note: str = ""
     """What a reader must know about it; this stands under the table."""
 
+    games: bool = False
+    """Make the page one of Jericho games, in points and with published scores, even if the matrix
+    has more than nine."""
+
 
 class PublishedRow(Settings):
     """Figures of others, shown under the measured rows and never ranked."""

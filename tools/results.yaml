@@ -28,25 +28,25 @@ tables:
         模型约有一百万个参数，每格约需一分钟 CPU 时间。各环境均[经过缩减](leaderboards/grid.md)，多数初始模型在其中模仿过专家或较弱的教师。UniZero
         需要可用命令列表，而 Countdown 和 Math 没有。`pz-bench run --matrix grid` 测量此表；用 `--model` 可换成你的模型。
   - suite: priorzero
-    title: PriorZero in text adventures
+    title: Eight text adventures
     names:
-      priorzero exploring: PriorZero
-      unizero exploring: UniZero (no prior)
-      its policy head alone: PriorZero's policy head alone
-      its prior alone: PriorZero's prior alone
-      no fitting or safe ending: PriorZero without fitting and safe ending
-      go-explore: Go-Explore
+      priorzero adventure: PriorZero, 10,000 steps
+      go-explore adventure: Go-Explore, 10,000 steps
+      priorzero adventure, 1,000 steps: PriorZero, 1,000 steps
+      go-explore adventure, 1,000 steps: Go-Explore, 1,000 steps
+      go-explore: Go-Explore without the preset, 10,000 steps
     note: >-
-      Each method trains for 10,000 turns, and is scored in the same game with the same game seed.
-      PriorZero and UniZero have the preset `exploring`, which was
-      [tuned on both games](docs/results.md#what-was-tuned-on). Zork I is release 88; pz downloads
-      release 119. The published scores have [other protocols](docs/results.md#beside-published-figures).
+      Each method trains with the preset `adventure`, and is scored in the same game with the same
+      game seed. The preset was [tuned on](docs/results.md#what-was-tuned-on) Zork I and Pentari, and
+      builds on Detective. Ztuu's story has no free source. Zork I is release 88; pz downloads release
+      119. The published scores have [other protocols](docs/results.md#beside-published-figures),
+      mostly with fewer turns than these 400.
     zh:
-      title: PriorZero 在文字冒险游戏中
+      title: 八个文字冒险游戏
       note: >-
-        各方法训练 10,000 回合，并在同一游戏中用同一游戏种子评分。PriorZero 和 UniZero 使用预设
-        `exploring`，它[在这两个游戏上调过参](docs/results.md#what-was-tuned-on)。Zork I 为第 88 版；pz
-        下载的是第 119 版。已发表的成绩使用[其他评测协议](docs/results.md#beside-published-figures)。
+        各方法使用预设 `adventure` 训练，并在同一游戏中用同一游戏种子评分。该预设在 Zork I 和 Pentari
+        上[调过参](docs/results.md#what-was-tuned-on)，其基础方法还在 Detective 上调过参。Ztuu 的故事文件没有免费来源。Zork I 为第 88 版；pz
+        下载的是第 119 版。已发表的成绩使用[其他评测协议](docs/results.md#beside-published-figures)，回合上限大多低于这里的 400。
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
 #   controls: further rows that could explain the score, with their names. The strongest is shown,
@@ -62,20 +62,20 @@ questions:
   - suite: priorzero
     question: Does PriorZero learn a text adventure?
     game: Zork I
-    row: priorzero exploring
+    row: priorzero adventure
     column: Zork1
-    controls: {go-explore: Go-Explore, its prior alone: its prior alone}
+    controls: {go-explore adventure: Go-Explore}
     answer: Yes, by exploration. Go-Explore does as well without a network.
   - suite: priorzero
     question: Does PriorZero's small prior help?
-    game: Zork I
+    game: Zork I, preset `exploring`
     row: priorzero exploring
     column: Zork1
     controls: {unizero exploring: no prior}
     answer: Not measurably.
   - suite: priorzero
     question: Does PriorZero's search help?
-    game: Zork I
+    game: Zork I, preset `exploring`
     row: priorzero exploring
     column: Zork1
     controls: {its policy head alone: its policy head}
@@ -175,10 +175,9 @@ zh:
   best of a run: 单次运行的最好成绩
   steps: 步
   random: 随机策略
-  (no prior): （无先验）
-  "'s policy head alone": " 仅用策略头"
+  (the prior knows it): （先验学过此游戏）
   "'s prior alone": " 仅用先验"
-  without fitting and safe ending: 不做拟合与安全收尾
+  without the preset: 不用该预设
   with PPO: 加 PPO
   initial model: 初始模型
   on shuffled rewards: 用打乱的奖励

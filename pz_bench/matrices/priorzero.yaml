@@ -9,8 +9,9 @@ question: Does MCTS in a learned model learn a text adventure, and does a prior 
 answer: >-
   With the preset adventure, PriorZero scores {priorzero adventure @ Zork1} points in Zork I after
   10,000 steps, and {priorzero adventure @ Ludicorp} in Ludicorp. It stalls early in Deephome and
-  Temple. The gain comes from exploration: neither the search nor the small prior adds anything
-  clear, and Go-Explore without a network has {go-explore adventure @ Zork1} in Zork I.
+  Temple. The gain comes from exploration: Go-Explore without a network has
+  {go-explore adventure @ Zork1} in Zork I. With the preset exploring, neither the search nor the
+  small prior adds anything clear.
 published:
   - system: UniZero
     source: >-
@@ -20,6 +21,7 @@ published:
     scores: {Detective: 295, Omniquest: 10}
 tables:
   - title: Eight games
+    games: true
     columns: [Zork1, Deephome, Ludicorp, "Temple*", "Balances*", Ztuu, Pentari, Detective]
     rows: [priorzero adventure, go-explore adventure, "priorzero adventure, 1,000 steps",
            "go-explore adventure, 1,000 steps", go-explore, random]
@@ -31,6 +33,9 @@ tables:
       Detective. The other games were scored only after it was fixed.
       The prior is mini-prior, frozen. It was taught on the walkthroughs of Temple and Balances.
       Ztuu's story has no free source, and was at hand only for the older rows.
+      Of the highest published scores, XTX's are means of its last training episodes, which grow from
+      50 turns. MC-DML searches with snapshots, for 100 turns. Wiki-Evolve has 110 turns in Temple,
+      and one best episode in Deephome. A* search has snapshots and no turn limit.
   - title: Two games that need hidden effects
     columns: [Inhumane, "Murdac*"]
     rows: ["priorzero adventure, 3,000 steps", random]

@@ -216,7 +216,7 @@ def build(
         mixed_code=tuple(_find_mixed_code(lines, environments)),
         absent=tuple(absent),
     )
-    if games.is_table_of_games(cells, environments):
+    if games.is_table_of_games(cells, environments, tables):
         board = _with_games(board, lines, training or {})
     board = _with_ranks(replicate(claims, board, lines, training or {}), lines, shared)
     if reference is not None:

@@ -9,11 +9,13 @@ import scipy.stats
 
 from pz_bench import report
 from pz_bench.cell import CellSpec, Tasks
+from pz_bench.layout import TableLayout
 from pz_bench.report import plots
 from pz_bench.report.content import game_tables
 from pz_bench.report.content.headline import headline
 from pz_bench.report.prose import findings
 from pz_bench.runner import estimates
+from pz_envs import catalog
 
 DETECTIVE, ZORK, PENTARI, ACORN = (
     f"pz/{game}-v0" for game in ("Detective", "Zork1", "Pentari", "Acorncourt")
@@ -31,13 +33,13 @@ def play(make_cell):
         made = []
         for game, seeds in games.items():
             for seed, points in enumerate(seeds):
-                values = [points / MOST[game]] * episodes
+                values = [points / MOST.get(game, 100)] * episodes
                 cell = make_cell(
                     algorithm,
                     game,
                     values,
                     seed=seed,
-                    most=MOST[game],
+                    most=MOST.get(game, 100),
                     train=train,
                     env_kwargs=env_kwargs,
                 )
@@ -213,6 +215,14 @@ def test_the_first_table_ends_with_each_games_highest_published_score(play):
     assert (rank.text, name.text) == ("published", "highest published")
     assert (float(cell.text), cell.note.startswith(best.name)) == (*best.points.values(), True)
     assert "under other protocols" in report.to_markdown(board).partition("<details>")[0]
+
+
+def test_more_than_nine_games_make_a_table_of_games_only_if_the_matrix_says_so(play):
+    games = [row.id for row in catalog.rows() if row.family == "jericho"][:10]
+    cells = play("unizero", FRONTIER, dict.fromkeys(games, (1, 2, 3)), fixed_seed=True)
+    for is_said in (False, True):
+        table = TableLayout(title="One", columns=games[:1], games=is_said)
+        assert report.build(cells, "s", tables=[table]).in_points == is_said
 
 
 def test_single_episodes_are_not_called_a_tie(play):

@@ -14,7 +14,7 @@ from pz_agents.algorithms import TRAINERS
 from pz_agents.methods import has_prior, method_name
 from pz_bench import scores
 from pz_bench.cell import CellSpec
-from pz_bench.layout import PublishedRow
+from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.report.content.board import MOST_COLUMNS, Environment, Leaderboard, Line, Row
 from pz_bench.report.content.means import family_weights, finished
 from pz_bench.report.content.names import model_name, preset_of
@@ -27,11 +27,13 @@ FRONTIER = "frontier"
 _KINDS: tuple[ComparisonKind, ...] = ("prior", "preset", "network", "player")
 
 
-def is_table_of_games(cells: Sequence[CellResult], environments: Sequence[Environment]) -> bool:
+def is_table_of_games(
+    cells: Sequence[CellResult], environments: Sequence[Environment], tables: Sequence[TableLayout]
+) -> bool:
     """Return whether these cells make a table of games."""
     trained = {cell.spec.algorithm for cell in cells if cell.spec.is_trained}
     are_games = all(column.family == "jericho" for column in environments)
-    fits = len(environments) <= MOST_COLUMNS
+    fits = len(environments) <= MOST_COLUMNS or any(table.games for table in tables)
     return are_games and fits and bool(trained) and trained <= TRAINERS.keys()
 
 

@@ -94,8 +94,7 @@ def legend(board: Leaderboard, columns: Sequence[Environment], *, for_paper: boo
         sentences.append(f"Sources: {'; '.join(sources)}.")
     if any(name in method.points for method in board.published_methods for name in names):
         sentences.append(
-            f"{HIGHEST.capitalize()}: under other protocols, often with more turns, and mostly "
-            "read second-hand."
+            f"{HIGHEST.capitalize()}: under other protocols, and mostly read second-hand."
         )
     if any(row.ahead_in for row in _shown_rows(board)):
         sentences.append("Bold: clearly ahead.")
