@@ -3,8 +3,8 @@
 A search has two roots, and includes reading them. Both sides have the same untrained network and
 the same states of the walkthrough, and take turns. The run is `priorzero` with `fast` lists, with
 all its processes. Each side runs it twice, and the second time counts, when the kernels are
-compiled and the trials cached. Both sides run at once, so that they meet the same load. It needs
-the story file (``PZ_DATA``).
+compiled and the caches filled. Another seed follows, which meets mostly new states. Both sides run
+at once, so that they meet the same load. It needs the story file (``PZ_DATA``).
 
     python benchmarks/speed/exploring_run.py OTHER_CHECKOUT [--steps 8]
 """
@@ -20,6 +20,7 @@ import tempfile
 import time
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 ZORK, STATES, LAPS, ROUNDS = "pz/Zork1-v0", 40, 6, 2
@@ -63,10 +64,17 @@ def run_python(checkout: Path, *arguments: str) -> str:
     return subprocess.check_output([sys.executable, "-P", *arguments], env=environment, text=True)
 
 
-def time_run(checkout: Path, steps: int) -> float:
+def time_run(checkout: Path, steps: int, seed: int) -> float:
     """Return the CPU seconds of a run."""
     command = ["train", "--algorithm", "priorzero", "--preset", "exploring", "--env", ZORK]
-    command += ["--steps", str(steps), "--set", "env_kwargs.admissible_mode=fast"]
+    command += [
+        "--steps",
+        str(steps),
+        "--seed",
+        str(seed),
+        "--set",
+        "env_kwargs.admissible_mode=fast",
+    ]
     before = os.times()
     with tempfile.TemporaryDirectory() as out:
         run_python(checkout, "-c", "from pz_agents.cli import main; main()", *command, "--out", out)
@@ -86,8 +94,10 @@ def main() -> None:
     rows = {"A search, ms": [min(times) for times in zip(*rounds, strict=True)]}
     if options.steps:
         with ProcessPoolExecutor(2) as pool:
-            _, second = (list(pool.map(time_run, checkouts, [options.steps] * 2)) for _ in range(2))
+            runs = (partial(time_run, steps=options.steps, seed=seed) for seed in (0, 0, 1))
+            _, second, other_seed = (list(pool.map(run, checkouts)) for run in runs)
         rows[f"A second run of {options.steps} steps, s"] = second
+        rows["Then another seed, s"] = other_seed
     print("| CPU time | Other | This | Ratio |\n|---|---:|---:|---:|")
     for part, (other, this) in rows.items():
         print(f"| {part} | {other:.2f} | {this:.2f} | {other / this:.2f} |")

@@ -31,7 +31,8 @@ FIGHT_VERBS = ("hit ", "kill ", "attack ", "stab ")
 """Commands that begin so may fail by chance."""
 
 _VERSION = 2
-"""Part of the key of a cached trial; it changes whenever a trial may come out differently."""
+"""Part of the key of a cached trial; it changes whenever a trial may come out differently, and
+that of ``admissible.py`` with it."""
 _NOT_FOUND = ("",)
 _SEED = 1000
 _MOST_KEYS = 20
