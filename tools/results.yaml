@@ -20,12 +20,13 @@ tables:
     note: >-
       The models have about a million weights, and a cell takes about a CPU-minute. Each
       environment is [reduced](leaderboards/grid.md), and most initial models imitated an expert or a
-      weak teacher there. UniZero needs admissible commands, which Countdown and Math lack.
+      weak teacher there. Zork I has 2,500 turns, and only its searching rows have directed
+      exploration. UniZero needs admissible commands, which Countdown and Math lack.
       `pz-bench run --matrix grid` measures the table; `--model` puts your model in it.
     zh:
       title: 七种方法，六个环境
       note: >-
-        模型约有一百万个参数，每格约需一分钟 CPU 时间。各环境均[经过缩减](leaderboards/grid.md)，多数初始模型在其中模仿过专家或较弱的教师。UniZero
+        模型约有一百万个参数，每格约需一分钟 CPU 时间。各环境均[经过缩减](leaderboards/grid.md)，多数初始模型在其中模仿过专家或较弱的教师。Zork I 训练 2,500 回合，且只有搜索方法带定向探索。UniZero
         需要可用命令列表，而 Countdown 和 Math 没有。`pz-bench run --matrix grid` 测量此表；用 `--model` 可换成你的模型。
   - suite: priorzero
     title: Eight text adventures
@@ -36,17 +37,20 @@ tables:
       go-explore adventure, 1,000 steps: Go-Explore, 1,000 steps
       go-explore: Go-Explore without the preset, 10,000 steps
     note: >-
-      Each method trains with the preset `adventure`, and is scored in the same game with the same
-      game seed. The preset was [tuned on](docs/results.md#what-was-tuned-on) Zork I and Pentari, and
-      builds on Detective. Ztuu's story has no free source. Zork I is release 88; pz downloads release
-      119. The published scores have [other protocols](docs/results.md#beside-published-figures),
-      mostly with fewer turns than these 400.
+      Each method is scored in the game that it trained in, with the same game seed. The preset
+      `adventure` gives it admissible commands and 400 turns, and stops at training's best score.
+      It was [tuned on](docs/results.md#what-was-tuned-on) Zork I and Pentari, and builds on methods
+      tuned on Detective. Ztuu's story has no free source. Zork I is release 88; pz downloads release
+      119. The published scores are mostly second-hand, and have
+      [other protocols](docs/results.md#beside-published-figures). Most papers allow about 100 turns.
+      At turn 100, PriorZero has 91 points in Zork I and 56 in Ludicorp.
     zh:
       title: 八个文字冒险游戏
       note: >-
-        各方法使用预设 `adventure` 训练，并在同一游戏中用同一游戏种子评分。该预设在 Zork I 和 Pentari
+        各方法在其训练的游戏中、用同一游戏种子评分。预设 `adventure` 提供可用命令列表和 400 回合，并在达到训练最高分时停止。它在 Zork I 和 Pentari
         上[调过参](docs/results.md#what-was-tuned-on)，其基础方法还在 Detective 上调过参。Ztuu 的故事文件没有免费来源。Zork I 为第 88 版；pz
-        下载的是第 119 版。已发表的成绩使用[其他评测协议](docs/results.md#beside-published-figures)，回合上限大多低于这里的 400。
+        下载的是第 119 版。已发表的成绩大多转引自他处，并使用[其他评测协议](docs/results.md#beside-published-figures)。多数论文只允许约 100
+        回合；在第 100 回合，PriorZero 于 Zork I 得 91 分，于 Ludicorp 得 56 分。
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
 #   controls: further rows that could explain the score, with their names. The strongest is shown,
@@ -58,7 +62,7 @@ questions:
   - suite: grid
     question: Which method learns what?
     game: Six environments
-    answer: Tree search learns Zork I. RL on the language model learns four others, but beats no hand rule.
+    answer: Tree search with directed exploration learns Zork I. RL on the language model learns four others, but beats no hand rule.
   - suite: priorzero
     question: Does PriorZero learn a text adventure?
     game: Zork I

@@ -30,7 +30,8 @@ tables:
       grow to 400 turns, and evaluation stops at the best score of training. go-explore without it,
       and random, have 100 turns and fast lists.
       The preset was tuned on Zork I, Pentari and Inhumane, and builds on methods that were tuned on
-      Detective. The other games were scored only after it was fixed.
+      Detective. Its lists were checked along the walkthroughs of all but Ztuu. The other games were
+      scored only after it was fixed. In Pentari and Detective, go-explore's means are lower with it.
       The prior is mini-prior, frozen. It was taught on the walkthroughs of Temple and Balances.
       Ztuu's story has no free source, and was at hand only for the older rows.
       Of the highest published scores, XTX's are means of its last training episodes, which grow from
@@ -40,7 +41,8 @@ tables:
     columns: [Inhumane, "Murdac*"]
     rows: ["priorzero adventure, 3,000 steps", random]
     note: >-
-      Their first points need commands that fast lists lack. The preset was tuned on Inhumane, with
+      Fast lists lack commands that these games need early. Random play has fast lists and 100 turns.
+      The preset was tuned on Inhumane, with
       other seeds. Its lists and its reading of rooms were corrected for both games.
   - title: Search and prior, after 10,000 steps
     columns: [Zork1, Detective]

@@ -96,14 +96,15 @@ def _difference_cell(comparison: Comparison | None, most: float) -> Cell:
 
 
 def _main_methods(board: Leaderboard) -> Table:
-    """Return the main published methods, below the first trained row of this table."""
+    """Return the main published methods, below the first trained row with their turn limit."""
     methods = [method for method in board.published_methods if method.main]
     table = _methods_table(board, methods)
-    row = next((row for row in board.rows if row.rank is not None and row.trained), None)
-    if row is None or not table.rows:
+    trained = [row for row in board.rows if row.rank is not None and row.trained]
+    if not trained or not table.rows:
         return table
-    steps = [curve.env_steps[-1] for curve in board.held_out_curves if curve.row == row.label]
     limits = {str(method.turns) for method in methods}
+    row = max(trained, key=lambda row: any({str(s.max_turns)} == limits for s in row.scores))
+    steps = [curve.env_steps[-1] for curve in board.held_out_curves if curve.row == row.label]
     points = {name: s.score for name, s in finished(row).items() if {str(s.max_turns)} == limits}
     handicaps = "lists from the walkthrough" if row.walkthrough_lists else "lists"
     ours = (
