@@ -67,7 +67,9 @@ class WrappedEnv(TextEnv):
         vars(self)["fully_observed"] = inner.fully_observed
         # A user's game may mean something else by this name.
         templates = inspect.getattr_static(inner, "command_templates")
-        vars(self)["command_templates"] = templates if isinstance(templates, tuple) else ()
+        vars(self)["command_templates"] = (
+            tuple(templates) if isinstance(templates, tuple | list) else ()
+        )
         self._begun: tuple[int, Mapping[str, Any]] = (0, {})
         self._replies: list[str] = []
         self._bare_start = ""  # the snapshot without wrappers that the episode began at, in hex

@@ -179,7 +179,7 @@ class ChangeWatch:
             for client in self._clients:
                 stack.enter_context(patch.object(client, "send", wrap_send(client.send)))
             # An agent's own `model` may be any object, with any `generate`.
-            is_ours = is_pz_module(type(self._model).__module__)
+            is_ours = any(is_pz_module(kind.__module__) for kind in type(self._model).__mro__)
             if is_ours and (generate := getattr(self._model, "generate", None)):
 
                 def wrapped(requests: Sequence[Any]) -> Any:
