@@ -19,6 +19,7 @@ import pytest
 
 from pz_agents.errors import ModelError
 from pz_agents.models import GenerateRequest, load_model
+from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting import ZeroShot
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk import load_agent
@@ -154,6 +155,22 @@ def test_a_request_that_failed_at_first_is_no_change():
     model = load_model("scripted:look")
     model.generate = fail
     assert not is_marked(Asking(ask), model)
+
+
+def test_a_users_subclass_of_a_model_is_not_asked_again():
+    class Counting(ScriptedModel):
+        calls = 0
+
+        def generate(self, requests):
+            self.calls += 1
+            return super().generate(requests)
+
+    def ask(prompt):
+        return model.generate([GenerateRequest(model.encode(prompt), 8, 0)])[0].text
+
+    model, before = Counting(["look"]), []
+    assert not is_marked(Asking(ask), model, before_check=lambda: before.append(model.calls))
+    assert before == [model.calls]
 
 
 def test_a_large_table_is_not_copied_and_its_change_is_noticed():
