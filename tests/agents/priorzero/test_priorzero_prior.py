@@ -303,7 +303,7 @@ def test_a_prior_may_lie_in_a_file_of_its_own(tmp_path):
     settings = LanguageSettings(kind=f"{tmp_path / 'first.py'}:First")
     (opinion,) = make_prior(ScriptedModel(["-"]), settings).score_actions([MOMENT])
     assert opinion.scores.tolist() == [0.0, -1.0, -2.0, -3.0]
-    with pytest.raises(ValueError, match=r"reason, generate, .* or path/file\.py:Name"):
+    with pytest.raises(ValueError, match=r"generate, rank, .* or path/file\.py:Name"):
         LanguageSettings(kind="scores")
 
 
