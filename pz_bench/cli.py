@@ -206,7 +206,7 @@ def plan(
     from pz_bench.commands import api_notes, notes
     from pz_bench.matrix.protocols import fetch_prompts
     from pz_bench.matrix.selection import read_options
-    from pz_bench.runner import estimates as planning
+    from pz_bench.runner import plan_table
     from pz_bench.runner.node import USUAL, Node, find_node, fit_jobs
 
     selection = read_options(
@@ -230,11 +230,11 @@ def plan(
 
         rehearse_jobs(cells, node.machine, tokenizer, lambda env: warn([f"rehearsing {env}"]))
     fit_jobs(cells, node.machine)
-    lines = planning.lines(cells, node, chosen.prices)
+    lines = plan_table.lines(cells, node, chosen.prices)
     if as_json:
-        print_json(planning.as_data(lines, gpu_price))
+        print_json(plan_table.as_data(lines, gpu_price))
     else:
-        say(planning.to_text(lines, gpu_price, node, runs))
+        say(plan_table.to_text(lines, gpu_price, node, runs))
         if not found.devices and any(cell.need.gpus for cell in cells):
             say(
                 f"this machine has no GPU, so the estimates are for {USUAL}. Here those cells run "

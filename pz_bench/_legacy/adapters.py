@@ -34,7 +34,7 @@ def plan_lines(
 ) -> Any:
     """Take a call without ``node``, whose second argument is the prices."""
     if node is None or isinstance(node, Mapping):
-        warn_old("pz_bench.runner.estimates.lines(jobs, prices)", "lines(jobs, node, prices)")
+        warn_old("pz_bench.runner.plan_table.lines(jobs, prices)", "lines(jobs, node, prices)")
         node, prices = _usual_node(), node or prices
     return function(jobs, node, prices or {}, *args, **kwargs)
 

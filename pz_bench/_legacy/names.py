@@ -11,7 +11,18 @@ MODULES = {
     "pz_bench.scaffold": "pz_bench.commands.scaffold",
 }
 
+_SPLIT_OFF = {
+    "pz_bench.runner.limits": ("Cost", "Limits", "expected", "gate", "spent"),
+    "pz_bench.runner.plan_table": ("Booking", "Line", "as_data", "lines", "to_text"),
+}
+
 MOVED = {
+    **{
+        f"{old}:{name}": f"{new}:{name}"
+        for old in ("pz_bench.plan", "pz_bench.runner.estimates")
+        for new, names in _SPLIT_OFF.items()
+        for name in names
+    },
     "pz_bench.plan:parse_price": "pz_agents.models.prices:parse_price",
     "pz_bench.cell:EpisodeRecord": "pz_bench.store:EpisodeRecord",
     "pz_bench.cell:env_seed": "pz_envs.seeding:evaluation_seed",
@@ -28,7 +39,7 @@ _START = "pz_bench.runner.start_cell"
 
 REBUILT = {
     "pz_bench.cell:CellResult": ("stand_ins:CellResult", _RESULT),
-    "pz_bench.plan:to_json": ("stand_ins:plan_to_json", "pz_bench.runner.estimates.as_data"),
+    "pz_bench.plan:to_json": ("stand_ins:plan_to_json", "pz_bench.runner.plan_table.as_data"),
     "pz_bench.runner:Board.building": ("adapters:nothing_is_built", "None: `tiny` comes built"),
     "pz_bench.runner:LocalProcess": ("cell_program:LocalProcess", _START),
     "pz_bench.runner:cell_command": ("cell_program:cell_command", _START),
@@ -53,8 +64,8 @@ KEYWORDS = {
 }
 
 CALLS = {
-    "pz_bench.runner.estimates:lines": "adapters:plan_lines",
-    "pz_bench.runner.estimates:to_text": "adapters:plan_to_text",
+    "pz_bench.runner.plan_table:lines": "adapters:plan_lines",
+    "pz_bench.runner.plan_table:to_text": "adapters:plan_to_text",
     "pz_bench.runner:Board.__init__": "adapters:init_board",
     "pz_bench.runner:run_jobs": "adapters:run_jobs",
     "pz_bench.scores.summary:Score.__init__": "adapters:init_score",

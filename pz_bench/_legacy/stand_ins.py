@@ -14,7 +14,7 @@ from pz_agents.rollout import evaluate
 from pz_agents.types import Step
 from pz_bench import stats, store
 from pz_bench.cell import CellSpec
-from pz_bench.runner import estimates
+from pz_bench.runner import plan_table
 
 
 class _SameAsResult(type):
@@ -106,9 +106,9 @@ def unpack(packed: list[str | list[int]], before: Sequence[str]) -> list[str]:
     return store.commands_of([{store.COMMANDS: before}, {store.COMMANDS: packed}])[1] or []
 
 
-def plan_to_json(found: Sequence[estimates.Line], gpu_price: float) -> str:
+def plan_to_json(found: Sequence[plan_table.Line], gpu_price: float) -> str:
     """Return the plan as JSON text."""
-    return json.dumps(estimates.as_data(found, gpu_price), indent=1)
+    return json.dumps(plan_table.as_data(found, gpu_price), indent=1)
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,8 +18,8 @@ from pz_bench.matrix import Matrix
 from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
 from pz_bench.matrix.suites import update_suite
-from pz_bench.runner.estimates import find_left, gate
 from pz_bench.runner.job import Job
+from pz_bench.runner.limits import find_left, gate
 from pz_bench.runner.metering import UNITS, Allowance, open_allowance
 from pz_bench.runner.node import Node, find_node, fit_jobs
 from pz_envs._terminal import printable

@@ -17,7 +17,7 @@ from pz_bench.cell import (
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.protocol.schema import PublishedBoard
-from pz_bench.runner.estimates import Limits
+from pz_bench.runner.limits import Limits
 
 
 class FurtherTests(Settings):

@@ -1,31 +1,20 @@
-"""What cells will take, what they have spent, and what a matrix may spend as a whole.
+"""What a cell will take: tokens, hours, disk space, and the dollars of its served models.
 
 Tokens follow from a cell's own settings; how much of a limit is used, and how fast models run, are
 the assumptions named below, which ``pz-bench plan`` prints beside its figures. A cell whose sister
 (the same but for the seed) was measured takes that cell's time instead. Tables show no estimate.
-
-A done cell costs what its files say: tokens at the model's price, or GPU hours. A running cell
-costs its estimate, or what it has spent if that is more. A cell is started only while all of that
-and its own estimate fit the limits of the matrix. Estimates can be too low, so running cells are
-stopped as soon as what was really spent reaches a limit; they keep their episodes and stay pending.
-Cells of API models also check the limits before every request: see ``metering.py``.
 """
 
 from __future__ import annotations
 
-import heapq
 import inspect
 import math
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
-from pathlib import Path
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-import pydantic
-
 from pz_agents.algorithms import load_algorithm
-from pz_agents.config import Settings
-from pz_agents.learner.memory import OBSERVATION_TOKENS, USED_REPLY, PromptTokens, size_text
+from pz_agents.learner.memory import OBSERVATION_TOKENS, USED_REPLY, PromptTokens
 from pz_agents.learner.workload import LEARN_FLOPS
 from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model
@@ -35,25 +24,17 @@ from pz_agents.models.prices import Price, price_of
 from pz_agents.priorzero.served import is_served
 from pz_agents.sdk.loading import BUILT_IN, load_object
 from pz_agents.training.settings import TrainSettings
-from pz_agents.training.spending import check_priced, read_bill
-from pz_bench import store
 from pz_bench.cell import CellSpec, short_model, training_settings
 from pz_bench.cell.contents import texts_in
 from pz_bench.runner.cell_process import keeps_checkpoints
 from pz_bench.runner.job import Job, Need
-from pz_bench.runner.metering import UNITS, api_models, bill_others, describe_stop
-from pz_bench.runner.node import Node, Schedule, model_of, need_of, parameters
-from pz_bench.runner.protocol_tokens import PROTOCOL_ASSUMPTIONS, estimate_tokens
+from pz_bench.runner.node import model_of, need_of, parameters
+from pz_bench.runner.protocol_tokens import estimate_tokens
 from pz_bench.runner.training_time import (
     DECODE_FLOPS,
     PREFILL_FLOPS,
     estimate_training,
 )
-from pz_bench.store.spending import read_spending
-from pz_envs.catalog import find
-
-_MOST_LISTED = 20
-"""Cells of a published protocol that a plan lists one by one."""
 
 USED_TURNS = 0.5
 """Share of the turns an episode may take that it takes. A language model in training takes all."""
@@ -174,7 +155,8 @@ def estimate_step(spec: CellSpec, need: Need, prompts: PromptTokens) -> float:
     return float(max(whole.sampling, whole.learning) / settings.steps)
 
 
-def _prompts_of(job: Job) -> PromptTokens | None:
+def find_prompt_tokens(job: Job) -> PromptTokens | None:
+    """Return the prompts' lengths that a rehearsal of ``job`` has measured, if there was one."""
     return None if job.rehearsal is None else job.rehearsal.tokens
 
 
@@ -189,7 +171,7 @@ def disk_use(job: Job) -> Disk:
     """Return what a job's training writes; zeros where it is over or has no memory plan."""
     if job.memory is None or not job.trains:
         return Disk()
-    reads, writes, _ = _trained(job.spec, job.memory.settings, _prompts_of(job))
+    reads, writes, _ = _trained(job.spec, job.memory.settings, find_prompt_tokens(job))
     policies = 2 * job.memory.policy_bytes  # the last and the best
     peak = job.memory.disk_bytes + int(STORED_BYTES * (reads + writes)) + policies
     return Disk(peak, peak if keeps_checkpoints(job.spec) else policies)
@@ -313,51 +295,6 @@ def _hours(size: float, need: Need, reads: float, writes: float, learns: float) 
     return (sampling / max(need.engines, 1) + learning / max(need.ranks, 1)) / 3600
 
 
-_SLACK = 1 + 1e-9  # sums of fractions are not exact in the last digits
-
-
-class Limits(Settings):
-    """What all cells of a matrix may spend together; None: as much as they need."""
-
-    usd: float | None = pydantic.Field(default=None, ge=0)
-    """Dollars, from the prices of models and of GPU hours."""
-
-    tokens: float | None = pydantic.Field(default=None, ge=0)
-    """Tokens read and written in evaluation, and by API models in training."""
-
-    steps: float | None = pydantic.Field(default=None, ge=0)
-    """Environment steps of evaluation."""
-
-    hours: float | None = pydantic.Field(default=None, ge=0)
-    """Wall clock of the cells' processes, added up."""
-
-
-class Cost(NamedTuple):
-    """What a cell costs, in the units of ``Limits``."""
-
-    usd: float = 0.0
-    tokens: float = 0.0
-    steps: float = 0.0
-    hours: float = 0.0
-
-
-def expected(spec: CellSpec, guess: Estimate, price: Price | None, gpu_price: float) -> Cost:
-    """Return what a cell is estimated to cost; a priced model reads its whole context each turn."""
-    turns = max(1.0, USED_TURNS * spec.max_turns)
-    reads, writes = guess.evaluated_prompt_tokens, guess.evaluated_sampled_tokens
-    most = float(spec.episodes * spec.max_tokens)
-    if estimate_tokens(spec):  # each prompt is counted whole already
-        turns, most = spec.max_turns, reads
-    elif price is not None:
-        # Turn k reads what the k turns before it added: the sum over k of an arithmetic row.
-        reads = (reads + writes) * (turns + 1) / 2
-    reads = min(reads, most) if spec.model else 0.0
-    usd = guess.gpu_hours * gpu_price
-    if price is not None:
-        usd = (reads * price.read + writes * price.write) / 1e6
-    return Cost(usd, reads + writes, spec.episodes * turns, guess.hours or 0.0)
-
-
 def estimate_prior_usd(spec: CellSpec, prices: Mapping[str, Price]) -> float:
     """Return what a cell's served prior bills if every turn takes a request.
 
@@ -392,379 +329,7 @@ def estimate_learning_usd(spec: CellSpec, prices: Mapping[str, Price]) -> float:
     return price.usd(Spending(round((reads + writes) * (turns + 1) / 2), round(writes)))
 
 
-def spent(
-    runs: Path,
-    job: Job,
-    guess: Estimate,
-    price: Price | None,
-    gpu_price: float,
-    prices: Mapping[str, Price] = {},
-) -> Cost:
-    """Return what a cell has spent by its files; nothing where there are none.
-
-    Of a model behind a server that is what was asked of it, for unfinished episodes too.
-    A program's other models, and the API models of a training, count with their ``prices``.
-    """
-    folder = store.cell_folder(runs, job.id)
-    if not (folder / store.CELL).exists():
-        return Cost()
-    finished = store.read_totals(folder)
-    billed = read_spending(folder) or Spending(finished.prompt_tokens, finished.sampled_tokens)
-    cell = store.read_cell(folder)
-    running = job.seconds if job.state == "running" else 0.0
-    is_recorded = cell.gpu_seconds is not None and job.need.gpus
-    gpu_seconds = (cell.gpu_seconds or 0.0) if is_recorded else guess.gpus * cell.seconds
-    gpu_hours = (gpu_seconds + guess.gpus * running) / 3600
-    usd = gpu_hours * gpu_price if price is None else price.usd(billed)
-    tokens = float(billed.prompt_tokens + billed.sampled_tokens)
-    for other, other_price in bill_others(folder, job.spec, prices):
-        usd += other_price.usd(other) if other_price else 0.0
-        tokens += other.prompt_tokens + other.sampled_tokens
-    training = read_bill(folder / store.TRAIN)
-    usd += training.usd(prices) or 0.0
-    tokens += training.total.prompt_tokens + training.total.sampled_tokens
-    return Cost(usd, tokens, float(finished.turns), (cell.seconds + running) / 3600)
-
-
-def find_left(
-    runs: Path, jobs: Sequence[Job], limits: Limits, prices: Mapping[str, Price], gpu_price: float
-) -> dict[str, float]:
-    """Return the dollars and the tokens that ``jobs`` may still spend, where they are limited."""
-    kept = {job.id: job for job in jobs if not job.fresh}.values()
-    costs = [
-        spent(runs, job, estimate(job.spec), price_of(job.spec.model, prices), gpu_price, prices)
-        for job in kept
-    ]
-    return {
-        unit: limit * _SLACK - math.fsum(getattr(cost, unit) for cost in costs)
-        for unit in UNITS
-        if (limit := getattr(limits, unit)) is not None
-    }
-
-
-def gate(
-    runs: Path,
-    jobs: Sequence[Job],
-    limits: Limits,
-    prices: Mapping[str, Price],
-    gpu_price: float,
-    on_cpu: bool = False,
-) -> Callable[[Job], str | None]:
-    """Return a function that says why a job of ``jobs`` may not be started, or go on, else None.
-
-    It is asked before each start and, of jobs that run, now and then. The files of a job are read
-    again only while it runs.
-
-    Args:
-        runs: the store.
-        jobs: every job of the matrix; those done before count too.
-        limits: of all of them together.
-        prices: of models, by glob.
-        gpu_price: dollars for one GPU and one hour.
-        on_cpu: the machine has no GPU, so cells that would take one cost no GPU hours.
-
-    Raises:
-        ConfigError: dollars are limited, and a model behind a server has no price.
-    """
-    wanted = {name: most for name, most in limits.model_dump().items() if most is not None}
-    for model in (
-        {model for job in jobs for model in api_models(job.spec)} if "usd" in wanted else ()
-    ):
-        check_priced(model, prices)
-    costs: dict[str, Cost] = {}  # by job; of those that run, what it will be if that is more
-    started: dict[str, Job] = {}
-
-    def cost(job: Job, *, estimated: bool) -> Cost:
-        """Return what a job has taken; if ``estimated``, its estimate where that is more."""
-        guess = estimate(job.spec, need=Need() if on_cpu else job.need)
-        price = price_of(job.spec.model, prices)
-        so_far = spent(runs, job, guess, price, gpu_price, prices)
-        if not estimated or (job.spec.trains and not job.trains):  # the costly part is over
-            return so_far
-        return Cost(*map(max, so_far, expected(job.spec, guess, price, gpu_price)))
-
-    def may_not(job: Job) -> str | None:
-        if not wanted:
-            return None
-        if not costs:
-            costs.update({other.id: cost(other, estimated=False) for other in jobs})
-        running = job.state == "running"
-        for other in list(started.values()):
-            costs[other.id] = cost(other, estimated=other.state == "running" and not running)
-            if other.state not in ("running", "owed"):
-                del started[other.id]
-        total = costs if running else {**costs, job.id: cost(job, estimated=True)}
-        for unit, limit in wanted.items():
-            amount = math.fsum(getattr(part, unit) for part in total.values())
-            if amount > limit * _SLACK and running:
-                return describe_stop(unit, limit)
-            if amount > limit * _SLACK:
-                return (
-                    f"with this cell the study would have taken about {amount:,.4g} of "
-                    f"{limit:,.4g} {unit}; raise the limit to go on"
-                )
-        if not running:
-            costs[job.id], started[job.id] = total[job.id], job
-        return None
-
-    return may_not
-
-
-class Booking(NamedTuple):
-    """GPUs that a cell has from hour ``start`` to hour ``end`` of a run, and if it ``trains``."""
-
-    start: float
-    end: float
-    devices: tuple[str, ...]
-    trains: bool
-
-
-@dataclass(frozen=True, slots=True)
-class Line:
-    """One cell of the plan."""
-
-    job: Job
-    estimate: Estimate
-    price: Price | None = None
-    bookings: Sequence[Booking] = ()
-    served_usd: float = 0.0
-
-    def usd(self, gpu_price: float) -> float:
-        """Return what the cell is estimated to cost, in dollars."""
-        return expected(self.job.spec, self.estimate, self.price, gpu_price).usd + self.served_usd
-
-
-def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[Line]:
-    """Return the plan's lines in the order of ``jobs``; ``prices`` are those of a matrix."""
-    known = sisters([(job.spec, job.measured_seconds) for job in jobs if job.measured_seconds > 0])
-    prompts = {job.id: _prompts_of(job) for job in jobs}
-    guesses = {
-        job.id: estimate(
-            job.spec, known.get(sister_key(job.spec)), job.need, prompts.get(job.source or job.id)
-        )
-        for job in jobs
-    }
-    bookings = _book(jobs, guesses, node)
-    return [
-        Line(
-            job,
-            guesses[job.id],
-            price_of(job.spec.model, prices),
-            bookings.get(job.id, ()),
-            estimate_prior_usd(job.spec, prices) + estimate_learning_usd(job.spec, prices),
-        )
-        for job in jobs
-    ]
-
-
-def _book(
-    jobs: Sequence[Job], guesses: Mapping[str, Estimate], node: Node
-) -> dict[str, list[Booking]]:
-    """Return the GPUs of each unfinished job that fits, if every job takes its estimated time."""
-    left = {
-        job.id: replace(job) for job in jobs if job.state != "done" and job.fits and job.need.gpus
-    }
-    schedule = Schedule(left.values(), node)
-    bookings: dict[str, list[Booking]] = {name: [] for name in left}
-    ends: list[tuple[float, str]] = []
-    now = 0.0
-    while True:
-        while job := schedule.take():
-            guess = guesses[job.id]
-            hours = guess.hours or 0.0
-            if job.spec.trains:
-                hours = hours - guess.evaluation_hours if job.trains else guess.evaluation_hours
-            bookings[job.id].append(Booking(now, now + hours, job.devices, job.trains))
-            heapq.heappush(ends, (now + hours, job.id))
-        if not ends:
-            return bookings
-        now, name = heapq.heappop(ends)
-        trained, left[name].trains = left[name].trains, False
-        schedule.release(left[name], again=trained)
-
-
-def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> str:
-    """Return the plan for a terminal; further evaluations are counted and have no line.
-
-    Args:
-        found: the plan.
-        gpu_price: dollars for one GPU and one hour.
-        node: what it was made for.
-        runs: the store.
-    """
-    cells = [line for line in found if not line.job.source]
-    on_gpus = any(line.estimate.gpus for line in cells)
-    layout = "{0:16}  {1:8} {2:>10} {3:>7} {4:>4} {5:>8}"
-    layout += " {7:>6} {8:>5} {9:>7} {10:>9} {11:>9}  {6}" if on_gpus else "  {6}"
-    heads = ["cell", "state", "episodes", "tokens", "GPUs", "hours", "what"]
-    rows = [layout.format(*heads, "start", "ranks", "engines", "a rank", "disk")]
-    for line in cells:
-        spec, guess = line.job.spec, line.estimate
-        rows.append(
-            layout.format(
-                line.job.id,
-                store._state_name(line.job.state),
-                f"{spec.episodes} x {spec.max_turns}",
-                _count_text(guess.prompt_tokens + guess.sampled_tokens),
-                guess.gpus or "-",
-                _hours_text(guess),
-                line.job.title,
-                *_node_texts(line),
-            )
-        )
-    table, rows = rows, []
-    owed = sum(line.job.state == "owed" for line in cells)
-    sums = _sum_unfinished(found, gpu_price)
-    further = f", with {sums['evaluations']} further evaluations" if sums["evaluations"] else ""
-    rows.append(
-        f"{owed} of {len(cells)} cells are pending; "
-        f"all {sums['cells']} that are not done{further}: "
-        f"at most {sums['turns']:,} turns of evaluation, "
-        f"about {_count_text(sums['tokens'])} tokens, "
-        f"{sums['gpu_hours']:,.0f} GPU hours, {sums['core_hours']:,.2f} core hours, "
-        f"${sums['usd']:,.2f}"
-    )
-    if builds := sums["models_to_build"]:
-        named = ", ".join(f"{name} ({hours * 60:.1f} min)" for name, hours in builds.items())
-        rows.append(f"these hours include models that are built once from their recipes: {named}")
-    if on_gpus:
-        fit = sum(line.job.fits for line in cells)
-        rows.append(
-            f"on {node.machine}: {fit} of {len(cells)} cells fit, and take "
-            f"{sums['node_hours']:,.1f} hours; disk: {size_text(sums['peak_bytes'])} at most, "
-            f"{size_text(sums['kept_bytes'])} at the end, {size_text(store.free_bytes(runs))} free"
-        )
-        if sums["peak_bytes"] > store.free_bytes(runs):
-            rows.append(f"warning: {runs} has too little room; name a larger disk with --runs")
-    if spread := [line.estimate for line in cells if line.job.trains and line.estimate.gpus > 1]:
-        rows.append(
-            f"{len(spread)} cells train on several GPUs and are then evaluated on one, which takes "
-            f"up to {max(guess.evaluation_hours for guess in spread):,.1f} hours a cell"
-        )
-    plans = [line.job.memory for line in cells if line.job.memory and line.job.fits]
-    if short := [plan.longest_row for plan in plans if not plan.fits_every_row]:
-        rows.append(
-            f"in {len(short)} cells (!) the longest episodes do not fit a rank and are not learned "
-            f"from whole; rows of {min(short):,} tokens fit in all"
-        )
-    if any(estimate_tokens(line.job.spec) for line in cells):
-        table = _sum_by_family(cells) if len(cells) > _MOST_LISTED else table
-        return "\n".join([*table, PROTOCOL_ASSUMPTIONS, *rows])
-    return "\n".join([*rows, *table, assumptions(any(line.job.rehearsal for line in found))])
-
-
-def _sum_by_family(cells: Sequence[Line]) -> list[str]:
-    """Return a table with one line for each player and family of games."""
-    groups: dict[str, list[Line]] = {}
-    for line in cells:
-        spec = line.job.spec
-        groups.setdefault(f"{spec._shown_player} on {find(spec.env).family}", []).append(line)
-    layout = "{:>5} {:>7} {:>7}  {}"
-    rows = [layout.format("cells", "pending", "tokens", "what")]
-    for name, group in groups.items():
-        pending = sum(line.job.state == "owed" for line in group)
-        tokens = sum(line.estimate.prompt_tokens + line.estimate.sampled_tokens for line in group)
-        rows.append(layout.format(len(group), pending, _count_text(tokens), name))
-    return [*rows, "--json lists every cell."]
-
-
-def _node_texts(line: Line) -> list[str]:
-    """Return a cell's first hour, the GPUs of its ranks and engines, a rank's peak, its disk."""
-    memory, peak = line.job.memory, disk_use(line.job).peak
-    mark = "!" if memory and not memory.fits_every_row else ""
-    return [
-        f"{line.bookings[0].start:,.0f}" if line.bookings else "-",
-        *map(_devices_text, _roles(line).values()),
-        mark + size_text(memory.learner_bytes) if memory else "-",
-        size_text(peak) if peak else "-",
-    ]
-
-
-def _roles(line: Line) -> dict[str, Sequence[str]]:
-    trainings = (booking.devices for booking in line.bookings if booking.trains)
-    return line.job.need.roles(next(trainings, ()))
-
-
-def _devices_text(devices: Sequence[str]) -> str:
-    """Return GPUs with commas between, or as ``2-7`` where their numbers follow one another."""
-    if len(devices) > 1 and devices[0].isdigit():
-        numbers = range(int(devices[0]), int(devices[0]) + len(devices))
-        if list(devices) == list(map(str, numbers)):
-            return f"{devices[0]}-{devices[-1]}"
-    return ",".join(devices) or "-"
-
-
-def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
-    """Return the plan for JSON: ``cells``, ``left`` (sums over cells not done), ``assumptions``."""
-    cells = [
-        {
-            "id": line.job.id,
-            "state": line.job.state,
-            "reason": line.job.reason,
-            "command": line.job.command,
-            "changed": line.job.changed,
-            "other_defaults": line.job.other_defaults,
-            "title": line.job.spec._json_title(line.job.title),
-            "algorithm": line.job.spec.player,
-            "env": line.job.spec.env,
-            "model": line.job.spec.model,
-            "seed": line.job.spec.seed,
-            "episodes": line.job.spec.episodes,
-            "max_turns": line.job.spec.max_turns,
-            "prompt_tokens": round(line.estimate.prompt_tokens),
-            "sampled_tokens": round(line.estimate.sampled_tokens),
-            "trained_tokens": round(line.estimate.trained_tokens),
-            "gpus": line.estimate.gpus,
-            "hours": line.estimate.hours,
-            "measured": line.estimate.measured,
-            "usd": round(line.usd(gpu_price), 6),
-            "source": line.job.source or None,
-            "fits": line.job.fits,
-            **_roles(line),
-            "bookings": [booking._asdict() for booking in line.bookings],
-            "learner_bytes": line.job.memory and line.job.memory.learner,
-            "engine_bytes": line.job.memory and line.job.memory.engine,
-            "disk_bytes": disk_use(line.job)._asdict(),
-            "rehearsal": line.job.rehearsal and line.job.rehearsal.as_data(),
-        }
-        for line in found
-    ]
-    left = _sum_unfinished(found, gpu_price)
-    rehearsed = any(line.job.rehearsal for line in found)
-    return {"cells": cells, "left": left, "assumptions": assumptions(rehearsed)}
-
-
-def _sum_unfinished(plan: Sequence[Line], gpu_price: float) -> Mapping[str, Any]:
-    left = [line for line in plan if line.job.state != "done"]
-    guesses = [line.estimate for line in left]
-    booked = [(booking, line.job) for line in left for booking in line.bookings]
-    trainings = [(booking, disk_use(job)) for booking, job in booked if booking.trains]
-    on_disk = (
-        sum(
-            disk.peak if booking.end > last.start else disk.kept
-            for booking, disk in trainings
-            if booking.start <= last.start
-        )
-        for last, _ in trainings
-    )
-    builds = _hours_to_build([line.job.spec for line in left])
-    on_cores = [guess.hours or 0.0 for guess in guesses if guess.gpus == 0]
-    return {
-        "cells": sum(not line.job.source for line in left),
-        "evaluations": sum(bool(line.job.source) for line in left),
-        "node_hours": max((booking.end for booking, _ in booked), default=0.0),
-        "peak_bytes": max(on_disk, default=0),
-        "kept_bytes": sum(disk.kept for _, disk in trainings),
-        "turns": sum(line.job.spec.episodes * line.job.spec.max_turns for line in left),
-        "tokens": sum(guess.prompt_tokens + guess.sampled_tokens for guess in guesses),
-        "gpu_hours": sum(guess.gpu_hours for guess in guesses),
-        "core_hours": sum(on_cores) + sum(builds.values()),
-        "models_to_build": builds,
-        "usd": sum(line.usd(gpu_price) for line in left),
-    }
-
-
-def _hours_to_build(specs: Sequence[CellSpec]) -> dict[str, float]:
+def estimate_build_hours(specs: Sequence[CellSpec]) -> dict[str, float]:
     """Return the core hours of each model of ``specs`` that is still to be built from a recipe."""
     models = {
         model_of(spec, training_settings(spec) if spec.is_trained and not spec.model else None)
@@ -777,18 +342,3 @@ def _hours_to_build(specs: Sequence[CellSpec]) -> dict[str, float]:
         for model, recipe in recipes.items()
         if recipe and not recipe.folder.is_dir()
     }
-
-
-def _count_text(number: float) -> str:
-    """Return a token count in four or five characters."""
-    for unit, size in (("B", 1e9), ("M", 1e6), ("k", 1e3)):
-        if number >= size:
-            return f"{number / size:.3g}{unit}"
-    return f"{number:.0f}"
-
-
-def _hours_text(guess: Estimate) -> str:
-    if guess.hours is None:
-        return "?"
-    text = f"{guess.hours:.1f}" if guess.hours >= 0.1 else f"{guess.hours * 60:.1f} min"
-    return text + ("*" if guess.measured else "")

@@ -14,8 +14,9 @@ from pz_agents.models.prices import Price, parse_price, price_of
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, cell_id
 from pz_bench.cli import main
-from pz_bench.runner import Job, estimates
-from pz_bench.runner.estimates import Limits, estimate
+from pz_bench.runner import Job, limits
+from pz_bench.runner.estimates import estimate
+from pz_bench.runner.limits import Limits
 from pz_envs.errors import ConfigError
 from tests.support.strict_server import StrictServer
 
@@ -70,7 +71,7 @@ def test_the_command_line_s_price_wins_over_the_matrix_s_of_the_same_glob(tmp_pa
 def test_a_cell_has_spent_the_tokens_of_its_episodes_at_their_price(tmp_path, make_cell):
     job = keep(tmp_path, make_cell("zeroshot", COUNTDOWN, [1, 0], model=API, tokens=1000))
     price = Price(read=2.0, write=10.0)
-    found = estimates.spent(tmp_path, job, estimate(job.spec), price, gpu_price=0.0)
+    found = limits.spent(tmp_path, job, estimate(job.spec), price, gpu_price=0.0)
     # Two episodes of 10,000 prompt and 1,000 sampled tokens, four turns each; half an hour.
     assert found.usd == pytest.approx(20_000 * 2e-6 + 2_000 * 10e-6)
     assert (found.tokens, found.steps, found.hours) == (22_000, 8, 0.5)
@@ -82,27 +83,27 @@ def test_a_priced_model_reads_its_whole_context_every_turn():
     price = Price(read=1e6, write=0.0)
     once, again = guess.prompt_tokens, guess.sampled_tokens
     # Half of 8 turns: contexts of 1, 2, 3, 4 quarters of all that is ever added.
-    expected = estimates.expected(spec, guess, price, 0.0)
+    expected = limits.expected(spec, guess, price, 0.0)
     assert expected.usd == pytest.approx((once + again) * (1 + 2 + 3 + 4) / 4)
 
 
 def test_a_cell_without_a_price_costs_its_gpu_hours(make_cell):
     spec = CellSpec(algorithm="zeroshot", env=COUNTDOWN, model="Qwen/Qwen2.5-7B-Instruct")
     guess = estimate(spec)
-    assert estimates.expected(spec, guess, None, 3.0).usd == pytest.approx(3.0 * guess.gpu_hours)
+    assert limits.expected(spec, guess, None, 3.0).usd == pytest.approx(3.0 * guess.gpu_hours)
     free = CellSpec(algorithm="random", env=COUNTDOWN)
-    assert estimates.expected(free, estimate(free), None, 3.0).usd == 0
+    assert limits.expected(free, estimate(free), None, 3.0).usd == 0
 
 
 def test_a_cell_is_not_started_when_it_would_go_beyond_the_limit(tmp_path, make_cell):
     price = Price(read=0.0, write=1.0)
     done = keep(tmp_path, make_cell("zeroshot", COUNTDOWN, [1, 0], model=API, tokens=500_000))
     waiting = job_of(make_cell("zeroshot", COUNTDOWN, [], seed=1, episodes=2, model=API))
-    own = estimates.expected(waiting.spec, estimate(waiting.spec), price, 0.0).usd
+    own = limits.expected(waiting.spec, estimate(waiting.spec), price, 0.0).usd
     jobs, prices = [done, waiting], {"gpt-*": price}
 
-    def reason(usd, **limits):
-        may_not = estimates.gate(tmp_path, jobs, Limits(usd=usd, **limits), prices, 0.0)
+    def reason(usd, **others):
+        may_not = limits.gate(tmp_path, jobs, Limits(usd=usd, **others), prices, 0.0)
         return may_not(waiting)
 
     assert reason(1.0 + 1.01 * own) is None
@@ -116,10 +117,8 @@ def test_a_running_cell_holds_back_what_it_is_estimated_to_take(tmp_path, make_c
         job_of(make_cell("zeroshot", COUNTDOWN, [], seed=seed, episodes=2, model=API))
         for seed in (0, 1)
     ]
-    own = estimates.expected(jobs[0].spec, estimate(jobs[0].spec), Price(read=0, write=1), 0.0).usd
-    may_not = estimates.gate(
-        tmp_path, jobs, Limits(usd=1.5 * own), {"*": Price(read=0, write=1)}, 0.0
-    )
+    own = limits.expected(jobs[0].spec, estimate(jobs[0].spec), Price(read=0, write=1), 0.0).usd
+    may_not = limits.gate(tmp_path, jobs, Limits(usd=1.5 * own), {"*": Price(read=0, write=1)}, 0.0)
     assert may_not(jobs[0]) is None
     jobs[0].state = "running"
     assert may_not(jobs[1]) is not None
@@ -132,16 +131,16 @@ def test_asking_about_every_cell_of_a_study_looks_at_each_a_few_times(
 ):
     looked = Counter()
 
-    def spent(runs, job, *rest, spent=estimates.spent):
+    def spent(runs, job, *rest, spent=limits.spent):
         looked[job.id] += 1
         return spent(runs, job, *rest)
 
-    monkeypatch.setattr(estimates, "spent", spent)
+    monkeypatch.setattr(limits, "spent", spent)
     cell = make_cell("random", COUNTDOWN, [], episodes=2)
     jobs = [
         Job(cell.spec, str(number), {}, "owed" if number % 2 else "done") for number in range(60)
     ]
-    may_not = estimates.gate(tmp_path, jobs, Limits(steps=1e9), {}, 0.0)
+    may_not = limits.gate(tmp_path, jobs, Limits(steps=1e9), {}, 0.0)
     for job in jobs:
         if job.state == "owed":
             assert may_not(job) is None
@@ -183,8 +182,8 @@ def test_a_plan_shows_money_for_priced_models(tmp_path, monkeypatch, capsys):
 def test_dollars_cannot_be_limited_for_a_served_model_without_a_price(tmp_path, make_cell):
     jobs = [job_of(make_cell("zeroshot", COUNTDOWN, [], model=API))]
     with pytest.raises(ConfigError, match="--price 'gpt-4o-mini=READ,WRITE'"):
-        estimates.gate(tmp_path, jobs, Limits(usd=1), {"other": Price(read=1, write=1)}, 0.0)
-    estimates.gate(tmp_path, jobs, Limits(tokens=1), {}, 0.0)
+        limits.gate(tmp_path, jobs, Limits(usd=1), {"other": Price(read=1, write=1)}, 0.0)
+    limits.gate(tmp_path, jobs, Limits(tokens=1), {}, 0.0)
 
 
 def test_cells_that_take_more_than_was_estimated_are_ended_together_at_the_limit(
@@ -222,17 +221,17 @@ def test_cells_that_take_more_than_was_estimated_are_ended_together_at_the_limit
         ]
         jobs = runner.plan(tmp_path, specs)
         price = {"m": Price(read=0, write=1)}
-        own = estimates.expected(specs[0], estimate(specs[0]), price["m"], 0.0).usd
+        own = limits.expected(specs[0], estimate(specs[0]), price["m"], 0.0).usd
         limit = 5.0
         assert 2 * own < limit < 2000 * 0.05
-        may_not = estimates.gate(tmp_path, jobs, Limits(usd=limit), price, 0.0)
+        may_not = limits.gate(tmp_path, jobs, Limits(usd=limit), price, 0.0)
         runner.run_jobs(tmp_path, jobs, workers=2, view=lambda *_: None, may_not=may_not)
         asked = len(server.seen)
     assert [job.state for job in jobs] == ["owed"] * 2
     assert "raise the limit" in jobs[0].reason
     total = sum(
-        estimates.spent(tmp_path, job, estimate(job.spec), price["m"], 0.0).usd for job in jobs
+        limits.spent(tmp_path, job, estimate(job.spec), price["m"], 0.0).usd for job in jobs
     )
     assert total == pytest.approx(asked * 0.05), "unfinished episodes were paid for too"
     assert limit <= total < 2 * limit
-    assert estimates.gate(tmp_path, jobs, Limits(usd=limit), price, 0.0)(jobs[0]) is not None
+    assert limits.gate(tmp_path, jobs, Limits(usd=limit), price, 0.0)(jobs[0]) is not None

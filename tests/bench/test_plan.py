@@ -13,7 +13,7 @@ from pz_agents.learner.memory import Machine
 from pz_bench import cli
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import BUILT_IN, expand, load_matrix
-from pz_bench.runner import estimates, unavailable
+from pz_bench.runner import estimates, limits, unavailable
 
 ADJUSTED = """
 name: adjusted
@@ -110,7 +110,7 @@ def test_evaluation_s_tokens_are_told_apart_from_training_s():
     assert trained.sampled_tokens > 10 * trained.evaluated_sampled_tokens > 0
     # What a limit of a matrix counts is evaluation's.
     counted = trained.evaluated_prompt_tokens + trained.evaluated_sampled_tokens
-    assert estimates.expected(spec, trained, None, 0.0).tokens == counted
+    assert limits.expected(spec, trained, None, 0.0).tokens == counted
 
 
 def test_every_algorithm_that_reflects_is_estimated_with_its_reflections(monkeypatch):

@@ -6,7 +6,7 @@ import pytest
 
 from pz_bench import store
 from pz_bench.cell import CellSpec, cell_id, training_settings
-from pz_bench.runner import Job, estimates
+from pz_bench.runner import Job, estimates, limits
 from pz_bench.runner.job import Need
 from pz_bench.runner.node import need_of
 from pz_bench.runner.training_time import estimate_training
@@ -63,7 +63,7 @@ def job_on_gpus():
 @pytest.mark.parametrize("on_cpu", [False, True])
 def test_a_dollar_limit_does_not_stop_a_cell_that_runs_on_a_cpu(tmp_path, on_cpu):
     job = job_on_gpus()
-    may_not = estimates.gate(tmp_path, [job], estimates.Limits(usd=0.01), {}, 2.5, on_cpu=on_cpu)
+    may_not = limits.gate(tmp_path, [job], limits.Limits(usd=0.01), {}, 2.5, on_cpu=on_cpu)
     assert (may_not(job) is None) == on_cpu
 
 
@@ -72,4 +72,4 @@ def test_a_finished_cell_costs_the_gpu_hours_that_it_had(tmp_path, gpus, usd):
     job = job_on_gpus()
     folder = store.create_cell(tmp_path, job.spec, job.parts)
     store.finish_cell(folder, "done", seconds=3600.0, gpus=gpus)
-    assert estimates.spent(tmp_path, job, estimates.estimate(job.spec), None, 2.5).usd == usd
+    assert limits.spent(tmp_path, job, estimates.estimate(job.spec), None, 2.5).usd == usd

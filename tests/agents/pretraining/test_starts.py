@@ -18,7 +18,7 @@ from pz_agents.pretraining._teachers import blind_search, door_search, write_dri
 from pz_agents.prompting._short_report import AFTER, NOTHING_WRONG
 from pz_bench import runner
 from pz_bench.cell import CellSpec
-from pz_bench.runner import estimates
+from pz_bench.runner import plan_table
 from pz_bench.runner.node import USUAL, Node
 from pz_envs import ConfigError, make_env
 
@@ -139,7 +139,7 @@ def test_a_plan_counts_a_recipe_in_another_role_and_does_not_build_it(role, spec
         "prior": {"algorithm": "priorzero-planner", "train": {"language": {"model": spec}}},
     }
     jobs = runner.plan(tmp_path / "runs", [CellSpec(env="pz/NumberLine-v0", **values[role])])
-    left = estimates.as_data(estimates.lines(jobs, Node.of(USUAL), {}), 1.0)["left"]
+    left = plan_table.as_data(plan_table.lines(jobs, Node.of(USUAL), {}), 1.0)["left"]
     assert list(left["models_to_build"]) == ["recipe:line.json"]
     assert not find_recipe_model(spec).folder.exists()
 
@@ -150,8 +150,8 @@ def test_a_recipes_model_is_built_once_and_planned_alike_before_and_after(
     cell = CellSpec(algorithm="grpo", env="pz/NumberLine-v0", model=spec, train={"steps": 1})
 
     def plan():
-        lines = estimates.lines(runner.plan(tmp_path / "runs", [cell]), Node.of(USUAL), {})
-        return lines[0].job.id, estimates.as_data(lines, 1.0)["left"]
+        lines = plan_table.lines(runner.plan(tmp_path / "runs", [cell]), Node.of(USUAL), {})
+        return lines[0].job.id, plan_table.as_data(lines, 1.0)["left"]
 
     (first_id, before), record = plan(), read_play_record(spec)
     assert not find_recipe_model(spec).folder.exists()

@@ -1,0 +1,195 @@
+"""What cells cost, and what a matrix may spend as a whole.
+
+A done cell costs what its files say: tokens at the model's price, or GPU hours. A running cell
+costs its estimate, or what it has spent if that is more. A cell is started only while all of that
+and its own estimate fit the limits of the matrix. Estimates can be too low, so running cells are
+stopped as soon as what was really spent reaches a limit; they keep their episodes and stay pending.
+Cells of API models also check the limits before every request: see ``metering.py``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import pydantic
+
+from pz_agents.config import Settings
+from pz_agents.models.metering import Spending
+from pz_agents.models.prices import Price, price_of
+from pz_agents.training.spending import check_priced, read_bill
+from pz_bench import store
+from pz_bench.cell import CellSpec
+from pz_bench.runner.estimates import (
+    USED_TURNS,
+    Estimate,
+    estimate,
+)
+from pz_bench.runner.job import Job, Need
+from pz_bench.runner.metering import UNITS, api_models, bill_others, describe_stop
+from pz_bench.runner.protocol_tokens import estimate_tokens
+from pz_bench.store.spending import read_spending
+
+_SLACK = 1 + 1e-9  # sums of fractions are not exact in the last digits
+
+
+class Limits(Settings):
+    """What all cells of a matrix may spend together; None: as much as they need."""
+
+    usd: float | None = pydantic.Field(default=None, ge=0)
+    """Dollars, from the prices of models and of GPU hours."""
+
+    tokens: float | None = pydantic.Field(default=None, ge=0)
+    """Tokens read and written in evaluation, and by API models in training."""
+
+    steps: float | None = pydantic.Field(default=None, ge=0)
+    """Environment steps of evaluation."""
+
+    hours: float | None = pydantic.Field(default=None, ge=0)
+    """Wall clock of the cells' processes, added up."""
+
+
+class Cost(NamedTuple):
+    """What a cell costs, in the units of ``Limits``."""
+
+    usd: float = 0.0
+    tokens: float = 0.0
+    steps: float = 0.0
+    hours: float = 0.0
+
+
+def expected(spec: CellSpec, guess: Estimate, price: Price | None, gpu_price: float) -> Cost:
+    """Return what a cell is estimated to cost; a priced model reads its whole context each turn."""
+    turns = max(1.0, USED_TURNS * spec.max_turns)
+    reads, writes = guess.evaluated_prompt_tokens, guess.evaluated_sampled_tokens
+    most = float(spec.episodes * spec.max_tokens)
+    if estimate_tokens(spec):  # each prompt is counted whole already
+        turns, most = spec.max_turns, reads
+    elif price is not None:
+        # Turn k reads what the k turns before it added: the sum over k of an arithmetic row.
+        reads = (reads + writes) * (turns + 1) / 2
+    reads = min(reads, most) if spec.model else 0.0
+    usd = guess.gpu_hours * gpu_price
+    if price is not None:
+        usd = (reads * price.read + writes * price.write) / 1e6
+    return Cost(usd, reads + writes, spec.episodes * turns, guess.hours or 0.0)
+
+
+def spent(
+    runs: Path,
+    job: Job,
+    guess: Estimate,
+    price: Price | None,
+    gpu_price: float,
+    prices: Mapping[str, Price] = {},
+) -> Cost:
+    """Return what a cell has spent by its files; nothing where there are none.
+
+    Of a model behind a server that is what was asked of it, for unfinished episodes too.
+    A program's other models, and the API models of a training, count with their ``prices``.
+    """
+    folder = store.cell_folder(runs, job.id)
+    if not (folder / store.CELL).exists():
+        return Cost()
+    finished = store.read_totals(folder)
+    billed = read_spending(folder) or Spending(finished.prompt_tokens, finished.sampled_tokens)
+    cell = store.read_cell(folder)
+    running = job.seconds if job.state == "running" else 0.0
+    is_recorded = cell.gpu_seconds is not None and job.need.gpus
+    gpu_seconds = (cell.gpu_seconds or 0.0) if is_recorded else guess.gpus * cell.seconds
+    gpu_hours = (gpu_seconds + guess.gpus * running) / 3600
+    usd = gpu_hours * gpu_price if price is None else price.usd(billed)
+    tokens = float(billed.prompt_tokens + billed.sampled_tokens)
+    for other, other_price in bill_others(folder, job.spec, prices):
+        usd += other_price.usd(other) if other_price else 0.0
+        tokens += other.prompt_tokens + other.sampled_tokens
+    training = read_bill(folder / store.TRAIN)
+    usd += training.usd(prices) or 0.0
+    tokens += training.total.prompt_tokens + training.total.sampled_tokens
+    return Cost(usd, tokens, float(finished.turns), (cell.seconds + running) / 3600)
+
+
+def find_left(
+    runs: Path, jobs: Sequence[Job], limits: Limits, prices: Mapping[str, Price], gpu_price: float
+) -> dict[str, float]:
+    """Return the dollars and the tokens that ``jobs`` may still spend, where they are limited."""
+    kept = {job.id: job for job in jobs if not job.fresh}.values()
+    costs = [
+        spent(runs, job, estimate(job.spec), price_of(job.spec.model, prices), gpu_price, prices)
+        for job in kept
+    ]
+    return {
+        unit: limit * _SLACK - math.fsum(getattr(cost, unit) for cost in costs)
+        for unit in UNITS
+        if (limit := getattr(limits, unit)) is not None
+    }
+
+
+def gate(
+    runs: Path,
+    jobs: Sequence[Job],
+    limits: Limits,
+    prices: Mapping[str, Price],
+    gpu_price: float,
+    on_cpu: bool = False,
+) -> Callable[[Job], str | None]:
+    """Return a function that says why a job of ``jobs`` may not be started, or go on, else None.
+
+    It is asked before each start and, of jobs that run, now and then. The files of a job are read
+    again only while it runs.
+
+    Args:
+        runs: the store.
+        jobs: every job of the matrix; those done before count too.
+        limits: of all of them together.
+        prices: of models, by glob.
+        gpu_price: dollars for one GPU and one hour.
+        on_cpu: the machine has no GPU, so cells that would take one cost no GPU hours.
+
+    Raises:
+        ConfigError: dollars are limited, and a model behind a server has no price.
+    """
+    wanted = {name: most for name, most in limits.model_dump().items() if most is not None}
+    for model in (
+        {model for job in jobs for model in api_models(job.spec)} if "usd" in wanted else ()
+    ):
+        check_priced(model, prices)
+    costs: dict[str, Cost] = {}  # by job; of those that run, what it will be if that is more
+    started: dict[str, Job] = {}
+
+    def cost(job: Job, *, estimated: bool) -> Cost:
+        """Return what a job has taken; if ``estimated``, its estimate where that is more."""
+        guess = estimate(job.spec, need=Need() if on_cpu else job.need)
+        price = price_of(job.spec.model, prices)
+        so_far = spent(runs, job, guess, price, gpu_price, prices)
+        if not estimated or (job.spec.trains and not job.trains):  # the costly part is over
+            return so_far
+        return Cost(*map(max, so_far, expected(job.spec, guess, price, gpu_price)))
+
+    def may_not(job: Job) -> str | None:
+        if not wanted:
+            return None
+        if not costs:
+            costs.update({other.id: cost(other, estimated=False) for other in jobs})
+        running = job.state == "running"
+        for other in list(started.values()):
+            costs[other.id] = cost(other, estimated=other.state == "running" and not running)
+            if other.state not in ("running", "owed"):
+                del started[other.id]
+        total = costs if running else {**costs, job.id: cost(job, estimated=True)}
+        for unit, limit in wanted.items():
+            amount = math.fsum(getattr(part, unit) for part in total.values())
+            if amount > limit * _SLACK and running:
+                return describe_stop(unit, limit)
+            if amount > limit * _SLACK:
+                return (
+                    f"with this cell the study would have taken about {amount:,.4g} of "
+                    f"{limit:,.4g} {unit}; raise the limit to go on"
+                )
+        if not running:
+            costs[job.id], started[job.id] = total[job.id], job
+        return None
+
+    return may_not

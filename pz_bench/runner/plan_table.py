@@ -1,0 +1,302 @@
+"""What ``pz-bench plan`` prints: each cell's estimate and GPUs, as text or for JSON."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from pz_agents.learner.memory import size_text
+from pz_agents.models.prices import Price, price_of
+from pz_bench import store
+from pz_bench.runner.estimates import (
+    Estimate,
+    assumptions,
+    disk_use,
+    estimate,
+    estimate_build_hours,
+    estimate_learning_usd,
+    estimate_prior_usd,
+    find_prompt_tokens,
+    sister_key,
+    sisters,
+)
+from pz_bench.runner.job import Job
+from pz_bench.runner.limits import expected
+from pz_bench.runner.node import Node, Schedule
+from pz_bench.runner.protocol_tokens import PROTOCOL_ASSUMPTIONS, estimate_tokens
+from pz_envs.catalog import find
+
+_MOST_LISTED = 20
+"""Cells of a published protocol that a plan lists one by one."""
+
+
+class Booking(NamedTuple):
+    """GPUs that a cell has from hour ``start`` to hour ``end`` of a run, and if it ``trains``."""
+
+    start: float
+    end: float
+    devices: tuple[str, ...]
+    trains: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """One cell of the plan."""
+
+    job: Job
+    estimate: Estimate
+    price: Price | None = None
+    bookings: Sequence[Booking] = ()
+    served_usd: float = 0.0
+
+    def usd(self, gpu_price: float) -> float:
+        """Return what the cell is estimated to cost, in dollars."""
+        return expected(self.job.spec, self.estimate, self.price, gpu_price).usd + self.served_usd
+
+
+def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[Line]:
+    """Return the plan's lines in the order of ``jobs``; ``prices`` are those of a matrix."""
+    known = sisters([(job.spec, job.measured_seconds) for job in jobs if job.measured_seconds > 0])
+    prompts = {job.id: find_prompt_tokens(job) for job in jobs}
+    guesses = {
+        job.id: estimate(
+            job.spec, known.get(sister_key(job.spec)), job.need, prompts.get(job.source or job.id)
+        )
+        for job in jobs
+    }
+    bookings = _book(jobs, guesses, node)
+    return [
+        Line(
+            job,
+            guesses[job.id],
+            price_of(job.spec.model, prices),
+            bookings.get(job.id, ()),
+            estimate_prior_usd(job.spec, prices) + estimate_learning_usd(job.spec, prices),
+        )
+        for job in jobs
+    ]
+
+
+def _book(
+    jobs: Sequence[Job], guesses: Mapping[str, Estimate], node: Node
+) -> dict[str, list[Booking]]:
+    """Return the GPUs of each unfinished job that fits, if every job takes its estimated time."""
+    left = {
+        job.id: replace(job) for job in jobs if job.state != "done" and job.fits and job.need.gpus
+    }
+    schedule = Schedule(left.values(), node)
+    bookings: dict[str, list[Booking]] = {name: [] for name in left}
+    ends: list[tuple[float, str]] = []
+    now = 0.0
+    while True:
+        while job := schedule.take():
+            guess = guesses[job.id]
+            hours = guess.hours or 0.0
+            if job.spec.trains:
+                hours = hours - guess.evaluation_hours if job.trains else guess.evaluation_hours
+            bookings[job.id].append(Booking(now, now + hours, job.devices, job.trains))
+            heapq.heappush(ends, (now + hours, job.id))
+        if not ends:
+            return bookings
+        now, name = heapq.heappop(ends)
+        trained, left[name].trains = left[name].trains, False
+        schedule.release(left[name], again=trained)
+
+
+def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> str:
+    """Return the plan for a terminal; further evaluations are counted and have no line.
+
+    Args:
+        found: the plan.
+        gpu_price: dollars for one GPU and one hour.
+        node: what it was made for.
+        runs: the store.
+    """
+    cells = [line for line in found if not line.job.source]
+    on_gpus = any(line.estimate.gpus for line in cells)
+    layout = "{0:16}  {1:8} {2:>10} {3:>7} {4:>4} {5:>8}"
+    layout += " {7:>6} {8:>5} {9:>7} {10:>9} {11:>9}  {6}" if on_gpus else "  {6}"
+    heads = ["cell", "state", "episodes", "tokens", "GPUs", "hours", "what"]
+    rows = [layout.format(*heads, "start", "ranks", "engines", "a rank", "disk")]
+    for line in cells:
+        spec, guess = line.job.spec, line.estimate
+        rows.append(
+            layout.format(
+                line.job.id,
+                store._state_name(line.job.state),
+                f"{spec.episodes} x {spec.max_turns}",
+                _count_text(guess.prompt_tokens + guess.sampled_tokens),
+                guess.gpus or "-",
+                _hours_text(guess),
+                line.job.title,
+                *_node_texts(line),
+            )
+        )
+    table, rows = rows, []
+    owed = sum(line.job.state == "owed" for line in cells)
+    sums = _sum_unfinished(found, gpu_price)
+    further = f", with {sums['evaluations']} further evaluations" if sums["evaluations"] else ""
+    rows.append(
+        f"{owed} of {len(cells)} cells are pending; "
+        f"all {sums['cells']} that are not done{further}: "
+        f"at most {sums['turns']:,} turns of evaluation, "
+        f"about {_count_text(sums['tokens'])} tokens, "
+        f"{sums['gpu_hours']:,.0f} GPU hours, {sums['core_hours']:,.2f} core hours, "
+        f"${sums['usd']:,.2f}"
+    )
+    if builds := sums["models_to_build"]:
+        named = ", ".join(f"{name} ({hours * 60:.1f} min)" for name, hours in builds.items())
+        rows.append(f"these hours include models that are built once from their recipes: {named}")
+    if on_gpus:
+        fit = sum(line.job.fits for line in cells)
+        rows.append(
+            f"on {node.machine}: {fit} of {len(cells)} cells fit, and take "
+            f"{sums['node_hours']:,.1f} hours; disk: {size_text(sums['peak_bytes'])} at most, "
+            f"{size_text(sums['kept_bytes'])} at the end, {size_text(store.free_bytes(runs))} free"
+        )
+        if sums["peak_bytes"] > store.free_bytes(runs):
+            rows.append(f"warning: {runs} has too little room; name a larger disk with --runs")
+    if spread := [line.estimate for line in cells if line.job.trains and line.estimate.gpus > 1]:
+        rows.append(
+            f"{len(spread)} cells train on several GPUs and are then evaluated on one, which takes "
+            f"up to {max(guess.evaluation_hours for guess in spread):,.1f} hours a cell"
+        )
+    plans = [line.job.memory for line in cells if line.job.memory and line.job.fits]
+    if short := [plan.longest_row for plan in plans if not plan.fits_every_row]:
+        rows.append(
+            f"in {len(short)} cells (!) the longest episodes do not fit a rank and are not learned "
+            f"from whole; rows of {min(short):,} tokens fit in all"
+        )
+    if any(estimate_tokens(line.job.spec) for line in cells):
+        table = _sum_by_family(cells) if len(cells) > _MOST_LISTED else table
+        return "\n".join([*table, PROTOCOL_ASSUMPTIONS, *rows])
+    return "\n".join([*rows, *table, assumptions(any(line.job.rehearsal for line in found))])
+
+
+def _sum_by_family(cells: Sequence[Line]) -> list[str]:
+    """Return a table with one line for each player and family of games."""
+    groups: dict[str, list[Line]] = {}
+    for line in cells:
+        spec = line.job.spec
+        groups.setdefault(f"{spec._shown_player} on {find(spec.env).family}", []).append(line)
+    layout = "{:>5} {:>7} {:>7}  {}"
+    rows = [layout.format("cells", "pending", "tokens", "what")]
+    for name, group in groups.items():
+        pending = sum(line.job.state == "owed" for line in group)
+        tokens = sum(line.estimate.prompt_tokens + line.estimate.sampled_tokens for line in group)
+        rows.append(layout.format(len(group), pending, _count_text(tokens), name))
+    return [*rows, "--json lists every cell."]
+
+
+def _node_texts(line: Line) -> list[str]:
+    """Return a cell's first hour, the GPUs of its ranks and engines, a rank's peak, its disk."""
+    memory, peak = line.job.memory, disk_use(line.job).peak
+    mark = "!" if memory and not memory.fits_every_row else ""
+    return [
+        f"{line.bookings[0].start:,.0f}" if line.bookings else "-",
+        *map(_devices_text, _roles(line).values()),
+        mark + size_text(memory.learner_bytes) if memory else "-",
+        size_text(peak) if peak else "-",
+    ]
+
+
+def _roles(line: Line) -> dict[str, Sequence[str]]:
+    trainings = (booking.devices for booking in line.bookings if booking.trains)
+    return line.job.need.roles(next(trainings, ()))
+
+
+def _devices_text(devices: Sequence[str]) -> str:
+    """Return GPUs with commas between, or as ``2-7`` where their numbers follow one another."""
+    if len(devices) > 1 and devices[0].isdigit():
+        numbers = range(int(devices[0]), int(devices[0]) + len(devices))
+        if list(devices) == list(map(str, numbers)):
+            return f"{devices[0]}-{devices[-1]}"
+    return ",".join(devices) or "-"
+
+
+def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
+    """Return the plan for JSON: ``cells``, ``left`` (sums over cells not done), ``assumptions``."""
+    cells = [
+        {
+            "id": line.job.id,
+            "state": line.job.state,
+            "reason": line.job.reason,
+            "command": line.job.command,
+            "changed": line.job.changed,
+            "other_defaults": line.job.other_defaults,
+            "title": line.job.spec._json_title(line.job.title),
+            "algorithm": line.job.spec.player,
+            "env": line.job.spec.env,
+            "model": line.job.spec.model,
+            "seed": line.job.spec.seed,
+            "episodes": line.job.spec.episodes,
+            "max_turns": line.job.spec.max_turns,
+            "prompt_tokens": round(line.estimate.prompt_tokens),
+            "sampled_tokens": round(line.estimate.sampled_tokens),
+            "trained_tokens": round(line.estimate.trained_tokens),
+            "gpus": line.estimate.gpus,
+            "hours": line.estimate.hours,
+            "measured": line.estimate.measured,
+            "usd": round(line.usd(gpu_price), 6),
+            "source": line.job.source or None,
+            "fits": line.job.fits,
+            **_roles(line),
+            "bookings": [booking._asdict() for booking in line.bookings],
+            "learner_bytes": line.job.memory and line.job.memory.learner,
+            "engine_bytes": line.job.memory and line.job.memory.engine,
+            "disk_bytes": disk_use(line.job)._asdict(),
+            "rehearsal": line.job.rehearsal and line.job.rehearsal.as_data(),
+        }
+        for line in found
+    ]
+    left = _sum_unfinished(found, gpu_price)
+    rehearsed = any(line.job.rehearsal for line in found)
+    return {"cells": cells, "left": left, "assumptions": assumptions(rehearsed)}
+
+
+def _sum_unfinished(plan: Sequence[Line], gpu_price: float) -> Mapping[str, Any]:
+    left = [line for line in plan if line.job.state != "done"]
+    guesses = [line.estimate for line in left]
+    booked = [(booking, line.job) for line in left for booking in line.bookings]
+    trainings = [(booking, disk_use(job)) for booking, job in booked if booking.trains]
+    on_disk = (
+        sum(
+            disk.peak if booking.end > last.start else disk.kept
+            for booking, disk in trainings
+            if booking.start <= last.start
+        )
+        for last, _ in trainings
+    )
+    builds = estimate_build_hours([line.job.spec for line in left])
+    on_cores = [guess.hours or 0.0 for guess in guesses if guess.gpus == 0]
+    return {
+        "cells": sum(not line.job.source for line in left),
+        "evaluations": sum(bool(line.job.source) for line in left),
+        "node_hours": max((booking.end for booking, _ in booked), default=0.0),
+        "peak_bytes": max(on_disk, default=0),
+        "kept_bytes": sum(disk.kept for _, disk in trainings),
+        "turns": sum(line.job.spec.episodes * line.job.spec.max_turns for line in left),
+        "tokens": sum(guess.prompt_tokens + guess.sampled_tokens for guess in guesses),
+        "gpu_hours": sum(guess.gpu_hours for guess in guesses),
+        "core_hours": sum(on_cores) + sum(builds.values()),
+        "models_to_build": builds,
+        "usd": sum(line.usd(gpu_price) for line in left),
+    }
+
+
+def _count_text(number: float) -> str:
+    """Return a token count in four or five characters."""
+    for unit, size in (("B", 1e9), ("M", 1e6), ("k", 1e3)):
+        if number >= size:
+            return f"{number / size:.3g}{unit}"
+    return f"{number:.0f}"
+
+
+def _hours_text(guess: Estimate) -> str:
+    if guess.hours is None:
+        return "?"
+    text = f"{guess.hours:.1f}" if guess.hours >= 0.1 else f"{guess.hours * 60:.1f} min"
+    return text + ("*" if guess.measured else "")
