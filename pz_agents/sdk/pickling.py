@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 
 import cloudpickle
 
+from pz_agents._legacy.hashed_families import drop_new_fields
 from pz_agents._legacy.hashed_options import find_substitutes
 from pz_agents._legacy.names import HASHED_MODULES
 from pz_agents.sdk.imported_values import Variable
@@ -201,7 +202,7 @@ class Fingerprint:
             self._seen[id(value)] = len(self._seen), value  # kept alive, so that its id is its own
             for part, substitute in find_substitutes(value, as_of_0_4=self._as_of_0_4):
                 self._substitutes.setdefault(id(part), substitute)
-            self.add(self._parts(value))
+            self.add(self._parts(drop_new_fields(value)))
 
     def _is_reference(self, value: Any) -> bool:
         is_built_in = isinstance(value, type) and value.__module__ == "builtins"
