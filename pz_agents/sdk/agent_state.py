@@ -52,13 +52,18 @@ def find_code(agent: Any) -> Any:
     return code if inspect.isroutine(code) else type(code)
 
 
+def match_own_modules(agent: Any) -> Callable[[str], bool]:
+    """Return a test for the names of the agent's package and of the user's modules."""
+    package = (find_code(agent).__module__ or "").partition(".")[0]
+    return cache(lambda name: name.split(".")[0] == package or is_users(sys.modules.get(name)))
+
+
 def inspect_state(agent: Any, model: Any) -> State:
     """Return the state of ``agent``, without its language ``model``.
 
     Its own objects come first, then the nearest variables of its code: a notebook's may be many.
     """
-    package = (find_code(agent).__module__ or "").partition(".")[0]
-    is_yours = cache(lambda name: name.split(".")[0] == package or is_users(sys.modules.get(name)))
+    is_yours = match_own_modules(agent)
     seen = {id(item): item for item in (model, vars(builtins))}
     outlets = (*_OUTLETS, getattr(sys.modules.get("sqlite3"), "Connection", ()))
     own, of_code = deque([agent]), deque[Any]()
@@ -72,7 +77,7 @@ def inspect_state(agent: Any, model: Any) -> State:
         kind = type(item)  # `isinstance` would run the code of proxies
         if kind in (str, bytes, int, float, bool) or issubclass(kind, np.number):
             digest = hash((digest, item))
-        elif id(item) not in seen and not _is_foreign(item, is_yours):
+        elif id(item) not in seen and not is_foreign(item, is_yours):
             seen[id(item)] = item
             is_tensor = "torch" in sys.modules and issubclass(kind, sys.modules["torch"].Tensor)
             if issubclass(kind, random.Random | np.random.BitGenerator):
@@ -93,7 +98,7 @@ def inspect_state(agent: Any, model: Any) -> State:
     return state if state.large else state._replace(digest=digest)
 
 
-def _is_foreign(item: Any, is_yours: Callable[[str], bool]) -> bool:
+def is_foreign(item: Any, is_yours: Callable[[str], bool]) -> bool:
     """Return whether ``item`` is an environment, or code that is not the user's."""
     if issubclass(type(item), ModuleType):
         name = str(vars(item).get("__name__"))

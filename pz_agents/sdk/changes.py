@@ -4,7 +4,7 @@ The calls of the first episodes are recorded. If the agent's state differs after
 they are repeated: it has changed if it now acts otherwise, or asks its model something else. A
 cache changes the state and not the behaviour. A repetition gets its replies from the record and
 can send nothing, so it is free, and an API's varying replies do not matter. What it prints or
-writes is dropped (``sdk/muting.py``).
+writes is dropped (``sdk/muting.py``), and its variables are restored (``sdk/undoing.py``).
 
 Only a difference that every repetition shows counts. Programs are not judged, nor are agents that
 look into the live environment, or whose calls have effects that cannot be dropped.
@@ -38,6 +38,7 @@ from pz_agents.sdk.agent_state import (
     remember_generator,
 )
 from pz_agents.sdk.muting import mute
+from pz_agents.sdk.undoing import undo_changes
 from pz_agents.types import Episode, Trajectory, Turn
 
 CHANGED = (
@@ -114,10 +115,14 @@ class ChangeWatch:
         """Return whether the agent behaves otherwise than at first. It must not play afterwards."""
         try:
             state = inspect_state(self._agent, self._model)
+            if state.outlets or (state.digest is not None and state.digest == self._state.digest):
+                return False
+            with undo_changes(self._agent):
+                return self._always_differs(state)
         except Exception:  # foreign objects: the evaluation counts all the same
             return False
-        if state.outlets or (state.digest is not None and state.digest == self._state.digest):
-            return False
+
+    def _always_differs(self, state: State) -> bool:
         differences = set()
         for number in range(_REPETITIONS):
             for rewind in self._rewinds.values():

@@ -72,6 +72,51 @@ def test_a_function_with_a_global_memory_is_marked(tmp_path):
     assert is_marked(load_agent(f"{tmp_path}/mine.py"), concurrency=1)
 
 
+COUNTING = """
+import collections, dataclasses, numpy
+CALLS, LOG, SEEN, TABLE = 0, [], set(), numpy.zeros(2)
+COUNTS, LAST = collections.Counter(), collections.deque(maxlen=3)
+
+@dataclasses.dataclass(slots=True)
+class Slots:
+    calls: int = 0
+
+class Plain:
+    calls = 0
+
+SLOTS, PLAIN = Slots(), Plain()
+
+def make():
+    calls = 0
+    def count(step):
+        nonlocal calls
+        calls += step
+        return calls
+    return count
+
+count = make()
+
+def agent(observation, info):
+    global CALLS
+    CALLS, TABLE[0] = CALLS + 1, count(1)
+    SLOTS.calls = PLAIN.calls = Plain.calls = COUNTS[CALLS] = CALLS
+    LOG.append(CALLS), LAST.append(CALLS), SEEN.add(CALLS)
+    return info["admissible_commands"][CALLS > 20]
+
+agent.report = lambda: repr(
+    (CALLS, LOG, sorted(SEEN), TABLE, COUNTS, LAST, SLOTS, PLAIN.calls, Plain.calls, count(0))
+)
+"""
+
+
+def test_the_check_leaves_the_variables_of_modules_classes_and_closures_as_they_were(tmp_path):
+    (tmp_path / "mine.py").write_text(COUNTING)
+    agent, before = load_agent(f"{tmp_path}/mine.py:agent"), []
+    report = agent._function.report
+    assert is_marked(agent, concurrency=1, before_check=lambda: before.append(report()))
+    assert [report()] == before
+
+
 @pytest.mark.parametrize("rows", [0, 1_100_000])
 def test_memory_is_noticed_beside_a_generator_and_a_notebooks_data(rows, monkeypatch):
     monkeypatch.setitem(globals(), "DATA", [0] * rows)
