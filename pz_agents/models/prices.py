@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 import pydantic
 
@@ -60,6 +60,12 @@ def price_of(model: str | None, prices: Mapping[str, Price]) -> Price | None:
     """
     glob = None if model is None else _glob_of(model, prices)
     return None if glob is None else prices[glob]
+
+
+def sum_usd(costs: Sequence[tuple[Spending, Price | None]]) -> float | None:
+    """Return the dollars of each spending at its price, in all; None if one has no price."""
+    dollars = [price.usd(spending) for spending, price in costs if price]
+    return math.fsum(dollars) if len(dollars) == len(costs) else None
 
 
 def without_address(model: str) -> str:

@@ -23,7 +23,7 @@ import pydantic
 from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import LimitReachedError
 from pz_agents.models.metering import METER_VARIABLE, Spending, pass_on_meter, sum_spending
-from pz_agents.models.prices import Price, override_prices, price_of, without_address
+from pz_agents.models.prices import Price, override_prices, price_of, sum_usd, without_address
 from pz_agents.models.reply_log import LoggingMeter
 from pz_agents.training._run_files import read_json
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
@@ -55,12 +55,14 @@ class Bill(Settings):
 
     def usd(self, prices: Mapping[str, Price] = {}) -> float | None:
         """Return the dollars, at ``prices`` before its own; None if a model has no price."""
-        costs = []
-        for model, spending in self.models.items():
-            if (price := price_of(model, prices) or price_of(model, self.prices)) is None:
-                return None
-            costs.append(price.usd(spending))
-        return math.fsum(costs)
+        return sum_usd(self.list_costs(prices))
+
+    def list_costs(self, prices: Mapping[str, Price]) -> list[tuple[Spending, Price | None]]:
+        """Return each model's spending with its price, from ``prices`` before its own."""
+        return [
+            (spending, price_of(model, prices) or price_of(model, self.prices))
+            for model, spending in self.models.items()
+        ]
 
     def metrics(self) -> dict[str, float]:
         """Return the totals as metrics of a step; none in a run without an API model."""

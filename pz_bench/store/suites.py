@@ -9,7 +9,7 @@ from typing import Any
 
 from pz_agents.config import parse_settings
 from pz_agents.models.metering import Spending, sum_spending
-from pz_agents.models.prices import Price, price_of, without_address
+from pz_agents.models.prices import Price, sum_usd, without_address
 from pz_agents.training.spending import read_bill
 from pz_bench.cell import CellSpec
 from pz_bench.cell.places import is_replaced_by, with_paths_of
@@ -221,14 +221,15 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
     if (folder / CELL).exists():
         result = read_result(folder)
         if result.status == "done" or cell.reason is None:
-            spending, usd = _bill(folder, cell)
+            training = _list_training_costs(folder, cell)
+            costs = _list_evaluation_costs(folder, cell) + training
             return replace(
                 result,
                 spec=with_paths_of(result.spec, cell.spec),
                 episodes=tuple(map(without_transcript, result.episodes)),
-                spending=spending,
-                usd=usd,
-                training_usd=_bill_training(folder, cell),
+                spending=sum_spending(spent for spent, _ in costs) if costs else None,
+                usd=sum_usd(costs) if costs else None,
+                training_usd=sum_usd(training) if training else None,
                 superseded=cell.superseded,
                 findings=cell.findings,
                 other_defaults=cell.other_defaults,
@@ -237,32 +238,14 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
     return CellResult(cell.spec, cell.id, status=status, reason=cell.reason, command=cell.command)
 
 
-def _bill(folder: Path, cell: SuiteCell) -> tuple[Spending | None, float | None]:
-    """Return what all API models of a cell have billed, and its dollars if each has a price."""
+def _list_evaluation_costs(folder: Path, cell: SuiteCell) -> list[tuple[Spending, Price | None]]:
     prices = (("", cell.price), *cell.other_prices)
-    billed = [(spent, price) for model, price in prices if (spent := read_spending(folder, model))]
-    billed += _list_training_costs(folder, cell)
-    if not billed:
-        return None, None
-    dollars = [price.usd(spent) for spent, price in billed if price]
-    total = sum_spending(spent for spent, _ in billed)
-    return total, sum(dollars) if len(dollars) == len(billed) else None
-
-
-def _bill_training(folder: Path, cell: SuiteCell) -> float | None:
-    """Return the dollars of a cell's training; None without an API model, or without its price."""
-    billed = _list_training_costs(folder, cell)
-    dollars = [price.usd(spent) for spent, price in billed if price]
-    return sum(dollars) if billed and len(dollars) == len(billed) else None
+    return [(spent, price) for model, price in prices if (spent := read_spending(folder, model))]
 
 
 def _list_training_costs(folder: Path, cell: SuiteCell) -> list[tuple[Spending, Price | None]]:
-    bill = read_bill(folder / TRAIN)
     prices = {without_address(model): price for model, price in cell.other_prices if price}
-    return [
-        (spent, price_of(model, prices) or price_of(model, bill.prices))
-        for model, spent in bill.models.items()
-    ]
+    return read_bill(folder / TRAIN).list_costs(prices)
 
 
 def suite_path(runs: Path, name: str) -> Path:
