@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-from pz_envs.datasets import cache_dir
+from pz_envs.datasets import _cache_path
 from pz_envs.jericho.cache import CommandCache
 from pz_envs.jericho.engine import Listing
 
@@ -27,7 +27,7 @@ _searching: dict[tuple[int, bytes], threading.Lock] = {}
 
 def find_or_search(key: bytes, search: Callable[[], Listing]) -> Listing:
     """Return a state's list. Where another thread is searching for it, wait for that one."""
-    lists, lock = _open_lists(cache_dir() / "jericho/lists.sqlite", os.getpid())
+    lists, lock = _open_lists(_cache_path() / "jericho/lists.sqlite", os.getpid())
     try:
         with _searching.setdefault((os.getpid(), key), threading.Lock()):
             with lock:
