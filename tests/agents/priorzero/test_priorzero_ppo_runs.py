@@ -186,6 +186,7 @@ def values_of(folder, name):
 
 def early_and_late(folder, name):
     values = values_of(folder, name)
+    assert len(values) >= 6, "early and late would share steps"
     return np.mean(values[:3]), np.mean(values[-3:])
 
 
@@ -372,7 +373,7 @@ def test_a_true_game_on_ray_betters_both_halves(tmp_path, formed, seed, expect):
     given = {**MANY, **engine, "wm_llm_ratio": 0.5, "wm_training_mode": "parallel", "max_turns": 4}
     train(settings(formed, steps=1, seed=seed, **given), tmp_path)
     before = halves(tmp_path)
-    train(settings(formed, steps=6, seed=seed, **given), tmp_path)
+    train(settings(formed, steps=14, seed=seed, **given), tmp_path)
     after = halves(tmp_path)
     assert not any(same(before[name], after[name]) for name in ("world", "policy", "critic"))
     early, late = early_and_late(tmp_path, "train/wm_total_loss")

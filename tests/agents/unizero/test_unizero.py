@@ -112,20 +112,16 @@ def test_it_learns_a_house_that_chance_does_not_leave(tmp_path, seed, expect):
 
 @pytest.mark.slow
 @pytest.mark.sweep
-def test_shuffled_rewards_teach_nothing(tmp_path, seed, expect):
-    """The rewards of a step's episodes are dealt out anew over all their turns."""
-    random = np.random.default_rng(seed)
+def test_negated_rewards_teach_the_wrong_doors(tmp_path, seed, expect):
+    """Shuffled rewards are no control here: they pay for every turn, and so for the right door."""
 
-    def shuffled(segments):
-        rewards = [reward for each in segments for reward in each.rewards]
-        dealt = iter(random.permutation(rewards).tolist())
-        return [
-            replace(each, rewards=tuple(next(dealt) for _ in each.rewards)) for each in segments
-        ]
+    def negate(segments):
+        return [replace(each, rewards=tuple(-r for r in each.rewards)) for each in segments]
 
     folder = tmp_path / "run"
-    train(settings(**LEARNING, seed=seed), folder, alter=shuffled)
-    expect(late_reward(folder), "<", 0.9)
+    train(settings(**LEARNING, seed=seed), folder, alter=negate)
+    expect(abs(late_reward(folder)), "<", 1 / 3)  # what random play gets
+    expect(greedy_score(folder), "<", 1 / 3)
 
 
 def weights(folder):
