@@ -8,6 +8,7 @@ places apart stays, since then it is the place.
 
 from __future__ import annotations
 
+import logging
 import re
 from collections import Counter, defaultdict
 from collections.abc import Collection
@@ -18,22 +19,25 @@ from pz_agents.go_explore.visits import Visit
 _NUMBER = re.compile(r"(?:([^\W\d]+)[^\w.!?\n]*)?(\d+(?:[:.,]\d+)*)(?=[ %]*([^\W\d]*))")
 _FEWEST_CHANGES = 12
 
+_logger = logging.getLogger(__name__)
+
 
 class Counters:
-    """Watches the numbers in the places of a graph's visits.
+    """Watches the numbers in the places of a graph's visits. Unless it ``hides``, it only warns.
 
     Attributes:
-        found: the labels of the counters so far.
+        found: the labels of the hidden counters so far.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, hides: bool) -> None:
+        self._hides, self._has_warned = hides, False
         self.found: tuple[str, ...] = ()
         self._ruled_out: set[str] = set()
         self._watched: defaultdict[str, _Evidence] = defaultdict(_Evidence)
 
     def add(self, visit: Visit) -> None:
         """Compare a visit's numbers with those before it in its episode."""
-        if visit.ending or isinstance(visit.state, KeyedState):
+        if self._has_warned or visit.ending or isinstance(visit.state, KeyedState):
             return
         text = visit.state.place.partition(" ")[2]
         for label, match in _find_numbers(text).items():
@@ -44,9 +48,18 @@ class Counters:
             if evidence.has_repeated:
                 self._ruled_out.add(label)
                 del self._watched[label]
-            elif evidence.is_enough:
+            elif evidence.is_enough and self._hides:
                 self.found += (label,)
                 del self._watched[label]
+            elif evidence.is_enough:
+                self._has_warned = True
+                _logger.warning(
+                    "the number in `%s` changes with every command, so each turn is a new place. "
+                    "If it is a move counter, set frontier.ignore_counters=true, or with the "
+                    "preset `exploring`, exploring.ignore_counters=true",
+                    match[0],
+                )
+                return
 
     def hide(self, state: State) -> State:
         """Return a state as it is read now, which may have been recorded before a find."""

@@ -56,7 +56,8 @@ class StateGraph:
         settings = settings or ExploreSettings()
         kind = AdventureExperience if settings.adventure_rules else Experience
         self.known = kind(prior_power, settings.undo_weight)
-        self.counters = Counters()
+        hides = settings.ignore_counters
+        self.counters = Counters(hides=settings.adventure_rules if hides is None else hides)
         self.goals: dict[State, dict[tuple[float, str], Visit]] = {}
         self.rewards: dict[State, dict[str, Visit]] = defaultdict(dict)
         self.arrivals: Counter[tuple[float, str]] = Counter()

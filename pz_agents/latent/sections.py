@@ -29,6 +29,11 @@ class ExploreSettings(Settings):
     """A training episode may go on up to this turn, until its `patience` ends. The limit of
     evaluation and of the stored policy grows from `max_turns`, to 50 turns beyond the best path."""
 
+    ignore_counters: bool | None = None
+    """Where a place is the whole text, leave out numbers that change with every command, such as a
+    move counter. It harms a game in which such a number names the place, as a floor's does.
+    None: only with `adventure_rules`."""
+
     adventure_rules: bool = False
     """Rules of thumb for text adventures: open doors again, revisit places after a deed, bring
     treasures to where they pay, drop ballast, and plan anew where an edited path fails."""

@@ -19,7 +19,7 @@ ID_VERSION = "0.1.0"
 
 _LATER = {
     "language": ("propose", "proposals", "keep_replies"),
-    "frontier": ("grow_to", "direct_returns", "undo_weight", "adventure_rules"),
+    "frontier": ("grow_to", "direct_returns", "undo_weight", "ignore_counters", "adventure_rules"),
 }
 """Later settings in sections that trainers have too which ``id_settings.json`` does not list."""
 

@@ -54,9 +54,9 @@ class Road(TextEnv):
         return Outcome(f"Mile {self._at}.", self._at // 10, admissible_commands=("on",))
 
 
-def counters_in(text_of, *, commands="ab", turns=10):
+def counters_in(text_of, *, commands="ab", turns=10, ignores=True):
     """Return the counters of episodes that each repeat one command; a text is of both."""
-    graph = StateGraph()
+    graph = StateGraph(settings=ExploreSettings(ignore_counters=ignores))
     for command in commands:
         visit = None
         for turn in range(turns):
@@ -87,9 +87,18 @@ def test_a_number_stays_that_repeats_follows_the_command_or_alone_names_the_plac
     assert not counters_in(lambda turn, command: f"Round {turn}.")
 
 
+def test_by_default_a_rising_number_stays_in_the_place_with_one_warning(caplog):
+    ignores = ExploreSettings().ignore_counters
+    assert not counters_in(lambda turn, command: f"Floor {turn}. {command}", ignores=ignores)
+    [warning] = caplog.messages
+    assert "`Floor " in warning
+    assert "ignore_counters=true" in warning
+
+
 def test_a_game_with_a_move_counter_has_few_places_and_its_policy_wins(tmp_path, seed, expect):
     env = f"{__name__}:Timed"
     sizes = {"steps": 2, "turns_per_step": 200, "max_turns": 15, "verdict_episodes": 0}
+    sizes["frontier"] = {"ignore_counters": True}
     policy = pz_agents.train(algorithm="go-explore", env=env, out=tmp_path, seed=seed, **sizes)
     first, last = (line["frontier/places"] for line in read_metrics(tmp_path / "metrics.jsonl"))
     assert first == last <= 5 + 2 * 15  # the first two episodes did not know of the counter
