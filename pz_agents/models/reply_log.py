@@ -19,17 +19,28 @@ from pz_agents.models.protocol import Completion, GenerateRequest, Usage
 
 T = TypeVar("T")
 
+TRANSPORT_OPTIONS = {"context", "timeout", "retries", "concurrency", "key_env"}
+"""Options of an API model that need not name a file of its replies."""
+
 
 class LoggingMeter(Meter):
     """Appends each reply to the file ``log``; one that was there before answers one equal request.
 
-    ``prefix`` tells apart the relayed requests of models that share a file.
+    ``prefix`` tells apart the relayed requests of models that share a file. If the logs ``earlier``
+    are given, only their replies are used.
     """
 
-    def __init__(self, log: Path, total: Spending | None = None, prefix: str = "") -> None:
+    def __init__(
+        self,
+        log: Path,
+        total: Spending | None = None,
+        prefix: str = "",
+        *,
+        earlier: Iterable[Path] | None = None,
+    ) -> None:
         super().__init__(total)
         self._log, self._prefix = log, prefix
-        self._logged = _read_replies(log)
+        self._logged = _read_replies([log] if earlier is None else earlier)
         self._open = 0
 
     def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
@@ -84,10 +95,10 @@ def _keys_of(request: GenerateRequest, limits: Iterable[int]) -> Iterator[str]:
         yield digest.hexdigest()
 
 
-def _read_replies(path: Path) -> dict[str, list[Any]]:
+def _read_replies(paths: Iterable[Path]) -> dict[str, list[Any]]:
     """Return the logged replies by the key of their request. A broken line is asked for again."""
     replies: dict[str, list[Any]] = defaultdict(list)
-    for line in path.read_bytes().splitlines() if path.is_file() else ():
+    for line in b"\n".join(path.read_bytes() for path in paths if path.is_file()).splitlines():
         with contextlib.suppress(ValueError, TypeError, KeyError, RecursionError):
             key, values = json.loads(line)
             if "answer" in values:

@@ -323,8 +323,10 @@ class LanguagePrior:
         return model if isinstance(model, ServedModel) else None
 
     def _request_seed(self, moment: PriorInput, *attempt: int) -> int:
-        """Return a request's seed. A server gets the same in all runs, so kept replies fit."""
-        return derive_seed(0 if self._served_model else moment.seed, "prior", *attempt) % 2**31
+        """Return a request's seed. Where replies may be kept, it is the same in all runs."""
+        may_keep = self.settings.kind == "rank" or self.settings.keep_replies
+        seed = 0 if self._served_model and may_keep else moment.seed
+        return derive_seed(seed, "prior", *attempt) % 2**31
 
     def _generate_each(self, requests: Sequence[GenerateRequest]) -> Sequence[Completion | None]:
         """Return the reply to each request, or None where it failed."""
@@ -589,6 +591,10 @@ PRIORS: Mapping[str, type[LanguagePrior]] = {
 """The priors that ``language.kind`` can name."""
 
 
+def _keeps_replies(settings: LanguageSettings) -> bool:
+    return settings.kind == "rank" if settings.keep_replies is None else settings.keep_replies
+
+
 def make_prior(model: LanguageModel, settings: LanguageSettings) -> LanguagePrior:
     """Return the prior that ``settings.kind`` names, or that a server can answer.
 
@@ -600,11 +606,12 @@ def make_prior(model: LanguageModel, settings: LanguageSettings) -> LanguagePrio
         raise ConfigError(f"a prior of kind `{settings.kind}` exists only in a training run")
     settings = settings.as_asked()
     if isinstance(model, OpenAIModel) and is_served(settings.model) and settings.kind in PRIORS:
-        served = ServedModel(model, settings.model, keeps=settings.keep_replies)
+        served = ServedModel(model, settings.model, keeps=_keeps_replies(settings))
         scores = settings.kind in SCORING
         if not served.check(scores=scores) and scores:
             _logger.warning("%s gives no scores: taking language.kind=rank", model.name)
             settings = settings.as_ranking()
+            served = ServedModel(model, settings.model, keeps=_keeps_replies(settings))
         model = cast(LanguageModel, served)
     prior: LanguagePrior = (PRIORS.get(settings.kind) or load_object(settings.kind))(
         model, settings

@@ -64,9 +64,9 @@ class LanguageSettings(Settings):
     proposals: int = Field(default=8, ge=1, le=256)
     """Commands that the model is asked for at a time: as one ranked list with the kinds
     ``generate`` and ``rank``, and else as so many samples."""
-    keep_replies: bool = True
+    keep_replies: bool | None = None
     """Keep a served model's replies in pz's cache, and reuse them in every run that sends the same
-    request."""
+    request. None: only with the kind ``rank``."""
 
     @property
     def reasoning(self) -> bool:

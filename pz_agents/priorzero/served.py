@@ -26,12 +26,12 @@ from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.openai import OpenAIModel, parse_spec
 from pz_agents.models.openai.connection import OutOfTokensError
 from pz_agents.models.protocol import Completion, GenerateRequest
+from pz_agents.models.reply_log import TRANSPORT_OPTIONS
 from pz_agents.types import Ids, LogProbs
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import InfraError
 
-_TRANSPORT = {"tokenizer", "context", "timeout", "retries", "concurrency", "key_env"}
-"""Options that need not name a file of replies. The tokenizer is part of the model's identity."""
+_TRANSPORT = {*TRANSPORT_OPTIONS, "tokenizer"}  # the tokenizer is part of the model's identity
 
 _GREETING = [{"role": "user", "content": "Reply with the word OK."}]
 _GREETING_TOKENS = 16

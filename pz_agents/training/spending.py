@@ -14,9 +14,11 @@ import json
 import math
 import os
 import shutil
+import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qsl
 
 import pydantic
 
@@ -24,7 +26,7 @@ from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import LimitReachedError
 from pz_agents.models.metering import METER_VARIABLE, Spending, pass_on_meter, sum_spending
 from pz_agents.models.prices import Price, override_prices, price_of, sum_usd, without_address
-from pz_agents.models.reply_log import LoggingMeter
+from pz_agents.models.reply_log import TRANSPORT_OPTIONS, LoggingMeter
 from pz_agents.training._run_files import read_json
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.errors import ConfigError, PzError
@@ -103,8 +105,12 @@ class RunMeter(LoggingMeter):
         self._price = price_of(spec, self._terms.prices)
         if self._terms.max_usd is not None:
             check_priced(spec, self._terms.prices)
-        name = hashlib.sha256(spec.partition("?")[0].encode()).hexdigest()[:12]
-        super().__init__(self._folder / REPLIES / f"{name}.jsonl")
+        address, _, query = spec.partition("?")
+        options = sorted(pair for pair in parse_qsl(query) if pair[0] not in TRANSPORT_OPTIONS)
+        name = hashlib.sha256(f"{address} {options}".encode()).hexdigest()[:12]
+        # Each start has its own log: a model that is loaded twice must not replay its own replies.
+        log = self._folder / REPLIES / f"{name}-{run['start']}.jsonl"
+        super().__init__(log, earlier=sorted(set(log.parent.glob(f"{name}-*")) - {log}))
 
     def admit(self) -> None:
         """Raise ``LimitReachedError`` if the run may send no more requests."""
@@ -175,10 +181,8 @@ def meter_run(
     before = read_bill(folder)
     limit = before.max_usd if max_usd is None else max_usd
     given = {"max_usd": limit, "prices": override_prices(before.prices, prices)}
-    run = {"folder": place, "terms": parse_settings(Bill, given, "train").model_dump()}
-    with contextlib.suppress(OSError):  # whatever is wrong with the folder, the run reports it
-        (folder / _REFUSAL).unlink()
-    with pass_on_meter(kind, run):
+    terms = parse_settings(Bill, given, "train").model_dump()
+    with pass_on_meter(kind, {"folder": place, "terms": terms, "start": time.time_ns()}):
         yield
 
 
@@ -197,6 +201,11 @@ def check_no_refusal(folder: Path) -> None:
     """Raise ``LimitReachedError`` if a request was refused, even one whose error was caught."""
     if (folder / _REFUSAL).is_file():
         raise LimitReachedError((folder / _REFUSAL).read_text("utf-8"))
+
+
+def forget_refusal(folder: Path) -> None:
+    """Delete the note of a refused request. Only the holder of the run's lock may."""
+    (folder / _REFUSAL).unlink(missing_ok=True)
 
 
 def forget_replies(folder: Path) -> None:

@@ -59,6 +59,15 @@ def test_a_chat_api_with_the_kind_generate_keeps_its_linear_weights():
     assert np.exp(opinion.scores) == pytest.approx([2 / 3, 1 / 3])
 
 
+def test_the_kind_generate_asks_anew_in_each_run_and_with_its_seed():
+    with ChatPrior(ranks) as server:
+        for seed in (1, 1, 2):
+            moment = PriorInput("Room 0.", "", ("+", "-"), seed=seed)
+            prior_of(server.spec, kind="generate").score_actions([moment])
+    first, again, other = (body["seed"] for body in server.seen if "Room" in str(body))
+    assert first == again != other
+
+
 def scores(body):
     told = [None, *({str(token): {"logprob": -1.0}} for token in body["prompt"][1:])]
     return Refused({"choices": [{"text": "", "prompt_logprobs": told}]}, 200)
@@ -72,9 +81,9 @@ def writes_only(body):
 def test_a_server_with_token_ids_scores_if_it_can_and_is_not_asked_twice(answer, kind):
     with ChatPrior(answer) as server:
         spec = f"{server.spec}?tokenizer={tiny_folder()}"
-        prior = prior_of(spec)
+        prior = prior_of(spec, keep_replies=True)
         first, asked = prior.score_actions(MOMENTS), len(server.seen)
-        again = prior_of(spec).score_actions(MOMENTS)
+        again = prior_of(spec, keep_replies=True).score_actions(MOMENTS)
     assert prior.settings.kind == kind
     assert len(server.seen) - asked == 2 * (kind == "rank")  # it may score by now
     assert [list(one.scores) for one in again] == [list(one.scores) for one in first]

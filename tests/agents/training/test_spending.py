@@ -11,7 +11,7 @@ from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.metering import METER_VARIABLE
 from pz_agents.models.prices import Price
 from pz_agents.training.metrics import read_metrics
-from pz_agents.training.spending import meter_run, read_bill
+from pz_agents.training.spending import check_no_refusal, meter_run, read_bill
 from pz_envs.errors import ConfigError, DataError
 from tests.support.strict_server import StrictServer
 
@@ -50,6 +50,23 @@ def test_the_limit_and_the_bill_are_kept_and_logged_replies_are_free(tmp_path):
     assert read_bill(tmp_path).usd() == pytest.approx(0.03)
     assert METER_VARIABLE not in os.environ
     assert "127.0.0.1" not in (tmp_path / "spending.json").read_text()
+
+
+def test_only_a_later_start_with_the_same_options_gets_a_logged_reply(tmp_path):
+    starts = [(["low", "low"], 2), (["high"], 3), (["low&timeout=9"], 3)]
+    with StrictServer(usage=USAGE) as api:
+        for efforts, requests in starts:
+            with meter_run(tmp_path):
+                for effort in efforts:
+                    ask(load_model(f"{api.spec}?reasoning_effort={effort}"), 0)
+            assert len(api.seen) == requests
+
+
+def test_a_command_that_only_looks_at_a_run_leaves_its_refusal(tmp_path):
+    with StrictServer() as api, meter_run(tmp_path, 0.0, CENT), pytest.raises(LimitReachedError):
+        ask(load_model(api.spec), 0)
+    with meter_run(tmp_path), pytest.raises(LimitReachedError):
+        check_no_refusal(tmp_path)
 
 
 def test_a_model_that_was_loaded_before_is_billed_to_each_run_that_asks_it(tmp_path):
