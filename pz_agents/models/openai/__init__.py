@@ -204,6 +204,7 @@ class OpenAIModel(ChatModel):
             url,
             timeout=settings.timeout if "timeout" in settings.model_fields_set else None,
             retries=settings.retries,
+            timeout_retries=settings.retries if "retries" in settings.model_fields_set else 1,
             left_out=self._left_out,
             key_env=settings.key_env,
         )

@@ -64,7 +64,8 @@ class TooLongError(RefusedError):
 class Connection:
     """The model ``name`` at ``url``; ``left_out`` are adaptable fields that are never sent.
 
-    Without a ``timeout``, the time for one try grows with the request's token limit.
+    Without a ``timeout``, the time for one try grows with the request's token limit. Of the
+    ``retries``, at most ``timeout_retries`` follow a timeout, since the server may bill those.
 
     Raises:
         ConfigError: the package ``openai`` is not installed.
@@ -78,12 +79,13 @@ class Connection:
         *,
         timeout: float | None,
         retries: int,
+        timeout_retries: int,
         left_out: frozenset[str],
         key_env: str,
     ) -> None:
         if key_env != USUAL_KEY and not os.environ.get(key_env):
             raise ModelError(f"key_env={key_env}: that environment variable is not set")
-        self._key_env = key_env
+        self._key_env, self._timeout_retries = key_env, timeout_retries
         self._openai = require("openai", "pz-agents[openai]")
         self._name, self._url, self._timeout, self._retries = name, url, timeout, retries
         raise_open_file_limit()  # a connection for each request in flight
@@ -201,7 +203,7 @@ class Connection:
             if type(error.__cause__).__name__ == "ReadTimeout":  # the server has got it
                 bill(meter, record, Spending(record.sent_tokens, limit or 0, requests=1))
                 tries.timeouts += 1
-            if tries.failures == self._retries or tries.timeouts > 1:
+            if tries.failures == self._retries or tries.timeouts > self._timeout_retries:
                 record.refusal = "passing"
                 raise ModelError(self._describe_silence(error, timeout, tries)) from error
             return None, 503, Refusal(None, "")

@@ -73,6 +73,9 @@ _NO_ACCOUNT = re.compile(
 )
 _GO_TIMEOUT = re.compile(r"context (?:deadline exceeded|cancell?ed)", re.IGNORECASE)
 """What gateways written in Go say of any timeout."""
+_TEMPLATE_REFUSAL = re.compile(r"\brole (?:is )?not supported|\broles must alternate", re.I)
+"""What chat templates raise. Some servers pass it on with status 500."""
+_LONG_INPUT = re.compile(r"\b(?:input|prompt)\b[^.]{0,30}\bexceeds\b[^.]{0,30}\bcontext", re.I)
 _OF_TOKENS = re.compile(r"context[ _](?:length|size|window)|\btokens\b|n_ctx", re.IGNORECASE)
 _OF_RATE = re.compile(
     r"\brate\b|quota|\bper (?:sec|min|hour|day)|\btp[md]\b|\btimed? ?out", re.IGNORECASE
@@ -270,6 +273,8 @@ def classify(status: int, refusal: Refusal) -> Kind:
         if is_over_quota(refusal):
             return "too_long"
         return "no_access" if is_spent(refusal) else "passing"
+    if status == 500 and _TEMPLATE_REFUSAL.search(refusal.text):
+        return "wrong_request"
     if status >= 500 or status in _PASSING:
         return "too_long" if _names_context(refusal) else "passing"
     if status in (401, 402, 404):
@@ -290,7 +295,8 @@ def _names_context(refusal: Refusal) -> bool:
     """Return whether a refusal surely names the length of a context, and no other limit."""
     text = f"{refusal.text} {' '.join(name for name, _ in _leaves(refusal.body))}"
     is_other = _GO_TIMEOUT.search(refusal.text) or _OF_RATE.search(refusal.text)
-    return bool(_OF_TOKENS.search(text) and not is_other and context_length(refusal))
+    is_sure = context_length(refusal) or _LONG_INPUT.search(refusal.text)
+    return bool(_OF_TOKENS.search(text) and not is_other and is_sure)
 
 
 def context_length(refusal: Refusal) -> int | None:

@@ -91,4 +91,9 @@ def _cut_choice(choice: Choice, stops: list[str]) -> Choice:
     message = {name: value for name, value in message.items() if name != OUTPUT_ITEMS}
     stop = find_stop(text, stops)
     ending = {"finish_reason": "stop", "stop_reason": stop.text} if stop else {}
+    if isinstance(log_probs := choice.get("logprobs"), Mapping) and log_probs.get("content"):
+        tokens, excess = list(objects_in(log_probs["content"])), len(text) - len(kept)
+        while tokens and (excess := excess - len(str(tokens[-1].get("token", "")))) >= 0:
+            tokens.pop()  # from the end, since the tokens of a thought may come first
+        choice = {**choice, "logprobs": {**log_probs, "content": tokens}}
     return {**choice, "message": {**message, "content": kept}, **ending}

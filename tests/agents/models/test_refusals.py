@@ -37,6 +37,9 @@ def ask(model, turns=1, tokens=64, **options):
         (429, "the load balancer has suspended new connections", "passing"),
         (500, "the request exceeds the available context size (4096 tokens)", "too_long"),
         (429, "Request too large on tokens per min: Limit 30000", "too_long"),
+        (500, "the input length exceeds the context length", "too_long"),
+        (500, "System role not supported", "wrong_request"),
+        (500, "Conversation roles must alternate user/assistant/user/...", "wrong_request"),
         (413, "<html>Entity</html>", "too_long"),
         (400, "Your credit balance is too low to access the API.", "no_access"),
         (400, "You have reached your specified API usage limits.", "no_access"),
@@ -114,14 +117,15 @@ def test_a_long_reply_may_take_longer(option, tokens, seconds):
     assert float(server.headers["x-stainless-read-timeout"]) == seconds
 
 
-def test_a_reply_that_takes_too_long_is_paid_for_twice_at_most():
+@pytest.mark.parametrize(("option", "tries"), [("", 2), ("&retries=2", 3)])
+def test_a_timeout_is_repeated_once_unless_retries_are_given(option, tries):
     given_up = threading.Event()
     with StrictServer(lambda body: given_up.wait(60) and None) as server:
-        model = load_model(f"{server.spec}?timeout=0.3")
+        model = load_model(f"{server.spec}?timeout=0.3{option}")
         with pytest.raises(ModelError, match="did not answer"):
             ask(model)
         given_up.set()
-    assert model.meter.total.requests == 2
+    assert model.meter.total.requests == tries
 
 
 def test_a_servers_own_preamble_is_not_taken_for_a_dense_tokenizer():
