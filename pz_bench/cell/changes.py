@@ -29,6 +29,7 @@ from pz_bench.cell.spec import Spec
 from pz_bench.cell.training import plays_trained_in_program
 from pz_envs._records.splits import SPLIT_RULE
 from pz_envs.catalog import find, find_family
+from pz_envs.errors import ConfigError
 
 
 class Effect(Enum):
@@ -184,13 +185,15 @@ def _is_silent_program(cell: _Stored) -> bool:
     return bool(is_program and cell.episodes) and not any(e.replies for e in cell.episodes)
 
 
-def _writes_unlisted_commands(settings: Any) -> bool:
-    """Return whether `priorzero-ppo` replies freely in a game that takes more than its list."""
-    if settings.algorithm != "priorzero-ppo" or settings.language.kind != "score":
+def _writes_unlisted_commands(cell: _Stored) -> bool:
+    """Return whether `priorzero-ppo` replied freely in a game that may take more than its list."""
+    language = cell.identity.get("spec", {}).get("train", {}).get("language") or {}
+    if cell.spec.algorithm != "priorzero-ppo" or language.get("kind") != "score":
         return False
-    with_parser = ("webshop", "jericho", "textworld", "scienceworld")
-    rows = map(find, settings.games)
-    return any(row.family in with_parser or not row.id.startswith("pz/") for row in rows)
+    with suppress(ConfigError):  # the game is of a package that is not installed here
+        if cell.spec.env.startswith("pz/"):
+            return find(cell.spec.env).family in ("webshop", "jericho", "textworld", "scienceworld")
+    return True
 
 
 def _trained_with(cell: _Stored, *parts: str) -> bool:
@@ -304,8 +307,8 @@ CHANGES = (
            stored=_hides_temperature),
     Change("rooms", "0.7.0", MARK, "rooms were read less exactly from a text adventure",
            stored=_reads_rooms),
-    Change("ppo-valid", "0.7.0", NEW_ID,
+    Change("ppo-valid", "0.7.0", MARK,
            "`priorzero-ppo` now asks the game whether an unlisted command was valid",
-           training=_writes_unlisted_commands),
+           stored=_writes_unlisted_commands),
 )
 # fmt: on

@@ -7,17 +7,19 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from gymnasium.envs.registration import EnvSpec, registry
 
 from pz_agents.training.configure import presets
 from pz_agents.training.run import write_settings
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, ids, training_settings
-from pz_bench.cell.changes import CHANGES, Change, Effect
+from pz_bench.cell.changes import CHANGES, Change, Effect, list_changes
 from pz_bench.cli import main
 from pz_bench.matrix import expand, load_matrix, loading
 from pz_bench.matrix.selection import read_options
 from pz_bench.runner import cell_process
 from pz_bench.runner.play_settings import agent_kwargs_of
+from pz_envs import _inspection
 from tests.support.strict_server import StrictServer
 
 LINE, RUNS = "pz/NumberLine-v0", Path("runs")
@@ -318,3 +320,34 @@ def test_a_table_marks_seeds_with_different_defaults_or_libraries(make_cell):
     assert "Measured with other defaults" in page
     assert "than seed 0" in page
     assert "torch 2.0, 2.1" in page
+
+
+@pytest.mark.parametrize(("first", "then"), [("1", "0"), ("0", "1")])
+def test_a_cell_of_debug_mode_and_a_real_one_do_not_stand_for_each_other(monkeypatch, first, then):
+    row = {"algorithms": ["priorzero-ppo"], "train": {}}
+    monkeypatch.setenv("DEBUG_MODE", first)
+    [job] = plan(**row)
+    finish([job])
+    write_settings(store.cell_folder(RUNS, job.id) / store.TRAIN, training_settings(job.spec))
+    assert states(plan(**row)) == ["done"]
+    monkeypatch.setenv("DEBUG_MODE", then)
+    assert states(plan(**row)) == ["owed"]
+
+
+def test_a_cell_is_measured_again_when_a_users_game_gets_another_turn_limit(monkeypatch):
+    for limit in (200, 500):
+        game = EnvSpec("Kept-v0", "gymnasium.envs.toy_text:TaxiEnv", max_episode_steps=limit)
+        monkeypatch.setitem(registry, game.id, game)
+        _inspection._read_limit.cache_clear()
+        [job] = plan(algorithms=["random"], environments=[game.id], models=[], train={})
+        assert (job.spec.max_turns, job.state) == (limit, "owed")
+        finish([job])
+
+
+@pytest.mark.parametrize(("env", "is_marked"), [("pz/WebShop-v0", True), (LINE, False)])
+def test_an_old_cell_of_priorzero_ppo_is_kept_and_marked_if_its_game_has_a_parser(env, is_marked):
+    row = {"algorithms": ["priorzero-ppo"], "environments": [env], "train": {"steps": 1}}
+    [name] = finish(plan(**row), release="0.6.0")
+    cell = store.read_cell(store.cell_folder(RUNS, name))
+    assert "ppo-valid" not in cell.identity.get("corrections", ())
+    assert ("ppo-valid" in [change.name for change in list_changes(cell, Effect.MARK)]) == is_marked
