@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import inspect
 import json
 import warnings
 from collections.abc import Mapping
@@ -65,11 +64,6 @@ class WrappedEnv(TextEnv):
         for name in ("family", "reply_tag", "can_snapshot", "can_copy", "task_range"):
             setattr(self, name, getattr(inner, name))
         vars(self)["fully_observed"] = inner.fully_observed
-        # A user's game may mean something else by this name.
-        templates = inspect.getattr_static(inner, "command_templates")
-        vars(self)["command_templates"] = (
-            tuple(templates) if isinstance(templates, tuple | list) else ()
-        )
         self._begun: tuple[int, Mapping[str, Any]] = (0, {})
         self._replies: list[str] = []
         self._bare_start = ""  # the snapshot without wrappers that the episode began at, in hex

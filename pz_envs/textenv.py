@@ -235,8 +235,8 @@ class TextEnv(gymnasium.Env[str, str]):
     can_snapshot: ClassVar[bool] = False
     fully_observed: ClassVar[bool] = False
     """Whether the instruction and the present observation decide what each command does."""
-    command_templates: ClassVar[tuple[str, ...]] = ()
-    """The admissible commands that have a ``<blank>`` for the player to fill in."""
+    command_templates: ClassVar[tuple[str, ...]]
+    """Optional: the admissible commands that have a ``<blank>`` for the player to fill in."""
     task_range: Sequence[int] | None = None
     """The indices of the tasks that seeds choose from; None where each seed makes a task."""
     can_copy: bool = True

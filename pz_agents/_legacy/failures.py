@@ -8,10 +8,12 @@ model's.
 from __future__ import annotations
 
 import re
+import traceback
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from pz_agents.errors import Failure
+from pz_agents._user_code import is_pz_module
+from pz_agents.errors import Failure, ModelError, RequestFailedError
 
 _OF_REQUESTS = ("RequestFailedError", "ModelError", "RefusedError", "TooLongError")
 _REFUSED = re.compile(r"refused a request for `.*?` with status (\d{3}): (.*)", re.DOTALL)
@@ -29,6 +31,16 @@ def add_failure(episode: Mapping[str, Any]) -> dict[str, Any]:
     if failure == "context" and refused and all("other_model" in item for item in refused):
         failure = "second_model"
     return {**episode, "failure": failure}
+
+
+def read_failure(error: ModelError | RequestFailedError) -> Failure:
+    """Return an error's failure. One that a user's code raised without it counts as in 0.6.0."""
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    is_users = frames and not is_pz_module(frames[-1].f_globals.get("__name__", ""))
+    owner = next(item for item in (error, *type(error).__mro__) if "failure" in vars(item))
+    if is_users and owner is ModelError:
+        return _read_error(f"{type(error).__name__}: {error}")
+    return error.failure
 
 
 def warned_of_no_call(warnings: Iterable[str]) -> bool:

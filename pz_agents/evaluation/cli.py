@@ -228,6 +228,7 @@ def _play(
     from pz_agents.evaluation.plan import MAX_TURNS
     from pz_agents.evaluation.progress import Progress
     from pz_agents.prompting.agents import ZeroShot
+    from pz_agents.protocols import PlaysEpisodes
     from pz_agents.rollout import Limits
     from pz_agents.rollout.episode import KeptSlots
     from pz_agents.rollout.evaluate import held_out_kwargs, play_held_out
@@ -244,6 +245,8 @@ def _play(
     with interruptible(), contextlib.closing(KeptSlots()) as kept:
         if make.needs_game and not plan.max_turns:
             kept.open(make, env)
+            if isinstance(player, PlaysEpisodes):  # it makes its own games
+                kept.close()
         turns = plan.max_turns or max(MAX_TURNS, make.turn_limit)
         # A trained folder plays as in its run, where only the turns end an episode.
         is_trained = "folder" in plan.agent_kwargs

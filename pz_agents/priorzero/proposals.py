@@ -209,7 +209,9 @@ class Proposer:
 
     def _templates(self, arrival: Arrival) -> list[str]:
         """Return the listed commands with a blank, if proposals are only to fill that in."""
-        templates = arrival.env.command_templates if arrival.env and self._fills_blanks else ()
+        templates = getattr(arrival.env, "command_templates", ()) if self._fills_blanks else ()
+        if not isinstance(templates, tuple | list):  # a user's game may mean something else by it
+            return []
         return [text for text in templates if text in (known_commands(arrival.info) or ())]
 
     def _read_key(self, arrival: Arrival, episode: _Episode, listed: tuple[str, ...]) -> str:

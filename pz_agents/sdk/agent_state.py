@@ -35,7 +35,8 @@ class State(NamedTuple):
         generators: its random generators, which are no part of the hash.
         large: the objects that are too large to copy.
         files: the files that it holds.
-        outlets: its databases, programs and queues. What it hands to them lasts.
+        outlets: its databases, programs and queues. What it hands to them lasts. So does what
+            a destructor of its own would do for a copy.
     """
 
     digest: int | None
@@ -84,7 +85,7 @@ def inspect_state(agent: Any, model: Any) -> State:
                 state.generators.extend([] if kind is random.SystemRandom else [item])
             elif kind in (io.TextIOWrapper, io.BufferedWriter, io.FileIO):
                 state.files.append(item)
-            elif issubclass(kind, outlets):
+            elif issubclass(kind, outlets) or (is_own and _has_destructor(kind, is_yours)):
                 state.outlets.append(item)
             elif (is_tensor or issubclass(kind, np.ndarray)) and item.nbytes > _MOST_BYTES:
                 state.large.append(item)
@@ -96,6 +97,10 @@ def inspect_state(agent: Any, model: Any) -> State:
                 is_code = issubclass(kind, ModuleType | type | FunctionType)
                 (own if is_own and not is_code else of_code).extend(held)
     return state if state.large else state._replace(digest=digest)
+
+
+def _has_destructor(kind: type, is_yours: Callable[[str], bool]) -> bool:
+    return hasattr(kind, "__del__") and is_yours(kind.__module__)
 
 
 def is_foreign(item: Any, is_yours: Callable[[str], bool]) -> bool:

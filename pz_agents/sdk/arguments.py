@@ -34,7 +34,7 @@ def convert_arguments(
         kinds = _read_types(parameters[name]) if name in parameters else []
         if not kinds or any(isinstance(value, passing) for _, passing, _ in kinds):
             continue
-        for kind, _, _ in kinds:
+        for kind, _, _ in kinds if isinstance(value, str) else ():
             with contextlib.suppress(pydantic.ValidationError):
                 converted[name] = pydantic.TypeAdapter(kind).validate_python(value)
                 break

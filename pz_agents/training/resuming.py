@@ -108,7 +108,8 @@ def keep_stored_values(settings: SomeSettings, folder: Path, resume: str) -> Som
         configs.append(folder / "config.json")
     for config in configs:
         with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
-            return _keep_values(_read_aligned(config, settings, folder), settings)
+            stored = _read_aligned(config, settings, folder)
+            return _keep_values(stored, settings, has_checkpoint=config.parent != folder)
     return settings
 
 
@@ -133,10 +134,14 @@ def _read_aligned(config: Path, settings: RunSettings, run: Path) -> StoredRun:
     return stored._replace(values=align_paths(stored.values, settings.resolved(), run))
 
 
-def _keep_values(stored: StoredRun, settings: SomeSettings) -> SomeSettings:
+def _keep_values(
+    stored: StoredRun, settings: SomeSettings, *, has_checkpoint: bool
+) -> SomeSettings:
     """Return ``settings`` with the stored values, if the run can then be resumed."""
     changes = _list_changes(stored, settings, "the stored run")
     kept = [change for change in changes if not _is_asked_for(change, stored, settings)]
+    if not has_checkpoint:  # only what an explorer's episodes depend on is binding
+        kept = [item for item in kept if not item.is_free(settings) and item.path != ("steps",)]
     # A free setting that seems to be a preset's may have been the user's, who now leaves it out.
     if not kept or (stored.is_guessed and all(change.is_free(settings) for change in kept)):
         return settings

@@ -146,7 +146,8 @@ class RunSettings(Settings):
         """Fill in the presets that ``values`` name, unless they come merged, with their origins."""
         if not isinstance(values, Mapping):
             return parse(values)
-        if (origins := (info.context or {}).get("origins")) is None:
+        context = info.context if isinstance(info.context, Mapping) else {}
+        if (origins := context.get("origins")) is None:
             given, whole = cls._read_given(values), cls._list_whole()
             values, origins = merge_sources(list_sources(given, cls.own_algorithm, whole=whole))
         return parse(cls._complete(dict(values)))._with_origins(origins)

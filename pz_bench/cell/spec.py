@@ -194,6 +194,11 @@ class Spec(CellSettings):
             return self.source
         return self.source.model_copy(update=changes)._with_filled(Filled(self._filled.limits))
 
+    def __setstate__(self, state: dict[Any, Any]) -> None:
+        """Read a pickle; those up to 0.6.0 have no private attributes."""
+        private = state.get("__pydantic_private__") or {"_filled": Filled()}
+        super().__setstate__({**state, "__pydantic_private__": private})
+
     def _with_filled(self, filled: Filled) -> Self:
         spec = self.model_copy()
         spec._filled = filled

@@ -224,7 +224,7 @@ def _split_names(options: Sequence[str] | None) -> list[str]:
 
 
 def _split_models(text: str) -> list[str]:
-    """Return the models in ``a,b``. After a model's options, a comma must precede another model."""
+    """Return the models in ``a,b``. A comma in an option's list or JSON stays there."""
     specs: list[str] = []
     for part in text.split(","):
         options = specs[-1].partition("?")[2] if specs else ""
@@ -232,7 +232,8 @@ def _split_models(text: str) -> list[str]:
         is_open = '"' in bare or sum(map(bare.count, "[{")) > sum(map(bare.count, "]}"))
         name = re.split("[?&]", part)[0]
         is_model = name in NAMED or re.search("[:/*]", name) or os.path.exists(name)
-        if "=" in options and (is_open or not is_model):
+        takes_list = options.rpartition("&")[2].startswith("leave_out=")
+        if "=" in options and (is_open or (takes_list and not is_model)):
             specs[-1] += f",{part}"
         else:
             specs.append(part)

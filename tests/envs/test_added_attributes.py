@@ -1,6 +1,7 @@
 """What a class of pz has gained leaves a user's games and stored objects as they were."""
 
 import pickle
+from types import SimpleNamespace
 
 from gymnasium.wrappers import TransformReward
 
@@ -15,7 +16,9 @@ def test_a_wrapped_game_may_have_its_own_command_templates():
         def command_templates(self):
             return self.engine.templates
 
-    assert as_text_env(TransformReward(Mine(), abs)).command_templates == ()
+    wrapped = as_text_env(TransformReward(game := Mine(), abs))
+    game.engine = SimpleNamespace(templates={"go": "go {}"})
+    assert wrapped.command_templates == {"go": "go {}"}
 
 
 def test_a_family_is_pickled_with_the_fields_of_0_6_0():

@@ -345,6 +345,8 @@ def _read_start(run: Path, given: Mapping[str, Any]) -> tuple[Source, Source]:
     inherited = {"model": before.model} if place == "model" else {}
     if before.own_algorithm == kind.own_algorithm == LEARN:
         inherited = {name: getattr(before, name) for name in ("agent", "agent_kwargs", "model")}
+    if getattr(before, "old_rooms", False) and has_place(kind, "old_rooms"):
+        inherited["old_rooms"] = True
     named = _list_named(given, kind.own_algorithm)
     if not named & {"env", "datasets"} and not getattr(before, "datasets", ()):
         inherited |= {"env": before.env, "env_kwargs": before.env_kwargs}

@@ -80,7 +80,9 @@ def _fit_prior(
         return
     fits, model = sorted(_FITTING_PRESETS.intersection(names)), str(language.get("model"))
     is_taught = model in (*PRETRAINED, *TAUGHT_PRIORS) or model.startswith(RECIPE)
-    has_usual_prompt = language.get("kind") == "score" and not values.get("prompt_template")
+    has_usual_prompt = language.get("kind") == "score" and not (
+        values.get("prompt_template") or language.get("reasoning")
+    )
     # Such a model can be scored behind the usual prompt, but writes no valid reply to it.
     if is_taught and has_usual_prompt and (fits or algorithm == "priorzero-ppo"):
         yield Source(_MODEL_PROMPT, {"language": {"kind": "own"}})

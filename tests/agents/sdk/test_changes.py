@@ -2,6 +2,7 @@
 
 import contextlib
 import csv
+import gc
 import itertools
 import os
 import random
@@ -70,6 +71,17 @@ def test_a_function_with_a_global_memory_is_marked(tmp_path):
         "    return info['admissible_commands'][len(SEEN)]"
     )
     assert is_marked(load_agent(f"{tmp_path}/mine.py"), concurrency=1)
+
+
+def test_no_copy_runs_an_agents_destructor():
+    class Closing(Logging):
+        def __del__(self):
+            closed.append(len(self.log))
+
+    closed, agent = [], Closing(draw_unseen)
+    assert not is_marked(agent)
+    gc.collect()
+    assert not closed
 
 
 COUNTING = """
