@@ -23,6 +23,7 @@ import numpy as np
 from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models import model_identity
 from pz_agents.models._scoring import ScoreRequest
+from pz_agents.models.metering import Answered
 from pz_agents.models.openai import OpenAIModel, parse_spec
 from pz_agents.models.openai.connection import OutOfTokensError
 from pz_agents.models.protocol import Completion, GenerateRequest
@@ -150,8 +151,11 @@ class ServedModel:
         return Completion(ids, log_probs, kept["text"], kept["finish"], self._model.version)
 
     def _score(self, key: str, prefix: Ids, candidate: Ids) -> LogProbs:
+        def ask() -> Answered:
+            return Answered({"log_probs": self._model.score(prefix, [candidate])[0].tolist()}, {})
+
         if (kept := self._recall(key)) is None:
-            kept = {"log_probs": self._model.score(prefix, [candidate])[0].tolist()}
+            kept = self._model.meter.relay(key, ask).answer  # a run logs it, for a resume
             self._keep(key, kept)
         return np.array(kept["log_probs"], np.float32)
 

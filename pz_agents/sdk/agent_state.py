@@ -10,6 +10,7 @@ import queue
 import random
 import subprocess
 import sys
+import threading
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import cache
@@ -24,7 +25,7 @@ from pz_envs.textenv import TextEnv
 
 _MOST_OBJECTS, _MOST_VARIABLES = 1_000_000, 50_000
 _MOST_BYTES = 2**20
-_OUTLETS = (subprocess.Popen, queue.Queue, queue.SimpleQueue)
+_OUTLETS = (subprocess.Popen, queue.Queue, queue.SimpleQueue, threading.Thread)
 
 
 class State(NamedTuple):
@@ -35,8 +36,8 @@ class State(NamedTuple):
         generators: its random generators, which are no part of the hash.
         large: the objects that are too large to copy.
         files: the files that it holds.
-        outlets: its databases, programs and queues. What it hands to them lasts. So does what
-            a destructor of its own would do for a copy.
+        outlets: its databases, programs, threads and queues. What it hands to them lasts. So does
+            what a destructor of its own would do for a copy.
     """
 
     digest: int | None

@@ -12,7 +12,7 @@ MODULES = {
 }
 
 _SPLIT_OFF = {
-    "pz_bench.runner.limits": ("Cost", "Limits", "expected", "gate", "spent"),
+    "pz_bench.runner.limits": ("Cost", "Limits", "expected", "find_left", "gate", "spent"),
     "pz_bench.runner.plan_table": ("Booking", "Line", "as_data", "lines", "to_text"),
 }
 

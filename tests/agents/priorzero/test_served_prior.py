@@ -73,6 +73,16 @@ def scores(body):
     return Refused({"choices": [{"text": "", "prompt_logprobs": told}]}, 200)
 
 
+def test_a_resumed_run_does_not_pay_for_its_scores_again(tmp_path):
+    with ChatPrior(scores) as server:
+        for _ in range(2):
+            with meter_run(tmp_path):
+                prior = prior_of(f"{server.spec}?tokenizer={tiny_folder()}")
+                asked = len(server.seen)
+                assert all(one.scores is not None for one in prior.score_actions(MOMENTS))
+    assert len(server.seen) == asked
+
+
 def writes_only(body):
     return Refused({"choices": [{"text": "1. -", "finish_reason": "stop"}]}, 200)
 
