@@ -140,8 +140,8 @@ def _keep_values(
     """Return ``settings`` with the stored values, if the run can then be resumed."""
     changes = _list_changes(stored, settings, "the stored run")
     kept = [change for change in changes if not _is_asked_for(change, stored, settings)]
-    if not has_checkpoint:  # only what an explorer's episodes depend on is binding
-        kept = [item for item in kept if not item.is_free(settings) and item.path != ("steps",)]
+    if not has_checkpoint and stored.origins.get(("steps",), DEFAULT).kind == "user":
+        kept = [change for change in kept if change.path != ("steps",)]  # it begins anew
     # A free setting that seems to be a preset's may have been the user's, who now leaves it out.
     if not kept or (stored.is_guessed and all(change.is_free(settings) for change in kept)):
         return settings

@@ -67,7 +67,7 @@ def test_a_later_process_finds_the_lists_on_disk_until_the_file_is_too_large(mon
         _shared_lists._open_lists.cache_clear()
         return _shared_lists.find_or_search(b"state", lambda: engine.Listing(found)).commands
 
-    monkeypatch.setattr(_shared_lists, "cache_dir", lambda: tmp_path)
+    monkeypatch.setattr(_shared_lists, "_cache_path", lambda: tmp_path)
     assert find_in_a_new_process("north") == find_in_a_new_process("south") == ("north",)
     monkeypatch.setattr(_shared_lists, "_MOST_BYTES", 0)
     assert find_in_a_new_process("south") == ("south",)
@@ -79,7 +79,7 @@ def test_isolated_engines_search_a_state_once_and_a_lost_search_costs_one_list(
 ):
     expected = make("detective")
     options = {"admissible_commands": True, "admissible_mode": "fast"}
-    monkeypatch.setattr(_shared_lists, "cache_dir", lambda: tmp_path)
+    monkeypatch.setattr(_shared_lists, "_cache_path", lambda: tmp_path)
     searches, call = [], Worker.call
 
     def watch(worker, method, *arguments, **keywords):
