@@ -22,7 +22,7 @@ import torch
 from numpy.typing import NDArray
 
 from pz_agents._event_loop import wait_for
-from pz_agents.errors import AgentError, LimitReachedError
+from pz_agents.errors import AgentError
 from pz_agents.learner.batching import micro_batches
 from pz_agents.learner.critic import classifier, classifier_folder
 from pz_agents.learner.policy import side_by_side
@@ -201,8 +201,6 @@ def call_rewards(function: Callable[..., Any], given: Mapping[str, Any]) -> list
         answer = function(**given)
         if inspect.isawaitable(answer):
             answer = wait_for(answer)
-    except LimitReachedError:
-        raise
     except Exception as error:  # foreign code: whatever it raises, there are no rewards
         hint = _NO_ENVIRONMENTS if "'environments'" in str(error) else ""
         raise AgentError(

@@ -18,6 +18,7 @@ from pz_agents.models.metering import Answered, Meter, Spending
 from pz_agents.models.protocol import Completion, GenerateRequest, Usage
 
 T = TypeVar("T")
+Replies = dict[str, list[Any]]
 
 TRANSPORT_OPTIONS = {"context", "timeout", "retries", "concurrency", "key_env"}
 """Options of an API model that need not name a file of its replies."""
@@ -26,8 +27,8 @@ TRANSPORT_OPTIONS = {"context", "timeout", "retries", "concurrency", "key_env"}
 class LoggingMeter(Meter):
     """Appends each reply to the file ``log``; one that was there before answers one equal request.
 
-    ``prefix`` tells apart the relayed requests of models that share a file. If the logs ``earlier``
-    are given, only their replies are used.
+    ``prefix`` tells apart the relayed requests of models that share a file. If ``earlier`` is
+    given, replies are taken from it instead. Several meters may share it.
     """
 
     def __init__(
@@ -36,11 +37,11 @@ class LoggingMeter(Meter):
         total: Spending | None = None,
         prefix: str = "",
         *,
-        earlier: Iterable[Path] | None = None,
+        earlier: Replies | None = None,
     ) -> None:
         super().__init__(total)
         self._log, self._prefix = log, prefix
-        self._logged = _read_replies([log] if earlier is None else earlier)
+        self._logged = read_replies([log]) if earlier is None else earlier
         self._open = 0
 
     def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
@@ -50,9 +51,9 @@ class LoggingMeter(Meter):
     def recall(self, request: GenerateRequest, limits: Iterable[int]) -> Completion | None:
         """Return the reply that an earlier process got for ``request`` with one of these limits."""
         for key in filter(self._logged.get, _keys_of(request, limits)):
-            with self._lock:
-                replies: list[Completion] = self._logged[key]
-                return replies.pop(0) if replies else None
+            with contextlib.suppress(IndexError):  # another thread took the last one
+                reply: Completion = self._logged[key].pop(0)
+                return reply
         return None
 
     def relay(self, key: object, ask: Callable[[], Answered]) -> Answered:
@@ -61,10 +62,10 @@ class LoggingMeter(Meter):
         return self._replay(hashlib.sha256(text.encode()).hexdigest(), ask, Answered._asdict)
 
     def _replay(self, key: str, ask: Callable[[], T], as_json: Callable[[T], object]) -> T:
+        with contextlib.suppress(IndexError):
+            logged: T = self._logged.get(key, []).pop(0)
+            return logged
         with self._lock:
-            if self._logged.get(key):
-                logged: T = self._logged[key].pop(0)
-                return logged
             self._open += 1
         try:
             reply = ask()
@@ -95,9 +96,9 @@ def _keys_of(request: GenerateRequest, limits: Iterable[int]) -> Iterator[str]:
         yield digest.hexdigest()
 
 
-def _read_replies(paths: Iterable[Path]) -> dict[str, list[Any]]:
+def read_replies(paths: Iterable[Path]) -> Replies:
     """Return the logged replies by the key of their request. A broken line is asked for again."""
-    replies: dict[str, list[Any]] = defaultdict(list)
+    replies: Replies = defaultdict(list)
     for line in b"\n".join(path.read_bytes() for path in paths if path.is_file()).splitlines():
         with contextlib.suppress(ValueError, TypeError, KeyError, RecursionError):
             key, values = json.loads(line)

@@ -9,6 +9,7 @@ in ``.replies/``, and a resumed run gets them again without paying.
 from __future__ import annotations
 
 import contextlib
+import functools
 import hashlib
 import json
 import math
@@ -26,7 +27,7 @@ from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import LimitReachedError
 from pz_agents.models.metering import METER_VARIABLE, Spending, pass_on_meter, sum_spending
 from pz_agents.models.prices import Price, override_prices, price_of, sum_usd, without_address
-from pz_agents.models.reply_log import TRANSPORT_OPTIONS, LoggingMeter
+from pz_agents.models.reply_log import TRANSPORT_OPTIONS, LoggingMeter, Replies, read_replies
 from pz_agents.training._run_files import read_json
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 from pz_envs.errors import ConfigError, PzError
@@ -110,7 +111,7 @@ class RunMeter(LoggingMeter):
         name = hashlib.sha256(f"{address} {options}".encode()).hexdigest()[:12]
         # Each start has its own log: a model that is loaded twice must not replay its own replies.
         log = self._folder / REPLIES / f"{name}-{run['start']}.jsonl"
-        super().__init__(log, earlier=sorted(set(log.parent.glob(f"{name}-*")) - {log}))
+        super().__init__(log, earlier=_read_earlier_replies(log, name))
 
     def admit(self) -> None:
         """Raise ``LimitReachedError`` if the run may send no more requests."""
@@ -150,6 +151,12 @@ class RunMeter(LoggingMeter):
             temporary = self._folder / f".{SPENDING}"
             temporary.write_text(json.dumps(values), "ascii")
             temporary.replace(self._folder / SPENDING)
+
+
+@functools.lru_cache(maxsize=16)
+def _read_earlier_replies(log: Path, name: str) -> Replies:
+    """Return the replies of earlier starts. A process's meters share them, so each is used once."""
+    return read_replies(sorted(set(log.parent.glob(f"{name}-*")) - {log}))
 
 
 def check_priced(model: str, prices: Mapping[str, Price]) -> None:
@@ -203,9 +210,19 @@ def check_no_refusal(folder: Path) -> None:
         raise LimitReachedError((folder / _REFUSAL).read_text("utf-8"))
 
 
-def forget_refusal(folder: Path) -> None:
-    """Delete the note of a refused request. Only the holder of the run's lock may."""
+@contextlib.contextmanager
+def watch_refusals(folder: Path) -> Iterator[None]:
+    """Turn an error that follows a refused request into ``LimitReachedError``.
+
+    An earlier refusal is forgotten, so the caller must hold the run's lock.
+    """
     (folder / _REFUSAL).unlink(missing_ok=True)
+    try:
+        yield
+    except Exception as error:  # users' code may have wrapped the refusal in any error
+        if not isinstance(error, LimitReachedError):
+            check_no_refusal(folder)
+        raise
 
 
 def forget_replies(folder: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from pz_agents.errors import AgentError, LimitReachedError
+from pz_agents.errors import AgentError
 from pz_agents.sdk.loading import load_object
 from pz_agents.types import Trajectory
 from pz_envs.errors import ConfigError
@@ -39,7 +39,5 @@ def call_metrics(spec: str, played: Sequence[Trajectory]) -> dict[str, float]:
     try:
         answer = function(list(played))
         return {str(name): float(value) for name, value in dict(answer).items()}
-    except LimitReachedError:
-        raise
     except Exception as error:  # foreign code: whatever it raises, there are no metrics
         raise AgentError(f"the metrics of {spec} raised {type(error).__name__}: {error}") from error

@@ -10,10 +10,12 @@ from pz_agents.errors import LimitReachedError
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.metering import METER_VARIABLE
 from pz_agents.models.prices import Price
+from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
+from pz_agents.training.run import train
 from pz_agents.training.spending import check_no_refusal, meter_run, read_bill
 from pz_envs.errors import ConfigError, DataError
-from tests.support.strict_server import StrictServer
+from tests.support.strict_server import Refused, StrictServer
 
 USAGE = {"prompt_tokens": 1000, "completion_tokens": 0}
 CENT = {"m": Price(read=10, write=0)}
@@ -60,6 +62,31 @@ def test_only_a_later_start_with_the_same_options_gets_a_logged_reply(tmp_path):
                 for effort in efforts:
                     ask(load_model(f"{api.spec}?reasoning_effort={effort}"), 0)
             assert len(api.seen) == requests
+
+
+def test_a_model_that_is_loaded_for_each_request_gets_each_logged_reply_once(tmp_path):
+    def count(body):
+        choice = {"message": {"content": f"reply {len(api.seen)}"}, "finish_reason": "stop"}
+        return Refused({"choices": [choice]}, 200)
+
+    with StrictServer(count) as api:
+        with meter_run(tmp_path):
+            first = [ask(load_model(api.spec), 0) for _ in range(2)]
+        with meter_run(tmp_path):
+            second = [ask(load_model(api.spec), 0) for _ in range(3)]
+    assert (second[:2], len(set(second)), len(api.seen)) == (first, 3, 3)
+
+
+@pytest.mark.parametrize("setting", ["reward_function", "eval_metrics"])
+def test_a_limit_that_users_code_hides_in_another_error_is_named(tmp_path, micro, setting):
+    small = {"steps": 1, "groups_per_step": 1, "group_size": 2, "max_new_tokens": 2, "max_turns": 1}
+    small |= {"eval_every": 1, "eval_episodes": 1, setting: f"{tmp_path}/judge.py:reward"}
+    settings = build_settings({"env": "pz/NumberLine-v0", "model": str(micro)} | small, "test")
+    with StrictServer() as api, meter_run(tmp_path / "run", 0.0, CENT):
+        source = JUDGE.replace("pass", "raise KeyError('score')").format(spec=api.spec)
+        (tmp_path / "judge.py").write_text(source)
+        with pytest.raises(LimitReachedError, match="--max-usd MORE"):
+            train(settings, tmp_path / "run")
 
 
 def test_a_command_that_only_looks_at_a_run_leaves_its_refusal(tmp_path):
