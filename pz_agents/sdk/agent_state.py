@@ -25,7 +25,7 @@ from pz_envs.textenv import TextEnv
 
 _MOST_OBJECTS, _MOST_VARIABLES = 1_000_000, 50_000
 _MOST_BYTES = 2**20
-_OUTLETS = (subprocess.Popen, queue.Queue, queue.SimpleQueue, threading.Thread)
+_OUTLETS = (subprocess.Popen, queue.Queue, queue.SimpleQueue)
 
 
 class State(NamedTuple):
@@ -70,6 +70,7 @@ def inspect_state(agent: Any, model: Any) -> State:
     outlets = (*_OUTLETS, getattr(sys.modules.get("sqlite3"), "Connection", ()))
     own, of_code = deque([agent]), deque[Any]()
     digest, state, counts = 0, State(None, [], [], [], []), Counter[bool]()
+    threads = _map_users_threads()
     while own or of_code:
         is_own = bool(own)
         counts[is_own] += 1
@@ -86,8 +87,10 @@ def inspect_state(agent: Any, model: Any) -> State:
                 state.generators.extend([] if kind is random.SystemRandom else [item])
             elif kind in (io.TextIOWrapper, io.BufferedWriter, io.FileIO):
                 state.files.append(item)
-            elif issubclass(kind, outlets) or (is_own and _has_destructor(kind, is_yours)):
+            elif issubclass(kind, outlets) or (is_own and _acts_by_itself(kind, is_yours)):
                 state.outlets.append(item)
+            elif id(item) in threads:
+                state.outlets.append(threads[id(item)])
             elif (is_tensor or issubclass(kind, np.ndarray)) and item.nbytes > _MOST_BYTES:
                 state.large.append(item)
             elif is_tensor or issubclass(kind, np.ndarray):
@@ -100,8 +103,20 @@ def inspect_state(agent: Any, model: Any) -> State:
     return state if state.large else state._replace(digest=digest)
 
 
-def _has_destructor(kind: type, is_yours: Callable[[str], bool]) -> bool:
-    return hasattr(kind, "__del__") and is_yours(kind.__module__)
+def _map_users_threads() -> dict[int, threading.Thread]:
+    """Return the other threads that run a user's function, by the id of its global variables."""
+    threads = {}
+    for thread in set(threading.enumerate()) - {threading.current_thread()}:
+        code = find_code(getattr(thread, "_target", None) or thread.run)
+        variables = getattr(code, "__globals__", {})
+        if is_users(sys.modules.get(variables.get("__name__", ""))):
+            threads[id(variables)] = thread
+    return threads
+
+
+def _acts_by_itself(kind: type, is_yours: Callable[[str], bool]) -> bool:
+    has_destructor = hasattr(kind, "__del__") and is_yours(kind.__module__)
+    return has_destructor or issubclass(kind, threading.Thread)
 
 
 def is_foreign(item: Any, is_yours: Callable[[str], bool]) -> bool:

@@ -10,6 +10,7 @@ import sqlite3
 import subprocess
 import sys
 import tempfile
+import threading
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -82,6 +83,22 @@ def test_no_copy_runs_an_agents_destructor():
     assert not is_marked(agent)
     gc.collect()
     assert not closed
+
+
+def test_an_agent_is_not_repeated_while_a_thread_may_write_its_variables():
+    agent, ended = Logging(lambda agent, turn: int(len(agent.log) > 20)), threading.Event()
+
+    def work():
+        ended.wait()
+
+    thread = threading.Thread(target=work)
+    thread.start()
+    try:
+        assert not is_marked(agent)
+    finally:
+        ended.set()
+        thread.join()
+    assert is_marked(Logging(agent.draw))
 
 
 COUNTING = """
