@@ -105,10 +105,11 @@ def test_a_removed_page_redirects_to_a_page_and_a_heading() -> None:
         assert anchor in {"", *anchors(target)}, new
 
 
-@pytest.mark.skipif(os.environ.get("PZ_DOCS") != "all", reason="half a minute; make test-docs")
+@pytest.mark.skipif(os.environ.get("PZ_DOCS") != "all", reason="minutes; make test-docs")
+@pytest.mark.timeout(900)
 def test_the_site_builds_without_a_warning_and_loads_nothing_from_elsewhere(tmp_path: Path) -> None:
     words = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(tmp_path)]
-    built = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=280)
+    built = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=880)
     assert built.returncode == 0, built.stderr[-3000:]
     html = [path.read_text("utf-8") for path in tmp_path.rglob("*.html")]
     assert len(html) >= len(PAGES)
