@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
+from pz_agents.policy_records.runs import read_run_settings
 from pz_bench.cell import CellSpec
 from pz_bench.cell.changes import CHANGES
 from pz_bench.cell.contents import PZ_CODE, is_pz_code
-from pz_bench.cell.given import list_given, list_inputs
+from pz_bench.cell.given import DEBUG_MODE, list_given, list_inputs
+from pz_envs.errors import PzError
 
 
-def upgrade_cell(spec: CellSpec, values: dict[str, Any]) -> dict[str, Any]:
+def upgrade_cell(folder: Path, spec: CellSpec, values: dict[str, Any]) -> dict[str, Any]:
     """Return the other values of a ``cell.json`` with the fields of format 7.
 
     Those formats do not say which settings pz had filled in, so all of ``spec`` counts as given.
@@ -23,8 +27,17 @@ def upgrade_cell(spec: CellSpec, values: dict[str, Any]) -> dict[str, Any]:
     if is_pz_code(spec.algorithm) and not spec.is_trained:  # up to 0.5.0, the hash of pz's file
         inputs["agent"] = PZ_CODE
     upgraded = values | {"given": list_given(spec, parts), "inputs": inputs}
+    upgraded["given"].pop(DEBUG_MODE, None)  # today's variable says nothing of that run
+    if spec.train.get("preset") is None and _read_preset(folder) == "debug":
+        upgraded["given"][DEBUG_MODE] = True
     upgraded["no_update"] = any(text.startswith("no update") for text in values.get("warnings", ()))
     if sentence := values.get("misplayed"):  # 0.6.0 named the one field that a program had
         names = (change.name for change in CHANGES if change.sentence == sentence)
         upgraded["changes"] = [next(names, "request-fields")]
     return upgraded
+
+
+def _read_preset(folder: Path) -> object:
+    with suppress(PzError):  # `store.verify` reports a damaged file
+        return (read_run_settings(folder / "train") or {}).get("preset")
+    return None

@@ -187,12 +187,14 @@ def _is_silent_program(cell: _Stored) -> bool:
 
 def _writes_unlisted_commands(cell: _Stored) -> bool:
     """Return whether `priorzero-ppo` replied freely in a game that may take more than its list."""
-    language = cell.identity.get("spec", {}).get("train", {}).get("language") or {}
+    train = cell.identity.get("spec", {}).get("train", {})
+    language = train.get("language") or {}
     if cell.spec.algorithm != "priorzero-ppo" or language.get("kind") != "score":
         return False
+    games = [cell.spec.env, *train.get("envs", ())]
+    with_parser = ("webshop", "jericho", "textworld", "scienceworld")
     with suppress(ConfigError):  # the game is of a package that is not installed here
-        if cell.spec.env.startswith("pz/"):
-            return find(cell.spec.env).family in ("webshop", "jericho", "textworld", "scienceworld")
+        return any(not game.startswith("pz/") or find(game).family in with_parser for game in games)
     return True
 
 
@@ -308,7 +310,7 @@ CHANGES = (
     Change("rooms", "0.7.0", MARK, "rooms were read less exactly from a text adventure",
            stored=_reads_rooms),
     Change("ppo-valid", "0.7.0", MARK,
-           "`priorzero-ppo` now asks the game whether an unlisted command was valid",
+           "`priorzero-ppo` counted every unlisted command as invalid",
            stored=_writes_unlisted_commands),
 )
 # fmt: on

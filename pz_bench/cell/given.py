@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from pz_agents.models import change_folder
+from pz_agents.training.configure.presets import CPU, is_debug_mode, layers
 from pz_bench.cell.changes import find_change
 from pz_bench.cell.contents import map_texts, texts_in
 from pz_bench.cell.ids import Identity, flatten_settings
@@ -26,6 +27,9 @@ from pz_envs.errors import ConfigError
 
 PARENTS = ("sft", "trained_on")
 """The keys of an identity's ``spec`` that hold the id of a cell whose weights are used."""
+
+DEBUG_MODE = "debug_mode"
+"""A key of ``given``: the environment variable of this name chose the training's preset."""
 
 _HASH = re.compile(r"(?<![\w.])[0-9a-f]{16,}\b")
 _SHOWN_DIFFERENCES = 4
@@ -54,9 +58,15 @@ def list_given(spec: Spec, parts: Identity) -> dict[str, Any]:
     """Return what the user gave of a cell: ``write_out`` without what pz has filled in."""
     values, filled = write_out(spec, parts), spec._filled
     train = {name: values["train"][name] for name in _given_names(spec.train, filled.train)}
-    sources = {"presets": filled.presets, "built_in": filled.built_in}
+    sources = {"presets": filled.presets, "built_in": filled.built_in, DEBUG_MODE: _is_debug(spec)}
     given = {name: values[name] for name in _given_names(values, filled.limits)}
-    return given | {"train": train} | {name: text for name, text in sources.items() if text}
+    return given | {"train": train} | {name: value for name, value in sources.items() if value}
+
+
+def _is_debug(spec: Spec) -> bool:
+    if not is_debug_mode() or spec.train.get("preset") is not None:
+        return False
+    return not {"debug", CPU}.isdisjoint(layers(spec.algorithm).get("size", ()))
 
 
 def _given_names(values: Mapping[str, Any], filled: Mapping[str, Any]) -> list[str]:

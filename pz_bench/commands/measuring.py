@@ -11,6 +11,7 @@ from rich.console import Console
 from pz_agents.learner.memory import Machine
 from pz_agents.runtime import open_runtime, ray_runtime
 from pz_bench import runner, store
+from pz_bench.cell import CellSpec
 from pz_bench.cell.outputs import restore_notes
 from pz_bench.commands import api_notes, notes, status
 from pz_bench.commands.options import GPU_PRICE, OUT
@@ -67,30 +68,50 @@ def measure_selection(
         may_not = gate(runs, counted, matrix.limits, matrix.prices, gpu_price, on_cpu=on_cpu)
         warn(notes.list_warnings(cells))
         warn(notes.list_reused_programs(cells))
-        update_suite(
-            runs, matrix, cells, others, by_hand=selection.by_hand, reference=selection.reference,
-            absent=notes.describe_absent(matrix),
-        )  # fmt: skip
-        if owed:
-            with (
-                _allow(runs, matrix, owed, counted, 0.0 if on_cpu else gpu_price) as allowance,
-                status.show_run(console, runs) as view,
-            ):
-                runner.run_jobs(
-                    runs,
-                    owed,
-                    workers=workers or cores,
-                    view=_join_views(view, page),
-                    launch=launch,
-                    may_not=may_not,
-                    node=node,
-                    allowance=allowance,
-                )
+        with _list_in_suite(runs, selection, cells, others):
+            if owed:
+                with (
+                    _allow(runs, matrix, owed, counted, 0.0 if on_cpu else gpu_price) as allowance,
+                    status.show_run(console, runs) as view,
+                ):
+                    runner.run_jobs(
+                        runs,
+                        owed,
+                        workers=workers or cores,
+                        view=_join_views(view, page),
+                        launch=launch,
+                        may_not=may_not,
+                        node=node,
+                        allowance=allowance,
+                    )
     summary = status.head(owed) if owed else _describe_done(cells)
     for line in (summary, *api_notes.describe_spending(runs, counted, matrix)):
         console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
     warn(api_notes.list_warnings(runs, owed))
     return cells
+
+
+@contextlib.contextmanager
+def _list_in_suite(
+    runs: Path, selection: Selection, cells: Sequence[Job], others: Sequence[CellSpec]
+) -> Iterator[None]:
+    """List the cells in their suite. A renewed one that is not begun gets its old result back."""
+
+    def write(jobs: Sequence[Job]) -> None:
+        update_suite(
+            runs, selection.matrix, jobs, others, by_hand=selection.by_hand,
+            reference=selection.reference, absent=notes.describe_absent(selection.matrix),
+        )  # fmt: skip
+
+    write(cells)
+    try:
+        yield
+    finally:
+        left = [job for job in cells if job.fresh and not store.cell_folder(runs, job.id).exists()]
+        if left:
+            stored = runner.plan(runs, [job.spec for job in left])
+            kept = {job.id: old for job, old in zip(left, stored, strict=True)}
+            write([kept.get(job.id, job) for job in cells])
 
 
 def _join_views(*views: runner.View) -> runner.View:

@@ -13,14 +13,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import read_settings
 from pz_bench import store
 from pz_bench._legacy.old_cells import adopt_files, inspect_cell
-from pz_bench.cell import CellSpec, canonical, cell_id, identity, training_settings
+from pz_bench.cell import CellSpec, canonical, cell_id, identity
 from pz_bench.cell.changes import CHANGES, find_change, find_corrections, is_before
 from pz_bench.cell.given import (
+    DEBUG_MODE,
     PARENTS,
     join_differences,
     list_differences,
@@ -95,9 +95,8 @@ class Lookup:
             is_edited |= not spec.env.startswith("pz/") and cell.spec.max_turns != spec.max_turns
             is_given = cell.given == given and not is_edited
             is_same = is_given or write_out(cell.spec, cell.identity) == written
-            return is_same and not (
-                self._lacks_correction(cell, parts) or self._differs_by_debug(cell, spec)
-            )
+            is_same &= cell.given.get(DEBUG_MODE) == given.get(DEBUG_MODE)
+            return is_same and not self._lacks_correction(cell, parts)
 
         alike = sorted(
             filter(fits, self._cells.get(_place(spec, inputs), ())),
@@ -125,13 +124,6 @@ class Lookup:
                 names = find_corrections(cell.spec, trained)
                 needed.update(n for n in names if is_before(cell.release, find_change(n).release))
         return not needed.issubset(cell.identity.get("corrections", ()))
-
-    def _differs_by_debug(self, cell: store.CellResult, spec: CellSpec) -> bool:
-        """Return whether only one has the preset `debug`, which ``DEBUG_MODE`` gives unwritten."""
-        with contextlib.suppress(PzError):  # `store.verify` reports a damaged file
-            if spec.trains and (stored := read_run_settings(self._folder(cell) / store.TRAIN)):
-                return [stored.get("preset"), training_settings(spec).preset].count("debug") == 1
-        return False
 
     def _has_work(self, cell: store.CellResult) -> bool:
         """Return whether to begin the cell anew would lose time or money."""

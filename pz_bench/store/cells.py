@@ -200,7 +200,7 @@ def read_cell(folder: Path) -> CellResult:
     try:
         values = parse_versioned(path.read_bytes(), path)
         spec = parse_settings(CellSpec, values.pop("spec"), str(path))
-        values = upgrade_cell(spec, values)
+        values = upgrade_cell(folder, spec, values)
         tuples = {name: tuple(values.get(name, ())) for name in ("code", "warnings", "changes")}
         return CellResult(spec, **{**values, **tuples})
     except (OSError, ValueError, TypeError, KeyError, AttributeError, ConfigError) as error:

@@ -255,6 +255,15 @@ def test_the_cell_that_fresh_has_measured_is_the_one_that_is_kept(upgrade):
     assert first != second == [job.id for job in plan()]
 
 
+def test_a_renewed_cell_that_is_not_begun_keeps_its_score_in_the_table(monkeypatch, upgrade):
+    Path("m.json").write_text(json.dumps({"name": "m", "seeds": [0, 1], "rows": [ROW]}))
+    monkeypatch.setattr(runner, "run_jobs", lambda runs, jobs, **_: finish(jobs))
+    old = finish(runner.plan(RUNS, expand(load_matrix("m.json"))))
+    upgrade()
+    main(["run", "--matrix", "m.json", "--fresh", "all", "--limit", "1"])
+    assert [cell.id in old for cell in store.read_suite(RUNS, "m").cells] == [False, True]
+
+
 def test_a_cell_that_lost_nothing_begins_anew_with_new_libraries(upgrade):
     (job,) = plan()
     store.finish_cell(store.create_cell(RUNS, job.spec, job.parts), "failed", reason="old torch")
@@ -323,11 +332,26 @@ def test_a_table_marks_seeds_with_different_defaults_or_libraries(make_cell):
 
 
 @pytest.mark.parametrize(("first", "then"), [("1", "0"), ("0", "1")])
-def test_a_cell_of_debug_mode_and_a_real_one_do_not_stand_for_each_other(monkeypatch, first, then):
+@pytest.mark.parametrize("algorithm", ["priorzero-ppo", "unizero", "grpo"])
+def test_debug_mode_counts_as_given_where_it_chooses_a_preset(
+    monkeypatch, upgrade, retune, algorithm, first, then
+):
+    row = {"algorithms": [algorithm], "train": {}}
+    monkeypatch.setenv("DEBUG_MODE", first)
+    finish(plan(**row))
+    upgrade()
+    retune()
+    assert states(plan(**row)) == ["done"]
+    monkeypatch.setenv("DEBUG_MODE", then)
+    assert states(plan(**row)) == ["done" if algorithm == "grpo" else "owed"]
+
+
+@pytest.mark.parametrize(("first", "then"), [("1", "0"), ("0", "1")])
+def test_an_old_cell_shows_debug_mode_by_its_preset(monkeypatch, first, then):
     row = {"algorithms": ["priorzero-ppo"], "train": {}}
     monkeypatch.setenv("DEBUG_MODE", first)
     [job] = plan(**row)
-    finish([job])
+    finish([job], release="0.6.0", given={})
     write_settings(store.cell_folder(RUNS, job.id) / store.TRAIN, training_settings(job.spec))
     assert states(plan(**row)) == ["done"]
     monkeypatch.setenv("DEBUG_MODE", then)
@@ -344,9 +368,16 @@ def test_a_cell_is_measured_again_when_a_users_game_gets_another_turn_limit(monk
         finish([job])
 
 
-@pytest.mark.parametrize(("env", "is_marked"), [("pz/WebShop-v0", True), (LINE, False)])
-def test_an_old_cell_of_priorzero_ppo_is_kept_and_marked_if_its_game_has_a_parser(env, is_marked):
-    row = {"algorithms": ["priorzero-ppo"], "environments": [env], "train": {"steps": 1}}
+@pytest.mark.parametrize(
+    ("env", "train", "is_marked"),
+    [
+        ("pz/WebShop-v0", {}, True),
+        (LINE, {}, False),
+        (LINE, {"envs": ["pz/WebShop-v0"]}, True),
+    ],
+)
+def test_an_old_cell_of_priorzero_ppo_is_marked_if_a_game_has_a_parser(env, train, is_marked):
+    row = {"algorithms": ["priorzero-ppo"], "environments": [env], "train": {"steps": 1} | train}
     [name] = finish(plan(**row), release="0.6.0")
     cell = store.read_cell(store.cell_folder(RUNS, name))
     assert "ppo-valid" not in cell.identity.get("corrections", ())

@@ -118,6 +118,11 @@ class PresetChoice(NamedTuple):
     matched: Collection[str] = ()
 
 
+def is_debug_mode() -> bool:
+    """Return whether the environment variable ``DEBUG_MODE`` is 1 or true."""
+    return os.environ.get("DEBUG_MODE", "").lower() in ("1", "true")
+
+
 def choose_presets(given: Mapping[str, Any], algorithm: str, *, matches: bool) -> PresetChoice:
     """Return the presets that the ``given`` settings name, imply or match.
 
@@ -130,7 +135,7 @@ def choose_presets(given: Mapping[str, Any], algorithm: str, *, matches: bool) -
         ConfigError: there is no preset of a name, or two are of one layer.
     """
     text, sizes = given.get("preset"), layers(algorithm).get("size", {})
-    if text is None and os.environ.get("DEBUG_MODE", "").lower() in ("1", "true"):
+    if text is None and is_debug_mode():
         text = "debug" if "debug" in sizes else ""
     if text is None and CPU in sizes and given.keys().isdisjoint({"steps", "tasks", "frontier"}):
         text = CPU
