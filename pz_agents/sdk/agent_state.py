@@ -87,7 +87,7 @@ def inspect_state(agent: Any, model: Any) -> State:
                 state.generators.extend([] if kind is random.SystemRandom else [item])
             elif kind in (io.TextIOWrapper, io.BufferedWriter, io.FileIO):
                 state.files.append(item)
-            elif issubclass(kind, outlets) or (is_own and _acts_by_itself(kind, is_yours)):
+            elif issubclass(kind, outlets) or (is_own and _acts_by_itself(item, is_yours)):
                 state.outlets.append(item)
             elif id(item) in threads:
                 state.outlets.append(threads[id(item)])
@@ -114,9 +114,10 @@ def _map_users_threads() -> dict[int, threading.Thread]:
     return threads
 
 
-def _acts_by_itself(kind: type, is_yours: Callable[[str], bool]) -> bool:
+def _acts_by_itself(item: Any, is_yours: Callable[[str], bool]) -> bool:
+    kind = type(item)
     has_destructor = hasattr(kind, "__del__") and is_yours(kind.__module__)
-    return has_destructor or issubclass(kind, threading.Thread)
+    return has_destructor or (issubclass(kind, threading.Thread) and item.is_alive())
 
 
 def is_foreign(item: Any, is_yours: Callable[[str], bool]) -> bool:

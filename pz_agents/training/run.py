@@ -44,7 +44,7 @@ from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.resuming import write_settings as write_settings
 from pz_agents.training.run_notes import store_warnings
 from pz_agents.training.settings import RunSettings
-from pz_agents.training.spending import REPLIES, meter_run, read_bill, watch_refusals
+from pz_agents.training.spending import REPLIES, explain_limit, forget_refusal, meter_run, read_bill
 from pz_agents.training.steps import OnProgress as OnProgress
 from pz_agents.training.steps import Steps
 from pz_agents.training.trainer import Trainer
@@ -129,13 +129,14 @@ def _train_metered(
     trainer.check_folder(settings, folder, resume, **parts)
     _check_resume(settings, folder, resume)
     with _alone_in(folder), pin_algorithm(settings.algorithm), contextlib.ExitStack() as stack:
-        stack.enter_context(watch_refusals(folder))
+        forget_refusal(folder)
         if resume == "never":  # set the old run aside before the new logs are there
             with explain_full_disk(folder):
                 checkpoint.choose(folder, resume)
             resume = "auto"
         if resume != "auto" or not checkpoint.has_ended(folder, settings.steps):
-            parts = {**parts, **trainer.start(settings, folder, stack, parts, plays_ahead)}
+            with explain_limit(folder):
+                parts = {**parts, **trainer.start(settings, folder, stack, parts, plays_ahead)}
         losses: Counter[int] = Counter()
         while True:
             try:
@@ -238,6 +239,7 @@ def _train(
     policy = folder / "policy"
     with (
         _note_what_is_saved(folder),
+        explain_limit(folder),
         _explain_memory(kind, settings),
         explain_full_disk(folder),
         Interrupt(signals=2) as interrupt,

@@ -210,13 +210,14 @@ def check_no_refusal(folder: Path) -> None:
         raise LimitReachedError((folder / _REFUSAL).read_text("utf-8"))
 
 
-@contextlib.contextmanager
-def watch_refusals(folder: Path) -> Iterator[None]:
-    """Turn an error that follows a refused request into ``LimitReachedError``.
-
-    An earlier refusal is forgotten, so the caller must hold the run's lock.
-    """
+def forget_refusal(folder: Path) -> None:
+    """Delete the note of a refused request. Only the holder of the run's lock may."""
     (folder / _REFUSAL).unlink(missing_ok=True)
+
+
+@contextlib.contextmanager
+def explain_limit(folder: Path) -> Iterator[None]:
+    """Turn an error that follows a refused request into ``LimitReachedError``."""
     try:
         yield
     except Exception as error:  # users' code may have wrapped the refusal in any error

@@ -8,7 +8,7 @@ from typing import Any
 
 from pz_agents.policy_records.runs import read_run_settings
 from pz_bench.cell import CellSpec
-from pz_bench.cell.changes import CHANGES
+from pz_bench.cell.changes import CHANGES, is_before
 from pz_bench.cell.contents import PZ_CODE, is_pz_code
 from pz_bench.cell.given import DEBUG_MODE, list_given, list_inputs
 from pz_envs.errors import PzError
@@ -28,7 +28,7 @@ def upgrade_cell(folder: Path, spec: CellSpec, values: dict[str, Any]) -> dict[s
         inputs["agent"] = PZ_CODE
     upgraded = values | {"given": list_given(spec, parts), "inputs": inputs}
     upgraded["given"].pop(DEBUG_MODE, None)  # today's variable says nothing of that run
-    if spec.train.get("preset") is None and _read_preset(folder) == "debug":
+    if _had_debug_mode(folder, spec, values.get("release", "")):
         upgraded["given"][DEBUG_MODE] = True
     upgraded["no_update"] = any(text.startswith("no update") for text in values.get("warnings", ()))
     if sentence := values.get("misplayed"):  # 0.6.0 named the one field that a program had
@@ -37,7 +37,12 @@ def upgrade_cell(folder: Path, spec: CellSpec, values: dict[str, Any]) -> dict[s
     return upgraded
 
 
-def _read_preset(folder: Path) -> object:
-    with suppress(PzError):  # `store.verify` reports a damaged file
-        return (read_run_settings(folder / "train") or {}).get("preset")
-    return None
+def _had_debug_mode(folder: Path, spec: CellSpec, release: str) -> bool:
+    """Return whether a training got `debug` unasked, or UniZero missed its default, `cpu`."""
+    preset = None
+    if spec.train.get("preset") is None:
+        with suppress(PzError):  # `store.verify` reports a damaged file
+            preset = (read_run_settings(folder / "train") or {}).get("preset")
+    if preset == "" and spec.algorithm == "unizero" and not is_before(release, "0.5.0"):
+        return spec.train.keys().isdisjoint({"steps", "tasks", "frontier"})
+    return preset == "debug"

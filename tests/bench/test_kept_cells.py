@@ -347,8 +347,9 @@ def test_debug_mode_counts_as_given_where_it_chooses_a_preset(
 
 
 @pytest.mark.parametrize(("first", "then"), [("1", "0"), ("0", "1")])
-def test_an_old_cell_shows_debug_mode_by_its_preset(monkeypatch, first, then):
-    row = {"algorithms": ["priorzero-ppo"], "train": {}}
+@pytest.mark.parametrize("algorithm", ["priorzero-ppo", "unizero"])
+def test_an_old_cell_shows_debug_mode_by_its_preset(monkeypatch, algorithm, first, then):
+    row = {"algorithms": [algorithm], "train": {}}
     monkeypatch.setenv("DEBUG_MODE", first)
     [job] = plan(**row)
     finish([job], release="0.6.0", given={})

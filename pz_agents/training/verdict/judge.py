@@ -174,6 +174,7 @@ class Judge:
         except (LostError, LimitReachedError):
             raise
         except PzError as error:
+            check_no_refusal(self._folder)
             self._write(error=str(error).partition("\n")[0], after={}, text=[])
 
     def _write(self, **values: Any) -> None:

@@ -81,12 +81,14 @@ def test_a_model_that_is_loaded_for_each_request_gets_each_logged_reply_once(tmp
 def test_a_limit_that_users_code_hides_in_another_error_is_named(tmp_path, micro, setting):
     small = {"steps": 1, "groups_per_step": 1, "group_size": 2, "max_new_tokens": 2, "max_turns": 1}
     small |= {"eval_every": 1, "eval_episodes": 1, setting: f"{tmp_path}/judge.py:reward"}
+    small["verdict_episodes"] = 2
     settings = build_settings({"env": "pz/NumberLine-v0", "model": str(micro)} | small, "test")
     with StrictServer() as api, meter_run(tmp_path / "run", 0.0, CENT):
         source = JUDGE.replace("pass", "raise KeyError('score')").format(spec=api.spec)
         (tmp_path / "judge.py").write_text(source)
-        with pytest.raises(LimitReachedError, match="--max-usd MORE"):
+        with pytest.raises(LimitReachedError, match="With a higher limit"):
             train(settings, tmp_path / "run")
+    assert not any("--max-usd" in path.read_text() for path in tmp_path.glob("run/verdict.json"))
 
 
 def test_a_command_that_only_looks_at_a_run_leaves_its_refusal(tmp_path):
