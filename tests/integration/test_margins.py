@@ -17,7 +17,8 @@ def test_other(): pass
 """
 
 
-def test_further_seeds_are_a_sweep_unless_they_are_named(tmp_path):
+def test_further_seeds_are_a_sweep_unless_they_are_named(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
     shutil.copy(margins.__file__, tmp_path)
     (tmp_path / "test_toy.py").write_text(TESTS)
 

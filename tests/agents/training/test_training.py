@@ -393,7 +393,7 @@ def test_a_run_killed_with_sigkill_again_and_again_ends_with_the_same_bytes(
         [*command, *KILL_POINTS, "never"],
         capture_output=True,
         text=True,
-        env={**os.environ, "OMP_NUM_THREADS": "1"},
+        env={**os.environ, "OMP_NUM_THREADS": "1", "PYTHONPATH": os.pathsep.join(sys.path)},
         check=False,
     )
     assert done.stdout.splitlines() == [
