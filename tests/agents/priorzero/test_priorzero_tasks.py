@@ -140,7 +140,10 @@ def test_a_stopped_run_that_trains_its_language_model_resumes_to_the_same_bytes(
     tmp_path, brief, algorithm
 ):
     # The untrained model only waits, so the run must also get past its prior.
-    given = settings(brief, algorithm, steps=7, save_every=2, episodes_per_step=24, slots=24)
+    sizes = {"steps": 7, "save_every": 2, "episodes_per_step": 24, "slots": 24}
+    if algorithm == "priorzero-ppo":  # a rollout is due in each step, even of the shortest episodes
+        sizes |= {"wm_llm_ratio": 0.8, "groups_per_step": 2}
+    given = settings(brief, algorithm, **sizes)
     whole = train(given, tmp_path / "whole")
     with pytest.raises(KeyboardInterrupt):
         train(given, tmp_path / "cut", on_progress=stop_at(6, KeyboardInterrupt))
