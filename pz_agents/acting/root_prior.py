@@ -12,8 +12,8 @@ from pz_agents.search.tree import Floats
 from pz_agents.types import Ids
 from pz_envs.textenv import TextEnv
 
-OFFER = "offer"
-"""The key under which a proposer puts a state's ``Offer`` into its ``info``."""
+OFFER = "pz/offer"
+"""The key under which a proposer puts a state's ``Offer`` into its ``info``, beside the game's."""
 
 
 class GameKind(NamedTuple):

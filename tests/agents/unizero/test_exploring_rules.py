@@ -197,6 +197,14 @@ def test_the_network_of_adventure_tells_visits_of_one_state_apart():
     assert len(set(read_turns("exploring"))) == 1
 
 
+def test_a_games_own_offer_in_info_is_not_taken_for_proposals():
+    settings = build_settings({"algorithm": "unizero", "env": "pz/NumberLine-v0"}, "a test")
+    actor = BaseActor(Texts(), settings, 1)
+    info = {"score": 0, "instruction": "", "admissible_commands": ("accept",)}
+    states = [actor.position(0, "Market", info | more, None).state for more in ({}, {"offer": 7})]
+    assert states[0] == states[1]
+
+
 @pytest.mark.parametrize("stops", [True, False])
 def test_the_policy_of_exploring_stops_at_the_best_score_only_if_asked(
     tmp_path, monkeypatch, stops
