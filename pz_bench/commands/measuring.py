@@ -108,10 +108,11 @@ def _list_in_suite(
         yield
     finally:
         left = [job for job in cells if job.fresh and not store.cell_folder(runs, job.id).exists()]
-        if left:
-            stored = runner.plan(runs, [job.spec for job in left])
-            kept = {job.id: old for job, old in zip(left, stored, strict=True)}
-            write([kept.get(job.id, job) for job in cells])
+        stored = runner.plan(runs, [job.spec for job in left]) if left else []
+        # Two rows may share a cell's id, so each job is known by its identity.
+        kept = {id(job): old for job, old in zip(left, stored, strict=True) if old.id != job.id}
+        if kept:
+            write([kept.get(id(job), job) for job in cells])
 
 
 def _join_views(*views: runner.View) -> runner.View:

@@ -59,11 +59,16 @@ def update_suite(
     new = replace(new, question=matrix.question, answer=matrix.answer, absent=tuple(absent))
     new = replace(new, tables=matrix.tables, published=matrix.published, leaderboard=reference)
     suite = store.merge_suite(old, new, part=bool(others or reference))
-    before = {cell.id: cell for cell in (old.cells if old else ())}
+    # `--fresh` may give a cell another id, and a move of its files another slot.
+    before = {key: cell for cell in (old.cells if old else ()) for key in (cell.id, cell.spec.slot)}
     # The cells that an earlier command ran get the matrix's labels and prices of today too.
     own = {spec.model_dump_json() for spec in (*(job.spec for job in jobs), *others)}
     labelled = (
-        _price(_label(cell, labels.get(key, Labels())), matrix, before.get(cell.id, cell))
+        _price(
+            _label(cell, labels.get(key, Labels())),
+            matrix,
+            before.get(cell.id) or before.get(cell.spec.slot, cell),
+        )
         if (key := cell.spec.model_dump_json()) in own
         else cell
         for cell in suite.cells

@@ -186,7 +186,10 @@ def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
             job.state, job.changed = "owed", f"it is evaluated with {job.outdated}"
         if not {job.id, *_ancestors(job.parts)} & ids:
             continue
-        if (why := unavailable(job.spec)) is None:
+        why = unavailable(job.spec)
+        if why is None and (refusal := explain_refusal(job.spec)):
+            why = refusal, None
+        if why is None:
             if job.state == "done":
                 named = "it" if job.id in ids else "the cell whose weights it uses"
                 job.changed = f"--fresh names {named}"

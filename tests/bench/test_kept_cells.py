@@ -264,6 +264,44 @@ def test_a_renewed_cell_that_is_not_begun_keeps_its_score_in_the_table(monkeypat
     assert [cell.id in old for cell in store.read_suite(RUNS, "m").cells] == [False, True]
 
 
+def run_fresh(monkeypatch, row, *words):
+    """Run `--fresh all` on a matrix of one row, begin no cell, and return the suite's cells."""
+    Path("m.json").write_text(json.dumps({"name": "m", "seeds": [0], "rows": [row]}))
+    monkeypatch.setattr(runner, "run_jobs", lambda runs, jobs, **_: None)
+    main(["run", "--matrix", "m.json", "--fresh", "all", *words])
+    return store.read_suite(RUNS, "m").cells
+
+
+def test_fresh_keeps_the_reason_of_a_cell_that_does_not_fit_the_gpus(monkeypatch):
+    row = ROW | {"train": TRAIN | {"learner_ranks": 4, "engines": 4}}
+    (cell,) = run_fresh(monkeypatch, row, "--gpus", "1x24")
+    assert "does not fit" in cell.reason
+
+
+def test_fresh_keeps_two_rows_that_share_a_cell(monkeypatch):
+    cells = run_fresh(monkeypatch, {"algorithms": ["graph", "go-explore"], "environments": [LINE]})
+    assert len({cell.id for cell in cells}) == 1
+    assert [cell.spec.player for cell in cells] == ["graph", "go-explore"]
+
+
+def test_fresh_starts_no_cell_whose_training_would_be_refused():
+    row = {"algorithms": ["unizero"], "environments": ["pz/Countdown-v0"], "train": {}}
+    assert states(plan(["all"], **row)) == ["not_run"]
+
+
+def test_a_renewed_cell_keeps_its_price(monkeypatch, upgrade):
+    row = {
+        "algorithms": ["zeroshot"],
+        "environments": [LINE],
+        "models": ["openai:m@http://127.0.0.1:9/v1"],
+    }
+    (first,) = run_fresh(monkeypatch, row, "--price", "*=1,2")
+    finish(runner.plan(RUNS, [first.spec]))
+    upgrade()
+    assert first.price is not None
+    assert [cell.price for cell in run_fresh(monkeypatch, row)] == [first.price]
+
+
 def test_a_cell_that_lost_nothing_begins_anew_with_new_libraries(upgrade):
     (job,) = plan()
     store.finish_cell(store.create_cell(RUNS, job.spec, job.parts), "failed", reason="old torch")
