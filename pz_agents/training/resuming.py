@@ -140,8 +140,8 @@ def _keep_values(
     """Return ``settings`` with the stored values, if the run can then be resumed."""
     changes = _list_changes(stored, settings, "the stored run")
     kept = [change for change in changes if not _is_asked_for(change, stored, settings)]
-    if not has_checkpoint and stored.origins.get(("steps",), DEFAULT).kind == "user":
-        kept = [change for change in kept if change.path != ("steps",)]  # it begins anew
+    if not has_checkpoint:
+        kept = [change for change in kept if not _was_users(change, stored, settings)]
     # A free setting that seems to be a preset's may have been the user's, who now leaves it out.
     if not kept or (stored.is_guessed and all(change.is_free(settings) for change in kept)):
         return settings
@@ -167,6 +167,14 @@ def _keep_values(
         ", ".join(named[:_MOST_NAMED]) + more,
     )
     return resumed
+
+
+def _was_users(change: _Change, stored: StoredRun, settings: RunSettings) -> bool:
+    """Return whether the old value was the user's: `steps`, or a default of their algorithm."""
+    kind = (find_origin(stored.origins, change.path) or DEFAULT).kind
+    if change.path[0] == "options":
+        return kind == "default" and ":" in settings.algorithm
+    return kind == "user" and change.path == ("steps",)
 
 
 def _is_asked_for(change: _Change, stored: StoredRun, settings: RunSettings) -> bool:

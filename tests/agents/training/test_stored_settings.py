@@ -249,3 +249,23 @@ def test_a_run_on_a_users_game_resumes_and_plays_after_its_project_has_moved(giv
     train(**given, steps=4)
     games = [episode["env"] for episode in read_episodes(Path("run"))]
     assert list(dict.fromkeys(games)) == [f"{home}/games.py:Cellar" for home in (before, after)]
+
+
+OWN_ALGORITHM = """
+from pz_agents.algorithms import grpo
+
+class Options(grpo.Options):
+    scale_by: float = {}
+
+MINE = grpo.GRPO._replace(defaults=Options())
+"""
+
+
+def test_a_run_without_a_checkpoint_takes_an_edited_default_of_the_users_algorithm():
+    given = {"algorithm": "./mine.py:MINE", "env": LINE, "steps": 1}
+    Path("mine.py").write_text(OWN_ALGORITHM.format(0.0))
+    RUN.mkdir()
+    write_settings(RUN, settings_of(given))
+    Path("mine.py").write_text(OWN_ALGORITHM.format(0.25))
+    repeated = keep_stored_values(settings_of(given), RUN, "auto")
+    assert repeated.resolved()["options"]["scale_by"] == 0.25
