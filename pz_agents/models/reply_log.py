@@ -28,7 +28,7 @@ class LoggingMeter(Meter):
     """Appends each reply to the file ``log``; one that was there before answers one equal request.
 
     ``prefix`` tells apart the relayed requests of models that share a file. If ``earlier`` is
-    given, replies are taken from it instead. Several meters may share it.
+    given, it returns the replies to take instead. Several meters may share them.
     """
 
     def __init__(
@@ -37,12 +37,17 @@ class LoggingMeter(Meter):
         total: Spending | None = None,
         prefix: str = "",
         *,
-        earlier: Replies | None = None,
+        earlier: Callable[[], Replies] | None = None,
     ) -> None:
         super().__init__(total)
         self._log, self._prefix = log, prefix
-        self._logged = read_replies([log]) if earlier is None else earlier
+        replies = {} if earlier else read_replies([log])
+        self._find_logged = earlier or (lambda: replies)
         self._open = 0
+
+    @property
+    def _logged(self) -> Replies:
+        return self._find_logged()
 
     def complete(self, request: GenerateRequest, ask: Callable[[], Completion]) -> Completion:
         """Return the reply that an earlier process got for this request, else a new one."""

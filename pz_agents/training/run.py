@@ -25,6 +25,7 @@ from typing import Any
 
 from pz_agents.algorithms import load_trainer, pin_algorithm
 from pz_agents.errors import (
+    AgentError,
     EngineMemoryError,
     LimitReachedError,
     ModelError,
@@ -32,6 +33,7 @@ from pz_agents.errors import (
     is_out_of_memory,
 )
 from pz_agents.interrupt import Interrupt
+from pz_agents.methods import LEARN
 from pz_agents.runtime import LostError
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import check_json_format
@@ -44,7 +46,14 @@ from pz_agents.training.resuming import check_stored, keep_stored_values
 from pz_agents.training.resuming import write_settings as write_settings
 from pz_agents.training.run_notes import store_warnings
 from pz_agents.training.settings import RunSettings
-from pz_agents.training.spending import REPLIES, explain_limit, forget_refusal, meter_run, read_bill
+from pz_agents.training.spending import (
+    REPLIES,
+    explain_limit,
+    forget_refusal,
+    forget_replies,
+    meter_run,
+    read_bill,
+)
 from pz_agents.training.steps import OnProgress as OnProgress
 from pz_agents.training.steps import Steps
 from pz_agents.training.trainer import Trainer
@@ -190,6 +199,20 @@ def _explain_memory(kind: type[Trainer], settings: RunSettings) -> Iterator[None
 
 
 @contextlib.contextmanager
+def _drop_suspect_replies(settings: RunSettings, folder: Path) -> Iterator[None]:
+    """Delete the logged replies if a user's function fails: one of them may make it fail again.
+
+    Those of a learning agent are its whole experience, so they stay.
+    """
+    try:
+        yield
+    except AgentError as error:
+        if settings.algorithm != LEARN and not isinstance(error.__cause__, ModelError):
+            forget_replies(folder)
+        raise
+
+
+@contextlib.contextmanager
 def _note_what_is_saved(folder: Path) -> Iterator[None]:
     """Add to any exception a note on what the run has on disk."""
     try:
@@ -199,6 +222,8 @@ def _note_what_is_saved(folder: Path) -> Iterator[None]:
             is_limit = isinstance(error, LimitReachedError)
             command = "With a higher limit, it" if is_limit else "The same command"
             error.add_note(_describe_saved(folder, command))
+            if isinstance(error, AgentError | InfraError) and (folder / REPLIES).is_dir():
+                error.add_note(f"If a reply caused this, delete {folder / REPLIES} to ask anew.")
             if (bill := read_bill(folder)).models:
                 error.add_note(f"API total: {bill.describe()}")
         raise
@@ -239,6 +264,7 @@ def _train(
     policy = folder / "policy"
     with (
         _note_what_is_saved(folder),
+        _drop_suspect_replies(settings, folder),
         explain_limit(folder),
         _explain_memory(kind, settings),
         explain_full_disk(folder),

@@ -15,6 +15,7 @@ import json
 import math
 import os
 import shutil
+import threading
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -37,6 +38,7 @@ SPENDING = "spending.json"
 REPLIES = ".replies"  # it is deleted, so no folder of a user may have its name
 
 _REFUSAL = ".limit-reached"
+_READING = threading.Lock()
 
 
 class Bill(Settings):
@@ -111,7 +113,8 @@ class RunMeter(LoggingMeter):
         name = hashlib.sha256(f"{address} {options}".encode()).hexdigest()[:12]
         # Each start has its own log: a model that is loaded twice must not replay its own replies.
         log = self._folder / REPLIES / f"{name}-{run['start']}.jsonl"
-        super().__init__(log, earlier=_read_earlier_replies(log, name))
+        # They are read at the first request: `resume="never"` may yet set the old run aside.
+        super().__init__(log, earlier=functools.partial(_find_earlier_replies, log, name))
 
     def admit(self) -> None:
         """Raise ``LimitReachedError`` if the run may send no more requests."""
@@ -153,9 +156,14 @@ class RunMeter(LoggingMeter):
             temporary.replace(self._folder / SPENDING)
 
 
+def _find_earlier_replies(log: Path, name: str) -> Replies:
+    """Return the replies of earlier starts. A process's meters share them, so each is used once."""
+    with _READING:
+        return _read_earlier_replies(log, name)
+
+
 @functools.lru_cache(maxsize=16)
 def _read_earlier_replies(log: Path, name: str) -> Replies:
-    """Return the replies of earlier starts. A process's meters share them, so each is used once."""
     return read_replies(sorted(set(log.parent.glob(f"{name}-*")) - {log}))
 
 
@@ -227,5 +235,5 @@ def explain_limit(folder: Path) -> Iterator[None]:
 
 
 def forget_replies(folder: Path) -> None:
-    """Delete the logged replies, once all that follows from them is saved."""
+    """Delete the logged replies, once all that follows from them is saved or has failed."""
     shutil.rmtree(folder / REPLIES, ignore_errors=True)

@@ -6,10 +6,11 @@ import os
 import pytest
 
 import pz_agents
-from pz_agents.errors import LimitReachedError
+from pz_agents.errors import AgentError, LimitReachedError
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.metering import METER_VARIABLE
 from pz_agents.models.prices import Price
+from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
@@ -19,6 +20,17 @@ from tests.support.strict_server import Refused, StrictServer
 
 USAGE = {"prompt_tokens": 1000, "completion_tokens": 0}
 CENT = {"m": Price(read=10, write=0)}
+SMALL = {"env": "pz/NumberLine-v0", "steps": 1, "groups_per_step": 1, "group_size": 2}
+SMALL |= {"max_new_tokens": 2, "max_turns": 1}
+
+STRICT_JUDGE = """
+from pz_agents.models import GenerateRequest, load_model
+
+def reward(completions, **rest):
+    judge = load_model({spec!r})
+    request = GenerateRequest(judge.render([{{"role": "user", "content": "?"}}]), 4, 0)
+    return [float(judge.generate([request])[0].text)] * len(completions)
+"""
 
 JUDGE = """
 from pz_agents.models import GenerateRequest, load_model
@@ -79,16 +91,39 @@ def test_a_model_that_is_loaded_for_each_request_gets_each_logged_reply_once(tmp
 
 @pytest.mark.parametrize("setting", ["reward_function", "eval_metrics"])
 def test_a_limit_that_users_code_hides_in_another_error_is_named(tmp_path, micro, setting):
-    small = {"steps": 1, "groups_per_step": 1, "group_size": 2, "max_new_tokens": 2, "max_turns": 1}
-    small |= {"eval_every": 1, "eval_episodes": 1, setting: f"{tmp_path}/judge.py:reward"}
-    small["verdict_episodes"] = 2
-    settings = build_settings({"env": "pz/NumberLine-v0", "model": str(micro)} | small, "test")
+    given = {"eval_every": 1, "eval_episodes": 1, setting: f"{tmp_path}/judge.py:reward"}
+    settings = build_settings(SMALL | given | {"model": str(micro), "verdict_episodes": 2}, "test")
     with StrictServer() as api, meter_run(tmp_path / "run", 0.0, CENT):
         source = JUDGE.replace("pass", "raise KeyError('score')").format(spec=api.spec)
         (tmp_path / "judge.py").write_text(source)
         with pytest.raises(LimitReachedError, match="With a higher limit"):
             train(settings, tmp_path / "run")
     assert not any("--max-usd" in path.read_text() for path in tmp_path.glob("run/verdict.json"))
+
+
+def test_a_reply_that_a_reward_function_fails_on_is_asked_anew(tmp_path, micro, no_plots):
+    def rate(body):
+        text = "1" if len(api.seen) > 1 else "I cannot rate this."
+        return Refused({"choices": [{"message": {"content": text}, "finish_reason": "stop"}]}, 200)
+
+    given = SMALL | {"model": str(micro), "reward_function": f"{tmp_path}/judge.py:reward"}
+    with StrictServer(rate) as api:
+        (tmp_path / "judge.py").write_text(STRICT_JUDGE.format(spec=api.spec))
+        with pytest.raises(AgentError, match="I cannot rate this"):
+            train(build_settings(given, "test"), tmp_path / "run")
+        assert train(build_settings(given, "test"), tmp_path / "run").is_dir()
+    assert len(api.seen) == 2
+
+
+def test_a_run_that_is_set_aside_lends_no_reply_to_a_model_that_was_loaded_before(tmp_path):
+    with StrictServer() as api:
+        model = load_model(api.spec)
+        with meter_run(tmp_path):
+            ask(model, 0)
+        with meter_run(tmp_path):
+            checkpoint.choose(tmp_path, "never")
+            ask(model, 0)
+    assert len(api.seen) == 2
 
 
 def test_a_command_that_only_looks_at_a_run_leaves_its_refusal(tmp_path):
