@@ -27,6 +27,7 @@ from pz_agents.algorithms import load_trainer, pin_algorithm
 from pz_agents.errors import (
     AgentError,
     EngineMemoryError,
+    FailureBudgetError,
     LimitReachedError,
     ModelError,
     PassTooLargeError,
@@ -34,6 +35,7 @@ from pz_agents.errors import (
 )
 from pz_agents.interrupt import Interrupt
 from pz_agents.methods import LEARN
+from pz_agents.rollout.failures import find_request_error
 from pz_agents.runtime import LostError
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import check_json_format
@@ -200,14 +202,14 @@ def _explain_memory(kind: type[Trainer], settings: RunSettings) -> Iterator[None
 
 @contextlib.contextmanager
 def _drop_suspect_replies(settings: RunSettings, folder: Path) -> Iterator[None]:
-    """Delete the logged replies if a user's function fails: one of them may make it fail again.
+    """Delete the logged replies if a user's code fails: one of them may make it fail again.
 
-    Those of a learning agent are its whole experience, so they stay.
+    They stay after a failed request, and for a learning agent, whose whole experience they are.
     """
     try:
         yield
     except AgentError as error:
-        if settings.algorithm != LEARN and not isinstance(error.__cause__, ModelError):
+        if settings.algorithm != LEARN and find_request_error(error) is None:
             forget_replies(folder)
         raise
 
@@ -222,7 +224,7 @@ def _note_what_is_saved(folder: Path) -> Iterator[None]:
             is_limit = isinstance(error, LimitReachedError)
             command = "With a higher limit, it" if is_limit else "The same command"
             error.add_note(_describe_saved(folder, command))
-            if isinstance(error, AgentError | InfraError) and (folder / REPLIES).is_dir():
+            if isinstance(error, AgentError | FailureBudgetError) and (folder / REPLIES).is_dir():
                 error.add_note(f"If a reply caused this, delete {folder / REPLIES} to ask anew.")
             if (bill := read_bill(folder)).models:
                 error.add_note(f"API total: {bill.describe()}")

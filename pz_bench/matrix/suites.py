@@ -60,7 +60,8 @@ def update_suite(
     new = replace(new, tables=matrix.tables, published=matrix.published, leaderboard=reference)
     suite = store.merge_suite(old, new, part=bool(others or reference))
     # `--fresh` may give a cell another id, and a move of its files another slot.
-    before = {key: cell for cell in (old.cells if old else ()) for key in (cell.id, cell.spec.slot)}
+    listed = old.cells if old else ()
+    before = {key: cell for cell in reversed(listed) for key in (cell.id, cell.spec.slot)}
     # The cells that an earlier command ran get the matrix's labels and prices of today too.
     own = {spec.model_dump_json() for spec in (*(job.spec for job in jobs), *others)}
     labelled = (
@@ -77,7 +78,7 @@ def update_suite(
     ids, keys = {cell.id for cell in suite.cells}, {table_key(cell.spec) for cell in suite.cells}
     earlier = (
         cell
-        for cell in (old.cells if old else ())
+        for cell in listed
         if cell.id not in ids and table_key(cell.spec) in keys and _played_other_tasks(runs, cell)
     )
     one_each = {

@@ -6,7 +6,7 @@ import os
 import pytest
 
 import pz_agents
-from pz_agents.errors import AgentError, LimitReachedError
+from pz_agents.errors import AgentError, LimitReachedError, ModelError
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.metering import METER_VARIABLE
 from pz_agents.models.prices import Price
@@ -14,7 +14,7 @@ from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import train
-from pz_agents.training.spending import check_no_refusal, meter_run, read_bill
+from pz_agents.training.spending import REPLIES, check_no_refusal, meter_run, read_bill
 from pz_envs.errors import ConfigError, DataError
 from tests.support.strict_server import Refused, StrictServer
 
@@ -115,6 +115,23 @@ def test_a_reply_that_a_reward_function_fails_on_is_asked_anew(tmp_path, micro, 
     assert len(api.seen) == 2
 
 
+@pytest.mark.parametrize(("algorithm", "cause"), [("learn", None), ("grpo", ModelError("away"))])
+def test_an_outage_or_a_learning_agents_error_keeps_the_replies(
+    tmp_path, monkeypatch, algorithm, cause
+):
+    def fail(*arguments):
+        (tmp_path / REPLIES).mkdir()
+        wrapped = RuntimeError("my judge failed")
+        wrapped.__cause__ = cause
+        raise AgentError("it failed") from wrapped
+
+    monkeypatch.setattr("pz_agents.training.run._take_steps", fail)
+    given = {"algorithm": algorithm, "env": "pz/NumberLine-v0", "model": "tiny", "steps": 1}
+    with pytest.raises(AgentError, match=r"delete .*\.replies to ask anew"):
+        train(build_settings(given, "test"), tmp_path)
+    assert (tmp_path / REPLIES).is_dir()
+
+
 def test_a_run_that_is_set_aside_lends_no_reply_to_a_model_that_was_loaded_before(tmp_path):
     with StrictServer() as api:
         model = load_model(api.spec)
@@ -166,8 +183,9 @@ def test_a_judge_that_hides_the_refusal_still_stops_the_run(tmp_path):
         given = {"env": "pz/NumberLine-v0", "preset": "smoke", "steps": 3, "out": run}
         given |= {"reward_function": f"{tmp_path / 'judge.py'}:reward", "save_every": 1}
         given |= {"max_turns": 1, "max_new_tokens": 4, "eval_episodes": 0}
-        with pytest.raises(LimitReachedError):
+        with pytest.raises(LimitReachedError) as stop:
             pz_agents.train(**given, max_usd=0.015, prices="m=10,0")
+        assert "delete" not in str(stop.value.__notes__)
         assert len(read_metrics(run / "metrics.jsonl")) == 2
         pz_agents.train(**given, max_usd=1)
     lines = read_metrics(run / "metrics.jsonl")
