@@ -120,7 +120,10 @@ else
   # ALFWorld's reference engine plans with Fast Downward, compiled here; our own does without.
   if .venv/bin/uv pip show --quiet --python .venv/bin/python textworld; then
     say "compiling Fast Downward (minutes)"
-    PZ_ALL_ENGINES=0 engine "Fast Downward" --no-deps fast-downward-textworld
+    # Its build always adds -g, which takes a third of the time. GCC's -gtoggle undoes that.
+    flags=${CXXFLAGS:-}
+    case $(${CXX:-c++} --version 2>/dev/null) in *"Free Software"*) flags="$flags -gtoggle" ;; esac
+    CXXFLAGS=$flags PZ_ALL_ENGINES=0 engine "Fast Downward" --no-deps fast-downward-textworld
   fi
   # The first table does without: it imports little of this. Some packages ship files that do not
   # compile. What the tests hardly import is left to Python, which compiles it when it is needed.
