@@ -132,11 +132,12 @@ def test_code_that_came_with_a_run_is_run_only_on_request():
 
 
 @pytest.mark.slow
-def test_a_placebo_is_seldom_called_learned(record_property):
+@pytest.mark.parametrize("runs", [20, pytest.param(100, marks=pytest.mark.sweep)])
+def test_a_placebo_is_seldom_called_learned(record_property, runs):
     given = VAULT | {"agent": "./mine.py:Placebo", "steps": 1, "episodes_per_step": 2}
     verdicts = [
         run.train(settings_of(given | {"seed": s, "verdict_episodes": 32}), Path(f"{s}")).verdict
-        for s in range(100)
+        for s in range(runs)
     ]
     gains = [
         v.metrics()["verdict/after_success"] - v.metrics()["verdict/before_success"]
@@ -144,7 +145,7 @@ def test_a_placebo_is_seldom_called_learned(record_property):
     ]
     assert min(gains) < -0.1 < 0.1 < max(gains)  # its luck does change
     record_property("learned", learned := sum(verdict.learned for verdict in verdicts))
-    assert learned <= 10
+    assert learned <= runs / 10
 
 
 def test_learning_through_an_api_stops_at_its_limit_and_pays_nothing_twice():
