@@ -14,7 +14,7 @@ import pytest
 
 RECORD = Path(__file__).parents[1] / "durations.json"
 
-SLOW_SECONDS = 1.0
+SLOW_SECONDS = 0.5
 """A test that took longer is slow, unless it has the mark ``quick``."""
 
 REPORTED_SECONDS = 5.0
