@@ -1,4 +1,4 @@
-"""The runner: which cells are pending, and a pool of child processes that measures them.
+"""The runner: a pool of child processes that measures the pending cells (``planning.py``).
 
 A process measures one cell at a time, in its own folder, so a crash costs one cell and ``kill -9``
 at any moment costs at most the episode that was being written. A cell whose process crashes is
@@ -24,32 +24,25 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
-from pz_agents._user_code import is_library_file
-from pz_agents.errors import ModelError
 from pz_agents.learner.memory import Machine, size_text
-from pz_agents.methods import list_spellings
-from pz_agents.models import is_hub_id, model_folder
 from pz_agents.runtime import LostError, Resources, Runtime
 from pz_bench import store
-from pz_bench.cell import CellSpec, cell_id, code_version, identity, mark_own_algorithm
-from pz_bench.cell.changes import CHANGES, Effect, list_changes
-from pz_bench.cell.contents import locate
-from pz_bench.cell.given import PARENTS
 from pz_bench.runner.cell_process import DONE, FAILED, LOCKED, TRAINED
 from pz_bench.runner.estimates import disk_use
 from pz_bench.runner.job import Job as Job
 from pz_bench.runner.job import State as State
 from pz_bench.runner.launcher import Launcher, visible_gpus
 from pz_bench.runner.launcher import start_cell as start_cell
-from pz_bench.runner.lookup import Lookup, examine
 from pz_bench.runner.metering import Allowance, api_models, revoke_allowance
-from pz_bench.runner.node import Node, Schedule, need_of
-from pz_bench.runner.refusals import explain_refusal
-from pz_envs._version import VERSION
-from pz_envs.catalog import find, missing
-from pz_envs.errors import ConfigError, did_you_mean
+from pz_bench.runner.node import Node, Schedule
+from pz_bench.runner.planning import first_owed as first_owed
+from pz_bench.runner.planning import is_stale as is_stale
+from pz_bench.runner.planning import list_ancestors
+from pz_bench.runner.planning import plan as plan
+from pz_bench.runner.planning import renew as renew
+from pz_bench.runner.planning import unavailable as unavailable
 from pz_envs.files import Locked
 
 ATTEMPTS = 2
@@ -62,11 +55,6 @@ _LOG_LINES = 15
 _LOST = -9
 _WAIT_SECONDS = 0.5
 _FOREVER = 1e9
-
-
-def _ancestors(parts: Mapping[str, Any]) -> set[str]:
-    """Return the ids of all cells whose weights the cell with this identity depends on."""
-    return {parts["spec"][key] for key in PARENTS if key in parts["spec"]}
 
 
 @dataclass(slots=True)
@@ -85,142 +73,6 @@ View = Callable[[Board, Job | None], None]
 """Called many times a second with None, and with each job that has just ended."""
 
 
-def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -> list[Job]:
-    """Compare ``specs`` with the store.
-
-    Args:
-        runs: the store.
-        specs: the cells wanted.
-        retry_failed: make failed cells, and failed episodes of done cells, pending again.
-
-    Raises:
-        ConfigError: a cell cannot exist (no such agent file, environment, model).
-        DataError: a file of the store is broken.
-    """
-    reasons: dict[tuple[str, str, str | None], tuple[str, str | None] | None] = {}
-    lookup = Lookup(runs)
-    jobs = [_job(runs, lookup, spec, retry_failed) for spec in specs]
-    for job in jobs:
-        if job.state != "owed":
-            continue
-        names = (job.spec.algorithm, job.spec.env, job.spec.model)
-        if names not in reasons:
-            reasons[names] = unavailable(job.spec)
-        if (why := reasons[names]) is not None:
-            job.state, (job.reason, job.command) = "not_run", why
-        elif refusal := explain_refusal(job.spec):
-            job.state, job.reason = "not_run", refusal
-    return jobs
-
-
-def _job(runs: Path, lookup: Lookup, spec: CellSpec, retry_failed: bool) -> Job:
-    spec = mark_own_algorithm(spec)
-    found = lookup.find(spec)
-    job = Job(spec, cell_id(found.parts), found.parts, "owed", need=need_of(spec))
-    job.other_defaults, job.other_versions = found.other_defaults, found.other_versions
-    folder = store.cell_folder(runs, job.id)
-    job.trains = spec.trains and not store.has_trained(folder)
-    if (folder / store.CELL).exists():
-        cell = store.read_cell(folder)
-        if cell.status in {"done", "failed"}:
-            job.state, job.reason = ("done" if cell.status == "done" else "failed"), cell.reason
-            job.measured_seconds = cell.seconds if cell.status == "done" else 0.0
-            if cell.status == "done":
-                _note_changes(job, folder, cell)
-            if retry_failed and (
-                cell.status == "failed"
-                or any(episode.status == "failed" for episode in store.read_episodes(folder))
-            ):
-                job.state, job.reason = "owed", None
-                job.changed = "--retry-failed plays the failed episodes again"
-    return job
-
-
-def _note_changes(job: Job, folder: Path, cell: store.CellResult) -> None:
-    """Note in a finished job what has changed in pz since ``cell`` was measured."""
-    cell, job.outdated = examine(folder, cell, job.spec)
-    changes = list_changes(cell, Effect.MARK, Effect.EVALUATE, Effect.UNRANK)
-    job.changes, job.stale = tuple(change.name for change in changes), is_stale(cell)
-    job.old_lists = "fast-lists" in job.changes
-    job.misplayed = next((c.sentence for c in changes if c.effect is Effect.UNRANK), "")
-
-
-def is_stale(cell: store.CellResult) -> bool:
-    """Return whether pz's own code was edited since it measured a cell; an upgrade is no edit."""
-    if not cell.code or cell.code[-1] == code_version():
-        return False
-    return cell.release == VERSION or not is_library_file(__file__)
-
-
-def renew(jobs: Sequence[Job], names: Sequence[str]) -> None:
-    """Make the named jobs pending again. Their results stay until each is started.
-
-    Cells that evaluate what they train, or train on from it, are pending again with them. Each
-    gets today's defaults and libraries, and so perhaps another id.
-
-    Args:
-        jobs: the plan.
-        names: cell ids, algorithms, or ``all``; the name of a change for the cells that it affects,
-            or ``defaults`` for those with other defaults. ``outdated`` evaluates the outdated cells
-            again, and keeps what they have trained.
-
-    Raises:
-        ConfigError: a name is not in the plan, or its cell cannot be run here.
-    """
-    words = ("outdated", "all", "defaults", *(change.name for change in CHANGES))
-    known: dict[str, set[str]] = {word: set() for word in words}
-    for job in jobs if names else ():
-        spec = job.spec
-        marks = (*job.changes, *["defaults"] * bool(job.other_defaults))
-        spellings = (*list_spellings(spec.algorithm), spec.player, spec.method)
-        for name in ("all", job.id, *spellings, *marks):
-            known.setdefault(name, set()).add(job.id)
-    ids: set[str] = set()
-    for name in names:
-        if (key := name if name in known else locate(name)) not in known:
-            hint = did_you_mean(name, known)
-            raise ConfigError(f"--fresh {name}: no such cell in this run.{hint} See: pz-bench plan")
-        ids |= known[key]
-    for job in jobs:
-        if job.outdated and "outdated" in names:
-            job.state, job.changed = "owed", f"it is evaluated with {job.outdated}"
-        if not {job.id, *_ancestors(job.parts)} & ids:
-            continue
-        why = unavailable(job.spec)
-        if why is None and (refusal := explain_refusal(job.spec)):
-            why = refusal, None
-        if why is None:
-            if job.state == "done":
-                named = "it" if job.id in ids else "the cell whose weights it uses"
-                job.changed = f"--fresh names {named}"
-            job.state, job.reason, job.fresh, job.trains = "owed", None, True, job.spec.trains
-        elif job.id in names:
-            command = f" Get it: {why[1]}" if why[1] else ""
-            raise ConfigError(f"--fresh {job.id}: it cannot be run here. {why[0]}{command}")
-    _give_new_ids([job for job in jobs if job.fresh])
-
-
-def _give_new_ids(jobs: Sequence[Job]) -> None:
-    """Give jobs the identities of today; each keeps its parents, under their new ids."""
-    renamed: dict[str, str] = {}
-    for job in sorted(jobs, key=lambda job: len(_ancestors(job.parts))):
-        parts = identity(job.spec)
-        for key in parts["spec"].keys() & PARENTS:
-            parent = job.parts["spec"][key]
-            parts["spec"][key] = renamed.get(parent, parent)
-        if _ancestors(job.parts) <= renamed.keys():
-            job.other_defaults = ""
-        renamed[job.id] = cell_id(parts)
-        job.id, job.parts, job.other_versions = cell_id(parts), parts, ""
-
-
-def first_owed(jobs: Sequence[Job], limit: int | None) -> list[Job]:
-    """Return the jobs of the first ``limit`` pending cells, further evaluations included."""
-    owed = [job for job in jobs if job.state == "owed"]
-    cells = set(list(dict.fromkeys(job.source or job.id for job in owed))[:limit])
-    return [job for job in owed if (job.source or job.id) in cells]
-
-
 def _forget(runs: Path, job: Job) -> None:
     """Delete what the store has of a job, with the cells that depend on what it has trained.
 
@@ -230,7 +82,7 @@ def _forget(runs: Path, job: Job) -> None:
     folders = [
         folder
         for folder in (store.cell_folders(runs) if job.spec.trains else ())
-        if job.id in _ancestors(store.read_cell(folder).identity)
+        if job.id in list_ancestors(store.read_cell(folder).identity)
     ]
     folders.append(store.cell_folder(runs, job.id))
     with contextlib.ExitStack() as held:
@@ -248,32 +100,6 @@ def _empty(folder: Path) -> None:
             shutil.rmtree(path)
         elif path.name != store.LOCK:
             path.unlink()
-
-
-def unavailable(spec: CellSpec) -> tuple[str, str | None] | None:
-    """Return why a cell cannot be run here and the command that would change it, else None."""
-    row = find(spec.env)
-    if spec.algorithm == "expert" and row.expert is False:
-        return f"No expert is known for {row.id}.", None
-    sentence = missing(row)
-    if sentence is None:
-        return None if spec.model is None else _absent_model(spec.model)
-    reason, _, command = sentence.rpartition(": ")
-    if not command.startswith(("pz-envs ", "pip ")):
-        return sentence, None
-    return reason.rpartition(". ")[0] + ".", command
-
-
-@functools.cache
-def _absent_model(model: str) -> tuple[str, str | None] | None:
-    if not is_hub_id(model):
-        return None
-    try:
-        model_folder(model)
-    except ModelError as error:
-        reason, _, command = str(error).rpartition(" Get it: ")
-        return reason, command
-    return None
 
 
 class Process(Protocol):

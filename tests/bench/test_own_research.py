@@ -175,7 +175,7 @@ def test_a_change_of_pz_itself_is_named_with_the_remedy(monkeypatch, capsys):
     assert cli.main(["plan", *words[1:], "--fresh", "random", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["cells"][0]["state"] == "owed"
     # Installed, another release is an upgrade and no edit.
-    monkeypatch.setattr(runner, "is_library_file", lambda file: True)
+    monkeypatch.setattr(runner.planning, "is_library_file", lambda file: True)
     assert runner.is_stale(replace(cell, code=("other",)))
     assert not runner.is_stale(replace(cell, code=("other",), release="0.1.0"))
 
