@@ -95,6 +95,7 @@ class LearnTrainer(Trainer):
 
     Settings: ClassVar[Any] = LearnSettings
     EVALUATION_CHANGES_STATE: ClassVar[bool] = False
+    KEEPS_REPLIES: ClassVar[bool] = True  # they are the agent's whole experience
 
     def __init__(self, settings: LearnSettings, folder: Path, resumed: Path | None) -> None:
         self.settings = settings

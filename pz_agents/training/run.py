@@ -34,7 +34,6 @@ from pz_agents.errors import (
     is_out_of_memory,
 )
 from pz_agents.interrupt import Interrupt
-from pz_agents.methods import LEARN
 from pz_agents.rollout.failures import find_request_error
 from pz_agents.runtime import LostError
 from pz_agents.training import checkpoint
@@ -201,15 +200,15 @@ def _explain_memory(kind: type[Trainer], settings: RunSettings) -> Iterator[None
 
 
 @contextlib.contextmanager
-def _drop_suspect_replies(settings: RunSettings, folder: Path) -> Iterator[None]:
+def _drop_suspect_replies(kind: type[Trainer], folder: Path) -> Iterator[None]:
     """Delete the logged replies if a user's code fails: one of them may make it fail again.
 
-    They stay after a failed request, and for a learning agent, whose whole experience they are.
+    They stay after a failed request, and if the trainer keeps them.
     """
     try:
         yield
     except AgentError as error:
-        if settings.algorithm != LEARN and find_request_error(error) is None:
+        if not kind.KEEPS_REPLIES and find_request_error(error) is None:
             forget_replies(folder)
         raise
 
@@ -266,7 +265,7 @@ def _train(
     policy = folder / "policy"
     with (
         _note_what_is_saved(folder),
-        _drop_suspect_replies(settings, folder),
+        _drop_suspect_replies(kind, folder),
         explain_limit(folder),
         _explain_memory(kind, settings),
         explain_full_disk(folder),

@@ -48,6 +48,9 @@ class Trainer:
     EVALUATION_CHANGES_STATE: ClassVar[bool] = True
     """Whether ``save`` writes something else after ``evaluate``. If not, a run saves first."""
 
+    KEEPS_REPLIES: ClassVar[bool] = False
+    """Whether the logged replies of API models stay after an error in a user's code."""
+
     STOP_REASON: ClassVar[str] = "the run has converged (`stop_early=false` goes on)"
     """What the user is told when ``has_converged`` ends a run."""
 
