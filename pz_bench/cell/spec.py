@@ -17,7 +17,7 @@ from pz_agents.models import change_folder
 from pz_agents.models.files.folders import folder_label
 from pz_agents.rollout.evaluate import MAX_EPISODES
 from pz_agents.sdk._external import command_prefix
-from pz_agents.sdk.loading import agent_names, is_run, needs_model
+from pz_agents.sdk.loading import BUILT_IN, agent_names, is_run, needs_model
 from pz_bench.protocol.schema import Protocol
 from pz_envs._editions import edition_of
 from pz_envs.errors import ConfigError, did_you_mean
@@ -360,8 +360,11 @@ def uses_model(algorithm: str) -> bool:
 
 def check_algorithm(algorithm: str) -> None:
     """Raise ConfigError, with the nearest name, when ``algorithm`` is no agent and no trainer."""
-    known = dict.fromkeys((*agent_names(), *algorithms.ALGORITHMS, *algorithms.TRAINERS))
-    if ":" not in algorithm and algorithm not in known and not is_run(algorithm):
+    trained = (*algorithms.ALGORITHMS, *algorithms.TRAINERS)
+    if ":" in algorithm or algorithm in (*BUILT_IN, *trained):
+        return  # `agent_names` reads every installed distribution
+    known = dict.fromkeys((*agent_names(), *trained))
+    if algorithm not in known and not is_run(algorithm):
         hint = did_you_mean(algorithm, known)
         raise ConfigError(
             f"No algorithm `{algorithm}`.{hint} Known: {', '.join(known)}; or name a trained run's "
