@@ -10,6 +10,7 @@ from typing import NamedTuple
 from pz_agents.rollout.failures import select_scored
 from pz_bench.store import EpisodeRecord
 from pz_bench.texttable import count
+from pz_envs.catalog import families
 
 _LIMITS = {
     "turns": "turn limit",
@@ -94,6 +95,8 @@ def ending(episode: EpisodeRecord) -> str:
         return f"error: {first_line.partition(':')[0][:60]}"
     if episode.success:
         return "won"
+    if episode.truncated == "invalid" and (command := _find_stop(episode)):
+        return f"stopped with {command}"
     if episode.truncated:
         limit = _LIMITS.get(episode.truncated, f"limit: {episode.truncated}")
         is_mostly_invalid = 2 * episode.invalid > episode.turns and episode.truncated != "invalid"
@@ -101,6 +104,13 @@ def ending(episode: EpisodeRecord) -> str:
     if not episode.max_score:
         return "game over"
     return "game over, partial score" if episode.score > 0 else "game over, no score"
+
+
+def _find_stop(episode: EpisodeRecord) -> str | None:
+    """Return the command for stopping a game, if the player repeated it in the last turns."""
+    last = [step.get("action") for step in episode.steps[-2:]]
+    commands = (family.stop_command for family in families().values())
+    return next((command for command in commands if command and last == [command] * 2), None)
 
 
 def task_of(episode: EpisodeRecord) -> str:

@@ -82,6 +82,20 @@ def test_a_labelled_row_is_found_by_its_label_and_by_its_algorithm(cell, name):
     assert find_rows(rows, name) == ["mine [choose]"]
 
 
+@pytest.mark.parametrize(
+    ("actions", "ending"),
+    [
+        (["north", "quit", "quit"], "stopped with quit"),
+        (["quit", "xyzzy", "quit"], "too many invalid actions"),
+        ([None, None], "too many invalid actions"),
+    ],
+)
+def test_a_player_that_stops_its_game_is_told_from_one_that_fails(cell, actions, ending):
+    steps = tuple({"score": 1, "action": action} for action in actions)
+    episode = replace(cell("zeroshot", 0).episodes[0], truncated="invalid", steps=steps)
+    assert failures.ending(episode) == ending
+
+
 def test_invalid_actions_are_named_as_the_cause_of_a_limit(cell):
     lost = replace(cell("zeroshot", 0).episodes[0], truncated="turns")
     assert failures.ending(lost) == "turn limit"
