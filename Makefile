@@ -1,7 +1,8 @@
 # make bench   install and run the matrix quickstart to a leaderboard
 # make test    install, lint and run the quick tests;  make test-fast does not lint
-# make test-slow  the other tests; some need a network
-# make test-all   both, with the sweeps, which repeat a test with more seeds and inputs
+# make test-slow  the slow tests; some need a network
+# make test-published   the slow tests of published tables, data sets and other people's engines
+# make test-all   all three, with the sweeps, which repeat a test with more seeds and inputs
 # make test-gpu   the tests that need a CUDA card
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
 # make test-vllm   the vLLM backend for real, on a CPU, in an environment of its own
@@ -23,7 +24,7 @@ export TOKENIZERS_PARALLELISM ?= false
 # Else every cell's process would compile again what the install left as source.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: bench test test-all test-fast test-slow test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
+.PHONY: bench test test-all test-fast test-slow test-published test-published-if-changed test-gpu test-vllm test-servers test-frameworks test-docs docs figures lint ruff format clean install
 
 install: $(INSTALLED)
 
@@ -40,7 +41,8 @@ bench: $(FOR_BENCH)
 
 # mypy uses one core, so it runs beside the tests. Either one fails the target.
 test test-fast: SELECTED := not slow and not sweep
-test-slow: SELECTED := slow and not sweep
+test-slow: SELECTED := slow and not published and not sweep
+test-published: SELECTED := slow and published and not sweep
 test-all: SELECTED :=
 test test-all: ruff
 	@$(MYPY) > .venv/mypy.log 2>&1 & mypy=$$!; \
@@ -49,6 +51,19 @@ test test-all: ruff
 
 test-fast test-slow: $(INSTALLED)
 	@$(PYTEST)
+
+# tests/published.hash names the inputs with which these tests last passed, data sets included.
+PUBLISHED_INPUTS := constraints.txt leaderboards pz_envs tests/envs tests/bench/test_leaderboards.py \
+	$(addprefix pz_bench/,matrices report scores stats store)
+HASH_INPUTS := git ls-files $(PUBLISHED_INPUTS) | git hash-object --stdin-paths | git hash-object --stdin
+
+test-published: $(INSTALLED)
+	@$(PYTEST)
+	@[ -z "$$PZ_DATA" ] || $(HASH_INPUTS) > tests/published.hash
+
+test-published-if-changed:
+	@if $(HASH_INPUTS) | cmp -s - tests/published.hash; \
+	then echo "test-published has passed with these inputs"; else $(MAKE) test-published; fi
 
 test-gpu: $(INSTALLED)
 	@$(BIN)/python -c 'import sys, torch; sys.exit(0 if torch.cuda.is_available() else "torch sees no GPU")'

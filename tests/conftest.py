@@ -74,6 +74,12 @@ def no_plots():
     draws_plots.reset(token)
 
 
+@pytest.fixture
+def nested_forks(monkeypatch):
+    """Use the fork server also for the workers of a worker, as in a part of the doctor."""
+    monkeypatch.setenv(fork_server.NESTED, "1")
+
+
 @contextlib.contextmanager
 def _show_data(visible: bool):
     """Hide ``PZ_DATA`` unless ``visible``. Task counts made with the data are not kept."""
@@ -127,6 +133,7 @@ _FORKING_FILES = {
     "agents/training/test_stops.py",
     "agents/training/test_training.py",
     "agents/worldmodel/test_worldmodel_device.py",
+    "bench/test_bench_cli.py",
     "bench/test_grid.py",
     "bench/test_kept_cells.py",
     "bench/test_learning_cells.py",

@@ -48,6 +48,12 @@ def _stop_here_kills():
         yield
 
 
+@pytest.fixture
+def unwatched_random(monkeypatch):
+    """Skip the watch on the global generators, which takes a third of a toy game's training."""
+    monkeypatch.setattr("pz_agents.rollout.global_random._MOST_CHECKS", 0)
+
+
 @pytest.fixture(scope="module")
 def micro(tmp_path_factory) -> Path:
     folder = tmp_path_factory.mktemp("micro") / "model"

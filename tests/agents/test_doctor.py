@@ -90,6 +90,7 @@ def test_a_report_that_cannot_be_written_is_refused(tmp_path):
         write_report(tmp_path, [])
 
 
+@pytest.mark.usefixtures("nested_forks")
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["all-reduce", "actors"])
 def test_a_part_with_several_processes_runs_without_a_gpu(part):

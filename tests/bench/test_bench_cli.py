@@ -279,6 +279,7 @@ def test_interrupting_ends_with_130_and_the_same_command_goes_on(here, capsys):
     assert len(result.episodes) == 40
 
 
+@pytest.mark.usefixtures("nested_forks")
 def test_doctor_looks_at_packages_space_and_data(here, capsys):
     assert main(["doctor"]) == 0
     printed = capsys.readouterr().out

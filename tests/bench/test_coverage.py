@@ -40,6 +40,7 @@ def differences(left, right, clusters):
     return (stats.paired_difference(*pair, clusters=clusters)[1:3] for pair in pairs)
 
 
+@pytest.mark.sweep_all_but("0.0-3-3", "1.5-5-3")
 @pytest.mark.parametrize(("seeds", "others"), [(3, 3), (5, 3), (10, 10)])
 @pytest.mark.parametrize("by_cluster", [0.0, 1.5])
 def test_a_difference_in_one_column(seeds, others, by_cluster):

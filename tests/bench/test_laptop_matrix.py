@@ -6,7 +6,6 @@ from contextlib import closing
 
 import pytest
 from huggingface_hub import try_to_load_from_cache
-from sweeps import sweep_all_but
 from tokenizers import Tokenizer
 
 from pz_bench.cell import training_settings
@@ -18,10 +17,11 @@ RL_CELLS = (cell for cell in expand(load_matrix("laptop", ["seeds=[0]"])) if cel
 CELLS = list({cell.env: cell for cell in RL_CELLS}.values())
 
 
+@pytest.mark.sweep_all_but(CELLS[0].env)
 @pytest.mark.slow
 @pytest.mark.data
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("cell", sweep_all_but(CELLS[:1], CELLS), ids=lambda cell: cell.env)
+@pytest.mark.parametrize("cell", CELLS, ids=lambda cell: cell.env)
 def test_the_teachers_commands_fit_into_a_reply(cell):
     if reason := catalog.missing(catalog.find(cell.env)):
         pytest.skip(reason)

@@ -14,7 +14,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 from matplotlib.image import imsave
-from sweeps import sweep_all_but
 
 from pz_bench import report, store
 from pz_bench.matrix import load_matrix
@@ -82,7 +81,9 @@ def csv_values(text):
     return {(line["label"], line["environment"]): line["value"] for line in lines}
 
 
-@pytest.mark.parametrize("suite", sweep_all_but({*SUITES} - {"study"}, SUITES))
+@pytest.mark.published
+@pytest.mark.sweep_all_but(*{*SUITES} - {"study"})
+@pytest.mark.parametrize("suite", SUITES)
 def test_a_committed_table_has_the_numbers_of_its_store(suite, tmp_path):
     unpack(LEADERBOARDS / f"{suite}.tar.xz", tmp_path)
     assert store.verify(tmp_path) == []

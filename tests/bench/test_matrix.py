@@ -188,6 +188,7 @@ def test_a_matrix_that_is_not_there_is_named_with_the_nearest():
         load_matrix("nowhere.yaml")
 
 
+@pytest.mark.sweep_all_but("quickstart", "starter")
 @pytest.mark.parametrize("name", matrix.matrix_names())
 def test_every_built_in_matrix_is_named_like_its_file_and_expands(name):
     loaded = load_matrix(name)

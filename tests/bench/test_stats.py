@@ -261,6 +261,7 @@ def test_the_interval_of_a_macro_mean_covers_the_truth():
 COVERED = [(1, 40, 0.0), (3, 40, 0.05), (3, 128, 0.03), (5, 128, 0.05), (10, 64, 0.1)]
 
 
+@pytest.mark.sweep_all_but("1-40-0.0", "3-40-0.05")
 @pytest.mark.slow
 @pytest.mark.parametrize(("seeds", "instances", "seed_spread"), COVERED)
 def test_bootstrap_intervals_cover_the_truth(seeds, instances, seed_spread):
@@ -277,6 +278,7 @@ def test_bootstrap_intervals_cover_the_truth(seeds, instances, seed_spread):
     assert 0.92 <= hits / 600 <= 0.97
 
 
+@pytest.mark.sweep_all_but("0.0-1-64", "1.5-3-64", "3.0-5-200")
 @pytest.mark.slow
 @pytest.mark.parametrize(("seeds", "instances"), [(1, 64), (3, 64), (5, 200)])
 @pytest.mark.parametrize("difficulty", [0.0, 1.5, 3.0])
@@ -358,6 +360,7 @@ PAIRED = [
 ]
 
 
+@pytest.mark.sweep_all_but("normal_world-0.1-3-64-0.05", "binary_world-0.0-3-64-0.25")
 @pytest.mark.slow
 @pytest.mark.parametrize(("world", "truth", "seeds", "instances", "spread"), PAIRED)
 def test_paired_intervals_cover_the_truth(world, truth, seeds, instances, spread):

@@ -74,10 +74,9 @@ def choose_faults(seed):
     return {faults[seed % len(faults)], *(fault for fault in HARMLESS if rng.random() < 0.3)}
 
 
+@pytest.mark.sweep_all_but(*(f"{n}-{PLAYERS[n % 4]}" for n in range(13)))
 @pytest.mark.parametrize("player", PLAYERS)
-@pytest.mark.parametrize(
-    "seed", [*range(13), *(pytest.param(n, marks=pytest.mark.sweep) for n in range(13, 39))]
-)
+@pytest.mark.parametrize("seed", range(39))
 def test_a_perfect_model_scores_100_or_its_row_says_why_not(play, player, seed):
     faults = choose_faults(seed)
     cell, board = play(player, faults, seed)

@@ -1,4 +1,4 @@
-"""Tests are marked as slow by the record of their times."""
+"""Tests are marked as slow by the record of their times, and as sweeps by their ids."""
 
 import json
 import shutil
@@ -6,6 +6,8 @@ import subprocess
 import sys
 
 import durations
+import pytest
+import sweeps
 
 TESTS = """
 import time
@@ -39,3 +41,25 @@ def test_the_record_decides_what_is_slow_and_shares_a_fixtures_time(tmp_path):
     assert seconds["test_toy.py::test_long"] == 9
     assert seconds.get("test_toy.py::test_kept", 0) < 9
     assert min(seconds["test_toy.py::test_one"], seconds["test_toy.py::test_other"]) >= 0.6
+
+
+CASES = """
+import pytest
+
+@pytest.mark.sweep_all_but({})
+@pytest.mark.parametrize("letter", "ab")
+@pytest.mark.parametrize("number", [1, 2, 3])
+def test_pair(letter, number): pass
+"""
+
+
+@pytest.mark.parametrize(
+    ("kept", "printed"),
+    [('"1-a", "3-b"', "2 passed, 4 deselected"), ('"1-a", "4-b"', "test_pair[4-b], which is no")],
+    ids=["known", "misspelt"],
+)
+def test_all_but_the_named_cases_are_a_sweep(kept, printed, tmp_path):
+    shutil.copy(sweeps.__file__, tmp_path)
+    (tmp_path / "test_toy.py").write_text(CASES.format(kept))
+    words = [sys.executable, "-m", "pytest", "-p", "sweeps", "-m", "not sweep"]
+    assert printed in subprocess.run(words, cwd=tmp_path, capture_output=True, text=True).stdout

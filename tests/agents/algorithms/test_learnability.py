@@ -9,7 +9,6 @@ from functools import partial
 import numpy as np
 import pytest
 import torch
-from sweeps import sweep_all_but
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -28,7 +27,11 @@ from pz_agents.rollout.episode import KeptSlots
 from pz_agents.training.settings import TrainSettings
 from tests.support.toy_envs import Bandit, Echo
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(600),
+    pytest.mark.usefixtures("unwatched_random"),
+]
 
 
 def as_played(algorithm, played, step):
@@ -133,7 +136,8 @@ def quick(name: str) -> Algorithm:
     return algorithm._replace(defaults=defaults)
 
 
-@pytest.mark.parametrize("name", sweep_all_but(["grpo", "gigpo", "opmd", "raft", "r3l"], NAMES))
+@pytest.mark.sweep_all_but("grpo", "opmd", "raft")
+@pytest.mark.parametrize("name", NAMES)
 def test_a_bandit_is_solved(tmp_path, name, seed, expect):
     algorithm = quick(name)
     success = learn(Bandit, tmp_path, steps=60, algorithm=algorithm, seed=seed)
@@ -147,7 +151,8 @@ def test_three_turns_are_learned_from_the_return_of_the_episode(tmp_path, seed, 
     expect(np.mean(success[-10:]), ">=", 0.9)
 
 
-@pytest.mark.parametrize("name", sweep_all_but(["grpo"], NAMES))
+@pytest.mark.sweep_all_but("grpo")
+@pytest.mark.parametrize("name", NAMES)
 def test_shuffled_rewards_do_not_learn(tmp_path, name, seed, expect):
     algorithm = quick(name)
     success = learn(
@@ -156,6 +161,7 @@ def test_shuffled_rewards_do_not_learn(tmp_path, name, seed, expect):
     expect(np.mean(success[-10:]), "<", 0.7)
 
 
+@pytest.mark.sweep
 def test_the_negative_control_of_the_tables_does_not_learn(tmp_path, seed, expect):
     success = learn(Bandit, tmp_path, steps=60, algorithm=quick(CONTROL), seed=seed)
     expect(np.mean(success[-10:]), "<", 0.7)
@@ -187,6 +193,7 @@ def test_r3l_with_a_scripted_reflector_solves_a_bandit(tmp_path, seed, expect):
     expect(np.mean(success[-10:]), ">=", 0.95)
 
 
+@pytest.mark.sweep
 def test_r3l_with_a_scripted_reflector_learns_three_turns(tmp_path, seed, expect):
     success = learn(Echo, tmp_path, steps=100, algorithm=scripted_r3l(), seed=seed, turns=3)
     expect(np.mean(success[:5]), "<", 0.4)

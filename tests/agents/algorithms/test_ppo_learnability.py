@@ -25,7 +25,11 @@ from pz_agents.rollout.episode import KeptSlots
 from pz_agents.training.settings import TrainSettings
 from tests.support.toy_envs import Bandit, Echo
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(600),
+    pytest.mark.usefixtures("unwatched_random"),
+]
 
 EPISODES = 32
 
@@ -121,6 +125,7 @@ def test_three_turns_are_learned_and_the_critic_explains_their_returns(tmp_path,
     expect(np.mean(explained[-10:]), ">=", 0.8)
 
 
+@pytest.mark.sweep_all_but("with_shuffled_rewards")
 @pytest.mark.parametrize("change", [with_shuffled_rewards, with_inverted_masks])
 def test_what_says_nothing_teaches_nothing(tmp_path, change, seed, expect):
     success, _ = learn(Bandit, tmp_path, steps=60, seed=seed, change=change)

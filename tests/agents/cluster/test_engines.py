@@ -252,6 +252,7 @@ def played(folder: Path) -> dict[Any, Any]:
         }
 
 
+@pytest.mark.sweep_all_but("local")
 @pytest.mark.slow
 def test_one_engine_of_three_workers_samples_what_one_process_samples(
     runtime_name, micro, in_turn, tmp_path, monkeypatch, caplog
@@ -406,6 +407,7 @@ def test_ranks_and_an_engine_go_on_from_a_checkpoint_and_move_no_weights_through
     assert fleet_toy.weights_apart(tmp_path, in_turn) < 1e-5
 
 
+@pytest.mark.sweep_all_but("ray")
 @pytest.mark.slow
 def test_every_bit_arrives_whatever_happens_to_the_engines(
     runtime, runtime_name, micro, weights, monkeypatch, caplog

@@ -132,6 +132,7 @@ def each_group_was_used_once(folder: Path, steps: int = 3) -> None:
     assert len(keys) == len(set(keys))
 
 
+@pytest.mark.sweep_all_but("local")
 def test_workers_play_the_episodes_of_one_process_though_one_is_killed_in_an_episode(
     runtime_name, micro, in_turn, tmp_path, caplog
 ):
@@ -156,6 +157,7 @@ def test_workers_play_the_episodes_of_one_process_though_one_is_killed_in_an_epi
 
 # E15: the third request is of the second step, so what answers it must have those weights.
 # E28: half of the new weights never are served.
+@pytest.mark.sweep_all_but("local-Dying", "ray-HalfLoaded")
 @pytest.mark.parametrize(
     "fault",
     ["Dying", "HalfLoaded"],
@@ -208,6 +210,7 @@ def test_an_engine_that_hangs_is_killed_at_its_time_limit_and_another_answers(
     assert fleet_toy.weights_apart(in_turn, tmp_path / "run") < 1e-5
 
 
+@pytest.mark.sweep_all_but("local")
 def test_where_every_episode_fails_the_command_exits_4_within_its_budget(
     runtime_name, micro, tmp_path, monkeypatch, capsys
 ):
@@ -255,6 +258,7 @@ def test_sigterm_while_ray_workers_play_leaves_a_checkpoint_and_the_same_command
     each_group_was_used_once(tmp_path / "run")
 
 
+@mainly_on_ray
 def test_one_step_ahead_among_failures_each_group_is_used_once_and_none_is_too_old(
     runtime_name, micro, tmp_path
 ):

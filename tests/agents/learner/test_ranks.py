@@ -251,6 +251,7 @@ ALGORITHMS = {
 }
 
 
+@pytest.mark.sweep_all_but("grpo-2", "ppo-0", "r3l-0")
 @pytest.mark.parametrize("lora_rank", [0, 2])
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_ranks_learn_what_one_process_learns(team, model, toy, algorithm, lora_rank):
@@ -292,6 +293,7 @@ def test_ranks_train_the_top_layer_on_whole_commands_as_one_process_does(team, m
     assert_same_state(*pair)
 
 
+@pytest.mark.sweep_all_but("2")
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_offload_and_checkpointing_give_the_same_weights(team, model, toy, lora_rank):
     chosen = settings_of(model, toy, lora_rank=lora_rank)
@@ -305,6 +307,7 @@ def test_offload_and_checkpointing_give_the_same_weights(team, model, toy, lora_
     torch.testing.assert_close(*trained, atol=1e-6, rtol=0)
 
 
+@pytest.mark.sweep_all_but("2")
 @pytest.mark.skipif(not has_bfloat16(), reason="without its instructions, ranks compute in float32")
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_in_bfloat16_the_master_weights_keep_small_updates(team, model, toy, lora_rank):
@@ -321,6 +324,7 @@ def test_in_bfloat16_the_master_weights_keep_small_updates(team, model, toy, lor
     assert 0.95 < torch.cosine_similarity(*moves, dim=0) < 1 - 1e-5
 
 
+@pytest.mark.sweep_all_but("0")
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_ranks_teach_priorzeros_language_model_as_one_process_does(team, model, lora_rank):
     learner = {"sft_weight": 0.5, "learning_rate": 1e-4, "lora_rank": lora_rank}
@@ -361,6 +365,7 @@ def broadcast(sender, engines, version, skipped=None):
         return [call.result() for call in calls]
 
 
+@pytest.mark.sweep_all_but("3")
 @pytest.mark.parametrize("count", [1, 3])
 def test_weights_reach_engines_and_the_disk_without_passing_through_the_run(
     team, model, toy, tmp_path, monkeypatch, count
@@ -432,6 +437,7 @@ def test_ranks_stay_usable_when_an_engine_fails_during_a_broadcast(team, model, 
     assert broadcast(sender, engines, 2) == [2, 2, 2]
 
 
+@pytest.mark.sweep_all_but("True")
 @pytest.mark.parametrize("shares_files", [True, False])
 def test_a_checkpoint_goes_from_one_process_to_ranks_and_back(
     team, model, toy, tmp_path, monkeypatch, shares_files

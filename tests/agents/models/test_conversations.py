@@ -36,6 +36,7 @@ def assert_same(found, expected):
         np.testing.assert_allclose(one.log_probs, other.log_probs, atol=2e-5)
 
 
+@pytest.mark.sweep_all_but("padded", "qwen3")
 def test_conversations_of_different_lengths_go_on_as_if_read_anew(model):
     requests = requests_for(model, ["a door", "you are in a long dark hall", "a", "a door"])
     for turn in range(1, 5):
@@ -83,6 +84,7 @@ def test_rollouts_of_one_prompt_read_it_once(model):
     assert_same(completions, model.generate([replace(r, goes_on=False) for r in requests]))
 
 
+@pytest.mark.sweep_all_but("padded", "llama")
 def test_a_conversation_forks_and_outgrows_its_room(model):
     (request,) = requests_for(model, ["a door"])
     requests = [request] * 3
@@ -97,6 +99,7 @@ def test_a_conversation_forks_and_outgrows_its_room(model):
         ]
 
 
+@pytest.mark.sweep_all_but("padded", "qwen2")
 def test_each_row_ends_by_its_own_rule(model):
     requests = requests_for(model, ["you are in a long dark hall", "a door", "a", "a key"])
     whole = model.generate(requests)

@@ -195,6 +195,7 @@ def api():
         yield server
 
 
+@pytest.mark.sweep_all_but("kind0-pz", "kind1-openai", "kind2-urllib")
 @pytest.mark.parametrize("client", ["pz", "openai", "urllib"])
 @pytest.mark.parametrize("kind", [{}, {"caches": True}, {"notes": True}])
 def test_an_api_agent_is_judged_by_its_requests_and_none_is_sent_for_that(api, client, kind):

@@ -32,6 +32,9 @@ import types
 VARIABLE = "PZ_TEST_FORK_SERVER"
 """Holds the path of the server's socket."""
 
+NESTED = "PZ_TEST_NESTED_FORKS"
+"""If it is set, the processes that pz's own workers start are forks too."""
+
 _LIBRARIES = (
     "gymnasium",
     "pydantic",
@@ -249,7 +252,7 @@ def _fork_request(listener, lifeline):
         _become_orphan()
     if request["new_session"]:
         os.setsid()
-    if request["adopted"] and not _is_child(request["words"]):
+    if request["adopted"] and (NESTED in request["environment"] or not _is_child(request["words"])):
         # A program may start workers, so it gets a server too.
         lifeline, held = os.pipe()
         with _listen(os.path.join(folder, str(os.getpid()))) as listener:
