@@ -1,7 +1,7 @@
 # make bench   install and run the matrix quickstart to a leaderboard
 # make test    install, lint and run the quick tests;  make test-fast does not lint
-# make test-slow  the slow tests; some need a network
-# make test-published   the slow tests of published tables, data sets and other people's engines
+# make test-slow  the slow tests of agents and benchmarks; some need a network
+# make test-published   the slow tests of the environments and of the published tables
 # make test-all   all three, with the sweeps, which repeat a test with more seeds and inputs
 # make test-gpu   the tests that need a CUDA card
 # make docs    the site, in site/;  make test-docs runs every snippet of README and docs
@@ -53,8 +53,8 @@ test-fast test-slow: $(INSTALLED)
 	@$(PYTEST)
 
 # tests/published.hash names the inputs with which these tests last passed, data sets included.
-PUBLISHED_INPUTS := constraints.txt leaderboards pz_envs tests/envs tests/bench/test_leaderboards.py \
-	$(addprefix pz_bench/,matrices report scores stats store)
+PUBLISHED_INPUTS := constraints.txt leaderboards pz_envs tests/envs tests/support \
+	tests/bench/test_leaderboards.py $(addprefix pz_bench/,matrices report scores stats store)
 HASH_INPUTS := git ls-files $(PUBLISHED_INPUTS) | git hash-object --stdin-paths | git hash-object --stdin
 
 test-published: $(INSTALLED)

@@ -206,6 +206,12 @@ def pytest_runtest_makereport(item: pytest.Item):
     return report
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the tests of ``pz_envs``, which imports neither of the other packages."""
+    if item.path.is_relative_to(_REPOSITORY / "tests" / "envs"):
+        item.add_marker(pytest.mark.published)
+
+
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Skip the tests marked ``data`` or ``gpu`` on a machine without the data sets or a card."""
     if item.get_closest_marker("gpu") is not None:

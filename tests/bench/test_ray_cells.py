@@ -74,6 +74,7 @@ def wait_for(condition, seconds=90.0):
         time.sleep(0.05)
 
 
+@pytest.mark.sweep_all_but("ray")
 @pytest.mark.parametrize("name", ["local", "ray"])
 def test_cells_in_actors_leave_the_files_of_cells_in_processes(tmp_path, agent, name):
     if name == "ray":

@@ -96,6 +96,7 @@ def test_a_perfect_model_scores_100_or_its_row_says_why_not(play, player, seed):
         assert DOUBT not in page
 
 
+@pytest.mark.sweep_all_but("agent", "judge")
 @pytest.mark.parametrize("player", PLAYERS)
 def test_a_server_that_cuts_prompts_is_named_with_its_context_beside_the_score(play, player):
     cell, board = play(player, {"cut_prompt"})

@@ -10,7 +10,7 @@ may use it. A line before a fence says what else happens:
                                           this holds for the whole page
 
 Pages under ``guides`` are followed in a copy of the three packages. ``make test-docs`` runs every
-page (``PZ_DOCS=all``), ``make test-all`` those that take seconds.
+page (``PZ_DOCS=all``), ``make test-all`` those that take seconds, ``make test-slow`` the README.
 """
 
 from __future__ import annotations
@@ -105,9 +105,7 @@ def chosen() -> list[str]:
     return [page for page in sorted(pages) if everything or page in QUICK]
 
 
-@pytest.mark.sweep_all_but(
-    "README.md", "docs/index.md", "docs/environments.md", "docs/envs/foreign.md"
-)
+@pytest.mark.sweep_all_but("README.md")
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("page", chosen())
 def test_the_snippets_of_a_page_run_in_order(page: str, tmp_path: Path) -> None:

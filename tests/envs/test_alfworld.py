@@ -521,7 +521,6 @@ def test_published_games_are_all_there_and_twenty_are_won() -> None:
     _play_walkthroughs(env, list(range(0, 140, 7)))
 
 
-@pytest.mark.published
 @pytest.mark.data
 @pytest.mark.slow
 @pytest.mark.parametrize(

@@ -54,7 +54,6 @@ def test_the_splits_are_sorted_complete_and_share_no_game() -> None:
     assert len(problems) == 30
 
 
-@pytest.mark.sweep_all_but("pick_clean_then_place_in_recep", "pick_two_obj_and_place")
 @pytest.mark.parametrize("task_type", TASK_TYPES)
 def test_a_game_is_begun_unsolved_and_won_by_its_walkthrough_alone(task_type: str) -> None:
     for number in range(25):

@@ -26,8 +26,6 @@ from pz_envs.datasets import find_file
 from pz_envs.errors import ConfigError, DataError, EnvError, install_command
 from pz_envs.process import Worker
 
-pytestmark = pytest.mark.published
-
 needs_reference = pytest.mark.skipif(
     any(importlib.util.find_spec(name) is None for name in ("alfworld", "fast_downward")),
     reason="alfworld or fast-downward is not installed",

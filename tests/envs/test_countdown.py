@@ -444,7 +444,6 @@ def test_published_rows_play_and_sampled_ones_are_solved() -> None:
         assert env.step(answer)[4]["success"]
 
 
-@pytest.mark.published
 @pytest.mark.data
 @pytest.mark.slow
 @pytest.mark.parametrize("split", ["train", "test"])

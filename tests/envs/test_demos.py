@@ -71,7 +71,6 @@ def test_another_environment_has_another_file(tmp_path):
         list(write_demos("pz/Countdown-v0", 2, path))
 
 
-@pytest.mark.published
 def test_trl_learns_from_demonstrations_of_every_family_unchanged(tmp_path):
     trl = pytest.importorskip("trl", reason="needs pz-agents[train]")
     from datasets import load_dataset

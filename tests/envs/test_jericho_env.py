@@ -145,7 +145,6 @@ _texts = st.one_of(
 )
 
 
-@pytest.mark.sweep_all_but("zork1", "lostpig")
 @pytest.mark.parametrize("name", ["zork1", "detective", "905", "curses", "lostpig"])
 @settings(
     max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]

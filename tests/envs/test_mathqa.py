@@ -254,7 +254,6 @@ def test_equal_forms_are_equal_and_others_not(
     assert grader.grade(gold, answer).right is right
 
 
-@pytest.mark.published
 @pytest.mark.data
 @pytest.mark.parametrize(("name", "split", "size"), _HERE)
 def test_gold_answers_are_right_and_shifted_numbers_wrong(
@@ -297,7 +296,6 @@ def test_every_formula_grades_right_and_perturbed_ones_wrong(grader: Grader, nam
     _check_symbolic(grader, _published(name, "test"), 1)
 
 
-@pytest.mark.published
 @pytest.mark.data
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "split", "size"), _HERE)

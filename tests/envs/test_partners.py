@@ -26,7 +26,7 @@ from pz_agents.sdk import load_agent
 from pz_envs.bridges.server import EnvServer
 from pz_envs.errors import EnvError
 
-pytestmark = [pytest.mark.network, pytest.mark.published, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.network, pytest.mark.timeout(900)]
 
 ENV = "pz/NumberLine-v0"
 

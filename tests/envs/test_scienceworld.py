@@ -25,8 +25,6 @@ from pz_envs.scienceworld.engine import Simulator
 from pz_envs.scienceworld.env import MAX_LENGTH, ScienceWorldEnv
 from pz_envs.scienceworld.tasks import TASKS, episodes, simplification_text
 
-pytestmark = pytest.mark.published
-
 
 def java(test: Any) -> Any:
     """Mark a test that needs Java; it shares one process, since starting one takes seconds."""

@@ -560,7 +560,6 @@ def test_published_levels_are_read_as_they_stand() -> None:
     assert all(3332 * share / 10 > 150 for share in map(len, hard))
 
 
-@pytest.mark.published
 @pytest.mark.data
 @pytest.mark.parametrize(
     ("difficulty", "split", "stride"),
@@ -578,7 +577,6 @@ def test_the_expert_solves_published_levels(difficulty: str, split: str, stride:
         assert info["success"], info["task_id"]
 
 
-@pytest.mark.published
 @pytest.mark.data
 @pytest.mark.slow
 @pytest.mark.parametrize("difficulty", ["unfiltered", "medium", "hard"])

@@ -23,8 +23,6 @@ from pz_envs.seeding import generator
 from pz_envs.textworld.env import TextWorldEnv
 from pz_envs.textworld.games import Options, build, cached_path, prepare, read_story
 
-pytestmark = pytest.mark.published
-
 textworld = pytest.importorskip("textworld")
 
 # One game serves most tests: making one takes seconds.

@@ -524,7 +524,6 @@ def _representatives() -> list[Any]:
         ]
 
 
-@pytest.mark.published
 @pytest.mark.slow
 @pytest.mark.parametrize("env_id", _representatives())
 def test_every_family_steps_as_it_does_alone(env_id: str) -> None:

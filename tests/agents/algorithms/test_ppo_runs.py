@@ -117,6 +117,7 @@ def test_a_run_cut_short_and_called_again_equals_one_that_was_not(
     assert files_of(tmp_path) == expected
 
 
+@pytest.mark.sweep_all_but("adapter-and-adaptive-kl")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",

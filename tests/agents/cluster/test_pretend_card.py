@@ -59,9 +59,9 @@ LAYOUTS = {
     "ranks offloaded": language("offload=true"),
     "unizero": world_model("unizero", "", f"{SMALL} episodes_per_step=2"),
     "priorzero paper": world_model("priorzero", "paper,debug", PAPER),
-    "priorzero-ppo ranks": world_model("priorzero-ppo", "debug", f"{ORZ} learner_ranks=0"),
 }
 MORE_LAYOUTS = {
+    "priorzero-ppo ranks": world_model("priorzero-ppo", "debug", f"{ORZ} learner_ranks=0"),
     "priorzero": world_model("priorzero", "debug", AUTO),
     "priorzero parked": world_model("priorzero", "paper,debug", f"{PAPER} offload=true"),
     **{name: language(algorithm=name) for name in ("opmd", "gigpo")},

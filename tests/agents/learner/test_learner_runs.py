@@ -51,6 +51,7 @@ def scores(folder: Path) -> list[float]:
     return found.tolist()
 
 
+@pytest.mark.sweep_all_but("changes0", "changes2")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",

@@ -186,6 +186,7 @@ def test_the_language_model_sees_what_happened_and_what_it_gained(guide):
     assert actor.position(0, observation, info, None).moment.history == ()
 
 
+@pytest.mark.sweep_all_but("parallel")
 @pytest.mark.parametrize(
     "changes",
     [

@@ -124,11 +124,7 @@ class Sender:
                 os.kill(os.getpid(), self.number)
 
 
-@pytest.mark.sweep_all_but(
-    "while episodes are played-grpo",
-    "after the second step-ppo",
-    "while episodes are played-unizero",
-)
+@pytest.mark.sweep_all_but("while episodes are played-grpo", "after the second step-unizero")
 @pytest.mark.parametrize("algorithm", ["grpo", "ppo", "unizero"])
 @pytest.mark.parametrize("place", ["while episodes are played", "after the second step"])
 def test_sigterm_leaves_a_checkpoint_and_exits_143_and_the_same_command_goes_on(

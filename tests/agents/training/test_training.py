@@ -158,6 +158,7 @@ def test_a_run_cut_short_and_called_again_equals_one_that_was_not(
     same_run(straight, tmp_path)
 
 
+@pytest.mark.sweep_all_but("dapo")
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["dapo", "opmd", "raft"])
 def test_other_algorithms_learn_from_all_they_played_and_resume_exactly(micro, tmp_path, name):
