@@ -167,6 +167,7 @@ HASHED_MODULES = {
     "pz_bench.cell.spec": "pz_bench.cell",
     "pz_bench.runner.limits": "pz_bench.runner.estimates",
     "pz_bench.runner.plan_table": "pz_bench.runner.estimates",
+    "pz_bench.runner.planning": "pz_bench.runner",
     "pz_agents.search.mcts": "pz_agents.search.planner",
     "pz_agents.acting.root_prior": "pz_agents.unizero.root_prior",
     "pz_agents.training.configure.loading": "pz_agents.training.loading",
