@@ -1,15 +1,9 @@
 """A pytest plugin that marks the further inputs of a test, which only ``make test-all`` runs.
 
-``sweep`` marks the values that it is given. The mark ``sweep_all_but`` takes the ids of the cases
-that stay, and so can choose among the combinations of several parameters.
+The mark ``sweep_all_but`` takes the ids of the cases that stay; the others get the mark ``sweep``.
 """
 
 import pytest
-
-
-def sweep(*values):
-    """Return these parameters with the mark ``sweep``."""
-    return [pytest.param(value, marks=pytest.mark.sweep) for value in values]
 
 
 @pytest.hookimpl(wrapper=True)

@@ -25,7 +25,6 @@ import fleet_toy
 import pytest
 import torch
 from stopping import StopHereError, stop_at
-from sweeps import sweep
 
 pytest.importorskip("trl", reason="needs pz-agents[train]")
 
@@ -48,8 +47,6 @@ pytestmark = pytest.mark.timeout(600)
 
 GROUPS, ATTEMPTS = 4, 4
 HUNG_SECONDS, STOPPED_SECONDS = 5.0, 60.0
-
-mainly_on_ray = pytest.mark.parametrize("runtime_name", [*sweep("local"), "ray"], indirect=True)
 
 
 @pytest.fixture(scope="module")
@@ -178,7 +175,7 @@ def test_an_engine_that_dies_comes_back_with_the_weights_of_now(
 
 
 @pytest.mark.slow
-@mainly_on_ray
+@pytest.mark.sweep_all_but("ray")
 def test_an_engine_that_hangs_is_killed_at_its_time_limit_and_another_answers(
     runtime, micro, in_turn, tmp_path, monkeypatch
 ):
@@ -258,7 +255,7 @@ def test_sigterm_while_ray_workers_play_leaves_a_checkpoint_and_the_same_command
     each_group_was_used_once(tmp_path / "run")
 
 
-@mainly_on_ray
+@pytest.mark.sweep_all_but("ray")
 def test_one_step_ahead_among_failures_each_group_is_used_once_and_none_is_too_old(
     runtime_name, micro, tmp_path
 ):
@@ -281,7 +278,7 @@ def test_one_step_ahead_among_failures_each_group_is_used_once_and_none_is_too_o
     assert sum(line["failed"] for line in lines) == sum(i.group_id in used for i in failed)
 
 
-@mainly_on_ray
+@pytest.mark.sweep_all_but("ray")
 def test_a_worker_that_hangs_is_killed_and_its_share_played_by_another(
     runtime, micro, tmp_path, monkeypatch
 ):
@@ -298,7 +295,7 @@ def test_a_worker_that_hangs_is_killed_and_its_share_played_by_another(
 
 
 @pytest.mark.slow
-@mainly_on_ray
+@pytest.mark.sweep_all_but("ray")
 def test_workers_go_on_with_a_served_model_after_the_network_was_away(runtime, micro, monkeypatch):
     # E21: 40 episodes of two requests each; the network is cut after some of them, for 30 s.
     pytest.importorskip("openai", reason="needs pz-agents[openai]")
@@ -420,7 +417,7 @@ def held_by(pid: int) -> tuple[float, int, int]:
 
 
 @pytest.mark.slow
-@mainly_on_ray
+@pytest.mark.sweep_all_but("ray")
 def test_two_thousand_episodes_of_workers_leave_no_memory_files_or_threads_behind(
     runtime, monkeypatch
 ):

@@ -7,7 +7,6 @@ from functools import partial
 
 import pytest
 from processes import wait_until_gone
-from sweeps import sweep
 from tool_chats import ask, write_rows
 
 from pz_agents.errors import AgentError
@@ -41,7 +40,8 @@ print(call())
 """
 
 
-@pytest.mark.parametrize("fork", [True, *sweep(False)])
+@pytest.mark.sweep_all_but("True")
+@pytest.mark.parametrize("fork", [True, False])
 def test_a_program_that_fails_or_hangs_costs_its_own_episode(fork, tmp_path):
     script = tmp_path / "solve.py"
     script.write_text(SCRIPT)
