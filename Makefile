@@ -54,7 +54,7 @@ test-fast test-slow: $(INSTALLED)
 
 # tests/published.hash names the inputs with which these tests last passed, data sets included.
 PUBLISHED_INPUTS := constraints.txt leaderboards pz_envs tests/envs tests/support \
-	tests/bench/test_leaderboards.py $(addprefix pz_bench/,matrices report scores stats store)
+	tests/bench/test_leaderboards.py $(addprefix pz_bench/,cell matrices matrix report scores stats store)
 HASH_INPUTS := git ls-files $(PUBLISHED_INPUTS) | git hash-object --stdin-paths | git hash-object --stdin
 
 test-published: $(INSTALLED)
