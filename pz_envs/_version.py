@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pz_envs._formats import FORMAT_VERSION
 
-VERSION = "0.7.0"
+VERSION = "0.8.0"
 PACKAGES = ("pz-envs", "pz-agents", "pz-bench")
 
 
