@@ -89,6 +89,7 @@ def evaluate(
     from pz_agents.evaluation.plan import default_env, find_record, find_trainer, plan_play
     from pz_agents.evaluation.trained import run_agent
     from pz_agents.policy_records.runs import read_run_settings
+    from pz_agents.sdk.changes import describe_change, watch_changes
     from pz_agents.sdk.loading import is_run, needs_model
     from pz_envs.catalog import find
     from pz_envs.errors import ConfigError
@@ -138,8 +139,14 @@ def evaluate(
         player = _load_player(agent, model, record, plan.agent_kwargs, kwargs, slots)
         if agent == "tools" and (names := getattr(player, "tool_names", ())):
             say(f"tools: {', '.join(names)}", err=True)
-        played = _play(player, env, count, plan, seed=seed, concurrency=concurrency)
+        watched = watch_changes(player, getattr(player, "model", None))
+        played = _play(watched, env, count, plan, seed=seed, concurrency=concurrency)
     _report(played, policy, as_json)
+    with interruptible():
+        if change := describe_change(watched):
+            say(f"warning: {change}", err=True)
+    if any(episode.status == "failed" for episode in played):
+        raise typer.Exit(1)
 
 
 @contextlib.contextmanager
@@ -232,15 +239,15 @@ def _play(
     from pz_agents.rollout import Limits
     from pz_agents.rollout.episode import KeptSlots
     from pz_agents.rollout.evaluate import held_out_kwargs, play_held_out
-    from pz_agents.sdk.changes import CHANGED, has_changed, watch_changes
+    from pz_agents.sdk.changes import ChangeWatch
     from pz_envs._inspection import GameMaker
     from pz_envs.catalog import count_tasks
 
     count = count or count_tasks(env, **plan.env_kwargs)
     progress, played = Progress(count), []
-    if isinstance(player, ZeroShot):
-        player._on_action = progress.add_action
-    player = watch_changes(player, getattr(player, "model", None))
+    agent = player.watched if isinstance(player, ChangeWatch) else player
+    if isinstance(agent, ZeroShot):
+        agent._on_action = progress.add_action
     make = GameMaker(env, "eval", held_out_kwargs(player, env, plan.env_kwargs, concurrency))
     with interruptible(), contextlib.closing(KeptSlots()) as kept:
         if make.needs_game and not plan.max_turns:
@@ -265,9 +272,6 @@ def _play(
         finally:
             progress.clear()
     _say_turn_limit(played, turns)
-    with interruptible():
-        if has_changed(player):
-            say(f"warning: {CHANGED}", err=True)
     return played
 
 
@@ -291,7 +295,6 @@ def _report(played: Sequence[Trajectory], policy: str, as_json: bool) -> None:
         errors = Counter(item.error for item in played if item.error)
         for error, count in sorted(errors.items()):
             say(f"error: {count} failed: {error}", err=True)
-        raise typer.Exit(1)
 
 
 def _say_turn_limit(played: Sequence[Trajectory], limit: int) -> None:

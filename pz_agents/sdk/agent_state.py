@@ -6,11 +6,12 @@ import builtins
 import gc
 import inspect
 import io
+import logging
+import mmap
 import queue
 import random
 import subprocess
 import sys
-import threading
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import cache
@@ -25,25 +26,23 @@ from pz_envs.textenv import TextEnv
 
 _MOST_OBJECTS, _MOST_VARIABLES = 1_000_000, 50_000
 _MOST_BYTES = 2**20
-_OUTLETS = (subprocess.Popen, queue.Queue, queue.SimpleQueue)
+_OUTLETS = (subprocess.Popen, queue.Queue, queue.SimpleQueue, mmap.mmap, np.memmap)
+_LOGS = (io.TextIOWrapper, io.BufferedWriter, io.FileIO, logging.Logger)
 
 
 class State(NamedTuple):
     """An agent's memory at one moment.
 
     Attributes:
-        digest: a hash of it; None if it is too large to hash.
+        digest: a hash of it.
         generators: its random generators, which are no part of the hash.
-        large: the objects that are too large to copy.
-        files: the files that it holds.
-        outlets: its databases, programs, threads and queues. What it hands to them lasts. So does
-            what a destructor of its own would do for a copy.
+        large: the objects that are too large to hash.
+        outlets: its databases, programs, queues and shared memory, which a fork cannot use.
     """
 
-    digest: int | None
+    digest: int
     generators: list[Any]
     large: list[Any]
-    files: list[Any]
     outlets: list[Any]
 
 
@@ -69,13 +68,12 @@ def inspect_state(agent: Any, model: Any) -> State:
     seen = {id(item): item for item in (model, vars(builtins))}
     outlets = (*_OUTLETS, getattr(sys.modules.get("sqlite3"), "Connection", ()))
     own, of_code = deque([agent]), deque[Any]()
-    digest, state, counts = 0, State(None, [], [], [], []), Counter[bool]()
-    threads = _map_users_threads()
+    digest, state, counts = 0, State(0, [], [], []), Counter[bool]()
     while own or of_code:
         is_own = bool(own)
         counts[is_own] += 1
         if counts[is_own] > (_MOST_OBJECTS if is_own else _MOST_VARIABLES):
-            return state._replace(large=[agent]) if is_own else state
+            return state._replace(digest=digest, large=[agent])
         item = (own or of_code).popleft()
         kind = type(item)  # `isinstance` would run the code of proxies
         if kind in (str, bytes, int, float, bool) or issubclass(kind, np.number):
@@ -85,39 +83,18 @@ def inspect_state(agent: Any, model: Any) -> State:
             is_tensor = "torch" in sys.modules and issubclass(kind, sys.modules["torch"].Tensor)
             if issubclass(kind, random.Random | np.random.BitGenerator):
                 state.generators.extend([] if kind is random.SystemRandom else [item])
-            elif kind in (io.TextIOWrapper, io.BufferedWriter, io.FileIO):
-                state.files.append(item)
-            elif issubclass(kind, outlets) or (is_own and _acts_by_itself(item, is_yours)):
+            elif issubclass(kind, outlets) or (is_tensor and item.is_shared()):
                 state.outlets.append(item)
-            elif id(item) in threads:
-                state.outlets.append(threads[id(item)])
             elif (is_tensor or issubclass(kind, np.ndarray)) and item.nbytes > _MOST_BYTES:
                 state.large.append(item)
             elif is_tensor or issubclass(kind, np.ndarray):
                 digest = hash((digest, str(item.tolist())))
-            else:
+            elif not issubclass(kind, _LOGS):
                 held = gc.get_referents(item)
                 digest = hash((digest, len(held)))
                 is_code = issubclass(kind, ModuleType | type | FunctionType)
                 (own if is_own and not is_code else of_code).extend(held)
-    return state if state.large else state._replace(digest=digest)
-
-
-def _map_users_threads() -> dict[int, threading.Thread]:
-    """Return the other threads that run a user's function, by the id of its global variables."""
-    threads = {}
-    for thread in set(threading.enumerate()) - {threading.current_thread()}:
-        code = find_code(getattr(thread, "_target", None) or thread.run)
-        variables = getattr(code, "__globals__", {})
-        if is_users(sys.modules.get(variables.get("__name__", ""))):
-            threads[id(variables)] = thread
-    return threads
-
-
-def _acts_by_itself(item: Any, is_yours: Callable[[str], bool]) -> bool:
-    kind = type(item)
-    has_destructor = hasattr(kind, "__del__") and is_yours(kind.__module__)
-    return has_destructor or (issubclass(kind, threading.Thread) and item.is_alive())
+    return state._replace(digest=digest)
 
 
 def is_foreign(item: Any, is_yours: Callable[[str], bool]) -> bool:

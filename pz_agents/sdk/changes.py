@@ -3,26 +3,25 @@
 The calls of the first episodes are recorded. If the agent's state differs after the evaluation,
 they are repeated: it has changed if it now acts otherwise, or asks its model something else. A
 cache changes the state and not the behaviour. A repetition gets its replies from the record and
-can send nothing, so it is free, and an API's varying replies do not matter. What it prints or
-writes is dropped (``sdk/muting.py``), and its variables are restored (``sdk/undoing.py``).
+can send nothing, so it is free, and an API's varying replies do not matter. Each is a dry run
+(``sdk/dry_run.py``), so it changes neither the agent nor its files.
 
-Only a difference that every repetition shows counts. Programs are not judged, nor are agents that
-look into the live environment, or whose calls have effects that cannot be dropped.
+Only a difference that every repetition shows counts. Where the calls cannot be repeated, all that
+is said is that the state has changed. Programs are not judged.
 """
 
 from __future__ import annotations
 
 import contextlib
-import copy
 import random
 import socket
 import ssl
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, NamedTuple, NoReturn
 from unittest.mock import patch
 
@@ -37,8 +36,7 @@ from pz_agents.sdk.agent_state import (
     list_global_generators,
     remember_generator,
 )
-from pz_agents.sdk.muting import mute
-from pz_agents.sdk.undoing import undo_changes
+from pz_agents.sdk.dry_run import Finish, dry_run, give_up
 from pz_agents.types import Episode, Trajectory, Turn
 
 CHANGED = (
@@ -46,10 +44,17 @@ CHANGED = (
     "on the concurrency. Give it the methods learn, save and load, and train it: pz-agents train "
     "--algorithm learn --agent AGENT --env ID"
 )
+STATE_CHANGED = (
+    "the agent's state differs after its evaluation. pz could not check whether that affects its "
+    "actions; a log or a cache does no harm"
+)
 
 _MOST_CALLS, _MOST_SECONDS = 32, 2.0
 """The record ends with the first episode, after so many calls, or after so much CPU time."""
 _REPETITIONS = 12
+_CHECK_SECONDS = 30.0
+"""The time limit of all repetitions together."""
+_SAME = "same"
 _HTTP_LIBRARIES = ("httpx", "httpx2")
 """The clients of OpenAI and Anthropic send through these."""
 _WAYS_OUT = (
@@ -59,17 +64,13 @@ _WAYS_OUT = (
 )
 
 
-class _Stop(BaseException):
-    """Ends a repetition, with the new request that it made, if any. No agent catches it."""
-
-
 class _NoEnv:
     """Stands for an environment that has gone on to other episodes."""
 
     def __getattr__(self, name: str) -> NoReturn:
         if name.startswith("__"):  # an agent that has kept its turns is copied with them
             raise AttributeError(name)
-        raise _Stop(None)
+        give_up()
 
 
 class _Call(NamedTuple):
@@ -84,7 +85,7 @@ class ChangeWatch:
     """Plays as ``agent`` does, whose language model is ``model``, and records its first calls."""
 
     def __init__(self, agent: Any, model: Any) -> None:
-        self._agent, self._model = agent, model
+        self.watched, self._model = agent, model
         self._calls: list[_Call] = []
         self._replies: dict[object, list[Any]] = {}
         self._seconds, self._is_recording = 0.0, True
@@ -94,46 +95,38 @@ class ChangeWatch:
         self._rewinds = {id(item): remember_generator(item) for item in generators}
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._agent, name)
+        return getattr(self.watched, name)
 
     def start(self, episodes: Sequence[Episode]) -> None:
         """Tell the agent, if it wants to know."""
-        if isinstance(self._agent, StartsEpisodes):
-            self._record(self._agent.start, episodes, acts=False)
+        if isinstance(self.watched, StartsEpisodes):
+            self._record(self.watched.start, episodes, acts=False)
 
     def act(self, turns: Sequence[Turn]) -> Any:
         """Return the agent's actions."""
-        return self._record(self._agent.act, turns, acts=True)
+        return self._record(self.watched.act, turns, acts=True)
 
     def end(self, trajectory: Trajectory) -> None:
         """Tell the agent, if it wants to know."""
         self._is_recording = False
-        if isinstance(self._agent, EndsEpisodes):
-            self._agent.end(trajectory)
+        if isinstance(self.watched, EndsEpisodes):
+            self.watched.end(trajectory)
 
-    def has_changed(self) -> bool:
-        """Return whether the agent behaves otherwise than at first. It must not play afterwards."""
-        try:
-            state = inspect_state(self._agent, self._model)
-            if state.outlets or (state.digest is not None and state.digest == self._state.digest):
-                return False
-            with undo_changes(self._agent):
-                return self._always_differs(state)
-        except Exception:  # foreign objects: the evaluation counts all the same
-            return False
-
-    def _always_differs(self, state: State) -> bool:
-        differences = set()
+    def describe_change(self) -> str:
+        """Return ``CHANGED``, ``STATE_CHANGED``, or nothing if the agent behaves as at first."""
+        state = inspect_state(self.watched, self._model)
+        undecided = STATE_CHANGED if state.digest != self._state.digest else ""
+        if state.outlets or not (undecided or state.large):
+            return undecided
+        differences, deadline = set(), time.monotonic() + _CHECK_SECONDS
         for number in range(_REPETITIONS):
-            for rewind in self._rewinds.values():
-                rewind()
-            for item in state.generators:  # one that was made later must not look like memory
-                if id(item) not in self._rewinds:
-                    item.random() if isinstance(item, random.Random) else item.random_raw()
-            differences.add(self._find_difference(f"again{number}/", state))
-            if None in differences or len(differences) > 1:
-                return False
-        return True
+            repeat = partial(self._find_difference, number, state)
+            differences.add(dry_run(repeat, deadline - time.monotonic()))
+            if None in differences:
+                return undecided
+            if _SAME in differences or len(differences) > 1:
+                return ""
+        return CHANGED
 
     def _record(self, method: Callable[..., Any], items: Sequence[Any], *, acts: bool) -> Any:
         if not self._is_recording:
@@ -194,34 +187,24 @@ class ChangeWatch:
                 stack.enter_context(patch.object(self._model, "generate", wrapped))
             yield
 
-    def _find_difference(self, prefix: str, state: State) -> object:
-        """Repeat the calls under new keys; return the first difference, None if none is known."""
-        shared = (self._model, *state.large, *state.files)
-        try:
-            agent = copy.deepcopy(self._agent, {id(item): item for item in shared})
-        except Exception:  # foreign code: it may hold a lock or a file
-            agent = self._agent
-        left = {key: list(replies) for key, replies in self._replies.items()}
-        blocked, thread = [], threading.current_thread()
+    def _find_difference(self, number: int, state: State, finish: Finish) -> object:
+        """Repeat the calls in a dry run; return the first new request or action, or ``_SAME``."""
+        for rewind in self._rewinds.values():
+            rewind()
+        # A generator that was made later must not look like memory, so its draws vary.
+        for item in state.generators:
+            if id(item) not in self._rewinds:
+                item.seed(number) if isinstance(item, random.Random) else item.random_raw(number)
+        left = self._replies
 
         def answer(keys: Sequence[object], ask: object) -> list[Any]:
             for key in keys:
                 if not left.get(key):  # one that failed at first is no new request
-                    raise _Stop(None if key in left else key)
+                    finish(None if key in left else key)
             return [left[key].pop(0) if left[key][1:] else left[key][0] for key in keys]
 
-        def block() -> NoReturn:
-            blocked.append(True)
-            raise _Stop(None) if threading.current_thread() is thread else ConnectionError()
-
-        with self._intercept(answer, block), mute(state.files, block):
-            try:
-                difference = self._repeat(agent, prefix)
-            except _Stop as stop:
-                difference = stop.args[0]
-            except (Exception, SystemExit):  # foreign code: it need not expect an episode again
-                difference = None
-        return None if blocked else difference
+        with self._intercept(answer, give_up):
+            return self._repeat(self.watched, f"again{number}/")
 
     def _repeat(self, agent: Any, prefix: str) -> object:
         no_env: Any = _NoEnv()
@@ -239,8 +222,8 @@ class ChangeWatch:
                 seen = [turn.observation for turn in turns]
                 pairs = set(zip(seen, call.actions, strict=True))
                 is_cached = call.has_asked and pairs.issuperset(zip(seen, actions, strict=True))
-                return None if is_cached else (number, actions)
-        return None
+                return _SAME if is_cached else (number, actions)
+        return _SAME
 
 
 def watch_changes(agent: Any, model: Any) -> Any:
@@ -253,9 +236,12 @@ def watch_changes(agent: Any, model: Any) -> Any:
         return agent
 
 
-def has_changed(watched: Any) -> bool:
-    """Return whether what ``watch_changes`` returned is known to have changed since."""
-    return isinstance(watched, ChangeWatch) and watched.has_changed()
+def describe_change(watched: Any) -> str:
+    """Return a warning if the result of ``watch_changes`` has changed since; else nothing."""
+    try:
+        return watched.describe_change() if isinstance(watched, ChangeWatch) else ""
+    except Exception:  # foreign objects: the evaluation counts all the same
+        return ""
 
 
 def _read_texts(actions: Sequence[Any]) -> tuple[str, ...]:

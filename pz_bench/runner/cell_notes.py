@@ -51,17 +51,8 @@ def collect_warnings() -> Iterator[list[str]]:
             logger.removeHandler(handler)
 
 
-def store_findings(
-    folder: Path,
-    warnings: Sequence[str],
-    watched: Samplings | None = None,
-    *,
-    changed: bool = False,
-) -> None:
-    """Add to an evaluated cell what is known of its weights and requests, and ``warnings``.
-
-    ``changed`` says that its agent changed while it was scored.
-    """
+def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | None = None) -> None:
+    """Add to an evaluated cell what is known of its weights and requests, and ``warnings``."""
     cell = store.read_result(folder)
     spec = cell.spec
     model, start = spec.model or "", ""
@@ -85,8 +76,7 @@ def store_findings(
             trained_tasks=None if trained is None else overlap.trained,
             evaluated_tasks=overlap.total,
             on_training_data=is_seen,
-            warnings=tuple(dict.fromkeys([*[CHANGED] * changed, *warnings, *of_requests])),
-            agent_changed=changed,
+            warnings=tuple(dict.fromkeys([*warnings, *of_requests])),
             no_update=no_update,
             play=play,
             metric=find_inner_metric(spec.env, spec.env_kwargs),
@@ -94,6 +84,14 @@ def store_findings(
             start_weights=hash_weights(start),
         ),
     )
+
+
+def store_change(folder: Path, warning: str) -> None:
+    """Add to a sealed cell the result of ``describe_change`` for its agent."""
+    cell = store.read_cell(folder)
+    if warning or cell.agent_changed:
+        warnings = (warning, *cell.warnings) if warning else cell.warnings
+        store.write_cell(folder, replace(cell, warnings=warnings, agent_changed=warning == CHANGED))
 
 
 @contextlib.contextmanager

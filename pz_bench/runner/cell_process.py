@@ -30,7 +30,7 @@ from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model, merge_adapter
 from pz_agents.models.metering import list_api_models
 from pz_agents.rollout.episode import has_open_slots
-from pz_agents.sdk.changes import has_changed, watch_changes
+from pz_agents.sdk.changes import describe_change, watch_changes
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
 from pz_agents.training.metrics import read_metrics
@@ -41,7 +41,7 @@ from pz_bench.cell.contents import named_in_code, note_writes, texts_in
 from pz_bench.cell.given import PARENTS, list_inputs
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
 from pz_bench.protocol.schema import TEMPLATED
-from pz_bench.runner.cell_notes import collect_warnings, store_findings, storing_play
+from pz_bench.runner.cell_notes import collect_warnings, store_change, store_findings, storing_play
 from pz_bench.runner.lookup import compare_with_today, examine
 from pz_bench.runner.metering import meter_cell, meter_training, other_api_models
 from pz_bench.runner.node import CUDA, is_spread, model_of
@@ -144,7 +144,7 @@ def measure(folder: Path) -> int:
                     ):
                         agent = watch_changes(agent, model)
                         _evaluate(spec, agent, model, folder, progress)
-                store_findings(folder, [*remarks, *warnings], watched, changed=has_changed(agent))
+                store_findings(folder, [*remarks, *warnings], watched)
             except (ConfigError, DataError, AgentError, ModelError) as error:
                 _seal(folder, "failed", str(error), began)
                 raise
@@ -152,6 +152,7 @@ def measure(folder: Path) -> int:
                 _seal(folder, "partial", None, began)
                 raise
             _seal(folder, *_verdict(folder), began)
+            store_change(folder, describe_change(agent))
             return DONE
     finally:
         (folder / store.PROGRESS).unlink(missing_ok=True)

@@ -119,7 +119,8 @@ def test_a_run_starts_from_another_and_the_commands_play_it():
 
 def test_eval_warns_of_an_agent_that_changes():
     words = "eval --agent ./mine.py:Memo --env pz/Vault-v0 -n 30"
-    assert "the agent changed while" in CliRunner().invoke(app, words.split()).output
+    output = CliRunner().invoke(app, words.split()).output
+    assert output.index("Won ") < output.index("the agent changed while")
 
 
 def test_code_that_came_with_a_run_is_run_only_on_request():

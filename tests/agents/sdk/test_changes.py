@@ -25,18 +25,27 @@ from pz_agents.models.scripted import ScriptedModel
 from pz_agents.prompting import ZeroShot
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk import load_agent
-from pz_agents.sdk.changes import has_changed, watch_changes
+from pz_agents.sdk.changes import CHANGED, STATE_CHANGED, describe_change, watch_changes
 from tests.support.learning_agents import AGENTS
 from tests.support.strict_server import Refused, StrictServer
 
 
-def is_marked(agent, model=None, concurrency=8, episodes=24, before_check=lambda: None):
+@pytest.fixture(autouse=True)
+def few_repetitions(monkeypatch):
+    monkeypatch.setattr("pz_agents.sdk.changes._REPETITIONS", 3)
+
+
+def check(agent, model=None, concurrency=8, episodes=24, before_check=lambda: None):
     agent.needs_admissible_commands = True
     watched = watch_changes(agent, model)
     played = list(play_held_out(watched, "pz/Vault-v0", episodes, concurrency=concurrency))
     assert not any(episode.error for episode in played)
     before_check()
-    return has_changed(watched)
+    return describe_change(watched)
+
+
+def is_marked(*arguments, **options):
+    return check(*arguments, **options) == CHANGED
 
 
 class Logging:
@@ -85,20 +94,12 @@ def test_no_copy_runs_an_agents_destructor():
     assert not closed
 
 
-def test_an_agent_is_not_repeated_while_a_thread_may_write_its_variables():
-    agent, ended = Logging(lambda agent, turn: int(len(agent.log) > 20)), threading.Event()
+def test_check_ends_at_its_time_limit(monkeypatch):
+    def draw(agent, turn):
+        return turn.episode.key.startswith("again") and threading.Event().wait()
 
-    def work():
-        ended.wait()
-
-    thread = threading.Thread(target=work)
-    thread.start()
-    try:
-        assert not is_marked(agent)
-    finally:
-        ended.set()
-        thread.join()
-    assert is_marked(Logging(agent.draw))
+    monkeypatch.setattr("pz_agents.sdk.changes._CHECK_SECONDS", 0.05)
+    assert check(Logging(draw), episodes=2) == STATE_CHANGED
 
 
 COUNTING = """
@@ -160,13 +161,17 @@ def test_memory_is_noticed_beside_a_generator_and_a_notebooks_data(rows, monkeyp
         lambda agent, turn: random.randrange(10),
         lambda agent, turn: random.SystemRandom().randrange(10),
         lambda agent, turn: hash(turn.episode.key),
-        lambda agent, turn: len(turn.episode.env.expert_action()) if turn.episode.env else 0,
         draw_lazily,
         draw_unseen,
     ],
 )
 def test_a_cache_randomness_and_notes_of_one_episode_are_no_change(draw):
-    assert not is_marked(Logging(draw))
+    assert not check(Logging(draw))
+
+
+def test_agent_that_reads_the_environment_is_not_judged():
+    agent = Logging(lambda agent, turn: len(turn.episode.env.expert_action()))
+    assert check(agent) == STATE_CHANGED
 
 
 class Asking:
@@ -216,6 +221,21 @@ def test_an_api_agent_is_judged_by_its_requests_and_none_is_sent_for_that(api, c
         marked = is_marked(Asking(ask, **kind), model, 6, 6, lambda: paid.append(len(api.seen)))
     assert marked == ("notes" in kind and client != "urllib")
     assert paid == [len(api.seen)]
+
+
+@pytest.mark.parametrize("in_thread", [False, True])
+def test_check_ends_an_agent_that_retries_for_ever(api, in_thread):
+    def ask(prompt):
+        url = f"{api.spec.partition('@')[2]}/chat/completions"
+        while True:
+            with contextlib.suppress(BaseException), urllib.request.urlopen(url, b"{}"):
+                return "look"
+
+    def ask_in_thread(prompt):
+        with ThreadPoolExecutor() as pool:
+            return pool.submit(ask, prompt).result()
+
+    assert check(Asking(ask_in_thread if in_thread else ask), episodes=1) == STATE_CHANGED
 
 
 def test_a_request_that_failed_at_first_is_no_change():
@@ -338,6 +358,18 @@ def write_in_thread(agent, turn):
         pool.submit(Path("memory").write_text, turn.episode.key)
 
 
+def save_with_torch(agent, turn):
+    import torch
+
+    torch.save(len(agent.log), "seen.pt")
+
+
+def write_mapped_file(agent, turn):
+    if not hasattr(agent, "table"):
+        agent.table = np.memmap("table", mode="w+", shape=1)
+    agent.table += 1
+
+
 def open_database(agent, turn):
     with contextlib.closing(sqlite3.connect("rows")) as database:
         database.executescript("create table if not exists t(x); insert into t values(1)")
@@ -348,7 +380,16 @@ def hold_database(agent, turn):
 
 
 @pytest.mark.parametrize(
-    "effect", [replace_file, delete_file, write_in_thread, open_database, hold_database]
+    "effect",
+    [
+        replace_file,
+        delete_file,
+        write_in_thread,
+        save_with_torch,
+        write_mapped_file,
+        open_database,
+        hold_database,
+    ],
 )
 def test_a_repetition_leaves_files_and_databases_as_they_are(tmp_path, monkeypatch, effect):
     def read_all():
