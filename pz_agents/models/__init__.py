@@ -24,6 +24,7 @@ from pz_agents.models._specs import KINDS as KINDS
 from pz_agents.models._specs import NAMED as NAMED
 from pz_agents.models._specs import Kind as Kind
 from pz_agents.models._specs import is_hub_id as is_hub_id
+from pz_agents.models._specs import is_named as is_named
 from pz_agents.models._specs import model_folder as model_folder
 from pz_agents.models._specs import parse_name as parse_name
 from pz_agents.models._specs import tiny_folder as tiny_folder
@@ -93,7 +94,7 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
 def name_model(spec: str, folder: Path) -> str:
     """Return what a table calls the local model ``spec``, whose weights are in ``folder``."""
     name = split_arguments(spec)[0]
-    if name in NAMED or is_hub_id(name) or name.startswith(_RECIPE):
+    if is_named(name) or is_hub_id(name) or name.startswith(_RECIPE):
         return change_folder(spec, folder_label)
     label = Path(name).stem if name.endswith(".gguf") else folder_label(folder.resolve())
     return label + spec.removeprefix(name)
@@ -137,7 +138,7 @@ def model_identity(spec: str) -> str:
     if is_hub_id(name):
         return _hash("hub", name, _revision(name))
     folder = Path(name).expanduser()
-    if name not in NAMED and is_run(folder) and not holds_model(folder / "policy"):
+    if not is_named(name) and is_run(folder) and not holds_model(folder / "policy"):
         return _folder_hash(folder)  # an agent may read more of it than a language model
     return _folder_hash(model_folder(spec))
 
@@ -182,7 +183,7 @@ def change_folder(spec: str, change: Callable[[str], str]) -> str:
     if name.startswith(_RECIPE):
         file = name.removeprefix(_RECIPE)
         return _RECIPE + (change(file) if Path(file).suffix else file) + spec.removeprefix(name)
-    if name in NAMED or kind in KINDS or is_hub_id(name):
+    if is_named(name) or kind in KINDS or is_hub_id(name):
         return spec
     return change(name) + spec.removeprefix(name)
 

@@ -67,11 +67,19 @@ KINDS: Mapping[str, Kind] = {
 _ALLOWED = (
     "Allowed: `tiny`, `mini`, `smollm2`, a folder that save_pretrained wrote, a run's folder, "
     "a .gguf file, `Organisation/Name` of the Hugging Face hub, `mini-shop`, `mini-prior`, "
-    "`smollm2-prior`, `recipe:NAME`, "
+    "`mini-countdown`, `mini-math`, `mini-science`, `mini-query`, `smollm2-prior`, `recipe:NAME`, "
     f"{', '.join(f'`{kind.form}`' for kind in KINDS.values())}"
 )
 
-PRETRAINED = ("mini", "mini-shop")
+SPECIALISTS = {
+    "mini-countdown": "countdown",
+    "mini-math": "math",
+    "mini-science": "scienceworld",
+    "mini-query": "shop-query",
+}
+"""The bundled models for one game, each with its recipe. They play by their stored records."""
+
+PRETRAINED = ("mini", "mini-shop", *SPECIALISTS)
 """The policies that come with pz; ``pz-agents pretrain`` made them."""
 
 TAUGHT_PRIORS = ("mini-prior", "smollm2-prior")
@@ -116,6 +124,14 @@ def is_hub_id(spec: str) -> bool:
     return _HUB_ID.fullmatch(name) is not None and not is_file and not Path(name).is_dir()
 
 
+def is_named(name: str) -> bool:
+    """Return whether ``name`` means one of ``NAMED``, and no folder of the user's.
+
+    A specialist's name meant a folder in earlier releases, so a model in such a folder wins.
+    """
+    return name in NAMED and not (name in SPECIALISTS and _has_config(Path(name)))
+
+
 def tiny_folder() -> Path:
     """Return the folder of the model ``tiny``; ``tools/tiny_warmup.py`` made it."""
     return Path(__file__).with_name("tiny_model")
@@ -138,11 +154,12 @@ def model_folder(spec: str, *, weights: bool = True) -> Path:
     spec = split_arguments(spec)[0]
     if recipe := find_recipe_model(spec):
         return recipe.build()
+    is_bundled = is_named(spec)
     if (name := bundled_name(spec)) and not _has_config(Path(spec)):  # of another installation
-        spec = name
+        spec, is_bundled = name, True
     if spec == "tiny":
         return tiny_folder()
-    if spec in (*PRETRAINED, *TAUGHT_PRIORS):
+    if is_bundled and spec in (*PRETRAINED, *TAUGHT_PRIORS):
         return Path(__file__).with_name(f"{spec.replace('-', '_')}_model")
     if spec == "smollm2" or spec.endswith(".gguf"):
         from pz_agents.models.files import gguf

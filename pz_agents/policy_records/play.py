@@ -22,6 +22,7 @@ from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import ModelError
 from pz_agents.models import KINDS, find_recipe_model, model_folder
 from pz_agents.models._choices import read_choose
+from pz_agents.models._specs import SPECIALISTS
 from pz_agents.models.files.folders import read_config
 from pz_agents.sdk.object_names import is_stored_object
 from pz_agents.sdk.sources import source_hash
@@ -262,11 +263,11 @@ def read_run_record(folder: str | Path) -> PlayRecord:
 
 
 def _find_folder(model: str) -> Path | None:
-    """Return the local folder of a model's weights; None for names and servers."""
+    """Return the folder that has a model's record; None for servers and most names."""
     name = model.partition("?")[0]
     while (kind := name.partition(":")[0]) in ("vllm", "supervised"):
         name = name.removeprefix(f"{kind}:")
-    if name and kind not in KINDS and Path(name).expanduser().is_dir():
+    if name in SPECIALISTS or (name and kind not in KINDS and Path(name).expanduser().is_dir()):
         with contextlib.suppress(ModelError):  # loading the model reports it
             return model_folder(name).resolve()
     return None

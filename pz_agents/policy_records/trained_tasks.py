@@ -17,7 +17,8 @@ from typing import Any, NamedTuple
 
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.settings import DATA_ENV
-from pz_agents.models import change_folder, find_recipe_model
+from pz_agents.models import change_folder, find_recipe_model, model_folder
+from pz_agents.models._specs import SPECIALISTS
 from pz_agents.models.files.folders import read_config
 from pz_agents.types import Trajectory
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
@@ -111,6 +112,8 @@ def read_trained(model: str | Path | None) -> frozenset[str] | None:
         folders.append(model)
     elif recipe := find_recipe_model(model):
         folders.append(recipe.folder)
+    elif model in SPECIALISTS:
+        folders.append(model_folder(model))
     elif model and not model.startswith("openai:"):  # its folder holds a tokenizer only
         change_folder(model, note)
     for folder in folders:

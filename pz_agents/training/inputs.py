@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents._user_code import is_library_file, is_pz_module
-from pz_agents.models import NAMED, model_identity
+from pz_agents.models import is_named, model_identity
 from pz_agents.sdk._external import command_prefix, command_words
 from pz_agents.sdk.command_files import reached_paths
 from pz_agents.sdk.sources import named_paths, source_hash
@@ -108,7 +108,7 @@ def _relative_paths(settings: Any) -> list[str]:
         code = _CODE.fullmatch(text)
         path = code[1] if code else text.partition("?")[0]
         is_file = (
-            code or _names_path(setting, text) or (_names_model(setting) and path not in NAMED)
+            code or _names_path(setting, text) or (_names_model(setting) and not is_named(path))
         )
         if is_file and not os.path.isabs(path) and os.path.exists(path):
             paths.append(path)

@@ -29,7 +29,7 @@ from typing import Any
 from pz_agents._user_code import is_pz_module
 from pz_agents.algorithms import ALGORITHMS, TRAINERS
 from pz_agents.data import QUESTIONS_ENV
-from pz_agents.models import NAMED, change_folder, is_hub_id, model_identity
+from pz_agents.models import change_folder, is_hub_id, is_named, model_identity
 from pz_agents.sdk.loading import agent_names
 from pz_agents.sdk.sources import named_paths, source_hash
 from pz_bench.cell.outputs import note_output, note_path
@@ -151,7 +151,7 @@ def _is_built_in(text: str) -> bool:
         return False
     from pz_agents.prompting.conversation import TEMPLATES  # slow to import
 
-    return text in (*ALGORITHMS, *TRAINERS, *agent_names(), *NAMED, *TEMPLATES, "whole")
+    return is_named(text) or text in (*ALGORITHMS, *TRAINERS, *agent_names(), *TEMPLATES, "whole")
 
 
 def _holds_model(folder: Path) -> bool:

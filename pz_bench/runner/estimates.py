@@ -18,7 +18,7 @@ from pz_agents.learner.memory import OBSERVATION_TOKENS, USED_REPLY, PromptToken
 from pz_agents.learner.workload import LEARN_FLOPS
 from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model
-from pz_agents.models._specs import PRETRAINED
+from pz_agents.models._specs import PRETRAINED, SPECIALISTS
 from pz_agents.models.metering import Spending
 from pz_agents.models.prices import Price, price_of
 from pz_agents.priorzero.served import is_served
@@ -248,7 +248,8 @@ def _trained(
 def _play(
     model: str | None, episodes: float, turns: float, reply: float, prompts: PromptTokens | None
 ) -> tuple[float, float]:
-    written = min(reply, _BRIEF_REPLY) if model in PRETRAINED else USED_REPLY * reply
+    is_terse = model in PRETRAINED and model not in SPECIALISTS
+    written = min(reply, _BRIEF_REPLY) if is_terse else USED_REPLY * reply
     read = prompts.total(turns) if prompts else turns * _observation_tokens(model)
     return episodes * read, episodes * turns * written
 

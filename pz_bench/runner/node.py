@@ -24,7 +24,8 @@ from pz_agents.learner.memory import (
     check_plan,
     plan_memory,
 )
-from pz_agents.models import find_recipe_model
+from pz_agents.models import find_recipe_model, model_folder
+from pz_agents.models._specs import SPECIALISTS
 from pz_agents.training.settings import TrainSettings, count_ranks
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.runner.job import Job, Need
@@ -88,7 +89,7 @@ def parameters(model: str | None) -> float | None:
         return _PARAMETERS[model]
     if recipe := find_recipe_model(model):
         return recipe.parameters
-    folder = Path(model).expanduser()
+    folder = model_folder(model) if model in SPECIALISTS else Path(model).expanduser()
     weights = list(folder.glob("*.safetensors"))
     if weights:
         config = folder / "config.json"
