@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -115,6 +115,10 @@ class WrappedEnv(TextEnv):
     def list_commands(self) -> tuple[str, ...] | None:
         """Return the commands in ``info``, else the inner environment's."""
         return super().list_commands() or self._inner.list_commands()
+
+    def find_unlisted_commands(self, candidates: Sequence[str] | None = None) -> tuple[str, ...]:
+        """Return the commands that the inner environment's list lacks."""
+        return self._inner.find_unlisted_commands(candidates)
 
     def commands_memory(self, memory: bytes | None = None) -> bytes:
         """Return the inner environment's memory of commands."""

@@ -484,6 +484,14 @@ class TextEnv(gymnasium.Env[str, str]):
         """Return the admissible commands now, also where a family's ``info`` can leave them out."""
         return None if self._outcome is None else self._outcome.admissible_commands
 
+    def find_unlisted_commands(self, candidates: Sequence[str] | None = None) -> tuple[str, ...]:
+        """Return commands with an effect now that no command in ``info``'s list has.
+
+        They are among ``candidates``, or come from a full search, which may take seconds. The game
+        stays as it is. Only Jericho finds any.
+        """
+        return ()
+
     def commands_memory(self, memory: bytes | None = None) -> bytes:
         """Return what ``list_commands`` reuses of its earlier lists, after taking ``memory``."""
         return b""

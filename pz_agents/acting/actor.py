@@ -51,6 +51,7 @@ class Position:
 
     ``before`` is None at the start of an episode; ``moment`` is the same place as a language model
     sees it, with the turns before it. ``room`` is what the last heading named, in a text adventure.
+    The last ``unlisted`` commands are missing from the game's list; a full search has found them.
     """
 
     slot: int
@@ -60,6 +61,7 @@ class Position:
     moment: PriorInput
     room: str = ""
     score: float = 0.0
+    unlisted: int = 0
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 import numpy as np
 
 from pz_agents.acting.actor import BaseActor, Choice, Position
-from pz_agents.go_explore.explorer import HORIZON, Explorer, has_rooms
+from pz_agents.go_explore.explorer import HORIZON, Explorer, has_rooms, state_of
+from pz_agents.go_explore.extended_lists import extend_list
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.latent.sections import ExploreSettings
+from pz_envs.textenv import TextEnv
 
 
 class GraphActor(BaseActor):
@@ -22,6 +25,7 @@ class GraphActor(BaseActor):
         self._graph, self._exploring, self._by_room = graph, settings, has_rooms(env)
         self._returns = returns
         self._explorers: dict[int, Explorer] = {}
+        self._envs: dict[int, TextEnv | None] = {}
 
     @property
     def turn_limit(self) -> int:
@@ -33,6 +37,23 @@ class GraphActor(BaseActor):
     def training_turns(self) -> int:
         """`max_turns`, or `grow_to` if that is more."""
         return max(super().turn_limit, self._exploring.grow_to)
+
+    def note_step(self, slot: int, env: TextEnv | None, reward: float) -> None:
+        """Keep the slot's environment, which is asked for missing commands."""
+        self._envs[slot] = env
+
+    def position(
+        self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
+    ) -> Position:
+        """Return where a slot is; with `stall_turns`, its list also has the missing commands."""
+        position = super().position(slot, observation, info, before)
+        env = self._envs.get(slot)
+        if not self._exploring.stall_turns or env is None or position.moment.offer:
+            return position
+        if not (self._by_room and position.room and info["admissible_commands"]):
+            return position
+        missing = self._graph.missing.find(state_of(position, by_room=True), env)
+        return extend_list(position, missing, self._texts)
 
     def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
         """Choose where the episode returns to."""

@@ -66,7 +66,7 @@ class Counters:
         if isinstance(state, KeyedState):
             return state
         task, space, text = state.place.partition(" ")
-        return state._replace(place=task + space + hide_counters(text, self.found))
+        return State(task + space + hide_counters(text, self.found), state.score, state.listed)
 
 
 class _Evidence:

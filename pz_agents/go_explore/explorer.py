@@ -16,7 +16,7 @@ from pz_agents.go_explore.goal_selection import Return, choose_return
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.novelty import NOVEL
 from pz_agents.go_explore.paths import Follower
-from pz_agents.go_explore.states import KeyedState, News, State
+from pz_agents.go_explore.states import ExtendedState, KeyedState, News, State
 from pz_agents.go_explore.values import ActionValues
 from pz_agents.go_explore.visits import Ending, Visit
 from pz_agents.latent.sections import ExploreSettings
@@ -43,6 +43,9 @@ def state_of(position: Position, *, by_room: bool, counters: Sequence[str] = ())
         place = f"{task:08x} {offer.place}"
         return KeyedState(place, position.score, moment.commands, offer.key, offer.listed)
     place = (by_room and position.room) or hide_counters(moment.observation, counters)
+    if position.unlisted:
+        listed = len(moment.commands) - position.unlisted
+        return ExtendedState(f"{task:08x} {place}", position.score, moment.commands, listed)
     return State(f"{task:08x} {place}", position.score, moment.commands)
 
 

@@ -56,7 +56,7 @@ class Exploring(GraphMethod):
         if not kwargs.get("alone"):
             assert isinstance(search, SearchActor)
             search = LoopAvoidingActor(search, self.settings, kwargs["slots"], kwargs.get("prior"))
-        return self._stop_at_best(search, **kwargs)
+        return self._held_out_actor(search, **kwargs)
 
     def collecting_actor(
         self, model: WorldModel, texts: Texts, env: str, **kwargs: Any

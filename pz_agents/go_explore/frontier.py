@@ -33,7 +33,7 @@ class Frontier(GraphMethod):
 
     def actor(self, model: WorldModel, texts: Texts, **kwargs: Any) -> BaseActor:
         """Return an actor that searches until it has the best score of training."""
-        return self._stop_at_best(self._search.actor(model, texts, **kwargs), **kwargs)
+        return self._held_out_actor(self._search.actor(model, texts, **kwargs), **kwargs)
 
     def collecting_actor(
         self, model: WorldModel, texts: Texts, env: str, **kwargs: Any

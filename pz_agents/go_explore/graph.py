@@ -1,7 +1,8 @@
 """Every turn that a run has played in a game, and the best paths among them.
 
-The graph is built from text, commands and score alone. Everything in it follows from its visits and
-a language model's advice on them, so a checkpoint stores these.
+The graph is built from text, commands and score alone. Everything in it follows from its visits, a
+language model's advice on them, and the searches for missing commands, so a checkpoint stores
+these.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any
 from pz_agents.go_explore.adventure_knowledge import AdventureExperience
 from pz_agents.go_explore.counters import Counters
 from pz_agents.go_explore.experience import Experience
+from pz_agents.go_explore.missing_commands import MissingCommands, RoomSearch
 from pz_agents.go_explore.novelty import NOVEL
 from pz_agents.go_explore.places import Outcomes
 from pz_agents.go_explore.states import State, is_dark, read_state, write_state
@@ -41,11 +43,13 @@ class StateGraph:
     Attributes:
         known: what the visits say about places and commands.
         counters: the numbers in the text that places ignore.
+        missing: the commands that the game's lists have left out.
         goals: by start, score and place, the visit that is best to return to.
         rewards: by start and name, the visit that earned a reward soonest.
         arrivals: visits by score and place.
         edits: episodes by the change of a path that they tried.
         replays: whether the game has been deterministic so far.
+        committed_ends: the end of each best path, as of the last whole step.
         best_scores: of each best path that does not finish the game, by its first place, as of the
             last whole step.
         route_turns: the turns of the longest best path, as of the last whole step.
@@ -58,11 +62,13 @@ class StateGraph:
         self.known = kind(prior_power, settings.undo_weight)
         hides = settings.ignore_counters
         self.counters = Counters(hides=settings.adventure_rules if hides is None else hides)
+        self.missing = MissingCommands(settings.stall_turns)
         self.goals: dict[State, dict[tuple[float, str], Visit]] = {}
         self.rewards: dict[State, dict[str, Visit]] = defaultdict(dict)
         self.arrivals: Counter[tuple[float, str]] = Counter()
         self.edits: Counter[str] = Counter()
         self.replays = Replays()
+        self.committed_ends: list[Visit] = []
         self.best_scores: dict[str, float] = {}
         self.route_turns = 0
         self.death_cost = 0.0
@@ -88,6 +94,7 @@ class StateGraph:
         self.replays.add(visit)
         self.counters.add(visit)
         self.known.add(visit)
+        self.missing.add_visit(visit)
         if visit.before is None:
             self.edits[visit.edit] += 1
         else:
@@ -130,7 +137,7 @@ class StateGraph:
     def commit(self) -> None:
         """Note that a step is whole: a checkpoint stores no visit after these."""
         self._committed = len(self._visits)
-        ends = [end for end, *_ in self.best_ends()]
+        ends = self.committed_ends = [end for end, *_ in self.best_ends()]
         self.best_scores = {end.start.place: end.state.score for end in ends if end.ending != "end"}
         self.route_turns = max((end.depth for end in ends), default=0)
 
@@ -140,6 +147,7 @@ class StateGraph:
         return {
             "frontier/places": float(len(self.known.places)),
             "frontier/best_score": max(scores, default=0.0),
+            **self.missing.metrics(),
         }
 
     def stored(self) -> dict[str, Any]:
@@ -161,7 +169,8 @@ class StateGraph:
             for v, state in zip(visits, plain, strict=True)
         ]
         advice = [row for row in self._advice if row[0] <= self._committed]
-        return {"states": list(states), "visits": rows, "advice": advice}
+        searches = [search for search in self.missing.searches if search.turn < self._committed]
+        return {"states": list(states), "visits": rows, "advice": advice, "searches": searches}
 
     def restore(self, stored: Mapping[str, Any]) -> None:
         """Add what ``stored`` returned to an empty graph."""
@@ -174,6 +183,8 @@ class StateGraph:
             self.add(Visit(before, command, states[state], text, ending, opened, missed, edit))
             for index, advice in advice_after[len(self._visits)]:
                 self.advise(self._visits[index], advice)
+        for search in stored.get("searches", ()):
+            self.missing.add_search(RoomSearch(*search))
         self.commit()
 
     def _add_edge(self, visit: Visit, origin: State) -> None:

@@ -9,6 +9,13 @@ from typing import Any
 
 from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import Played, merge_means
+from pz_agents.go_explore.extended_lists import (
+    CommandsByPlace,
+    find_needed_commands,
+    offer_commands,
+    read_needed_commands,
+    save_needed_commands,
+)
 from pz_agents.go_explore.graph import StateGraph, load_graphs, save_graphs
 from pz_agents.go_explore.stopping import (
     StoppingActor,
@@ -34,6 +41,7 @@ class GraphMethod(LatentMethod):
         super().__init__(search.settings)
         self._search, self._prior_power, self._stops = search, prior_power, stops
         self._stored_stop_scores: Mapping[str, float] | None = None
+        self._stored_commands: CommandsByPlace | None = None
 
     @cached_property
     def graphs(self) -> dict[str, StateGraph]:
@@ -55,9 +63,10 @@ class GraphMethod(LatentMethod):
         self._search.after_updates()
 
     def save(self, folder: Path, texts: Texts, count: int) -> dict[str, Any]:
-        """Write the graphs, and the policy's stop scores."""
+        """Write the graphs, and the policy's stop scores and unlisted commands."""
         if self._stops:
             save_stop_scores(self.graphs, folder / "policy")
+        save_needed_commands(self.graphs.values(), folder / "policy")
         save_graphs(self.graphs, folder)
         return {}
 
@@ -67,8 +76,16 @@ class GraphMethod(LatentMethod):
         load_graphs(self.graphs, folder)
 
     def load_policy(self, policy: Path) -> None:
-        """Read the stop scores."""
+        """Read the stop scores and the unlisted commands."""
         self._stored_stop_scores = read_stop_scores(policy)
+        self._stored_commands = read_needed_commands(policy)
+
+    def _held_out_actor(self, player: BaseActor, **kwargs: Any) -> BaseActor:
+        """Return ``player`` with the policy's stop scores and unlisted commands."""
+        needed = self._stored_commands
+        if needed is None:
+            needed = find_needed_commands(self.graphs.values())
+        return offer_commands(self._stop_at_best(player, **kwargs), needed, self.settings)
 
     def _stop_at_best(self, player: BaseActor, **kwargs: Any) -> BaseActor:
         """Return an actor that lets ``player`` play until it has its stop score, if it has one."""

@@ -37,6 +37,11 @@ class State(NamedTuple):
         return self.commands
 
     @property
+    def unlisted(self) -> tuple[str, ...]:
+        """The commands that a full search has added to the game's list."""
+        return ()
+
+    @property
     def held(self) -> frozenset[str]:
         """The things that a command drops, in any wording."""
         return _read_list(self.listed).held
@@ -88,15 +93,52 @@ class KeyedState(State):
         return self.commands[: self.own]
 
 
+class ExtendedState(State):
+    """A state with the finds of a full search behind the first ``own`` of its commands.
+
+    It equals the state without them, so the paths that were recorded before still pass it.
+    """
+
+    own: int
+
+    def __new__(cls, place: str, score: float, commands: tuple[str, ...], own: int = 0) -> Self:
+        """Return the state; the tuple itself has only the fields of ``State``."""
+        state = super().__new__(cls, place, score, commands)
+        state.own = own
+        return state
+
+    def __eq__(self, other: object) -> bool:
+        return other == State(self.place, self.score, self.listed)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash((self.place, self.score, self.listed))
+
+    @property
+    def listed(self) -> tuple[str, ...]:
+        """The commands that the game itself has listed."""
+        return self.commands[: self.own]
+
+    @property
+    def unlisted(self) -> tuple[str, ...]:
+        """The commands that a full search has added to the game's list."""
+        return self.commands[self.own :]
+
+
 def write_state(state: State) -> tuple[Any, ...]:
     """Return all of a state as a row of plain values."""
+    if isinstance(state, ExtendedState):
+        return (*state, state.own)
     return (*state, state.key, state.own) if isinstance(state, KeyedState) else tuple(state)
 
 
 def read_state(row: Sequence[Any]) -> State:
     """Return the state of a stored row."""
-    place, score, commands, *keyed = row
-    return (KeyedState if keyed else State)(place, score, tuple(commands), *keyed)
+    place, score, commands, *rest = row
+    kind: type[State] = (State, ExtendedState, KeyedState)[len(rest)]
+    return kind(place, score, tuple(commands), *rest)
 
 
 class _Reading(NamedTuple):

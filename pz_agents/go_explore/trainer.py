@@ -20,6 +20,12 @@ from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.trainer import ActingTrainer
 from pz_agents.go_explore.actor import GraphActor
 from pz_agents.go_explore.explorer import has_rooms, state_of
+from pz_agents.go_explore.extended_lists import (
+    find_needed_commands,
+    offer_commands,
+    read_needed_commands,
+    save_needed_commands,
+)
 from pz_agents.go_explore.graph import StateGraph, load_graphs, save_graphs
 from pz_agents.go_explore.imitation import shown_path
 from pz_agents.go_explore.paths import Follower, Move, moves_of
@@ -105,20 +111,26 @@ class GraphTrainer(ActingTrainer):
             for path in stored["ways"]
         ]
         counters = stored.get("counters", ())
-        return ActorAgent(
-            texts, lambda env: PathActor(texts, settings, slots, paths, counters), slots=slots
-        )
+        needed = read_needed_commands(policy)
+
+        def make_actor(env: str) -> BaseActor:
+            follower = PathActor(texts, settings, slots, paths, counters)
+            return offer_commands(follower, needed, settings)
+
+        return ActorAgent(texts, make_actor, slots=slots)
 
     def save(self, folder: Path) -> None:
         """Also write the graph, and its best paths as the policy."""
         super().save(folder)
         save_graphs({"": self.graph}, folder)
+        save_needed_commands([self.graph], folder / "policy")
         write_json(folder / "policy" / _PATHS, {"ways": self._paths, "counters": self._counters})
 
     def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:
         settings = self.settings
         if not explore:
-            return PathActor(self.texts, settings, settings.slots, self._paths, self._counters)
+            follower = PathActor(self.texts, settings, settings.slots, self._paths, self._counters)
+            return offer_commands(follower, find_needed_commands([self.graph]), settings)
         actor = GraphActor(self.texts, settings, settings.slots)
         actor.use_graph(self.graph, settings.frontier, settings.env)
         return actor

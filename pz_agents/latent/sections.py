@@ -38,6 +38,10 @@ class ExploreSettings(Settings):
     """Rules of thumb for text adventures: open doors again, revisit places after a deed, bring
     treasures to where they pay, drop ballast, and plan anew where an edited path fails."""
 
+    stall_turns: int = Field(default=0, ge=0)
+    """After so many turns without a new best score, search the rooms of a Jericho game for commands
+    that its lists have left out. 0: never."""
+
 
 class FrontierSettings(ExploreSettings):
     """How episodes go back and explore, and what the networks do beside the graph."""

@@ -19,7 +19,14 @@ ID_VERSION = "0.1.0"
 
 _LATER = {
     "language": ("propose", "proposals", "keep_replies"),
-    "frontier": ("grow_to", "direct_returns", "undo_weight", "ignore_counters", "adventure_rules"),
+    "frontier": (
+        "grow_to",
+        "direct_returns",
+        "undo_weight",
+        "ignore_counters",
+        "adventure_rules",
+        "stall_turns",
+    ),
 }
 """Later settings in sections that trainers have too which ``id_settings.json`` does not list."""
 

@@ -182,6 +182,22 @@ class AdmissibleCommands:
             self.partial = self._found_so_far()
             return None
 
+    def find_unlisted(self, listed: Sequence[str], candidates: Sequence[str] | None) -> Names:
+        """Return a candidate for each effect that neither a ``listed`` command nor waiting has.
+
+        Without ``candidates``, they are this mode's list, or what it has found in time.
+        """
+        if candidates is None:
+            commands = self.commands()
+            candidates = self.partial if commands is None else commands
+        allowed = [text for text in candidates if refusal(text, self._story.refused) is None]
+        with self._probe.remembered():
+            idle = self._roll_quietly()
+            by_effect = self._plainest(dict(self._outcomes(allowed, math.inf)))
+            outcomes = self._probe.attempt(listed) if by_effect else []
+        known = {idle, *(outcome.effect for outcome in outcomes)}
+        return tuple(command for effect, command in by_effect.items() if effect not in known)
+
     def names(self) -> tuple[str, ...]:
         """Return the names of the things in reach, ``all`` last, as the search uses them."""
         with self._probe.remembered():

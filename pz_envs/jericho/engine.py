@@ -179,6 +179,13 @@ class Engine:
         self._guard_turns()
         return quick
 
+    @functools.cached_property
+    def _exact(self) -> Any:
+        from pz_envs.jericho.admissible import AdmissibleCommands
+
+        # No cache: its key ignores hidden counters, so a resumed run could find other commands.
+        return AdmissibleCommands(self._frotz, story_md5=self._md5, timeout_s=self._timeout_s)
+
     def _guard_turns(self) -> None:
         """Play in the probe's loop, where a turn that never ends stops the game instead."""
         from pz_envs.jericho.probe import Probe
@@ -320,6 +327,16 @@ class Engine:
         if commands is None:
             return Listing(partial=self._lister.partial or _UNSEARCHED)
         return Listing(commands if commands or self._over else _IDLE_COMMANDS)
+
+    def find_unlisted(
+        self, listed: Sequence[str], candidates: Sequence[str] | None
+    ) -> tuple[str, ...]:
+        """Return the ``candidates``, or the exact list's commands, that add to ``listed``."""
+        if self._over or self.awaits_key:
+            return ()
+        with self._console.plain():
+            search = functools.partial(self._exact.find_unlisted, listed, candidates)
+            return tuple(interruptible(search))
 
     def commands_memory(self, memory: bytes | None = None) -> bytes:
         """Return what ``list_commands`` found in this episode, after it was given a ``memory``."""

@@ -10,7 +10,7 @@ answer is one of the parsers' known refusals. A question back ("Which do you mea
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar, Literal
@@ -226,6 +226,13 @@ class JerichoEnv(InterpreterEnv):
         commands = self._call("list_commands")
         return None if commands is None else tuple(commands)
 
+    def find_unlisted_commands(self, candidates: Sequence[str] | None = None) -> tuple[str, ...]:
+        """Return the ``candidates``, or the exact list's commands, with an unlisted effect."""
+        listed = self._outcome and self._outcome.admissible_commands
+        if not listed:
+            return ()
+        return tuple(self._call("find_unlisted", listed, candidates) or ())
+
     def commands_memory(self, memory: bytes | None = None) -> bytes:
         """Return what ``list_commands`` reuses of its earlier lists, after taking ``memory``."""
         found: bytes = self._call("commands_memory", memory)
@@ -239,7 +246,7 @@ class JerichoEnv(InterpreterEnv):
         try:
             result = super()._call(method, *arguments)
         except InfraError as error:
-            only_lists = method in ("list_commands", "search_list")
+            only_lists = method in ("list_commands", "search_list", "find_unlisted")
             if not (only_lists or (moves_on and self._lists_commands)):
                 raise
             self._record(method, arguments)
