@@ -22,9 +22,12 @@ LogProbs = NDArray[np.float32]
 
 Finish = Literal["stop", "length"]
 Truncation = Literal[
-    "", "turns", "tokens", "time", "invalid", "repeats", "calls", "context", "crash"
+    "", "turns", "tokens", "time", "invalid", "repeats", "calls", "context", "crash", "stopped"
 ]
 Status = Literal["ok", "failed", "rejected"]
+
+STOPPED = "stopped by the agent"
+"""How messages and pages name the ending ``stopped``."""
 
 _UNSCORED = 1.0
 """Stands for the log-prob of a token that was sampled after another prompt and not scored again.
@@ -101,6 +104,8 @@ class Action:
 
     ``other_samples`` are the turn's further calls of the model; training learns from them too.
     A ``reward`` is the agent's own grade of a question, in place of the environment's.
+    ``stop`` ends the episode with the score that it has. The text is then recorded as the last
+    step, but not sent, and the trajectory's ``truncated`` is ``"stopped"``.
     """
 
     text: str
@@ -108,6 +113,7 @@ class Action:
     notes: Mapping[str, Any] = field(default_factory=dict)
     other_samples: tuple[Sample, ...] = ()
     reward: float | None = None
+    stop: bool = False
 
 
 @added_from("other_samples")
@@ -217,6 +223,11 @@ class Trajectory:
     def cut_replies(self) -> int:
         """Number of replies that were cut by their length."""
         return sum(step.cut_replies for step in self.steps)
+
+
+def reached_limit(trajectory: Trajectory) -> bool:
+    """Return whether a limit ended an episode, and neither the game nor the agent."""
+    return trajectory.truncated not in ("", "stopped")
 
 
 def shared_length(first: Ids, second: Ids) -> int:

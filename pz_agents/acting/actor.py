@@ -75,6 +75,7 @@ class Choice:
         did not think, or failed.
     log_prior: [A] what the policy head's logits were added to; None: nothing.
     notes: more for a replay to show.
+    stop: a held-out episode ends here, and the command is not played.
     """
 
     command: int
@@ -86,6 +87,7 @@ class Choice:
     thoughts: Ids | None = None
     log_prior: Floats | None = None
     notes: Mapping[str, Any] = field(default_factory=dict)
+    stop: bool = False
 
 
 class BaseActor:
@@ -342,7 +344,8 @@ class ActorAgent:
                 if len(choice.visits):
                     notes |= root_notes(commands, choice.visits, choice.prior)
                 notes |= choice.notes
-                answers[turn.episode.key] = Action(self._texts.string(choice.command), notes=notes)
+                text = self._texts.string(choice.command)
+                answers[turn.episode.key] = Action(text, notes=notes, stop=choice.stop)
         return [answers[turn.episode.key] for turn in turns]
 
     def end(self, trajectory: Trajectory) -> None:

@@ -15,7 +15,7 @@ from pz_agents.acting.collector import PARTIAL_LISTS, Collector, MakeActor, mean
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.rollout.failures import select_scored
 from pz_agents.training.user_functions import call_metrics
-from pz_agents.types import Trajectory, drop_untold
+from pz_agents.types import Trajectory, drop_untold, reached_limit
 
 _PREFIX = "evaluator_step/"
 
@@ -91,7 +91,7 @@ def _held_out_metrics(played: Sequence[Trajectory]) -> dict[str, float]:
         "reward_std": float(np.std(rewards)),
         "score": mean([episode.score_norm for episode in scored]),
         "success": mean([float(episode.success) for episode in scored]),
-        "truncated": mean([float(episode.truncated != "") for episode in played]),
+        "truncated": mean([float(reached_limit(episode)) for episode in played]),
         "failed": float(sum(episode.status == "failed" for episode in played)),
     }
     notes = [step.notes for episode in played for step in episode.steps]

@@ -41,7 +41,7 @@ from pz_agents.algorithms.credit import (
 from pz_agents.algorithms.losses import Loss, Tokens
 from pz_agents.algorithms.rows import TrainRow, rewards_of, rows_of, shared_turns
 from pz_agents.prompting.reflect_retry import SCRIPTED, RetryOptions, pivot_of, reflect_retry
-from pz_agents.types import Trajectory, drop_untold
+from pz_agents.types import Trajectory, drop_untold, reached_limit
 
 EXPLORE = ("base", "retry", "fill")
 META = ("reflection", "guided")
@@ -185,7 +185,7 @@ def retry_figures(trajectories: Sequence[Trajectory]) -> dict[str, float]:
         "reward": _mean([item.reward for item in bases]),
         "success": _mean([item.success for item in bases]),
         "turns": _mean([len(item.steps) for item in bases]),
-        "truncated": _mean([item.truncated != "" for item in bases]),
+        "truncated": _mean([reached_limit(item) for item in bases]),
         "retry_reward": _mean([item.reward for item in retries]),
         "retry_success": _mean([item.success for item in retries]),
         "retry_gain": _mean([retry.reward - base.reward for base, retry in pairs]),

@@ -1,8 +1,8 @@
 """Ends an evaluation episode at the best score that training found.
 
 A text adventure can take points away, as Zork does at a death, and a list of commands offers no way
-to stop. Jericho's input rules refuse ``quit`` without a turn of the game, so a player who repeats
-it keeps the score until the episode's limits end it.
+to stop. So the actor ends the episode. Its last command is the family's ``stop_command``, which
+keeps the score also in a user's own loop that sends every action's text.
 """
 
 from __future__ import annotations
@@ -74,5 +74,5 @@ class StoppingActor(PriorActor):
             [positions[n] for n in playing], [streams[n] for n in playing]
         )
         choices = dict(zip(playing, searched, strict=True))
-        stop = Choice(self._texts.intern(self._stop), np.zeros(0), 0.0)
+        stop = Choice(self._texts.intern(self._stop), np.zeros(0), 0.0, stop=True)
         return [choices.get(number, stop) for number in range(len(positions))]

@@ -77,9 +77,10 @@ class PathActor(BaseActor):
             if position.before is None:
                 path = self._paths.get(state) or self._by_place.get(state.place, ())
                 self._followers[position.slot] = Follower(path)
-            command = self._followers[position.slot].command(state) or self._stop
-            command = command or state.commands[stream.integers(len(state.commands))]
-            choices.append(Choice(self._texts.intern(command), np.zeros(0), 0.0))
+            command = self._followers[position.slot].command(state)
+            stop = not command and self._stop is not None
+            command = command or self._stop or state.commands[stream.integers(len(state.commands))]
+            choices.append(Choice(self._texts.intern(command), np.zeros(0), 0.0, stop=stop))
         return choices
 
 

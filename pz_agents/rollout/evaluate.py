@@ -17,7 +17,7 @@ from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.failures import select_scored
 from pz_agents.rollout.loop import run_episodes
 from pz_agents.rollout.request_log import count_without_call
-from pz_agents.types import Trajectory, drop_untold, share_cut
+from pz_agents.types import Trajectory, drop_untold, reached_limit, share_cut
 from pz_envs import catalog
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import evaluation_seed
@@ -131,7 +131,7 @@ def summarize(played: Sequence[Trajectory]) -> dict[str, float]:
         "turns": _mean([float(len(item.steps)) for item in played]),
         "sampled_tokens": _mean([float(item.sampled_tokens) for item in played]),
         "cut_replies": share_cut(played),
-        "truncated": _mean([float(item.truncated != "") for item in played]),
+        "truncated": _mean([float(reached_limit(item)) for item in played]),
         "failed": sum(item.status == "failed" for item in played),
     }
     return drop_untold(figures | count_without_call(played), played)

@@ -430,9 +430,19 @@ class _Rollout:
         live.turn, live.action = None, self._requests.add_to_action(live.spec.key, action)
         if action.reward is not None:
             return [self._end_with_reward(live, action.reward)]
+        if action.stop:
+            return [self._stop(live)]
         live.asked = self._now()
         live.slot.step(action.text)
         return []
+
+    def _stop(self, live: LiveEpisode) -> Trajectory:
+        """End an episode at the agent's wish; its last step keeps the turn's samples and notes."""
+        live.record(live.observation, 0.0, {**live.info, "valid": True, "format_error": False})
+        step = live.steps[-1]
+        count_turn(valid=True, replies=step.replies, cut_replies=step.cut_replies)
+        live.add_credit_at_cut()
+        return self._end(live, truncated="stopped")
 
     def _end_with_reward(self, live: LiveEpisode, reward: float) -> Trajectory:
         """End a question that the agent has graded itself; a reward of 1 or more is a success."""
