@@ -181,6 +181,8 @@ def _needed(path: Sequence[Visit], wanted: set[int]) -> set[int]:
             {*new.commands} - {*old.commands} | words_of(new.held - old.held)
         ):
             turns.add(visit.depth)
+        if visit.command in old.unlisted:
+            turns.add(visit.depth)  # the list may not show its effect
         if visit.depth in turns or not _stays(visit):
             used |= {visit.command, *visit.command.split(" ")}
     return turns

@@ -68,7 +68,9 @@ class Experience:
     def _describe(self, place: Place, state: State, command: str) -> Outcomes:
         """Return the record of a command that a place admits for the first time."""
         kinds = kinds_of(command, state, self._news.things)
-        return Outcomes(place, kinds, undoes=gets_rid(command))
+        return Outcomes(
+            place, kinds, undoes=gets_rid(command), is_unlisted=command in state.unlisted
+        )
 
     def _count(self, visit: Visit, origin: State, *, is_news: bool) -> None:
         state, command = visit.state, visit.command

@@ -9,6 +9,7 @@ then offered in its room wherever it has an effect.
 from __future__ import annotations
 
 import math
+import re
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -22,6 +23,8 @@ TURNS_PER_SEARCH = 20
 """A run has at most one search for so many turns. In Zork I, a search costs about as much."""
 MAX_PER_VERB = 2
 """A verb with more finds in one search works on anything in reach, and solves no puzzle."""
+
+_CARRYING = re.compile(r"take |(?:push|move|transfer) .+ to |.*\ball\b")
 
 
 class RoomSearch(NamedTuple):
@@ -92,10 +95,6 @@ class MissingCommands:
 
 def drop_junk(commands: Sequence[str]) -> list[str]:
     """Return a search's finds without those that only move things, or that work on anything."""
-    deeds = [
-        command
-        for command in commands
-        if not (gets_rid(command) or command.startswith("take ") or "all" in command.split())
-    ]
+    deeds = [command for command in commands if not (gets_rid(command) or _CARRYING.match(command))]
     verbs = Counter(command.split()[0] for command in deeds)
     return [command for command in deeds if verbs[command.split()[0]] <= MAX_PER_VERB]

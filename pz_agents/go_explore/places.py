@@ -43,6 +43,7 @@ class Outcomes:
     advice: its probability under the language model, relative to uniform; None if not asked.
     undoes: it gets rid of a thing or closes it, or is the opposite of a move that led here.
     offers: it gives a treasure to someone, or puts it into something that stays here.
+    is_unlisted: a full search has found it, and the game's list had left it out.
     on_entry: episodes in which it was admitted when they first came here.
     episodes: those that played it. tries: how often they did.
     rewards, losses, deaths: tries that earned a reward, lost points, and killed.
@@ -57,6 +58,7 @@ class Outcomes:
     advice: float | None = None
     undoes: bool = False
     offers: bool = False
+    is_unlisted: bool = False
     on_entry: int = 0
     episodes: set[int] = field(default_factory=set)
     tries: int = 0
