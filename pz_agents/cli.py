@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 app = typer.Typer(
     cls=WarningGroup,
     help="Language-model agents for text environments.",
-    epilog="\b\nExample:\n  pz-agents train --preset tiny-countdown --out runs/countdown",
+    epilog="\b\nExample:\n  pz-agents train --algorithm grpo --env pz/Math-v0 --preset recommended",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -141,7 +141,7 @@ def _options(
         "Train a model, or resume a run.",
         "train --algorithm planner --env pz/Sokoban-v0 --out runs/sokoban",
         "train --out runs/sokoban --steps 60",
-        "train --preset tiny-countdown --out runs/countdown",
+        "train --algorithm grpo --env pz/Math-v0 --preset recommended",
         "train --algorithm learn --agent ./memo.py --env pz/Vault-v0 --out runs/memo",
         "train --algorithm sft --data chats.jsonl --model tiny --epochs 1 --out runs/sft",
         "train --algorithm grpo --data questions.csv --from runs/sft --steps 20 --out runs/rl",
@@ -173,7 +173,8 @@ def train(
     ] = None,
     seed: Annotated[int | None, typer.Option(help="Decides tasks and sampling.", min=0)] = None,
     preset: Annotated[
-        str | None, typer.Option(help="Presets to begin with, e.g. auto or quick,gpu; or none.")
+        str | None,
+        typer.Option(help="Presets to begin with, e.g. recommended or quick,gpu; or none."),
     ] = None,
     data: Annotated[
         list[str],
@@ -450,7 +451,7 @@ def tune(
     """
     from pz_agents.commands.train_options import parse_assignments
     from pz_agents.runtime import ray_runtime
-    from pz_agents.training.configure.presets import merge_settings, names_auto, read_config
+    from pz_agents.training.configure.presets import merge_settings, names_computed, read_config
     from pz_agents.training.configure.sources import resolve
     from pz_agents.tune import TABLE, parse_draw, table
     from pz_agents.tune import tune as run_search
@@ -461,7 +462,7 @@ def tune(
     given = merge_settings(file, flags)
     with interruptible():
         finished = run_search(
-            given if names_auto(given.get("preset")) else resolve(given),
+            given if names_computed(given.get("preset")) else resolve(given),
             dict(map(parse_draw, search)),
             out,
             trials=trials,

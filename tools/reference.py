@@ -211,7 +211,9 @@ def _presets_page() -> list[str]:
         "`--preset A,B` takes at most one preset of each layer. A later layer wins over an earlier "
         "one, and your own settings win over all. For a language model, a layer of which none is "
         "named takes the preset whose `match` fits the environment, the algorithm or the model; "
-        "`none` turns that off. `auto` is computed for each run.",
+        "`none` turns that off. "
+        "[`recommended`](../algorithms/training.md#the-preset-recommended) and `auto` are computed "
+        "for each run.",
         "`with.NAME` applies where the run has the algorithm or the preset NAME, and `with_critic` "
         "where it has a critic. `split` replaces its preset where ranks and engines get GPUs of "
         "their own. `turns_by_env` is `max_turns` in these games.",

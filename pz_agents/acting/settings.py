@@ -64,7 +64,8 @@ class PlaySettings(RunSettings):
                 return (
                     f"{method_name(self.resolved())} chooses from a list of commands, and "
                     f"{row.name} lists none{' with admissible_commands=false' * is_hidden}. "
-                    "priorzero's language model can propose commands, and grpo with --model mini "
-                    "writes its own."
+                    "priorzero's language model can propose commands: pz-agents train --algorithm "
+                    f"priorzero --env {row.name} --preset recommended"
+                    f"{' --set env_kwargs.admissible_commands=false' * is_hidden}"
                 )
         return None

@@ -15,6 +15,7 @@ from pz_agents.learner import memory
 from pz_agents.learner.workload import find_workload
 from pz_agents.models.prices import parse_price
 from pz_agents.priorzero.served import is_served
+from pz_agents.training.configure.better_command import suggest_command
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.inputs import find_working_folder
 from pz_agents.training.settings import RunSettings
@@ -48,11 +49,21 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
         settings, folder = choose_settings({**options, "resume": resume}, out, from_run)
         prices = dict(map(parse_price, options.get("prices") or ()))
         stack.enter_context(meter_run(folder, options.get("max_usd"), prices))
+        if suggestion := suggest_command(settings, _list_run_flags(options, folder)):
+            report(suggestion)
         for remark in list_remarks(settings):
             report(remark)
         if schedule := load_trainer(settings.algorithm).describe_schedule(settings):
             report(schedule)
         yield Run(settings, folder, resume)
+
+
+def _list_run_flags(options: Mapping[str, Any], folder: Path) -> list[str]:
+    """Return the flags of a second run like the one in ``folder`` that are no settings."""
+    flags = [word for price in options.get("prices") or () for word in ("--price", price)]
+    if options.get("max_usd") is not None:
+        flags += ["--max-usd", str(options["max_usd"])]
+    return [*flags, "--out", f"{folder}-recommended"]
 
 
 def check_limit(settings: RunSettings, max_usd: float | None, prices: Iterable[str]) -> None:

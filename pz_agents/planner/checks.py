@@ -18,8 +18,7 @@ def check_environment(name: str, settings: PlannerSettings) -> None:
             raise ConfigError(
                 f"the planner chooses from a list of commands, and {name} lists none. "
                 "Return them as `admissible_commands` at every turn, or train a language model, "
-                f"which writes its replies: pz-agents train --env {name} --preset auto "
-                "--model mini"
+                f"which writes its replies: pz-agents train --env {name} --preset recommended"
             )
         if settings.search == "environment":
             check_searchable(env, settings)

@@ -117,6 +117,11 @@ class PlayRecord(Settings):
         plays = (play for name, play in self.environments.items() if self._is_same_env(name, env))
         return next(plays, EnvPlay())
 
+    def without_tasks(self) -> PlayRecord:
+        """Return the record without its environments' arguments; their turn limits stay."""
+        limits = {env: EnvPlay(max_turns=play.max_turns) for env, play in self.environments.items()}
+        return self.model_copy(update={"environments": limits})
+
     def file_kwargs(self, path: str) -> dict[str, Any]:
         """Return the arguments of ``Questions`` that the record decides for the file ``path``."""
         named = (kwargs for name, kwargs in self.files.items() if self._is_same_file(name, path))

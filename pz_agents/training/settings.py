@@ -50,10 +50,12 @@ from pz_agents.training.configure.origins import (
     replace_origins,
     replace_value,
 )
+from pz_agents.training.configure.presets import names_recommended
 from pz_agents.training.configure.sources import list_sources
 from pz_agents.training.monitors import MonitorName
 from pz_agents.training.schedules import EarlyStopping
 from pz_envs._formats import FORMAT_KEY, check_format
+from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError
 
 TRUNCATED_SAMPLING = ("top_p", "top_k", "min_p")
@@ -61,6 +63,11 @@ TRUNCATED_SAMPLING = ("top_p", "top_k", "min_p")
 
 _WHOLE_VOCABULARY = {"top_p": (1,), "top_k": (0, -1), "min_p": (0,)}
 """Their values that truncate nothing, and are accepted."""
+
+_IN_EVERY_STORED_RUN = frozenset(
+    ("seed", "steps", "max_turns", "save_every", "keep_checkpoints", "eval_metrics", "monitor")
+)
+"""Values with all of these were written out by a run, so `recommended` adds nothing to them."""
 
 
 class RunSettings(Settings):
@@ -147,7 +154,15 @@ class RunSettings(Settings):
         if not isinstance(values, Mapping):
             return parse(values)
         context = info.context if isinstance(info.context, Mapping) else {}
-        if (origins := context.get("origins")) is None:
+        origins = context.get("origins")
+        is_stored = values.keys() >= _IN_EVERY_STORED_RUN
+        if origins is None and names_recommended(values.get("preset")) and not is_stored:
+            # Its probes build on this module, so they are loaded by name.
+            build = load_object("pz_agents.training.configure.loading:build_settings")
+            built = build({"algorithm": cls.own_algorithm or "grpo", **values}, "settings")
+            values = {name: getattr(built, name) for name in built.model_fields_set}
+            origins = built.origins
+        if origins is None:
             given, whole = cls._read_given(values), cls._list_whole()
             values, origins = merge_sources(list_sources(given, cls.own_algorithm, whole=whole))
         return parse(cls._complete(dict(values)))._with_origins(origins)

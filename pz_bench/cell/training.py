@@ -9,7 +9,7 @@ from typing import Any, get_args
 import pydantic
 
 from pz_agents import algorithms
-from pz_agents.policy_records.play import EnvPlay, PlayRecord, read_play_record, record_of_settings
+from pz_agents.policy_records.play import PlayRecord, read_play_record, record_of_settings
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.sdk.loading import is_program
 from pz_agents.training.configure.loading import build_settings
@@ -51,8 +51,7 @@ def _starting_record(spec: Spec) -> PlayRecord:
         record = record_of_settings(training_settings(spec.start).resolved())
     else:
         record = read_play_record(spec.model)
-    limits = {env: EnvPlay(max_turns=play.max_turns) for env, play in record.environments.items()}
-    return record.model_copy(update={"environments": limits})
+    return record.without_tasks()
 
 
 def decided_settings(spec: Spec) -> dict[str, Any]:

@@ -14,7 +14,13 @@ from pz_agents.algorithms import ALGORITHMS, is_algorithm, load_algorithm
 from pz_agents.config import parse_settings
 from pz_agents.methods import LEARN, has_prior
 from pz_agents.sdk.loading import complete_name
-from pz_agents.training.configure.presets import merge_settings, names_auto
+from pz_agents.training.configure.presets import (
+    merge_settings,
+    names_auto,
+    names_computed,
+    names_recommended,
+)
+from pz_agents.training.configure.recommended import list_machine_choices
 from pz_bench.cell import (
     CellSettings,
     CellSpec,
@@ -292,7 +298,7 @@ def _expand_row(
                 if trained and "max_turns" in given:
                     spec = _train_with_turn_limit(spec)
                 if trained:
-                    spec = _write_out_auto(spec)
+                    spec = _write_out_computed(spec)
                 spec = _note_filled(spec, written, row.presets, built_in, has_model=bool(model))
                 labels = Labels(label and fill_label(label, spec), column)
                 yield spec, labels
@@ -429,13 +435,13 @@ def _train_with_turn_limit(spec: CellSpec) -> CellSpec:
             continue
         settings = training_settings(stage)
         further = (getattr(share, "max_turns", None) for share in getattr(settings, "envs", ()))
-        if settings.max_turns != spec.max_turns or any(further) or names_auto(settings.preset):
+        if settings.max_turns != spec.max_turns or any(further) or names_computed(settings.preset):
             spec = spec.model_copy(update={key: {**given, "max_turns": spec.max_turns}})
     return spec
 
 
-def _write_out_auto(spec: CellSpec) -> CellSpec:
-    """Return ``spec`` with the choices of `auto` in it, so that no process chooses again."""
+def _write_out_computed(spec: CellSpec) -> CellSpec:
+    """Return ``spec`` with a computed preset's choices in it, so that all machines agree."""
     for key in ("sft", "train") if spec.sft else ("train",):
         given = getattr(spec, key)
         if names_auto(given.get("preset")) and spec.model is not None:
@@ -446,6 +452,10 @@ def _write_out_auto(spec: CellSpec) -> CellSpec:
             spec = spec.model_copy(update={key: {**given, **chosen}})
         elif names_auto(given.get("preset")):
             spec = spec.model_copy(update={"algorithm": training_settings(spec).algorithm})
+        elif names_recommended(given.get("preset")):
+            settings = training_settings(spec.start if key == "sft" else spec)
+            chosen = settings.model_dump(mode="json", include=list_machine_choices(settings))
+            spec = spec.model_copy(update={key: {**given, **chosen}})
     return spec
 
 

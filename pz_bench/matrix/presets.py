@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 from pz_agents.algorithms import is_algorithm
-from pz_agents.training.configure.presets import merge_presets, preset_names
+from pz_agents.training.configure.presets import (
+    RECOMMENDED,
+    merge_presets,
+    names_recommended,
+    preset_names,
+)
 from pz_bench.cell import CellSettings
 
 
@@ -27,4 +32,6 @@ def write_out_presets(text: str, algorithm: str, env: str) -> CellSettings:
     if trains:
         decided = ("algorithm", "env", "model")
         cell["train"] = {name: value for name, value in values.items() if name not in decided}
+    if names_recommended(text):
+        cell["train"] = {**(cell.get("train") or {}), "preset": RECOMMENDED}
     return CellSettings.model_validate(cell)

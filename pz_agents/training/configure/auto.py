@@ -23,7 +23,7 @@ from pz_agents.training.configure.default_rate import count_parameters, reinforc
 from pz_agents.training.configure.env_probe import Probe, probe_environment
 from pz_agents.training.settings import TrainSettings
 
-_SMALL = 5e7
+SMALL_MODEL = 5e7
 """Parameters below which a model trains on a CPU in minutes; it gets the same run everywhere."""
 
 _WRITES_COMMANDS = 1e9
@@ -43,6 +43,20 @@ _USUAL_TURNS = 30
 _WARMUP_UPDATES = 5
 _BYTES_PER_WEIGHT = 20
 """Weights, gradients, AdamW's moments and a copy that samples."""
+
+REASONS = {
+    "template": "whether a chat model chooses from a list",
+    "choose": "the model's size and the game's lists of commands",
+    "max_new_tokens": "the length of this model's replies in this game",
+    "max_turns": "the length of a few probed episodes",
+    "lora_rank": "all weights would not fit the GPU",
+    "learning_rate": "the model's size",
+    "warmup_updates": "AdamW's first updates are large",
+    **dict.fromkeys(
+        ("group_size", "groups_per_step", "steps"), "the cost of an episode on this machine"
+    ),
+}
+"""What each choice depends on, for ``--why``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +108,9 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
     lists = [listed for probe in probes for listed in _measure_lists(probe, model, template)]
     settle("choose", restricts and _way_of_choosing(lists, has_engines=settings.engines > 0))
     card = (
-        min((card.memory for card in find_cards()), default=0) if model.parameters >= _SMALL else 0
+        min((card.memory for card in find_cards()), default=0)
+        if model.parameters >= SMALL_MODEL
+        else 0
     )
     if template.by_family and not restricts:
         tokens = 512 if card else 256
@@ -104,10 +120,10 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
         longest = max(counts, default=0)
         tokens = 8 * math.ceil((2 * longest or 32) / 8)
     tokens = settle("max_new_tokens", min(tokens, model.context // 4))
-    turns = settle("max_turns", _turn_limit(main))
+    turns = settle("max_turns", choose_turn_limit(main))
     if "max_turns" not in fixed and any(share.max_turns is None for share in settings.envs):
         chosen["envs"] = [
-            share.model_dump() | {"max_turns": share.max_turns or _turn_limit(probe)}
+            share.model_dump() | {"max_turns": share.max_turns or choose_turn_limit(probe)}
             for share, probe in zip(settings.envs, further, strict=True)
         ]
     rank = settings.lora_rank
@@ -183,7 +199,7 @@ def _way_of_choosing(lists: Sequence[Sequence[_Length]], *, has_engines: bool) -
     return True if is_biased or max(map(len, lists)) > _MOST_SCORED else "whole"
 
 
-def _turn_limit(probe: Probe) -> int:
+def choose_turn_limit(probe: Probe) -> int:
     """Return about three times the expert's longest episode, or without an expert a usual limit."""
     if probe.expert_turns:
         turns = min(max(3 * probe.expert_turns, _FEWEST_TURNS), max(probe.expert_turns + 10, 50))
@@ -197,7 +213,7 @@ def _size_run(parameters: float, turns: int, reply_tokens: int, has_gpu: bool) -
     """Return the episodes of a step, and the steps."""
     if has_gpu:
         return 256, 200
-    if parameters < _SMALL:
+    if parameters < SMALL_MODEL:
         return min(max(512 // turns // 8 * 8, 16), 128), 80
     cost = turns * math.ceil(reply_tokens / 32)
     return min(max(128 // cost // 8 * 8, 8), 128), 20

@@ -29,6 +29,9 @@ _TURNS = 200
 _EXPERT_TURNS = 60
 """Turns that an expert may take where the catalogue allows fewer."""
 
+_COMPARED_TURNS = 10
+"""Turns in which a game has to answer alike under every seed, to count as fixed."""
+
 _LISTED_TURNS = 3
 """Turns of each episode whose commands are listed beside an expert; listing can be slow."""
 
@@ -65,12 +68,77 @@ def probe_environment(env: str, env_kwargs: Mapping[str, Any]) -> Probe:
     row = catalog.find(env)
     if catalog.missing(row) is not None:
         return Probe(row.max_turns)
-    file = row.id.rpartition(":")[0]
-    edited = os.stat(file).st_mtime_ns if os.path.isfile(file) else 0
     try:
-        return _probe(row.id, json.dumps(env_kwargs, sort_keys=True, default=str), edited)
+        return _probe(*_cache_key(row.id, env_kwargs))
     except DataError:  # the run's own check says which file is missing
         return Probe(row.max_turns)
+
+
+@dataclass(frozen=True, slots=True)
+class GameTraits:
+    """What kind of game an environment is.
+
+    Attributes:
+        is_fixed: every episode is the same task, so that a path can be replayed.
+        lists_commands: it has admissible commands.
+    """
+
+    is_fixed: bool
+    lists_commands: bool
+
+
+def probe_traits(env: str, env_kwargs: Mapping[str, Any]) -> GameTraits:
+    """Return a game's traits: from its catalogue row where that says enough, else by playing.
+
+    Raises:
+        ConfigError: there is no such environment, or it does not take these arguments.
+    """
+    if env in (DATA_ENV, QUESTIONS_ENV):
+        return GameTraits(is_fixed=False, lists_commands=False)
+    row = catalog.find(env)
+    family = catalog.find_family(row.family)
+    has_splits = bool(row.train_kwargs or row.eval_kwargs)
+    declared = GameTraits(family.has_rooms and not has_splits, family.lists_commands)
+    # An adventure's arguments may name one story in place of its splits.
+    is_declared = row.family in catalog.families() and has_splits != family.has_rooms
+    if is_declared or catalog.missing(row) is not None:
+        return declared
+    try:
+        return _probe_traits(*_cache_key(row.id, env_kwargs))
+    except DataError:  # the run's own check says which file is missing
+        return declared
+
+
+def _cache_key(env_id: str, env_kwargs: Mapping[str, Any]) -> tuple[str, str, int]:
+    """Return a game's id, its arguments as JSON, and when its file was last edited."""
+    file = env_id.rpartition(":")[0]
+    edited = os.stat(file).st_mtime_ns if os.path.isfile(file) else 0
+    return env_id, json.dumps(dict(env_kwargs), sort_keys=True, default=str), edited
+
+
+@functools.lru_cache(maxsize=64)
+def _probe_traits(env_id: str, env_kwargs: str, edited: int) -> GameTraits:
+    """Play the same random commands under several seeds; a fixed game answers alike."""
+    kwargs = {"admissible_commands": True, **json.loads(env_kwargs)}
+    transcripts = set()
+    with closing(catalog.make_env(env_id, purpose="train", **kwargs)) as env:
+        for number in range(_EPISODES):
+            rng = generator(0, "probe")
+            observation, info = env.reset(seed=derive_seed(0, "probe", number) % 2**31)
+            lists_commands = info["admissible_commands"] is not None
+            transcript = [info["task_id"], info["instruction"], observation]
+            for _ in range(_COMPARED_TURNS):
+                if not (commands := sorted(info["admissible_commands"] or ())):
+                    break
+                command = commands[rng.integers(len(commands))]
+                observation, reward, terminated, truncated, info = env.step(command)
+                transcript += [observation, reward]
+                if terminated or truncated:
+                    break
+            transcripts.add(tuple(transcript))
+            if len(transcripts) > 1:
+                break
+    return GameTraits(len(transcripts) == 1, lists_commands)
 
 
 @functools.lru_cache(maxsize=64)

@@ -1,8 +1,8 @@
 """The one way from what a user gave to the settings of a run, and the settings of a stored run.
 
 The command line, Python and the cells of a matrix all call ``build_settings``. It lists the sources
-(``sources.py`` has their order), merges them and validates the result. The play record and `auto`
-need validated settings, so each adds a source, and the list is merged again.
+(``sources.py`` has their order), merges them and validates the result. The play record and the
+computed presets need validated settings, so each adds sources, and the list is merged again.
 """
 
 from __future__ import annotations
@@ -31,14 +31,18 @@ from pz_agents.training.configure.origins import (
     Source,
     merge_sources,
     replace_origins,
+    subtract_settings,
 )
 from pz_agents.training.configure.presets import (
     AUTO,
     PLANNER,
+    RECOMMENDED,
     list_preset_sources,
     names_auto,
+    names_recommended,
     preset_names,
 )
+from pz_agents.training.configure.recommended import explain_rule, recommend
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.configure.sources import list_sources, resolve
 from pz_agents.training.resuming import keep_stored_values, read_stored_run
@@ -49,6 +53,7 @@ from pz_agents.training.settings import (
     change_values,
     parse_merged,
 )
+from pz_envs._fetching import fetch_if_free
 from pz_envs.errors import ConfigError
 
 _logger = logging.getLogger(__name__)
@@ -119,15 +124,28 @@ def build_settings(
         start=start,
     )
 
+    recommended: list[Source] = []
+
     def merge(*fitted: Source) -> Any:
-        merged = merge_sources(list_with(fitted=fitted))
+        merged = merge_sources(list_with(recommended=recommended, fitted=fitted))
         _check_tasks(merged.values)
         return parse_merged(kind, merged, source)
 
+    named = [preset for preset in list_with() if preset.origin.kind == "preset"]
+    has_rules = names_auto(given.get("preset"))
+    if names_recommended(given.get("preset")):
+        known = merge_sources([*named, *implied, Source(USER, given), *start]).values
+        _check_tasks(known)
+        try:
+            choices, has_rules = recommend(known, kind.own_algorithm, chooses_tasks=record is None)
+        except (TypeError, ValueError, LookupError, AttributeError):
+            merge()  # names the setting, if one of the wrong type is the cause
+            raise
+        recommended += [Source(why, subtract_settings(values, known)) for why, values in choices]
     settings = merge()
     if isinstance(settings, TrainSettings):
-        named = [preset for preset in list_with() if preset.origin.kind == "preset"]
-        settings = _fit_to_model(settings, merge, given, named, record)
+        presets = [*recommended, *named]
+        settings = _fit_to_model(settings, merge, given, presets, record, has_rules=has_rules)
     return settings if folder is None else keep_stored_values(settings, folder, resume)
 
 
@@ -137,8 +155,10 @@ def _fit_to_model(
     given: Mapping[str, Any],
     named: Sequence[Source],
     record: PlayRecord | None,
+    *,
+    has_rules: bool,
 ) -> TrainSettings:
-    """Return ``settings`` with the model's play record and the choices of `auto`.
+    """Return ``settings`` with the model's play record and, if it ``has_rules``, those of `auto`.
 
     ``merge`` makes the settings again with further sources. What is ``given``, and what the
     ``named`` presets set, stays.
@@ -146,13 +166,24 @@ def _fit_to_model(
     chosen = merge_sources([*named, Source(USER, given)]).values
     if record is None:
         record = read_play_record(settings.model)
-        warn_of_other_play(record, settings, chosen)
+        if settings.origin_of("model").name == RECOMMENDED:  # which has decided on the tasks
+            record = record.without_tasks()
+        else:
+            asked = [preset for preset in named if preset.origin.name != RECOMMENDED]
+            warn_of_other_play(
+                record, settings, merge_sources([*asked, Source(USER, given)]).values
+            )
     played = inherit_play(record, settings, chosen)
     settings = merge(played) if played.values else settings
-    if names_auto(settings.preset) and "auto_chosen" not in given:
+    if has_rules and "auto_chosen" not in given:
+        is_auto = names_auto(settings.preset)
+        if not is_auto:
+            fetch_if_free(settings.env, settings.env_kwargs)  # the probe needs the game
         choices = choose_automatically(settings, {**chosen, **played.values})
-        limits = [(_AUTO, share["max_turns"]) for share in choices.pop("envs", ())]
-        settings = _limit_environments(merge(played, Source(_AUTO, choices)), limits)
+        origins = {name: _AUTO if is_auto else explain_rule(name) for name in choices}
+        limits = [(origins["max_turns"], share["max_turns"]) for share in choices.pop("envs", ())]
+        sources = [Source(origins[name], {name: value}) for name, value in choices.items()]
+        settings = _limit_environments(merge(played, *sources), limits)
     if "max_turns" in given:
         return settings
     return _limit_environments(settings, _find_own_limits(settings, record))

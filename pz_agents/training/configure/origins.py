@@ -36,11 +36,13 @@ class Origin(NamedTuple):
             the model. ``model`` is the starting model's size or its play record.
         name: of the method, the preset, the model's property, or the user's option.
         is_stored: the value was read from a stored run; the other fields say how that run got it.
+        reason: why a computed preset chose the value. It is not stored.
     """
 
     kind: Literal["default", "derived", "method", "preset", "match", "model", "user", "machine"]
     name: str = ""
     is_stored: bool = False
+    reason: str = ""
 
     @property
     def is_preset(self) -> bool:
@@ -49,7 +51,8 @@ class Origin(NamedTuple):
 
     def __str__(self) -> str:
         name = f" by {self.name}" if self.kind == "user" and self.name else self.name
-        return "stored run" if self.is_stored else _LABELS[self.kind].format(name)
+        reason = f": {self.reason}" if self.reason else ""
+        return "stored run" if self.is_stored else _LABELS[self.kind].format(name) + reason
 
 
 DEFAULT, DERIVED = Origin("default"), Origin("derived")
@@ -81,6 +84,17 @@ def merge_sources(sources: Iterable[Source]) -> Merged:
         values = merge_settings(values, source.values)
         origins |= dict.fromkeys(dict(flatten_settings(source.values)), source.origin)
     return Merged(values, {path: origins[path] for path, _ in flatten_settings(values)})
+
+
+def subtract_settings(values: Mapping[str, Any], taken: Mapping[str, Any]) -> dict[str, Any]:
+    """Return ``values`` without the settings that ``taken`` has, at every depth."""
+    rest = {}
+    for name, value in values.items():
+        if name not in taken:
+            rest[name] = value
+        elif isinstance(value, Mapping) and isinstance(taken[name], Mapping):
+            rest[name] = subtract_settings(value, taken[name])
+    return rest
 
 
 def flatten_settings(

@@ -31,6 +31,9 @@ NONE = "none"
 AUTO = "auto"
 """The preset that is computed; see ``auto.py``. It has no table, and goes with any other."""
 
+RECOMMENDED = "recommended"
+"""The computed preset of every trainer; see ``recommended.py``. Named presets win over it."""
+
 PLANNER = "planner"
 """The algorithm that `auto` means without a language model."""
 
@@ -54,6 +57,16 @@ def names_auto(text: object) -> bool:
     return AUTO in split_names(text)
 
 
+def names_recommended(text: object) -> bool:
+    """Return whether `recommended` is among the preset names in ``text``."""
+    return RECOMMENDED in split_names(text)
+
+
+def names_computed(text: object) -> bool:
+    """Return whether one of the presets in ``text`` is computed for each run."""
+    return names_auto(text) or names_recommended(text)
+
+
 def names_environment(text: object) -> bool:
     """Return whether one of the presets in ``text`` sets the environment."""
     return not layers()["env"].keys().isdisjoint(split_names(text))
@@ -74,9 +87,13 @@ def preset_names(text: str, algorithm: str = "") -> list[str]:
     Raises:
         ConfigError: there is no preset of a name, or two are of one layer.
     """
+    if names_auto(text) and names_recommended(text):
+        raise ConfigError(
+            f"presets `{AUTO}` and `{RECOMMENDED}` choose the same settings; take one"
+        )
     taken: dict[str, str] = {}
     for name in split_names(text, algorithm):
-        if name == NONE or (name == AUTO and algorithm in _WITH_AUTO):
+        if name in (NONE, RECOMMENDED) or (name == AUTO and algorithm in _WITH_AUTO):
             continue
         layer = _layer_of(name, algorithm)
         if layer in taken:
@@ -101,7 +118,7 @@ def _refuse_second_size(first: str, second: str, algorithm: str) -> None:
 def all_preset_names() -> set[str]:
     """Return the names of the presets of all algorithms."""
     tables = (group[key] for group in _table().values() for key in group if key != "foundation")
-    return {NONE, AUTO}.union(*tables)
+    return {NONE, AUTO, RECOMMENDED}.union(*tables)
 
 
 class PresetChoice(NamedTuple):
@@ -148,7 +165,8 @@ def choose_presets(given: Mapping[str, Any], algorithm: str, *, matches: bool) -
         open_layers = (layer for layer, presets in layers().items() if not presets.keys() & named)
         matched = [name for layer in open_layers for name in _matching(layer, known)]
     names = preset_names(",".join(named + matched))
-    return PresetChoice(",".join([AUTO] * names_auto(text) + names), names, matched)
+    computed = [name for name in (AUTO, RECOMMENDED) if name in split_names(text)]
+    return PresetChoice(",".join(computed + names), names, matched)
 
 
 def list_preset_sources(
@@ -289,7 +307,7 @@ def _layer_of(name: str, algorithm: str = "") -> str:
     for layer, presets in layers(algorithm).items():
         if name in presets:
             return layer
-    known = _list_names(algorithm) + [AUTO] * (algorithm in _WITH_AUTO)
+    known = _list_names(algorithm) + [AUTO] * (algorithm in _WITH_AUTO) + [RECOMMENDED]
     owner = f" of {algorithm}" if algorithm else ""
     hint = did_you_mean(name, known)
     if owners := [key for key in _table() if name in _list_names(key)]:

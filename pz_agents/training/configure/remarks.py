@@ -7,10 +7,19 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from pz_agents.methods import method_name
+from pz_agents.policy_records.play import spell_setting
 from pz_agents.training.configure.auto import describe_choices
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
 from pz_agents.training.configure.origins import DEFAULT, flatten_settings
-from pz_agents.training.configure.presets import CPU, find_family, layers, names_auto, preset_names
+from pz_agents.training.configure.presets import (
+    CPU,
+    RECOMMENDED,
+    find_family,
+    layers,
+    names_auto,
+    names_recommended,
+    preset_names,
+)
 from pz_agents.training.resuming import StoredRun, read_stored_run
 from pz_agents.training.settings import RunSettings, TrainSettings
 from pz_envs.errors import PzError
@@ -18,7 +27,7 @@ from pz_envs.errors import PzError
 _CPU_WIDTH = 64
 """Width of the latent world model in the preset `cpu`."""
 
-_TRIAL_STEPS = 3
+TRIAL_STEPS = 3
 """A run of so few steps, like one of `smoke` or `debug`, only shows that everything works."""
 
 _METHOD_SETTINGS = (("phase",), ("language", "kind"), ("root", "mode"), ("language_learner", "rft"))
@@ -69,27 +78,40 @@ def describe_language_model(settings: RunSettings) -> str:
 
 def list_remarks(settings: RunSettings) -> list[str]:
     """Return what to tell the user about settings that they did not give."""
-    if isinstance(settings, TrainSettings):
-        lines = [describe_choices(settings), _describe_low_rate(settings)]
+    if names_recommended(settings.preset):
+        lines = [_describe_recommended(settings)]
+    elif isinstance(settings, TrainSettings):
+        lines = [describe_choices(settings), describe_low_rate(settings)]
     elif method_name(settings.resolved()) in ("unizero", "priorzero"):
         lines = [_describe_mcts_size(settings), _advise_on_jericho(settings)]
     else:
         is_auto = names_auto(settings.preset)
         lines = [f"preset auto chose: algorithm={settings.algorithm}, with its defaults"] * is_auto
-    return list(filter(None, [*lines, _describe_override(settings), _describe_toy(settings)]))
+    return list(filter(None, [*lines, _describe_override(settings), describe_toy(settings)]))
 
 
-def _describe_toy(settings: RunSettings) -> str:
+def _describe_recommended(settings: RunSettings) -> str:
+    """Return a line with the choices of `recommended` that decide who plays which tasks."""
+    words = [
+        spell_setting(".".join(path), value)
+        for path, value in flatten_settings(settings.resolved())
+        if path[0] in ("env_kwargs", "max_turns") or path[-1] == "model"
+        if settings.origin_of(*path).name == RECOMMENDED and value
+    ]
+    return f"preset {RECOMMENDED} chose: {' '.join(words)}" if words else ""
+
+
+def describe_toy(settings: RunSettings) -> str:
     """Return a line if a run that is no trial has `tiny`, and nobody has asked for that."""
     path = ("model",) if isinstance(settings, TrainSettings) else ("language", "model")
     origin = settings.origin_of(*path)
     is_asked = origin.is_stored or origin.kind in ("user", "preset")
     model = dict(flatten_settings(settings.resolved())).get(path)
-    if is_asked or model != "tiny" or settings.steps <= _TRIAL_STEPS:
+    if is_asked or model != "tiny" or settings.steps <= TRIAL_STEPS:
         return ""
     return (
         "no model is named, so the language model is `tiny`, a toy for trials. Name one with "
-        "--model; `pz-agents models` lists them"
+        f"--model (`pz-agents models` lists them), or take the preset `{RECOMMENDED}`"
     )
 
 
@@ -109,7 +131,7 @@ def _describe_override(settings: RunSettings) -> str:
     return ""
 
 
-def _describe_low_rate(settings: TrainSettings) -> str:
+def describe_low_rate(settings: TrainSettings) -> str:
     """Return a line if nothing has set the rate of a model that hardly learns at the default."""
     if settings.origin_of("learning_rate") != DEFAULT:
         return ""
@@ -119,17 +141,17 @@ def _describe_low_rate(settings: TrainSettings) -> str:
         return ""
     return (
         f"`learning_rate` is its default, {settings.learning_rate:g}, at which {settings.model} "
-        f"hardly learns. Set it, e.g. to {usual:g}, or take the preset `auto`"
+        f"hardly learns. Set it, e.g. to {usual:g}, or take the preset `{RECOMMENDED}`"
     )
 
 
 def _describe_mcts_size(settings: RunSettings) -> str:
-    """Return a line that names the preset `cpu` to a run that has it or needs it."""
+    """Return a line on the sizes of a latent MCTS that has `cpu`, or is too large for a CPU."""
     import torch
 
     names, values = set(preset_names(settings.preset, settings.own_algorithm)), settings.resolved()
     if CPU in names:
-        return f"preset {CPU}: small sizes that learn on a CPU. The paper's: --preset standard"
+        return f"preset {CPU}: small sizes for a CPU. For sizes by the game: --preset {RECOMMENDED}"
     has_gpu = values["device"] != "cpu" and torch.cuda.device_count()
     is_large = values["network"]["embed"] > _CPU_WIDTH
     sentences = []
@@ -140,18 +162,19 @@ def _describe_mcts_size(settings: RunSettings) -> str:
         )
     if is_large and not has_gpu:
         sentences.append(
-            f"{settings.algorithm} learns slowly without a GPU in these sizes. Take --preset {CPU}"
+            f"{settings.algorithm} learns slowly without a GPU in these sizes. "
+            f"Take --preset {RECOMMENDED}"
         )
     return ". ".join(sentences)
 
 
 def _advise_on_jericho(settings: RunSettings) -> str:
-    """Return a line that names the preset `exploring`, or the fast lists, to a run in Jericho."""
+    """Return a line that names `recommended`, or the fast lists, to a run in Jericho."""
     values = settings.resolved()
     if "jericho" not in map(find_family, (settings.env, *values["envs"])):
         return ""
     if not values["exploring"] and CPU in preset_names(settings.preset, settings.own_algorithm):
-        return f"{CPU} seldom finds the rare rewards of a Jericho game. Take --preset exploring"
+        return f"{CPU} seldom finds the rare rewards of a Jericho game. Take --preset {RECOMMENDED}"
     is_listed = settings.env_kwargs.get("admissible_commands", True)
     if values["exploring"] and is_listed and "admissible_mode" not in settings.env_kwargs:
         return (

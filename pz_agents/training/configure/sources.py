@@ -29,6 +29,7 @@ def list_sources(
     *,
     matches: bool = False,
     whole: Collection[str] = (),
+    recommended: Sequence[Source] = (),
     implied: Sequence[Source] = (),
     fitted: Sequence[Source] = (),
     start: Sequence[Source] = (),
@@ -40,6 +41,7 @@ def list_sources(
         algorithm: the trainer whose presets apply; empty: that of a language model alone.
         matches: whether a layer of which no preset is named takes the one that matches.
         whole: settings that, where they are given, take no keys from presets.
+        recommended: the choices of that preset. They leave out what a named preset sets.
         implied: what the method's name stands for, and the tasks of the run in ``--from``.
         fitted: the starting model's play record, and the choices of `auto`. They leave out what
             the user or a named preset sets.
@@ -49,7 +51,8 @@ def list_sources(
         ConfigError: a preset does not exist, or two are of one layer.
     """
     known = merge_sources([*implied, Source(USER, given)]).values
-    choice = choose_presets(known, algorithm, matches=matches)
+    to_match = merge_sources([*recommended, Source(USER, known)]).values
+    choice = choose_presets(to_match, algorithm, matches=matches)
     replaced = known.keys() & set(whole)
     if algorithm:  # its presets choose a kind of list, which other arguments must not undo
         replaced.discard("env_kwargs")
@@ -62,7 +65,8 @@ def list_sources(
     names = {} if choice.text is None else {"preset": choice.text}
     return [
         *presets,  # the method's defaults, then presets by layer, then what they adapt to
-        *_fit_prior([*presets, Source(USER, known)], algorithm, choice.names),
+        *recommended,
+        *_fit_prior([*presets, *recommended, Source(USER, known)], algorithm, choice.names),
         *implied,
         *fitted,
         Source(USER, given),

@@ -331,7 +331,7 @@ def test_the_preset_cpu_is_the_default_and_other_sizes_name_it(algorithm):
     assert bare.identity()["learner"]["absorbing"]
     assert paper.network.embed >= 512
     assert "absorbing" not in paper.identity()["learner"]
-    assert "--preset cpu" in list_remarks(paper)[0]
+    assert "--preset recommended" in list_remarks(paper)[0]
 
 
 def test_presets_are_laid_under_what_is_given():

@@ -1,0 +1,261 @@
+"""The preset `recommended`: working settings for a method, by the game, the model and the machine.
+
+It never changes the method. Each choice is a source with a reason, which ``--why`` prints. The
+values are in ``../recommended.toml``. A language model that has none there for its game gets those
+of the rules in ``auto.py``. No weights are loaded.
+"""
+
+from __future__ import annotations
+
+import functools
+import shlex
+import tomllib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from pz_agents.algorithms import base_name, imitates
+from pz_agents.config import merge_settings
+from pz_agents.data.settings import DataSource
+from pz_agents.methods import METHODS
+from pz_agents.models._specs import SPECIALISTS
+from pz_agents.policy_records.play import read_play_record
+from pz_agents.runtime._gpus import find_cards
+from pz_agents.training.configure.auto import REASONS, SMALL_MODEL, choose_turn_limit
+from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
+from pz_agents.training.configure.env_probe import GameTraits, probe_environment, probe_traits
+from pz_agents.training.configure.origins import Origin, Source
+from pz_agents.training.configure.presets import (
+    RECOMMENDED,
+    layers,
+    list_preset_sources,
+    merge_presets,
+    preset_names,
+)
+from pz_agents.training.settings import RunSettings, TrainSettings
+from pz_envs import catalog
+from pz_envs.errors import ConfigError
+
+_COMMON = "common"
+_GUIDED_MCTS = ("priorzero", "priorzero-ppo")
+_MCTS = ("unizero", *_GUIDED_MCTS)
+_TRIALS = frozenset({"smoke", "debug"})
+
+_ADAPTER_FROM = 3e8
+"""Parameters from which a prior is trained through LoRA: a world model shares its device."""
+
+_ADAPTER_RANK = 16
+
+
+class _Start(NamedTuple):
+    """The bundled models for a game, and what is known to work there; see the table's file."""
+
+    model: str
+    prior: str = ""
+    max_turns: int = 0
+    rl: Mapping[str, Any] = {}
+    match: str = ""
+    when: Mapping[str, Any] = {}
+
+
+class Recommendation(NamedTuple):
+    """The preset's sources, and whether the rules of ``auto.py`` are to choose the rest."""
+
+    sources: list[Source]
+    needs_rules: bool = False
+
+
+def recommend(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool) -> Recommendation:
+    """Choose the settings of a run.
+
+    Args:
+        given: the run's settings from the user, from named presets and from ``--from``.
+        trainer: its name; empty for the algorithms that train a language model alone.
+        chooses_tasks: whether a game without arguments may be narrowed to the tasks that its
+            bundled model knows. A matrix decides the tasks itself.
+
+    Raises:
+        ConfigError: a game does not exist, or no model is named and no bundled one can play it.
+    """
+    games = _list_games(given, trainer)
+    traits = [probe_traits(env, kwargs) for env, kwargs in games]
+    is_fixed = bool(games) and all(game.is_fixed for game in traits)
+    start = _find_start(games) or _Start("mini", "mini-prior" if is_fixed else "")
+    names = preset_names(str(given.get("preset")), trainer)
+    # Half of one size's settings and half of another's do not go together.
+    has_size = any(
+        n in layers(trainer).get(layer, ()) for layer in ("size", "method") for n in names
+    )
+
+    sources = list(_shorten_lists(games))
+    if not has_size:
+        sources.append(_read_case("fixed_game" if is_fixed else "new_tasks", trainer, given))
+
+    model = _find_model(given, trainer)
+    if model == "":
+        model = (start.prior if trainer else "") or start.model
+        if not (start.match or (is_fixed and trainer) or _TRIALS.intersection(names)):
+            _check_playable(given, traits)
+        reason = "the bundled model for this game" if start.match else "the general bundled model"
+        values = {"language": {"model": model}} if trainer else {"model": model}
+        sources.append(_explain(reason, values))
+    if model in SPECIALISTS and chooses_tasks and len(games) == 1 and not given.get("env_kwargs"):
+        tasks = read_play_record(model).in_env(given["env"]).env_kwargs
+        sources.append(_explain(f"the tasks that {model} knows", {"env_kwargs": dict(tasks)}))
+
+    if start.max_turns:
+        turns = max(start.max_turns, *(int(kwargs.get("tries", 1)) for _, kwargs in games))
+        if trainer or not read_play_record(model).in_env(given["env"]).max_turns:
+            sources.append(_explain("the usual limit in this game", {"max_turns": turns}))
+    elif trainer in _MCTS and not is_fixed and "max_turns" not in given:
+        turns = max(choose_turn_limit(probe_environment(*game)) for game in games)
+        sources.append(_explain(REASONS["max_turns"], {"max_turns": turns}))
+
+    if model and trainer in _GUIDED_MCTS and not has_size:
+        sources += _fit_prior(model, trainer, given, is_fixed=is_fixed)
+    if base_name(str(given.get("algorithm"))) == "r3l":
+        sources.append(_read_case("retries", trainer, given))
+    is_tuned = not trainer and model == start.model and bool(start.rl) and _is_plain_rl(given)
+    if is_tuned:
+        sources.append(_explain(f"{model} in this game", {**_table()["rl"], **start.rl}))
+    if _TRIALS.intersection(names):
+        sources.append(_explain("a trial has no verdict", {"verdict_episodes": 0}))
+    return Recommendation(sources, needs_rules=not trainer and not is_tuned)
+
+
+def explain_rule(name: str) -> Origin:
+    """Return the origin of a setting that the rules of ``auto.py`` have chosen for this preset."""
+    return Origin("preset", RECOMMENDED, reason=REASONS.get(name, ""))
+
+
+def list_machine_choices(settings: RunSettings) -> set[str]:
+    """Return the settings that the preset may choose differently on another machine."""
+    if isinstance(settings, TrainSettings):
+        return {*settings.auto_chosen, "auto_chosen"} if settings.auto_chosen else set()
+    language = getattr(settings, "language", None)
+    if language and settings.own_algorithm in _GUIDED_MCTS and _is_large(language.model):
+        return set(_table()["prior_on_gpu"]["all"])
+    return set()
+
+
+@functools.cache
+def _table() -> Mapping[str, Any]:
+    return tomllib.loads((Path(__file__).parents[1] / "recommended.toml").read_text("utf-8"))
+
+
+def _explain(reason: str, values: Mapping[str, Any]) -> Source:
+    return Source(Origin("preset", RECOMMENDED, reason=reason), values)
+
+
+def _read_case(name: str, trainer: str, given: Mapping[str, Any]) -> Source:
+    """Return a trainer's values in one case of the table, over the presets that they extend."""
+    case = _table()[name]
+    values = merge_settings(case.get("all", {}), case.get(trainer or _COMMON, {}))
+    for base in reversed(values.pop("extends", "").split()):
+        owner, _, preset = base.rpartition(".")
+        _foundation, *sources = list_preset_sources([preset], owner or trainer, given)
+        for source in reversed(sources):
+            values = merge_settings(source.values, values)
+    return _explain(case["why"], values)
+
+
+_Game = tuple[str, Mapping[str, Any]]
+"""An environment and its arguments."""
+
+
+def _list_games(given: Mapping[str, Any], trainer: str) -> list[_Game]:
+    """Return a run's games, as it will make them; none for a run on files."""
+    if given.get("datasets"):
+        return []
+    kwargs = given.get("env_kwargs", {})
+    games = [(given["env"], kwargs)]
+    for share in given.get("envs", ()):
+        entry: dict[str, Any] = {"env": share} if isinstance(share, str) else dict(share)
+        shared = kwargs if trainer or entry["env"] == given["env"] else {}
+        games.append((entry["env"], {**shared, **entry.get("env_kwargs", {})}))
+    return [(env, {**_list_kwargs(env), **kwargs}) for env, kwargs in games]
+
+
+def _list_kwargs(env: str) -> dict[str, Any]:
+    return dict(_table()["lists"].get(catalog.find(env).family, {}))
+
+
+def _shorten_lists(games: list[_Game]) -> Iterator[Source]:
+    """Yield the arguments that make listing commands quick, if all games take the same."""
+    kwargs = [_list_kwargs(env) for env, _ in games]
+    if kwargs and kwargs[0] and all(other == kwargs[0] for other in kwargs):
+        yield _explain("this game's full lists of commands are slow", {"env_kwargs": kwargs[0]})
+
+
+def _find_start(games: list[_Game]) -> _Start | None:
+    """Return the first bundled start that is for all of ``games``."""
+
+    def fits(start: _Start, env: str, kwargs: Mapping[str, Any]) -> bool:
+        row = catalog.find(env)
+        kwargs = {**row.kwargs, **kwargs}
+        agrees = all(kwargs.get(name) in (None, value) for name, value in start.when.items())
+        return agrees and start.match in (row.id, row.family)
+
+    starts = (_Start(**entry) for entry in _table()["start"]) if games else ()
+    return next((start for start in starts if all(fits(start, *game) for game in games)), None)
+
+
+def _find_model(given: Mapping[str, Any], trainer: str) -> str | None:
+    """Return the run's language model; empty if none is named, None if the run takes none."""
+    if not trainer:
+        return str(given.get("model", ""))
+    language = given.get("language", {})
+    is_guided = any(method.guided == trainer for method in METHODS.values())
+    if not is_guided or language in (None, "none"):
+        return None
+    return str(dict(language).get("model", ""))
+
+
+def _check_playable(given: Mapping[str, Any], traits: list[GameTraits]) -> None:
+    """Refuse to let a bundled model learn from rewards for free text that it has never seen."""
+    algorithm = str(given.get("algorithm", "grpo"))
+    if any(game.lists_commands for game in traits) or imitates(algorithm):
+        return
+    files = (DataSource.model_validate(entry).path for entry in given.get("datasets", ()))
+    flags = [word for file in files for word in ("--data", str(file))]
+    tasks = shlex.join(flags or ["--env", given["env"]])
+    raise ConfigError(
+        "these tasks list no commands, and no bundled model can write replies to them. Name a "
+        f"pretrained model, e.g.: pz-agents models get smollm2 && pz-agents train --algorithm "
+        f"{shlex.quote(algorithm)} {tasks} --preset {RECOMMENDED} --model smollm2"
+    )
+
+
+def _is_plain_rl(given: Mapping[str, Any]) -> bool:
+    """Return whether a run is of the kind that a start's `rl` is for: groups of its own replies."""
+    algorithm = str(given.get("algorithm", "grpo"))
+    has_groups = merge_presets([base_name(algorithm)]).get("group_size") != 1
+    is_changed = any(given.get(name) for name in ("engines", "agent", "envs"))
+    return has_groups and not is_changed and not imitates(algorithm)
+
+
+def _is_large(model: str) -> bool:
+    """Return whether a local model is too large to train in minutes; an unknown size counts."""
+    return not model.startswith("openai:") and not 0 < count_parameters(model) < SMALL_MODEL
+
+
+def _fit_prior(
+    model: str, trainer: str, given: Mapping[str, Any], *, is_fixed: bool
+) -> Iterator[Source]:
+    """Yield what a served or a large prior needs in place of a bundled one's settings."""
+    if model.startswith("openai:"):
+        yield _read_case("served_prior", trainer, given)
+    if not _is_large(model):
+        return
+    parameters = count_parameters(model) or _ADAPTER_FROM
+    has_section = trainer == "priorzero"
+    learner = dict(given.get("language_learner") or {}) if has_section else given
+    rank = learner.get("lora_rank", _ADAPTER_RANK if parameters >= _ADAPTER_FROM else 0)
+    rate = reinforcement_rate(parameters, adapter=bool(rank))
+    values = {"lora_rank": rank, "learning_rate": rate}
+    if has_section:
+        yield _explain("the model's size", {"language_learner": values})
+    else:
+        yield _explain("the model's size", values | {"critic_learning_rate": rate})
+    if not is_fixed and find_cards():
+        yield _read_case("prior_on_gpu", trainer, given)

@@ -1,0 +1,194 @@
+"""The preset `recommended`, and the commands that lead to it."""
+
+import copy
+import shlex
+from types import SimpleNamespace
+
+import pytest
+from typer.testing import CliRunner
+
+from pz_agents.cli import app
+from pz_agents.latent.settings import LatentSettings
+from pz_agents.methods import METHODS, has_prior, method_name
+from pz_agents.training.configure import recommended
+from pz_agents.training.configure.better_command import suggest_command
+from pz_agents.training.configure.loading import build_settings
+from pz_agents.training.configure.remarks import explain_settings
+from pz_agents.training.resuming import compare_values, write_settings
+from pz_bench.cell import training_settings
+from pz_bench.matrix import Matrix, expand
+from pz_envs.errors import ConfigError
+
+LINE, ZORK, COUNTDOWN = "pz/NumberLine-v0", "pz/Zork1-v0", "pz/Countdown-v0"
+SEVEN = ("unizero", "priorzero", "priorzero-ppo", "grpo", "opmd", "raft", "r3l")
+QWEN = "Qwen/Qwen2.5-1.5B-Instruct"
+
+GAME = """
+from pz_envs.textenv import Outcome, TextEnv
+
+class Door(TextEnv):
+    def __init__(self, varies="", lists=True):
+        super().__init__()
+        self.varies, self.commands = varies, ("push", "pull") if lists else None
+
+    def _start(self, seed, options):
+        self._task_id = str(seed) if self.varies == "task" else "door"
+        self.roll = seed if self.varies == "dice" else 0
+        return Outcome("A door.", score=0.0, admissible_commands=self.commands)
+
+    def _advance(self, command):
+        return Outcome(f"You roll {self.roll}.", score=0.0, terminated=True)
+"""
+
+
+def build(algorithm, env=LINE, folder=None, **given):
+    values = {"algorithm": algorithm, "env": env, "preset": "recommended", **given}
+    return build_settings({k: v for k, v in values.items() if v is not None}, "test", folder=folder)
+
+
+def differences(first, second):
+    return {".".join(c.path) for c in compare_values(first.resolved(), second.resolved())}
+
+
+@pytest.fixture
+def door(tmp_path):
+    (tmp_path / "door.py").write_text(GAME)
+    return f"{tmp_path / 'door.py'}:Door"
+
+
+@pytest.fixture
+def table(monkeypatch):
+    values = copy.deepcopy(recommended._table())
+    monkeypatch.setattr(recommended, "_table", lambda: values)
+    return values
+
+
+@pytest.mark.parametrize("env", [LINE, ZORK])
+@pytest.mark.parametrize("method", METHODS)
+def test_method_stays(method, env):
+    values = build(method, env).resolved()
+    assert method_name(values) == method
+    assert has_prior(values) == method.startswith("priorzero")
+
+
+@pytest.mark.parametrize("method", SEVEN)
+def test_steps_change_only_the_length(method):
+    assert differences(build(method), build(method, steps=4)) - {"auto_chosen"} == {"steps"}
+
+
+@pytest.mark.parametrize(
+    ("env", "kwargs", "model"),
+    [
+        ("pz/ALFWorld-v0", {}, "mini"),
+        ("pz/WebShop-v0", {"source": "products_1000"}, "mini-shop"),
+        ("pz/ScienceWorld-FindNonLivingThing-v0", {}, "mini-science"),
+        (COUNTDOWN, {}, "mini-countdown"),
+        ("pz/Math-v0", {}, "mini-math"),
+    ],
+)
+def test_start_follows_the_game(env, kwargs, model):
+    assert build("grpo", env, env_kwargs=kwargs).model == model
+    assert build("priorzero", env, env_kwargs=kwargs).language.model == model
+
+
+@pytest.mark.parametrize("method", ["grpo", "priorzero"])
+def test_given_tasks_are_not_narrowed(method):
+    assert build(method, COUNTDOWN).env_kwargs["max_number"] == 20
+    settings = build(method, COUNTDOWN, env_kwargs={"tries": 3})
+    assert (settings.env_kwargs, settings.max_turns) == ({"tries": 3}, 3)
+
+
+@pytest.mark.parametrize("method", ["unizero", "priorzero", "go-explore"])
+def test_adventure_keeps_the_values_of_its_preset(method):
+    adventure = build(method, ZORK, preset="adventure")
+    changed = differences(adventure, build(method, ZORK)) - {"preset"}
+    assert not [name for name in changed if adventure.origin_of(*name.split(".")).is_preset]
+
+
+@pytest.mark.parametrize("varies", ["", "task", "dice"])
+def test_probe_tells_a_fixed_game(door, varies):
+    settings = build("priorzero", door, env_kwargs={"varies": varies})
+    assert (settings.exploring is None) == bool(varies)
+
+
+def test_free_text_needs_a_named_model(door):
+    with pytest.raises(ConfigError, match=r"Door --preset recommended --model smollm2"):
+        build("grpo", door, env_kwargs={"lists": False})
+    assert not build("grpo", door, env_kwargs={"lists": False}, model="mini").choose
+
+
+def test_user_and_named_presets_win():
+    settings = build("priorzero", preset="recommended,smoke", search={"simulations": 3})
+    assert (settings.steps, settings.network.embed, settings.search.simulations) == (2, 32, 3)
+    assert build("grpo", COUNTDOWN, preset="recommended,gpu-lora").learning_rate == 1e-4
+
+
+def test_bad_input_is_named():
+    with pytest.raises(ConfigError, match="take one"):
+        build("grpo", preset="auto,recommended")
+    with pytest.raises(ConfigError, match="`env_kwargs`"):
+        build("grpo", env_kwargs=3)
+
+
+def test_served_prior_is_frozen():
+    settings = build("priorzero", model="openai:any@http://127.0.0.1:1/v1")
+    assert not settings.trains_language
+    assert settings.guide.ranks
+
+
+def test_why_gives_reasons(tmp_path):
+    lines = list(explain_settings(build("grpo"), tmp_path))
+    assert "learning_rate = 0.0002 (preset recommended: the model's size)" in lines
+    assert "model = mini (preset recommended: the general bundled model)" in lines
+
+
+def test_settings_class_takes_the_preset():
+    assert LatentSettings(env=LINE, preset="recommended") == build("unizero")
+
+
+def test_stored_run_keeps_its_values(table, tmp_path):
+    began = build("unizero")
+    write_settings(tmp_path, began)
+    table["new_tasks"]["unizero"] |= {"max_updates": 99, "env_kwargs": {"max_position": 9}}
+    assert build("unizero").max_updates == 99
+    assert not differences(began, build("unizero", folder=tmp_path))
+    assert not differences(began, LatentSettings(**began.resolved()))
+
+
+def cell_of(algorithm, env, model):
+    row = {"algorithms": [algorithm], "environments": [env], "models": [model]}
+    matrix = Matrix(name="test", seeds=[0], rows=[row | {"presets": "recommended"}])
+    return expand(matrix)[0]
+
+
+@pytest.mark.parametrize("method", ["grpo", "priorzero"])
+def test_matrix_decides_the_tasks(method):
+    settings = training_settings(cell_of(method, COUNTDOWN, "mini-countdown"))
+    assert (settings.env_kwargs, settings.max_turns) == ({}, 1)
+
+
+def test_cell_keeps_the_sizes_of_the_planning_machine(monkeypatch):
+    monkeypatch.setattr(recommended, "find_cards", lambda: [SimpleNamespace(memory=8e10)])
+    cell = cell_of("priorzero", LINE, QWEN)
+    monkeypatch.setattr(recommended, "find_cards", list)
+    settings = training_settings(cell)
+    assert settings.episodes_per_step > build("priorzero", model=QWEN).episodes_per_step
+    assert settings.language_learner.lora_rank == 16
+
+
+@pytest.mark.parametrize("flags", [*SEVEN, "grpo --model mini", "priorzero --steps 4"])
+def test_poor_defaults_print_a_working_command(flags, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    typed = f"train --algorithm {flags} --env {LINE} --set max_turns=7 --max-usd 2 --why"
+    first = CliRunner().invoke(app, typed.split()).stderr.splitlines()[0]
+    words = shlex.split(first.partition("Better: pz-agents ")[2])
+    assert {*flags.split(), "--max-usd"} <= set(words)
+    better = CliRunner().invoke(app, [*words, "--why"])
+    assert "max_turns = 7 (given)" in better.stdout
+    assert "(preset recommended: " in better.stdout
+    assert "Better" not in better.stderr
+
+
+@pytest.mark.parametrize(("method", "preset"), [("grpo", "smoke"), ("priorzero", "adventure")])
+def test_trials_and_named_sizes_get_no_command(method, preset):
+    assert not suggest_command(build(method, preset=preset))
