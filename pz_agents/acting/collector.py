@@ -16,6 +16,8 @@ from functools import partial
 from queue import Empty
 from typing import Any
 
+import numpy as np
+
 from pz_agents.acting.actor import ActorAgent, BaseActor, Choice, Position
 from pz_agents.acting.root_prior import Arrival, GameKind
 from pz_agents.acting.settings import PlaySettings
@@ -403,6 +405,7 @@ def collection_metrics(played: Sequence[Played]) -> dict[str, float]:
     statistics = merge_means([episode.statistics for episode in whole])
     return {f"collector_iter/{name}_mean": value for name, value in statistics.items()} | {
         "reward": mean(rewards),
+        "reward_std": float(np.std(rewards or [0.0])),
         **({"success": mean(wins)} if wins or not whole else {}),
         "truncated": mean([float(not episode.terminated) for episode in whole]),
         "collector_iter/reward_mean": mean(rewards),

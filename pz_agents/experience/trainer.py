@@ -19,6 +19,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
+import numpy as np
 import pydantic
 
 from pz_agents.errors import AgentError
@@ -168,6 +169,7 @@ class LearnTrainer(Trainer):
         episodes = self._state.episodes + len(whole)
         env_steps = self._state.env_steps + sum(len(episode.steps) for episode in whole)
         metrics = _measure(self._played) | {"episodes": episodes, "env_steps": env_steps}
+        metrics["reward_std"] = float(np.std([episode.reward for episode in whole]))
         with self._learner.restore(self._state.folder, training=True) as agent:
             told = self._learner.call(agent, "learn", whole)
             self._state = _State(self._save(agent), episodes, env_steps)

@@ -15,6 +15,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
+import numpy as np
+
 from pz_agents.algorithms import Algorithm, imitates, load_algorithm
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.env import DataEnv, Questions
@@ -421,6 +423,7 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
     metrics = {
         "episodes": float(sum(not item.kind.endswith("reflection") for item in trajectories)),
         "reward": _mean([item.reward for item in first]),
+        "reward_std": float(np.std([item.reward for item in first] or [0.0])),
         "success": _mean([float(item.success) for item in first]),
         "turns": _mean([float(len(item.steps)) for item in first]),
         "sampled_tokens": float(sum(item.sampled_tokens for item in trajectories)),

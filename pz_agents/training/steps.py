@@ -31,7 +31,8 @@ from pz_agents.training.schedules import Stopper
 from pz_agents.training.spending import check_no_refusal, forget_replies, has_limit, read_bill
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.verdict.advice import Advice
-from pz_agents.training.verdict.judge import Judge, episodes_per_step
+from pz_agents.training.verdict.judge import Judge
+from pz_agents.training.verdict.trend import episodes_per_step
 from pz_agents.training.verdict.warning_signs import Warnings
 
 OnProgress = Callable[[int, int, Mapping[str, float]], None]

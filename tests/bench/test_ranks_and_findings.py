@@ -78,7 +78,8 @@ def test_every_row_has_a_rank_whatever_its_environments_and_seeds(ragged):
 
 def test_a_page_opens_with_three_sentences_and_says_how_many_seeds_to_add(ragged):
     lead, training, seeds = findings.opening(ragged)
-    assert lead.startswith("priorzero and unizero tie for first place; priorzero has 60.0 % over")
+    assert lead.startswith("priorzero and unizero tie for first place (too few episodes")
+    assert "; priorzero has 60.0 % over" in lead
     assert "in 1 of 2 comparisons" in training
     assert seeds == "This holds for these trained models only: add 2 seeds to compare algorithms."
     assert "No trained model is clearly ahead of random play on Zork1." in findings.findings(ragged)
@@ -118,7 +119,8 @@ def test_rows_that_cannot_be_told_apart_share_a_rank_and_a_control_has_none(cell
     board = report.build(cells_of({k: {LINE: n} for k, n in wins.items()}), "s", controls=["D"])
     assert [row[0].text for row in headline(board).rows] == ["1 (tie)", "1 (tie)", "2", "control"]
     assert findings.findings(board) == [
-        "A and B tie for first place; A has 85.0 % on NumberLine, but no more than D."
+        "A and B tie for first place (too few episodes; about 140 would show a gap of 20 %); "
+        "A has 85.0 % on NumberLine, but no more than D."
     ]
 
 
@@ -194,3 +196,16 @@ def test_a_wide_table_has_a_line_for_each_environment_also_in_80_columns(make_ce
     text = console.export_text()
     assert (text.count("───\n"), text.count("not run  ")) == (1, 1)
     assert len(text.rpartition("\ntraining ")[2].strip().splitlines()) <= 6
+
+
+def test_small_table_says_how_many_episodes_would_do(make_cell):
+    def build(episodes):
+        wins = {"a.py:A": [1] * 5, "b.py:B": [1, 0, 0, 0, 1], "random": [0, 1, 1, 0, 0]}
+        cells = [make_cell(name, LINE, won * (episodes // 5)) for name, won in wins.items()]
+        return report.build(cells, "s")
+
+    shortage = "too few episodes; about 20 would show a gap of 60 %"
+    assert [shortage in sentence for sentence in findings.findings(build(5))] == [True, True]
+    assert f"Tie: {shortage}." in report.to_markdown(build(5))
+    assert findings.findings(build(20))[0].startswith("A leads")
+    assert "too few" not in report.to_markdown(build(20))

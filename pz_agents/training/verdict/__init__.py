@@ -6,6 +6,7 @@ everything here follows from them. ``judge.py`` plays the episodes. Reading need
 
 from __future__ import annotations
 
+import functools
 import math
 import shlex
 import statistics
@@ -20,6 +21,8 @@ from pz_agents.training.verdict.samples import (
     FEWEST_SAMPLES,
     SHARES,
     Estimate,
+    count_needed_episodes,
+    effect_size,
     estimate,
     paired_sign,
 )
@@ -32,6 +35,11 @@ RUN = "{run}"
 _SOLVED = 0.95
 _FEW_TASKS = 10
 """A game with fewer tasks, all of them trained on, has no others to generalise to."""
+_MIN_EFFECT = 0.17
+"""A smaller lead, in standard deviations, is not worth the 280 episodes that would show it."""
+_MAX_EPISODES_PER_TASK = 2
+"""Beyond this, the held-out tasks are used up, and more episodes would only repeat them."""
+_SIGN_WORDS = {1: "clearly better than", 0: "not clearly different from", -1: "clearly worse than"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +63,8 @@ class Comparison:
         success_change: as ``over_start``, by success alone; None in a game without it.
         shares: the means of success and of the clipped score, by names like ``after_score``; also
             where the reward replaces them as the measure.
+        episodes_needed: about how many episodes would confirm a lead that is not clear yet; 0 if
+            there is no such lead, or if more episodes would not help.
     """
 
     env: str
@@ -69,6 +79,7 @@ class Comparison:
     samples: int = 0
     success_change: int | None = None
     shares: Mapping[str, float] = field(default_factory=dict)
+    episodes_needed: int = 0
 
     @property
     def learned(self) -> bool:
@@ -88,12 +99,7 @@ class Comparison:
     def headline(self) -> str:
         """Return in a sentence or two whether the run learned."""
         name = self.measure.capitalize()
-        words = {
-            1: "clearly better than",
-            0: "not clearly different from",
-            -1: "clearly worse than",
-        }
-        random = f"{words[self.over_random]} random play" if self.random else ""
+        random = f"{_SIGN_WORDS[self.over_random]} random play" if self.random else ""
         if not self.before:
             return "the start was not measured." + (f" {name} is {random}." if random else "")
         if self.learned:
@@ -107,11 +113,14 @@ class Comparison:
             return "there was nothing to learn. The start already wins nearly every episode."
         if self.has_too_few_tasks:
             return "too few tasks to tell whether it learned."
-        opening = {1: "it improved, but not enough", 0: "no clear gain", -1: "it got worse"}
+        openings = {1: "it improved, but not enough", 0: "no clear gain", -1: "it got worse"}
+        opening = openings[self.over_start]
+        if self.episodes_needed:
+            opening = f"too few episodes to tell; about {self.episodes_needed} would do"
         rest = f", but {random}" if random else ""
         if random and self.over_start == self.over_random:
             rest = " and than random play" if self.over_start else " or from random play"
-        return f"{opening[self.over_start]}. {name} is {words[self.over_start]} before{rest}."
+        return f"{opening}. {name} is {_SIGN_WORDS[self.over_start]} before{rest}."
 
     def describe_episodes(self) -> str:
         """Return what was played. Only tasks that training never had are called held-out."""
@@ -155,11 +164,15 @@ class Verdict:
         step: the step after which the run was measured.
         comparisons: one for each environment of the run.
         notes: what limits the figures, and what to try next.
+        model_alone: where a language model guides a search, its play without the search, under
+            "before" and "after" training. In these comparisons, ``before`` is the model alone and
+            ``after`` is the trained search.
     """
 
     step: int
     comparisons: tuple[Comparison, ...]
     notes: tuple[str, ...] = ()
+    model_alone: Mapping[str, tuple[Comparison, ...]] = field(default_factory=dict)
 
     @property
     def learned(self) -> bool:
@@ -177,6 +190,10 @@ class Verdict:
             }
             for name, mean in {**comparison.shares, **estimated}.items():
                 means.setdefault(f"verdict/{name}", []).append(mean)
+        for when, comparisons in self.model_alone.items():
+            for comparison in comparisons:
+                for name, value in comparison.before.items():
+                    means.setdefault(f"verdict/model_{when}_{name}", []).append(value.mean)
         figures = {name: statistics.fmean(values) for name, values in means.items()}
         return {"verdict/learned": float(self.learned), **figures}
 
@@ -190,6 +207,8 @@ class Verdict:
                 f"  {comparison.describe_episodes()}, with 95 % intervals:",
                 *comparison.table(),
             ]
+            for when, comparisons in self.model_alone.items():
+                lines += [_describe_alone(when, c) for c in comparisons if c.env == comparison.env]
         return "\n".join((*lines, *(f"  {note}" for note in self.notes)))
 
 
@@ -219,21 +238,30 @@ def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
     """Return the verdict of what ``run``'s ``verdict.json`` holds; None before it has ended."""
     if not stored.get("after"):
         return None
-    comparisons = tuple(
-        compare(
+
+    def compare_with(player: str, env: str, random: Columns) -> Comparison:
+        return compare(
             env,
-            _find_columns(stored.get("before", {}), env),
-            after,
-            _find_columns(stored["random"], env),
+            _find_columns(stored.get(player, {}), env),
+            stored["after"][env],
+            random,
             stored.get("tasks", {}).get(env, ()),
             stored.get("trained_tasks", {}).get(env, 0),
         )
-        for env, after in stored["after"].items()
+
+    envs = list(stored["after"])
+    comparisons = tuple(
+        compare_with("before", env, _find_columns(stored["random"], env)) for env in envs
     )
+    model_alone = {
+        when: tuple(compare_with(key, env, {}) for env in envs if match_env(stored[key], env))
+        for when in ("before", "after")
+        if (key := f"model_{when}") in stored
+    }
     notes = list(stored.get("notes", ()))
     if command := stored.get("command"):
         notes.append(f"Try: {shlex.join(word.replace(RUN, str(run)) for word in command)}")
-    return Verdict(stored["step"], comparisons, tuple(notes))
+    return Verdict(stored["step"], comparisons, tuple(notes), model_alone)
 
 
 def _find_columns(by_env: Mapping[str, Columns], env: str) -> Columns:
@@ -280,9 +308,12 @@ def compare(
     is_whole_game = count == trained_tasks < _FEW_TASKS if trained_tasks is not None else count == 1
     clusters = () if is_whole_game else tasks
 
-    def lead(other: Columns, measure: str) -> int:
-        sign = -1 if measure == "loss" else 1
-        return sign * paired_sign(after[measure], other.get(measure, ()), clusters)
+    others = {"before": before, "random": random}
+    direction = -1 if "loss" in after else 1
+
+    @functools.cache
+    def lead(other: str, measure: str) -> int:
+        return direction * paired_sign(after[measure], others[other].get(measure, ()), clusters)
 
     start, end, chance = (
         {name: estimate(name, values, clusters) for name, values in player.items()}
@@ -293,20 +324,42 @@ def compare(
         is_binary = all(p.get("score") == p.get("success") for p in (before, after, random))
         is_won = all(player["success"].mean >= _SOLVED for player in (start, end) if player)
         usual = "reward" if is_won and "reward" in after else "success" if is_binary else "score"
-        measure = next((name for name in after if lead(before, name)), usual)
+        measure = next((name for name in after if lead("before", name)), usual)
+    unproven_effects = [
+        direction * effect_size(after[measure], columns[measure], clusters)
+        for other, columns in others.items()
+        if columns and lead(other, measure) <= 0
+    ]
+    effect = min(unproven_effects, default=0.0)
+    needed = 0
+    if effect >= _MIN_EFFECT and len(clusters) <= _MAX_EPISODES_PER_TASK * count:
+        needed = count_needed_episodes(effect, len(unproven_effects))
     return Comparison(
-        *(env, start, end, chance, measure, lead(before, measure), lead(random, measure)),
+        *(env, start, end, chance, measure, lead("before", measure), lead("random", measure)),
         tasks=count,
         trained_tasks=trained_tasks,
         samples=len(set(clusters)) or end[measure].episodes,
-        success_change=lead(before, "success") if "success" in after else None,
+        success_change=lead("before", "success") if "success" in after else None,
         shares=shares,
+        episodes_needed=needed,
     )
 
 
 def solves(player: Mapping[str, Estimate]) -> bool:
     """Return whether a player wins nearly every episode, and no reward tells its wins apart."""
     return "reward" not in player and "success" in player and player["success"].mean >= _SOLVED
+
+
+def _describe_alone(when: str, comparison: Comparison) -> str:
+    """Return the line of a language model without its search, with the trained search's lead."""
+    measure = comparison.measure
+    alone = comparison.before[measure]
+    gain = comparison.after[measure].mean - alone.mean
+    amount = f"{100 * gain:+z.1f} %" if measure in SHARES else f"{gain:+z.3g}"
+    return (
+        f"  model alone, {when:<7}{_format(measure, alone):<26}  the trained search: {amount}"
+        f" ({'clear' if comparison.over_start else 'not clear'})"
+    )
 
 
 def _format(measure: str, value: Estimate) -> str:

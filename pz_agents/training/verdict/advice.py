@@ -14,6 +14,8 @@ from pz_agents.training._run_files import read_json
 from pz_envs.catalog import find, find_family
 from pz_envs.errors import PzError
 
+_TASK_SETTINGS = ("datasets", "envs", "reward_function", "reward_model")
+
 
 class Advice:
     """Chooses hints by a run's settings; None stands for a language model with the defaults.
@@ -31,6 +33,7 @@ class Advice:
             self.lists_commands = True
         presets = getattr(settings, "preset", "").split(",")
         self._is_auto = "auto" in map(str.strip, presets)
+        self._is_recommended = "recommended" in map(str.strip, presets)
 
     @property
     def restriction(self) -> str:
@@ -48,8 +51,8 @@ class Advice:
             return "Compare the agent's replies in rollouts.jsonl with what the environment expects"
         if self.lists_commands is not False and not getattr(self._settings, "choose", False):
             where = "" if self.lists_commands else " where commands are listed"
-            auto = "" if self._is_auto else ", or take `--preset auto`"
-            return f"Set `{self.restriction}`{where}{auto}"
+            preset = "" if self._is_recommended else ", or take `--preset recommended`"
+            return f"Set `{self.restriction}`{where}{preset}"
         if self._has_imitated():
             return "Compare the replies in rollouts.jsonl with what the environment expects"
         return "Teach the replies' format with `--algorithm sft`, then train `--from` that run"
@@ -59,25 +62,49 @@ class Advice:
         if getattr(self._settings, "datasets", ()):
             return "Take a better model, and check the answers: pz-agents data show FILE --prompts"
         model = "" if getattr(self._settings, "own_algorithm", "") else " or a better model"
-        return ". ".join(filter(None, (f"Take easier tasks (`env_kwargs`){model}", self.planner())))
+        hints = f"Take easier tasks (`env_kwargs`){model}", self.next_run()
+        return ". ".join(filter(None, hints))
 
-    def planner(self) -> str:
-        """Return the advice to train the planner; empty if it cannot play, or is what runs."""
-        if not (words := self.planner_command()):
+    def next_run(self) -> str:
+        """Return ``next_command`` as a sentence; empty if there is none."""
+        if words := self.recommended_command():
+            return f"For settings that suit the game, try: {shlex.join(words)}"
+        if not (words := self._planner_command()):
             return ""
         where = "" if self.lists_commands else "where commands are listed, "
         return f"To learn the game from scratch, {where}try: {shlex.join(words)}"
 
-    def planner_command(self) -> list[str]:
-        """Return the words of the command that trains the planner; none where ``planner`` is ""."""
+    def next_command(self) -> list[str]:
+        """Return the command to try next: the preset `recommended`, or else the planner."""
+        return self.recommended_command() or self._planner_command()
+
+    def recommended_command(self) -> list[str]:
+        """Return the command of the same method and game with the preset `recommended`.
+
+        There is none where that preset was used, or would lose the run's agent, data or rewards.
+        """
         settings = self._settings
-        algorithm = getattr(settings, "own_algorithm", "")
-        is_planner = algorithm == "planner" or (self._is_auto and algorithm)
-        if self.lists_commands is False or is_planner:
+        algorithm = getattr(settings, "algorithm", "grpo")
+        has_own_task = any(getattr(settings, name, None) for name in _TASK_SETTINGS)
+        has_own_agent = getattr(settings, "agent", "zeroshot") != "zeroshot"
+        if self._is_recommended or has_own_agent or has_own_task:
             return []
-        env = getattr(settings, "env", "ID")
-        words = ["pz-agents", "train", "--algorithm", "planner", "--env", env]
-        for name, value in getattr(settings, "env_kwargs", {}).items():
+        model = getattr(settings, "model", None)
+        is_chosen = model not in (None, "tiny") and settings.origin_of("model").kind == "user"
+        options = ["--model", str(model)] if is_chosen else []
+        return [*self._train_command(algorithm), *options, "--preset", "recommended"]
+
+    def _planner_command(self) -> list[str]:
+        algorithm = getattr(self._settings, "own_algorithm", "")
+        is_planner = algorithm == "planner" or (self._is_auto and algorithm)
+        if self.lists_commands is False or is_planner or algorithm == LEARN:
+            return []
+        return [*self._train_command("planner"), "--preset", "recommended"]
+
+    def _train_command(self, algorithm: str) -> list[str]:
+        env = getattr(self._settings, "env", "ID")
+        words = ["pz-agents", "train", "--algorithm", algorithm, "--env", env]
+        for name, value in getattr(self._settings, "env_kwargs", {}).items():
             text = value if isinstance(value, str) else json.dumps(value, default=str)
             words += ["--set", f"env_kwargs.{name}={text}"]
         return words

@@ -10,9 +10,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from pz_agents.algorithms import imitates
-from pz_agents.training.verdict import RUN, Verdict, solves
+from pz_agents.training.verdict import RUN, Comparison, Verdict, solves
 from pz_agents.training.verdict.advice import Advice
-from pz_agents.training.verdict.samples import FEWEST_SAMPLES, paired_sign
+from pz_agents.training.verdict.samples import FEWEST_SAMPLES
+from pz_agents.training.verdict.trend import Rewards, pool_thirds
 from pz_agents.types import Trajectory
 
 _MOST = 0.5
@@ -40,7 +41,7 @@ def find_cause(
     Args:
         verdict: of the run.
         settings: of the run.
-        advice: knows whether the planner can play the game.
+        advice: knows which other settings or method to try.
         lines: of ``metrics.jsonl``.
         played: the trained player's episodes of the verdict.
     """
@@ -48,13 +49,10 @@ def find_cause(
     if not failed and all(solves(c.after) for c in verdict.comparisons):
         return None
     more = ("pz-agents", "train", "--out", RUN, "--steps", str(2 * verdict.step))
-    is_imitation = imitates(settings.algorithm)
-    rewards = [] if is_imitation else _read_metric(lines, "reward")
-    third = len(rewards) // 3
-    first, middle, last = rewards[:third], rewards[-2 * third : -third], rewards[-third:]
+    thirds = [] if imitates(settings.algorithm) else pool_thirds(lines, settings)
     rising = None
-    if third and paired_sign(last, middle) > 0:
-        rising = Cause(f"The training reward was still rising, {_span(middle, last)}.", more)
+    if thirds and thirds[2].exceeds(thirds[1]):
+        rising = Cause(f"The training reward was still rising, {_span(*thirds[1:])}.", more)
     if not failed:
         return rising
     if all(comparison.has_too_few_tasks for comparison in failed):
@@ -66,34 +64,58 @@ def find_cause(
     if rate and any(comparison.over_start < 0 for comparison in failed):
         text = f"Training at `learning_rate={rate:g}` made the policy worse."
         return Cause(text, _train_again(f"learning_rate={rate / _RATE_FACTOR:.1e}"))
+    if all(map(_wins, failed)):
+        return _find_small_sample(failed) or rising
     if cause := _find_invalid_actions(settings, advice, played) or rising:
         return cause
-    if third and paired_sign(last, first) > 0:
+    is_cut = count_cut(played) >= _NEARLY_ALL * len(played) > 0
+    needs_turns = is_cut and not any(_read_metric(lines, "success"))
+    if not needs_turns and (cause := _find_small_sample(failed)):
+        return cause
+    if not thirds:
+        return Cause(f"The run had {verdict.step:,} steps of imitation.", more)
+    first, _, last = thirds
+    if last.exceeds(first):
         text = f"The training reward rose {_span(first, last)}, and the evaluation did not follow."
         return Cause(text, more)
-    if not rewards:
-        return Cause(f"The run had {verdict.step:,} steps of imitation.", more)
     if any(better := _read_metric(lines, "improve")):
         text = f"{statistics.fmean(better):.0%} of the retries beat their base attempt."
         return Cause(f"{text} The base attempts have not improved yet.", more)
-    is_cut = count_cut(played) >= _NEARLY_ALL * len(played) > 0
-    if is_cut and not any(_read_metric(lines, "success")):
+    if needs_turns:
         text = "No training episode was won within the turn limit."
         return Cause(text, _train_again(f"max_turns={2 * settings.max_turns}"))
-    planner = advice.planner_command()
+    other_run = advice.next_command()
     groups, usable = (sum(_read_metric(lines, name)) for name in ("groups", "usable_groups"))
     if usable < _HARDLY_ANY * groups:
         text = f"The attempts earned different rewards in only {usable:.0f} of {groups:.0f} groups."
-        return Cause(text, planner or _train_again(f"group_size={2 * settings.group_size}"))
-    ends = (first, last) if third else (rewards[:1], rewards[-1:])
-    text = f"The training reward did not clearly rise in {verdict.step:,} steps: {_span(*ends)}."
+        return Cause(text, other_run or _train_again(f"group_size={2 * settings.group_size}"))
+    if verdict.step == 1 or last.samples < FEWEST_SAMPLES:
+        text = "The training had too few episodes to show a trend."
+        return Cause(text, advice.recommended_command() or more)
+    span = _span(first, last)
+    text = f"The training reward did not clearly rise in {verdict.step:,} steps: {span}."
     is_like_random = any(c.random and c.over_random <= 0 for c in failed)
-    return Cause(text, planner if planner and is_like_random else more)
+    return Cause(text, other_run if other_run and is_like_random else more)
 
 
 def count_cut(played: Sequence[Trajectory]) -> int:
     """Return how many episodes the turn limit ended before they were won."""
     return sum(episode.truncated == "turns" and not episode.success for episode in played)
+
+
+def _wins(comparison: Comparison) -> bool:
+    """Return whether the trained player wins nearly always, so that its method is not at fault."""
+    return comparison.shares.get("after_success", 0.0) >= _NEARLY_ALL
+
+
+def _find_small_sample(failed: Sequence[Comparison]) -> Cause | None:
+    if not all(comparison.episodes_needed for comparison in failed):
+        return None
+    setting = f"verdict_episodes={max(comparison.episodes_needed for comparison in failed)}"
+    text = "The trained player is ahead, but in so few episodes that may be luck."
+    if all(comparison.over_start > 0 for comparison in failed):
+        return Cause(text, ("pz-agents", "train", "--out", RUN, "--set", setting))
+    return Cause(f"{text} Only a new run can measure the start again.", _train_again(setting))
 
 
 def _find_invalid_actions(
@@ -124,5 +146,5 @@ def _read_metric(lines: Sequence[Mapping[str, Any]], name: str) -> list[float]:
     return [line[name] for line in lines if line.get(name) is not None]
 
 
-def _span(earlier: Sequence[float], later: Sequence[float]) -> str:
-    return f"from {statistics.fmean(earlier):z.4g} to {statistics.fmean(later):z.4g}"
+def _span(earlier: Rewards, later: Rewards) -> str:
+    return f"from {earlier.mean:z.4g} to {later.mean:z.4g}"

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
-import math
 from collections.abc import Iterator, Sequence, Set
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +30,7 @@ from pz_agents.training.verdict import VERDICT, Verdict, build_verdict
 from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.causes import count_cut, find_cause
 from pz_agents.training.verdict.measures import is_clipped, tabulate
+from pz_agents.training.verdict.trend import episodes_per_step
 from pz_agents.training.verdict.warning_signs import Warnings
 from pz_agents.types import Action, Trajectory, Turn
 from pz_envs._formats import NewerFormatError
@@ -48,15 +49,6 @@ _FIRST = 4
 """Episodes that the start plays first: invalid replies and failures then show within seconds."""
 
 _Figures = dict[str, dict[str, list[float]]]
-
-
-def episodes_per_step(settings: Any) -> int:
-    """Return about how many episodes a step plays."""
-    if getattr(settings, "turns_per_step", 0):
-        return math.ceil(int(settings.turns_per_step) / int(settings.max_turns))
-    if hasattr(settings, "episodes_per_step"):
-        return int(settings.episodes_per_step)
-    return int(settings.groups_per_step * settings.group_size)
 
 
 def count_episodes(settings: Any) -> int:
@@ -134,6 +126,7 @@ class Judge:
                 rest = range(len(first), self._count)
                 with self._progress.phase("evaluating the start", 0, len(rest), watch):
                     self._write(before=self._measure(rest, played))
+                self._play_model_alone("model_before")
 
     def end(self, step: int, trained: Set[str] | None) -> None:
         """Measure the run after its last ``step``; ``trained`` has the keys of its tasks."""
@@ -148,6 +141,7 @@ class Judge:
                 self._play_random()
             with self._progress.phase("evaluating the result", 0, self._count):
                 after = self._measure(range(self._count))
+            self._play_model_alone("model_after")
             self._write_verdict(step, after, trained)
 
     def _write_verdict(self, step: int, after: _Figures, trained: Set[str] | None) -> None:
@@ -162,7 +156,7 @@ class Judge:
         cause = find_cause(verdict, self._settings, self._advice, lines, self._played)
         notes = [*self._list_limits(verdict), *([cause.text] if cause else [])]
         values |= {"notes": notes, "command": list(cause.command) if cause else []}
-        text = str(Verdict(step, verdict.comparisons, tuple(notes)))
+        text = str(replace(verdict, notes=tuple(notes)))
         self._write(**values, text=text.splitlines())
         STEPS.info("%s", build_verdict(self._stored, self._folder))
 
@@ -198,6 +192,17 @@ class Judge:
             raise DataError(f"{self._settings.algorithm} plays no held-out episodes")
         self._keys = {self._settings.env: [key for key, _ in rows]}
         return {self._settings.env: {"loss": [loss for _, loss in rows]}}
+
+    def _play_model_alone(self, key: str) -> None:
+        """Store under ``key`` the figures of the language model without its search, if any."""
+        if type(self._trainer).play_model_alone is Trainer.play_model_alone:
+            return
+        with self._progress.phase("evaluating the model alone", 0, self._count):
+            played = self._trainer.play_model_alone(range(self._count))
+        check_no_refusal(self._folder)
+        self._stored.pop(key, None)
+        if any(episode.status != "failed" for episode in played):
+            self._write(**{key: self._tabulate(played)})
 
     def _play_random(self) -> None:
         """Store the figures of random play, in the environments where it is defined."""

@@ -12,7 +12,11 @@ import statistics
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+import numpy as np
+import scipy  # imports each of its parts when it is first used
+
 from pz_agents.rollout.evaluate import wilson
+from pz_envs.seeding import generator
 
 SHARES = ("success", "score")
 """The measures that lie between 0 and 1."""
@@ -20,7 +24,11 @@ SHARES = ("success", "score")
 FEWEST_SAMPLES = 6
 """With fewer samples, no difference is clear in ``paired_sign``."""
 
-_Z = statistics.NormalDist().inv_cdf(0.975)
+ALPHA = 0.05
+"""The level of every test, two-sided."""
+
+_POWER = 0.8
+_MAX_EXACT_SAMPLES = 10
 _ROUNDING = 1e-9
 
 
@@ -36,15 +44,49 @@ class Estimate(NamedTuple):
 def paired_sign(first: Sequence[float], second: Sequence[float], tasks: Sequence[str] = ()) -> int:
     """Return 1 if ``first`` is clearly higher on the same episodes, -1 if lower, else 0.
 
-    This is a two-sided sign-flip test at 5 %, in its normal approximation with a continuity
-    correction: (|sum d| - max |d|) / sqrt(sum d^2), where d sums the differences in one task.
-    For wins and losses it is McNemar's test.
+    This is a two-sided sign-flip permutation test at 5 % on each task's sum of differences.
+    For wins and losses it is McNemar's exact test.
     """
-    gaps = _sum_by_task((a - b for a, b in zip(first, second, strict=False)), tasks)
-    total, norm = math.fsum(gaps), math.hypot(*gaps)
-    if norm < _ROUNDING or (abs(total) - max(map(abs, gaps))) / norm <= _Z:
+    gaps = _list_gaps(first, second, tasks)
+    if len(gaps) < FEWEST_SAMPLES or _sign_flip_p(gaps) >= ALPHA:
         return 0
-    return 1 if total > 0 else -1
+    return 1 if math.fsum(gaps) > 0 else -1
+
+
+def _sign_flip_p(gaps: Sequence[float]) -> float:
+    """Return the p-value: exact for few gaps or gaps of one size, else from 9,999 seeded draws."""
+    sizes = np.abs(gaps)
+    if np.ptp(sizes) < _ROUNDING:
+        return float(scipy.stats.binomtest(sum(gap > 0 for gap in gaps), len(gaps)).pvalue)
+    if len(gaps) <= _MAX_EXACT_SAMPLES:
+        result = scipy.stats.permutation_test((gaps,), np.sum, permutation_type="samples")
+        return float(result.pvalue)
+    rng = generator("sign flips")
+    result = scipy.stats.monte_carlo_test(
+        np.sign(gaps),
+        lambda size: 2 * rng.integers(2, size=size, dtype=np.int8) - 1,
+        lambda signs, axis: np.abs(signs @ sizes),
+        alternative="greater",
+        batch=2000,
+    )
+    return float(result.pvalue)
+
+
+def effect_size(
+    first: Sequence[float], second: Sequence[float], tasks: Sequence[str] = ()
+) -> float:
+    """Return the lead of ``first``, in standard deviations of one episode's difference."""
+    gaps, episodes = _list_gaps(first, second, tasks), min(len(first), len(second))
+    return math.fsum(gaps) / math.hypot(*gaps) / math.sqrt(episodes) if gaps else 0.0
+
+
+def count_needed_episodes(effect: float, tests: int = 1) -> int:
+    """Return how many episodes find an effect of this size four times in five, in whole tens.
+
+    n = ((z of the level + z of the power) / effect)^2, with the level shared by ``tests`` tests.
+    """
+    z = scipy.special.ndtri(1 - ALPHA / 2 / tests) + scipy.special.ndtri(_POWER)
+    return 10 * math.ceil(float(z / effect) ** 2 / 10)
 
 
 def estimate(measure: str, values: Sequence[float], tasks: Sequence[str] = ()) -> Estimate:
@@ -60,7 +102,7 @@ def estimate(measure: str, values: Sequence[float], tasks: Sequence[str] = ()) -
         return Estimate(mean, *wilson(mean * count, count), len(values))
     half = math.inf
     if degrees := count - 1:
-        quantile = _Z + 2.38 / degrees + 3.2 / degrees**2  # Student's, by its series in 1 / degrees
+        quantile = float(scipy.special.stdtrit(degrees, 1 - ALPHA / 2))
         half = quantile * math.hypot(*residuals) * math.sqrt(count / degrees) / len(values)
     low, high = mean - half, mean + half
     if measure in SHARES:
@@ -68,6 +110,14 @@ def estimate(measure: str, values: Sequence[float], tasks: Sequence[str] = ()) -
     if measure != "reward" and min(values) >= 0:
         low = max(low, 0.0)
     return Estimate(mean, low, high, len(values))
+
+
+def _list_gaps(
+    first: Sequence[float], second: Sequence[float], tasks: Sequence[str]
+) -> list[float]:
+    """Return each task's sum of differences, without the ties."""
+    gaps = _sum_by_task((a - b for a, b in zip(first, second, strict=False)), tasks)
+    return [gap for gap in gaps if abs(gap) > _ROUNDING]
 
 
 def _sum_by_task(values: Iterable[float], tasks: Sequence[str]) -> list[float]:

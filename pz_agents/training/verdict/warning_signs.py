@@ -132,7 +132,8 @@ class Warnings:
         if (cut := self._mean("cut_replies")) >= _MANY_CUT:
             return f"{cut:.0%} of the replies are cut before their end", _RAISE_TOKENS
         if cause := self._explain_equal_attempts(success):
-            return cause, ". ".join(filter(None, ("Raise `temperature`", self._advice.planner())))
+            next_run = self._advice.next_run() if self._mean("success") < _SOLVED else ""
+            return cause, ". ".join(filter(None, ("Raise `temperature`", next_run)))
         if (cut := self._mean("truncated_turns")) >= _MOST:
             return f"{cut:.0%} of the episodes are cut by the turn limit", _RAISE_TURNS
         if (cut := self._mean("truncated")) >= _MOST:

@@ -12,6 +12,7 @@ from pz_bench.report.content.means import finished, is_random, macro_mean
 from pz_bench.report.content.pairs import PLAYED_DIFFERENTLY, UnequalStart
 from pz_bench.report.content.ranking import is_of_models_only
 from pz_bench.report.prose.lists import listed, name_places
+from pz_bench.report.prose.sample_size import count_rank_tests, describe_shortage, find_shortage
 from pz_bench.report.prose.standings import describe_places
 from pz_bench.scores import FEWEST_SEEDS, Comparison, Score
 from pz_bench.scores.comparisons import OTHER_CODE_MARK
@@ -76,7 +77,12 @@ def _lead(board: Leaderboard, lead: Lead) -> str:
     tail = _higher_control(board, row, lead) + _doubts(board, [row, *others], lead.environments)
     if row.ties:
         tied = listed([names[label] for label in (row.label, *row.ties)], "rows")
-        return f"{tied} tie for first place; {row.name} has {result}{tail}."
+        shortage = describe_shortage(
+            find_shortage(board, row.label, rival, lead.environments, count_rank_tests(row))
+            for rival in row.ties
+        )
+        reason = f" ({shortage})" if shortage else ""
+        return f"{tied} tie for first place{reason}; {row.name} has {result}{tail}."
     margin = _margin(board, lead, lead.environments)
     return f"{row.name} leads with {result}, {margin} over {names[lead.against]}{tail}."
 
@@ -242,7 +248,14 @@ def _against_random(board: Leaderboard) -> str:
     names = list(dict.fromkeys(board.short_names[pair.environment] for pair in open_pairs))
     learners = {row.label for row in board.rows if row.learns}
     who = "trained model" if any(pair.row in learners for pair in open_pairs) else "ranked row"
-    return f"No {who} is clearly ahead of random play on {listed(names, 'environments')}."
+    where = listed(names, "environments")
+    shortage = describe_shortage(
+        find_shortage(board, pair.row, pair.against, [pair.environment], len(tested))
+        for pair in open_pairs
+        if pair.difference > 0
+    )
+    reason = f" ({shortage})" if shortage else ""
+    return f"No {who} is clearly ahead of random play on {where}{reason}."
 
 
 def _below_random(board: Leaderboard) -> str:

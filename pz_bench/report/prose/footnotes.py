@@ -20,6 +20,7 @@ from pz_bench.report.content.names import EARLIER_MARK
 from pz_bench.report.prose.findings import list_doubted, opening, seeds_note
 from pz_bench.report.prose.lists import MOST_NAMES, Place, listed, name_places
 from pz_bench.report.prose.protocol import how_played
+from pz_bench.report.prose.sample_size import describe_ties
 from pz_bench.report.prose.standings import describe_measure
 from pz_bench.scores import Score
 from pz_bench.scores.comparisons import OTHER_CODE_MARK
@@ -121,7 +122,10 @@ def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
     other_defaults = [place for remark in remarks for place in remark.places if place[1] in names]
     texts = (
         (seeds_note(board), any(score.seeds_needed for score in shown)),
-        ("Tie: not clearly apart.", any(row.ties for row in _shown_rows(board))),
+        (
+            f"Tie: {describe_ties(board) or 'not clearly apart'}.",
+            any(row.ties for row in _shown_rows(board)),
+        ),
         (f"{NO_RESULT.capitalize()}: no episode has finished.", any(map(_has_no_result, shown))),
         (trained_on, is_trained_on),
         (

@@ -48,7 +48,7 @@ def test_invalid_and_cut_replies_are_reported_within_the_step_and_once(tmp_path,
     for steps in (1, 2):
         train(settings_of(values | {"steps": steps}), tmp_path)
     assert "8 of the last 8 actions were invalid" in caplog.text
-    for words in ("actions were invalid", "were cut at `max_new_tokens`", "`--preset auto`"):
+    for words in ("actions were invalid", "were cut at `max_new_tokens`", "`--preset recommended`"):
         assert caplog.text.count(words) == 1
 
 
@@ -77,8 +77,13 @@ def test_no_hint_advises_what_the_run_has_done(tmp_path):
     assert "sft" in Advice(chooses).for_invalid_actions()
     assert "sft" not in Advice(after_sft).for_invalid_actions()
     searches = settings_of({"env": LINE, "algorithm": "unizero", "preset": "quick"})
-    assert Advice(searches).planner().endswith(f"--algorithm planner --env {LINE}")
-    assert not Advice(searches.model_copy(update={"preset": "auto"})).planner()
+    ending = f"--env {LINE} --preset recommended"
+    assert Advice(searches).next_run().endswith(f"--algorithm unizero {ending}")
+    recommended = searches.model_copy(update={"preset": "recommended"})
+    assert Advice(recommended).next_run().endswith(f"--algorithm planner {ending}")
+    planner = settings_of({"env": LINE, "algorithm": "planner"})
+    assert not Advice(planner.model_copy(update={"preset": "recommended"})).next_run()
+    assert "--model mini" in Advice(settings_of({"env": LINE, "model": "mini"})).next_run()
 
 
 def test_a_search_that_never_scores_says_so(caplog):

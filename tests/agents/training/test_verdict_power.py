@@ -1,0 +1,119 @@
+"""The verdict finds real gains, passes few placebos, and says where its sample is too small."""
+
+import numpy as np
+import pytest
+from scipy import stats
+
+from pz_agents.experience.trainer import LearnTrainer
+from pz_agents.training.run import settings_of, train
+from pz_agents.training.verdict import Verdict, compare
+from pz_agents.training.verdict.advice import Advice
+from pz_agents.training.verdict.causes import find_cause
+from pz_agents.training.verdict.samples import paired_sign
+from pz_agents.training.verdict.trend import pool_thirds
+from tests.support.learning_agents import AGENTS
+
+LINE = "pz/NumberLine-v0"
+RUNS = 200
+
+
+def columns(success):
+    values = [int(value) for value in success]
+    return {"success": values, "score": values}
+
+
+def wins(count, of):
+    return columns(np.arange(of) < count)
+
+
+def advise(*players):
+    settings = settings_of({"env": LINE, "algorithm": "unizero"})
+    lines = [{"reward": 0.5, "reward_std": 0.5}] * 12
+    return find_cause(
+        Verdict(12, (compare(LINE, *players),)), settings, Advice(settings), lines, []
+    )
+
+
+@pytest.fixture(scope="module")
+def episodes():
+    return 100
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tasks", [50, 70, 1000])
+def test_verdict_finds_gain_from_60_to_90_percent(tasks, episodes):
+    """Greedy players repeat themselves in a task, and random play is as good as the start."""
+    rng, order, learned = np.random.default_rng(0), np.arange(episodes) % tasks, 0
+    for _ in range(RUNS):
+        before, after = (columns(rng.random(tasks)[order] < rate) for rate in (0.6, 0.9))
+        chance = columns(rng.random(episodes) < 0.6)
+        learned += compare("game", before, after, chance, list(map(str, order))).learned
+    assert learned / RUNS >= 0.8
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tasks", [12, 50])
+def test_verdict_passes_few_placebos(tasks, episodes):
+    """Each of three measures may show a gain, and there is no random play to beat."""
+    rng, order = np.random.default_rng(0), np.arange(episodes) % tasks
+
+    def play():
+        score = np.minimum(rng.random(tasks) / 0.4, 1.0)[order]
+        returns = score - rng.random(tasks)[order]
+        figures = {"score": score.tolist(), "return": returns.tolist(), "clipped": [0] * episodes}
+        return columns(score == 1) | figures
+
+    keys = list(map(str, order))
+    learned = sum(compare("game", play(), play(), {}, keys).learned for _ in range(RUNS))
+    assert learned / RUNS <= 0.06
+
+
+@pytest.mark.parametrize("tasks", [6, 8, 30])
+def test_one_large_gap_hides_no_lead(tasks):
+    assert paired_sign([50] + [1] * (tasks - 1), [0] * tasks) == 1
+    assert paired_sign([0] * tasks, [50] + [1] * (tasks - 1)) == -1
+
+
+def test_small_sample_names_enough_episodes():
+    small = compare(LINE, wins(11, 16), wins(16, 16), wins(9, 16))
+    assert small.headline().startswith("too few episodes to tell; about 30 would do")
+    assert compare(LINE, wins(21, 30), wins(30, 30), wins(17, 30)).learned
+
+
+def test_repeated_tasks_need_no_more_episodes():
+    before = columns([0, 0, 0, 1, 1, 1, 1, 1] * 4)
+    assert not compare(LINE, before, wins(32, 32), {}, list("abcdefgh") * 4).episodes_needed
+
+
+@pytest.mark.parametrize(("before", "is_new_run"), [(11, True), (0, False)])
+def test_only_a_new_run_measures_the_start_again(before, is_new_run):
+    command = advise(wins(before, 16), wins(16, 16), wins(12, 16)).command
+    assert "verdict_episodes=40" in command
+    assert ("--config" in command) == is_new_run
+
+
+def test_only_a_losing_player_is_advised_another_run():
+    assert advise(wins(0, 99), wins(99, 99), wins(99, 99)) is None
+    assert advise(*[wins(9, 99)] * 3).command[-2:] == ["--preset", "recommended"]
+
+
+@pytest.mark.parametrize("slope", [0.0, 0.3])
+def test_trend_is_welchs_test_over_episodes(slope):
+    rewards = np.random.default_rng(0).normal(size=(6, 16)) + slope * np.arange(6)[:, None]
+    lines = [{"reward": float(step.mean()), "reward_std": float(step.std())} for step in rewards]
+    first, _, last = pool_thirds(lines, settings_of({"env": LINE, "algorithm": "learn"}))
+    assert last == pytest.approx((rewards[4:].mean(), rewards[4:].std(ddof=1), 32))
+    p = stats.ttest_ind(rewards[4:], rewards[:2], axis=None, equal_var=False).pvalue
+    assert last.exceeds(first) == (p < 0.05) == (slope > 0)
+
+
+def test_verdict_shows_the_model_alone(tmp_path, monkeypatch):
+    monkeypatch.setattr(LearnTrainer, "play_model_alone", LearnTrainer.play_held_out)
+    (tmp_path / "mine.py").write_text(AGENTS)
+    values = {"algorithm": "learn", "env": "pz/Vault-v0", "steps": 6, "verdict_episodes": 8}
+    settings = settings_of(values | {"agent": f"{tmp_path}/mine.py:Learning"})
+    verdict = train(settings, tmp_path / "run").verdict
+    before, after = (line for line in str(verdict).splitlines() if "model alone" in line)
+    assert before.endswith("the trained search: +100.0 % (clear)")
+    assert after.endswith("the trained search: +0.0 % (not clear)")
+    assert verdict.metrics()["verdict/model_after_success"] == 1
