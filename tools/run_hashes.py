@@ -1,0 +1,84 @@
+"""Prints hashes of the commands and weights of short runs of UniZero and PriorZero.
+
+A change that is to keep results must print the same lines as the commit before it, on one machine:
+
+    python tools/run_hashes.py [NAME ...]
+
+It needs Zork I (`pz-envs data get jericho`).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import torch
+
+import pz_agents
+from pz_agents.latent.replay_files import read_episodes
+from pz_agents.training.metrics import read_metrics
+
+SHORT = {"steps": 2, "max_turns": 12, "eval_episodes": 1, "eval_every": 2, "verdict_episodes": 0}
+ZORK = {
+    "env": "pz/Zork1-v0",
+    "env_kwargs": {"admissible_mode": "fast"},
+    "turns_per_step": 96,
+    "max_updates": 6,
+}
+TASKS = {"env": "pz/NumberLine-v0", "episodes_per_step": 4, "max_updates": 4}
+RUNS: dict[str, dict[str, Any]] = {
+    "unizero": {**ZORK, "algorithm": "unizero", "preset": "cpu"},
+    "cpu": {**ZORK, "preset": "cpu"},
+    "exploring": {**ZORK, "preset": "exploring", "wm_llm_ratio": 0.5},
+    "adventure": {**ZORK, "preset": "adventure", "search": {"value_floor": 0.001}},
+    "frontier": {**ZORK, "preset": "frontier", "llm_every": 1},
+    "tasks": {**TASKS, "preset": "tasks"},
+    "reader": {**TASKS, "preset": "reader"},
+    "paper": {
+        **TASKS,
+        "preset": "paper,debug",
+        "text_encoder": "mini",
+        "phase": "sequential",
+        "language": {"max_new_tokens": 6},
+        "max_turns": 4,
+    },
+    "proposals": {**ZORK, "preset": "exploring", "env_kwargs": {"admissible_commands": False}},
+    "priorzero-ppo": {
+        **ZORK,
+        "algorithm": "priorzero-ppo",
+        "preset": "exploring",
+        "wm_llm_ratio": 0.5,
+        "sft_weight": 0.5,
+        "rewards": {"search": 1.0},
+    },
+}
+
+
+def digest(data: bytes) -> str:
+    """Return a short hash."""
+    return hashlib.sha256(data).hexdigest()[:12]
+
+
+def hash_run(settings: dict[str, Any], folder: Path) -> list[str]:
+    """Train, and return the hashes of the episodes, the evaluation and both models' weights."""
+    pz_agents.train(**{"algorithm": "priorzero", **SHORT, **settings}, out=folder)
+    episodes = [(episode["actions"], episode["visits"]) for episode in read_episodes(folder)]
+    lines = read_metrics(folder / "metrics.jsonl")
+    scores = [line[key] for line in lines for key in sorted(line) if "reward" in key]
+    weights = torch.load(folder / "policy/model.pt", weights_only=True)
+    language = sorted(folder.glob("policy/language/*.safetensors"))
+    return [
+        digest(repr(episodes).encode()),
+        digest(repr(scores).encode()),
+        digest(b"".join(tensor.numpy().tobytes() for tensor in weights.values())),
+        *(digest(file.read_bytes()) for file in language),
+    ]
+
+
+if __name__ == "__main__":
+    for name in sys.argv[1:] or RUNS:
+        with tempfile.TemporaryDirectory() as temporary:
+            print(name, *hash_run(RUNS[name], Path(temporary) / "run"), flush=True)
