@@ -79,6 +79,7 @@ MOVED = {
     "pz_agents.priorzero.ppo:PpoTrainer": "pz_agents.priorzero.ppo_trainer:PpoTrainer",
     "pz_agents.priorzero.prior:Moment": "pz_agents.acting.root_prior:PriorInput",
     "pz_agents.priorzero.prior:Opinion": "pz_agents.acting.root_prior:ActionScores",
+    "pz_agents.worldmodel.texts:FrozenEncoder": "pz_agents.worldmodel.encoders:FrozenEncoder",
     "pz_agents.worldmodel.imagination:Layer": "pz_agents.worldmodel.frozen:Layer",
     "pz_agents.training.run:BENCH_EPISODES": "pz_agents.llm_rl.modes:BENCH_EPISODES",
     "pz_agents.training.run:TrainSettings": "pz_agents.training.settings:TrainSettings",

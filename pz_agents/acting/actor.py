@@ -20,6 +20,7 @@ from pz_agents.acting.root_prior import (
     ListProposer,
     PriorInput,
     RootPrior,
+    lower_idle,
 )
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.errors import AgentError
@@ -28,7 +29,8 @@ from pz_agents.search.mcts import (
 )
 from pz_agents.search.tree import Floats
 from pz_agents.types import Action, Episode, Ids, Trajectory, Turn
-from pz_agents.worldmodel.texts import Texts, state_text
+from pz_agents.worldmodel.search_records import NO_SEARCH, SearchRecord
+from pz_agents.worldmodel.texts import StateText, Texts, state_text
 from pz_envs.seeding import generator
 from pz_envs.textenv import TextEnv, has_partial_list, known_commands
 
@@ -40,9 +42,6 @@ _NO_COMMANDS = ("look",)
 
 _VISIT_BYTES = 48
 """Of the hash of a visit, which is written as words of two bytes."""
-
-_IDLE_NATS = 10.0
-"""What a proposal's score loses in a state where it has changed nothing."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -70,7 +69,7 @@ class Choice:
 
     policy: [A] what the world model's policy should become: shares of visits; nothing where
         nothing was searched.
-    visits, prior: [A] of the search, the prior as it was searched with; empty likewise.
+    search: what the search saw, for the replay.
     thoughts: what the language model thought before it was asked, behind its prompt; None where it
         did not think, or failed.
     log_prior: [A] what the policy head's logits were added to; None: nothing.
@@ -81,8 +80,7 @@ class Choice:
     command: int
     policy: Floats
     value: float
-    visits: Floats = field(default_factory=lambda: np.zeros(0))
-    prior: Floats = field(default_factory=lambda: np.zeros(0))
+    search: SearchRecord = NO_SEARCH
     statistics: Mapping[str, float] = field(default_factory=dict)
     thoughts: Ids | None = None
     log_prior: Floats | None = None
@@ -152,17 +150,18 @@ class BaseActor:
             self._visits[slot].clear()
         rooms = self._rooms[slot]
         rooms.read(observation, commands, "" if before is None else self._texts.string(before))
+        visit = heading = ""
         if self._play.read_visit:
             # Repeated visits then differ by many features, and a long route is learned quickly.
             seen = rooms.place, score, commands
             self._visits[slot][seen] += 1
             digest = hashlib.shake_128(ascii((seen, self._visits[slot][seen])).encode())
-            observation = f"{digest.digest(_VISIT_BYTES).hex(' ', 2)}\n{observation}"
-        if self._play.read_room:
-            observation = f"{rooms.current}\nScore {score:g}\n{observation}"
+            visit = digest.digest(_VISIT_BYTES).hex(" ", 2)
         if self._play.read_instruction:
-            observation = f"{info['instruction']}\n{observation}"
-        state = self._texts.intern(write_state(observation, moment))
+            heading += f"{info['instruction']}\n"
+        if self._play.read_room:
+            heading += f"{rooms.current}\nScore {score:g}\n"
+        state = self._texts.intern_state(write_state(moment, heading, visit))
         numbers = tuple(map(self._texts.intern, commands))
         return Position(slot, state, numbers, before, moment, rooms.place, score)
 
@@ -216,17 +215,17 @@ class BaseActor:
         )
 
 
-def write_state(observation: str, moment: PriorInput) -> str:
-    """Return what a world model reads of a state. Its key stands in place of the proposals."""
-    if (offer := moment.offer) is None:
-        return state_text(observation, moment.commands)
-    return f"{state_text(observation, offer.commands[: offer.listed])}\nState {offer.key}"
+def write_state(moment: PriorInput, heading: str = "", visit: str = "") -> StateText:
+    """Return the text that a world model reads of a state, with the hash of its ``visit``.
 
-
-def find_idle(moment: PriorInput) -> Floats:
-    """Return [A] 1 for each proposal that has changed nothing in this state, and else 0."""
-    idle = () if moment.offer is None else moment.offer.idle
-    return np.array([float(command in idle) for command in moment.commands])
+    The state's key stands in place of the proposals.
+    """
+    offer = moment.offer
+    listed = moment.commands if offer is None else offer.commands[: offer.listed]
+    body = state_text(moment.observation, listed)
+    key = "" if offer is None else f"State {offer.key}"
+    with_hashes = heading + "\n".join(filter(None, (visit, body, key)))
+    return StateText(heading + body, tuple(filter(None, (visit, key))), with_hashes)
 
 
 class PriorActor(BaseActor):
@@ -248,7 +247,7 @@ class PriorActor(BaseActor):
             replace(position.moment, seed=int(stream.integers(2**31)))
             for position, stream in zip(positions, streams, strict=True)
         ]
-        return list(map(_lower_idle, moments, self._prior.score_actions(moments)))
+        return list(map(lower_idle, moments, self._prior.score_actions(moments)))
 
     def choose(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
@@ -260,12 +259,6 @@ class PriorActor(BaseActor):
         """Return the ids that the commands were scored behind, if the prior has reasoned."""
         reasons = self._prior is not None and self._prior.settings.reasoning
         return opinion.prefix_ids if reasons and opinion.scores is not None else None
-
-
-def _lower_idle(moment: PriorInput, opinion: ActionScores) -> ActionScores:
-    if moment.offer is None or opinion.scores is None:
-        return opinion
-    return replace(opinion, scores=opinion.scores - _IDLE_NATS * find_idle(moment))
 
 
 def _choose_alone(position: Position, opinion: ActionScores, stream: np.random.Generator) -> Choice:
@@ -341,8 +334,8 @@ class ActorAgent:
                 notes: dict[str, Any] = {"value": choice.value, **choice.statistics}
                 if has_partial_list(turn.info):
                     notes["partial_list"] = True
-                if len(choice.visits):
-                    notes |= root_notes(commands, choice.visits, choice.prior)
+                if len(choice.search.visits):
+                    notes |= root_notes(commands, choice.search.visits, choice.search.prior)
                 notes |= choice.notes
                 text = self._texts.string(choice.command)
                 answers[turn.episode.key] = Action(text, notes=notes, stop=choice.stop)

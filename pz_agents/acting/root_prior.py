@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 import numpy as np
@@ -14,6 +15,9 @@ from pz_envs.textenv import TextEnv
 
 OFFER = "pz/offer"
 """The key under which a proposer puts a state's ``Offer`` into its ``info``, beside the game's."""
+
+IDLE_NATS = 10.0
+"""A proposal's score loses so much in a state where it has changed nothing."""
 
 
 class GameKind(NamedTuple):
@@ -84,6 +88,12 @@ class PriorInput:
     game: GameKind = _ANY_GAME
     offer: Offer | None = None
 
+    @property
+    def idle(self) -> Floats:
+        """[A] 1 for each proposal that has changed nothing in this state, and else 0."""
+        idle = () if self.offer is None else self.offer.idle
+        return np.array([float(command in idle) for command in self.commands])
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ActionScores:
@@ -104,6 +114,13 @@ class ActionScores:
     reply: str = ""
 
 
+def lower_idle(moment: PriorInput, answer: ActionScores) -> ActionScores:
+    """Lower the scores of idle proposals, for a search and for the model alone."""
+    if moment.offer is None or answer.scores is None:
+        return answer
+    return replace(answer, scores=answer.scores - IDLE_NATS * moment.idle)
+
+
 class RootPrior(Protocol):
     """Scores the commands at the root of a search; see ``priorzero.prior.LanguagePrior``."""
 
@@ -113,6 +130,34 @@ class RootPrior(Protocol):
 
     def score_actions(self, moments: Sequence[PriorInput]) -> list[ActionScores]:
         """Return the scores of each input's commands, in order."""
+
+
+class LearningPrior:
+    """A further base for a prior that learns during a run. Each method does nothing by default.
+
+    pz calls these methods only on subclasses, so any other prior may use their names.
+    """
+
+    def observe(self, episodes: Sequence[Any], rng: np.random.Generator) -> dict[str, float]:
+        """Learn from a step's whole episodes (``collector.Played``), and return metrics to log."""
+        return {}
+
+    def clear_caches(self) -> None:
+        """Forget cached scores. It is called before each collection, so a resumed run is equal."""
+
+    def save(self, folder: Path) -> None:
+        """Write the state into a checkpoint. What playing needs goes into its folder ``policy``."""
+
+    def load(self, folder: Path) -> None:
+        """Resume from the checkpoint that ``save`` wrote into."""
+
+    def load_policy(self, policy: Path) -> None:
+        """Read what playing needs from a policy's folder."""
+
+
+def learning_part(prior: object) -> LearningPrior:
+    """Return a prior that learns, and for any other a stand-in that does nothing."""
+    return prior if isinstance(prior, LearningPrior) else LearningPrior()
 
 
 class ListProposer(Protocol):

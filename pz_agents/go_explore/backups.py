@@ -67,7 +67,7 @@ class Backups:
         """Let no target contradict these episodes; a state with several commands there has none."""
         targets: dict[State, Floats] = {}
         for segment in imitated:
-            for text, shares in zip(segment.observations, segment.visits, strict=False):
+            for text, shares in zip(segment.observations, segment.policy_target, strict=False):
                 state = self._by_text[text]
                 targets[state] = shares * _resize(targets.get(state, shares), len(shares))
         self._policies |= targets
@@ -82,14 +82,14 @@ class Backups:
         return replace(segment, values=tuple(self._values[numbers].tolist()))
 
     def with_policies(self, segment: Segment) -> Segment:
-        """Return a recorded episode with the policy's targets in place of the search's visits."""
+        """Return a recorded episode with the graph's targets for the policy."""
         states = [self._by_text[text] for text in segment.observations[:-1]]
         for state in states:
             if state not in self._policies:
                 self._policies[state] = self._policy(state)
         pairs = zip(states, segment.lists, strict=True)
-        visits = (_resize(self._policies[state], len(listed)) for state, listed in pairs)
-        return replace(segment, visits=tuple(visits))
+        targets = (_resize(self._policies[state], len(listed)) for state, listed in pairs)
+        return replace(segment, policy_target=tuple(targets))
 
     def _add(self, visit: Visit) -> None:
         state = visit.state

@@ -143,9 +143,9 @@ class Explorer:
         """Draw a command that explores."""
         return self._values.draw(random)
 
-    def chances(self, factors: Floats) -> Floats:
-        """Return the distribution that ``explore`` draws from, with a factor on each command."""
-        return self._values.chances(factors)
+    def novelty(self) -> Floats:
+        """Return the weights [A] by which ``explore`` draws a command."""
+        return self._values.novelty()
 
     def _follow(self, state: State, ending: Ending) -> Visit | None:
         """Go on with the return; where it fails, return the recorded visit that it missed."""

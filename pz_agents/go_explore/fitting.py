@@ -57,7 +57,7 @@ def _find_learnable(segments: Sequence[Segment], window: int) -> list[Floats]:
     for segment in segments:
         tokens = tuple(itertools.chain(*zip(segment.observations, segment.actions, strict=False)))
         contexts = [tokens[max(end - window, 0) : end] for end in range(1, len(tokens), 2)]
-        for context, shares in zip(contexts, segment.visits, strict=True):
+        for context, shares in zip(contexts, segment.policy_target, strict=True):
             targets[context].add(int(shares.argmax()))
         episodes.append(contexts)
     return [np.array([float(len(targets[x]) == 1) for x in contexts]) for contexts in episodes]

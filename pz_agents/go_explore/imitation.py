@@ -84,7 +84,7 @@ def _segment(visits: Sequence[Visit], targets: dict[State, str], texts: Texts) -
         actions=tuple(texts.intern(there.command) for _, there in pairs),
         rewards=tuple(there.state.score - here.state.score for here, there in pairs),
         lists=tuple(tuple(map(texts.intern, listed)) for listed in lists),
-        visits=tuple(
+        policy_target=tuple(
             np.array([float(command == target) for command in listed])
             for listed, target in zip(lists, wanted, strict=True)
         ),

@@ -68,16 +68,15 @@ class ActionValues:
         leaves = self._known.outcomes(self._state, drawn).target
         return left if left and leaves and random.random() < _TAKING else drawn
 
-    def chances(self, factors: Floats) -> Floats:
-        """Return the distribution that ``draw`` draws from, with a factor on each command."""
+    def novelty(self) -> Floats:
+        """Return the weights [A] by which ``draw`` draws a command."""
         weights, commands = self._weights(), self._state.commands
         if left := self._left_lying():
             leaves = [bool(self._known.outcomes(self._state, c).target) for c in commands]
             moved = _TAKING * weights * leaves
             weights -= moved
             weights[commands.index(left)] += moved.sum()
-        weights *= factors
-        return weights / float(weights.sum())
+        return weights
 
     def _weights(self) -> Floats:
         place, _, commands = self._state

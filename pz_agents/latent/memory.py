@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from pz_agents.latent.settings import LatentSettings
 
-_ENCODER_BYTES = 500_000_000
-"""An allowance for a `text_encoder`: BERT-base in float32."""
-
 
 def estimate_world_model_bytes(settings: LatentSettings) -> int:
     """Return the bytes of its weights with their copies and optimizer, a batch, and the trees."""
@@ -20,4 +17,4 @@ def estimate_world_model_bytes(settings: LatentSettings) -> int:
     numbers += settings.learner.batch_windows * window * width * 20 * (layers + 1)
     nodes = settings.slots * (settings.search.simulations + settings.network.context_steps)
     numbers += nodes * 4 * layers * width
-    return 4 * numbers + _ENCODER_BYTES * bool(settings.text_encoder)
+    return 4 * numbers + settings.encoder.device_bytes

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
@@ -20,21 +20,11 @@ from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import load_object
 
 
-class Root(NamedTuple):
-    """Where a search begins.
+class GraphCounts(NamedTuple):
+    """Go-Explore's numbers for one root; see ``RootInput``."""
 
-    prior: [A] probabilities of the commands. value: the world model's.
-    scores: [A] the language model's, which are in ``prior`` already; None without one.
-    bonus: [A] added to the predicted rewards of the commands; None: nothing.
-    """
-
-    prior: Floats
-    value: float
-    scores: Floats | None
-    bonus: Floats | None = None
-
-
-ShapeRoot = Callable[[Position, Root, np.random.Generator], Root]
+    novelty: Floats | None = None
+    loops: Floats | None = None
 
 
 class SearchActor(PriorActor):
@@ -48,9 +38,9 @@ class SearchActor(PriorActor):
         self,
         positions: Sequence[Position],
         streams: Sequence[np.random.Generator],
-        shape: ShapeRoot | None = None,
+        counts: Sequence[GraphCounts] = (),
     ) -> list[Choice]:
-        """Search from all positions at once; ``shape`` changes each root in place of the noise."""
+        """Search from all positions at once, with Go-Explore's ``counts`` for each, if any."""
         raise NotImplementedError
 
 

@@ -10,6 +10,7 @@ from pz_agents.acting.origin import Origin
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_tensors
 from pz_agents.worldmodel.replay import Replay, ReplaySettings
+from pz_agents.worldmodel.search_records import SearchRecord
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
 
@@ -57,6 +58,12 @@ def read_episodes(run: Path) -> Iterator[dict[str, Any]]:
             "actions": [strings[action] for action in segment.actions],
             "rewards": segment.rewards,
             "commands": [[strings[command] for command in listed] for listed in segment.lists],
-            "visits": [shares.tolist() for shares in segment.visits],
+            "visits": [shares.tolist() for shares in segment.policy_target],
             "terminated": segment.terminated,
+            "search": list(map(_describe_search, segment.searches)),
         }
+
+
+def _describe_search(record: SearchRecord) -> dict[str, list[float]] | None:
+    """Return the filled fields of a record; None for a turn that has no record."""
+    return {name: part.tolist() for name, part in record._asdict().items() if len(part)} or None

@@ -23,9 +23,10 @@ def make_segment(episode: Played) -> Segment:
         actions=tuple(choice.command for choice in choices),
         rewards=episode.rewards,
         lists=tuple(position.commands for position in positions[:-1]),
-        visits=tuple(choice.policy for choice in choices),
+        policy_target=tuple(choice.policy for choice in choices),
         terminated=episode.terminated,
         origin=Origin(first.instruction, prefixes, episode.env, episode.env_seed, seen, first.game),
         log_priors=log_priors,
         keeps_list=tuple(old == new for old, new in pairwise(lists)) if log_priors else (),
+        searches=tuple(choice.search for choice in choices),
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, ClassVar, Literal, Self
+from typing import Any, ClassVar, Self
 
 import pydantic
 
@@ -15,6 +15,7 @@ from pz_agents.acting.settings import PlaySettings
 from pz_agents.latent.sections import ExploringSettings, FrontierSettings, TaskSettings
 from pz_agents.search.mcts import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
+from pz_agents.worldmodel.encoders import READERS, EncoderSpec
 from pz_agents.worldmodel.learner import LearnerSettings
 from pz_agents.worldmodel.network import NetworkSettings
 from pz_agents.worldmodel.replay import ReplaySettings
@@ -59,9 +60,11 @@ class LatentSettings(PlaySettings):
     """A frozen encoder of the Hugging Face kind that reads the states, by folder or hub id; empty:
     hashed n-grams, learned."""
 
-    reader: Literal["ngrams", "tokens"] = "ngrams"
+    reader: str = "ngrams"
     """How states are read: as bags of hashed `ngrams`, or as `tokens` with their lines and columns,
-    by the planner's reader. `tokens` runs on the CPU."""
+    by the planner's reader. `tokens` runs on the CPU. `sentences`: by the mean of a
+    `text_encoder`'s tokens, without pz's hashes of the state. `path/file.py:Name`: by an `Encoder`
+    of yours."""
 
     device: str = "auto"
     """Where the world model learns and is searched: `cpu`, `cuda`, or one GPU such as `cuda:1`.
@@ -85,6 +88,9 @@ class LatentSettings(PlaySettings):
     root: PriorSettings = PriorSettings()
     """The prior and the noise at the search's root."""
 
+    root_policy: str = ""
+    """Your subclass of `RootPolicy`, as `path/file.py:Name`; empty: that of `root.mode`."""
+
     exploring: ExploringSettings | None = None
     """For one fixed game with rare rewards: go-back, novelty at the root, graph backups and
     self-imitation. None: the paper's method."""
@@ -99,7 +105,7 @@ class LatentSettings(PlaySettings):
 
     @pydantic.model_validator(mode="after")
     def _check_tasks(self) -> Self:
-        for name in ("exploring", "frontier", "search", "branching"):
+        for name in ("exploring", "frontier", "search", "branching", "root_policy"):
             if self.tasks and getattr(self, name) != LatentSettings.model_fields[name].default:
                 raise ConfigError(
                     f"`{name}` has no effect with `tasks`, which has its own search: see "
@@ -120,6 +126,15 @@ class LatentSettings(PlaySettings):
 
     @pydantic.model_validator(mode="after")
     def _check_reader(self) -> Self:
+        if self.reader not in READERS and ":" not in self.reader:
+            raise ConfigError(
+                f"`reader` is {self.reader!r}; take {', '.join(READERS)} or path/file.py:Name"
+            )
+        if self.reader == "sentences" and not self.text_encoder:
+            raise ConfigError(
+                "`reader` is sentences, which needs a `text_encoder`, such as "
+                "sentence-transformers/all-MiniLM-L6-v2"
+            )
         others = {
             "tasks": self.tasks,
             "text_encoder": self.text_encoder,
@@ -131,6 +146,11 @@ class LatentSettings(PlaySettings):
                     f"`reader` is tokens, which cannot go with `{name}`; leave one out"
                 )
         return self
+
+    @property
+    def encoder(self) -> EncoderSpec:
+        """The encoder that the settings select."""
+        return EncoderSpec(self.reader, self.text_encoder, self.network.text_width)
 
     @property
     def games(self) -> tuple[str, ...]:

@@ -87,7 +87,7 @@ class TaskActor(PriorActor):
             for command, features in zip(commands, described, strict=True)
         }
         features = describe_state(observation, described, episode.past)
-        state = texts.intern(write_state(observation, moment), texts.hash(features))
+        state = texts.intern(write_state(moment).with_hashes, texts.hash(features))
         episode.states.append(state)
         return Position(slot, state, tuple(episode.options), before, moment, score=info["score"])
 

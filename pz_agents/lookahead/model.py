@@ -9,6 +9,7 @@ predicts whether a command ends the episode, and whether the same commands are l
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 import torch
 from torch.nn import functional
@@ -22,7 +23,7 @@ from pz_agents.worldmodel.learner import (
     policy_loss,
     value_targets,
 )
-from pz_agents.worldmodel.network import NetworkSettings, WorldModel, expectation, mlp, two_hot
+from pz_agents.worldmodel.network import WorldModel, expectation, mlp, two_hot
 from pz_agents.worldmodel.replay import Batch
 
 _BETA = 0.4
@@ -51,8 +52,8 @@ class TaskWorldModel(WorldModel):
     nats_per_value: torch.Tensor
     random_share: torch.Tensor
 
-    def __init__(self, settings: NetworkSettings | None = None, text_width: int = 0) -> None:
-        super().__init__(settings, text_width)
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
         self.outcome_head = mlp(self.settings.embed, 2)
         self.register_buffer("nats_per_value", torch.zeros(()))
         self.register_buffer("random_share", torch.zeros(()))

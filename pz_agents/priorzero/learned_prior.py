@@ -20,7 +20,7 @@ import torch
 from torch import Tensor, nn
 
 from pz_agents.acting.collector import Played
-from pz_agents.acting.root_prior import ActionScores, PriorInput
+from pz_agents.acting.root_prior import ActionScores, LearningPrior, PriorInput
 from pz_agents.planner.lessons import SelfImitation, measure_merit
 from pz_agents.planner.prior import log_softmax_by_state
 from pz_agents.planner.replay import Episode
@@ -101,7 +101,7 @@ class _Batch(NamedTuple):
     owners: Tensor
 
 
-class LearnedPrior:
+class LearnedPrior(LearningPrior):
     """The prior of ``language.kind=learned``: a ``RootPrior``, and the planner's ``TextPrior``.
 
     Raises:
@@ -134,6 +134,11 @@ class LearnedPrior:
     def clear_caches(self) -> None:
         """Forget the log-probs, whose last bits depend on the batch that they were computed in."""
         self._remembered.clear()
+
+    def observe(self, episodes: Sequence[Played], rng: np.random.Generator) -> dict[str, float]:
+        """Learn from a step's episodes of the tree search."""
+        converted = list(map(episode_of, episodes))
+        return self.learn(converted, [episode.instruction for episode in converted], rng)
 
     def learn(
         self, episodes: Sequence[Episode], contexts: Sequence[str], random: np.random.Generator

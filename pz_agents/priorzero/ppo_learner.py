@@ -32,6 +32,7 @@ from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.priorzero.prior_trainer import UpdatedPriorTrainer
 from pz_agents.priorzero.replay_view import ReplayView
 from pz_agents.priorzero.rows import make_visits_row
+from pz_agents.priorzero.targets import compute_target
 from pz_agents.priorzero.trials import State, Trials
 from pz_agents.rollout.loop import FailureBudget
 from pz_agents.training._run_files import read_tensors, write_tensors
@@ -180,10 +181,11 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
         prior, states, visits = self._trials.prior, [], []
         for place, (segment, turn) in enumerate(memory.draw(settings.groups_per_step, random)):
             moment = memory.moment(segment, turn, settings.guide.history)
+            target = compute_target(self._target, memory, segment, turn)
             try:
                 text, ids = prior.prompt(moment)
-                if settings.sft_weight and segment.visits[turn].any():
-                    shown = prior.prefix(moment), prior.replies(moment), segment.visits[turn]
+                if settings.sft_weight and target.any():
+                    shown = prior.prefix(moment), prior.replies(moment), target
                     visits.append(make_visits_row(prior.decision(*shown, 0, 0.0)))
             except ModelError:
                 self._unfit += 1
@@ -204,7 +206,7 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
                     prompt_ids=ids,
                     seeds=tuple(seeds),
                     replies=prior.replies(moment),
-                    shares=tuple(segment.visits[turn].tolist()),
+                    shares=tuple(target.tolist()),
                 )
             )
         return Rollout(states, visits)

@@ -16,15 +16,17 @@ from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.models import load_model, untrainable
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.models.transformers import HOST, TransformersModel
+from pz_agents.policy_records.play import write_play_record
 from pz_agents.priorzero.engine_probe import EngineProbe
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.model_files import FOLDER
-from pz_agents.priorzero.prior import Decision
+from pz_agents.priorzero.prior import Decision, OwnPromptPrior
 from pz_agents.priorzero.replay_view import ReplayView
 from pz_agents.priorzero.settings import (
     GuidedSettings,
     PriorZeroSettings,
 )
+from pz_agents.priorzero.targets import load_target, make_decisions
 from pz_agents.training.weights_once import clone_tree
 from pz_agents.worldmodel.learner import WorldModelLearner
 
@@ -87,6 +89,11 @@ class PriorTrainer:
         elif self.source != settings.guide.model:  # the one of `start_from`
             clone_tree(Path(self.source), target)
 
+    def save_play_record(self, folder: Path) -> None:
+        """Store with a checkpoint's model how it plays alone, if the prior has its own prompt."""
+        if isinstance(self.prior, OwnPromptPrior) and (folder / FOLDER).is_dir():
+            write_play_record(folder / FOLDER / "model", self.prior.writer.record)
+
     def load(self, folder: Path) -> None:
         """Go on from ``save``."""
 
@@ -110,6 +117,7 @@ class UpdatedPriorTrainer(PriorTrainer):
         )
         if not isinstance(model, TransformersModel):
             raise ModelError(f"{untrainable(model.name)}, or freeze it with wm_llm_ratio=1")
+        self._target = load_target(settings.targets)
         self._trained, self._factory = model, factory
         self._updaters = factory(settings, model)
         self._learner = self._updaters[0]
@@ -153,7 +161,7 @@ class SearchPriorTrainer(UpdatedPriorTrainer):
         draw = memory.draw_episodes if self.settings.tasks else memory.draw
         drawn = draw(updates * settings.batch, random)
         estimates = world if settings.critic == "world_model" else None
-        return memory.decisions(drawn, self._writer, estimates)
+        return make_decisions(memory, drawn, self._writer, estimates, self._target)
 
     def learn(self, examples: list[Decision]) -> dict[str, float]:
         """Learn from the decisions; returns what to log."""

@@ -1,10 +1,7 @@
 """Chooses commands for many episodes at once, with one batched search.
 
-While exploring, the root's policy gets Dirichlet noise and the command is drawn from the visits.
-Otherwise the most visited command is played. The Gumbel rule has its own noise and its own choice.
-A prior's scores are mixed into the root's policy before the noise. With the preset `exploring` they
-also shape the noise and a bonus: see ``go_explore/exploring_actors.py``. When the prior plays
-alone, nothing is searched.
+The actor asks the prior and the world model, and hands their numbers to the root policy
+(``latent/root.py``). When the prior plays alone, nothing is searched.
 """
 
 from __future__ import annotations
@@ -20,21 +17,20 @@ from pz_agents.acting.actor import (
     prior_metrics,
 )
 from pz_agents.acting.choice_notes import describe_parts
-from pz_agents.acting.root_prior import RootPrior
-from pz_agents.latent.method import Root, SearchActor, ShapeRoot
+from pz_agents.acting.root_prior import ActionScores, RootPrior
+from pz_agents.latent.method import GraphCounts, SearchActor
+from pz_agents.latent.root import RootInput, SearchOutput, make_root_policy
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.search.mcts import (
     Planner,
     Roots,
-    add_noise,
-    mix_prior,
+    SearchResult,
     root_statistics,
-    softmax,
-    visit_policy,
 )
 from pz_agents.search.tree import Floats
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel
+from pz_agents.worldmodel.search_records import SearchRecord
 from pz_agents.worldmodel.texts import Texts
 
 
@@ -63,6 +59,7 @@ class Actor(SearchActor):
     ) -> None:
         super().__init__(texts, settings, slots, prior)
         self._settings, self._explore, self._alone = settings, explore, alone
+        self._root_policy = make_root_policy(settings)
         self._planner = Planner(settings.search)
         self.imagination = Imagination(
             model,
@@ -101,65 +98,71 @@ class Actor(SearchActor):
         self,
         positions: Sequence[Position],
         streams: Sequence[np.random.Generator],
-        shape: ShapeRoot | None = None,
+        counts: Sequence[GraphCounts] = (),
     ) -> list[Choice]:
-        """Search from all positions at once; ``shape`` changes each root in place of the noise."""
+        """Search from all positions at once, with Go-Explore's ``counts`` for each, if any."""
         if not positions:
             return []
-        opinions = self.ask_prior(positions, streams)
-        slots = [position.slot for position in positions]
-        imagination = self.imagination
+        answers = self.ask_prior(positions, streams)
         self.watch(positions)
-        lists = [position.commands for position in positions]
-        roots, policies = imagination.roots(slots, lists)
-        mixed = [
-            Root(mix_prior(policy, opinion.scores, self._settings.root), value, opinion.scores)
-            for policy, value, opinion in zip(policies, roots.values, opinions, strict=True)
-        ]
-        shaped = list(map(shape or self._add_noise, positions, mixed, streams))
-        imagination.add_bonuses([root.bonus for root in shaped])
-        gumbel = self._settings.search.rule == "gumbel"
-        result = self._planner.search(
-            Roots.join([root.prior for root in shaped], roots.values),
-            imagination,
-            streams if self._explore or not gumbel else None,
+        predicted, policies = self.imagination.roots(
+            [position.slot for position in positions], [position.commands for position in positions]
         )
-        choices = []
-        for number, (stream, opinion) in enumerate(zip(streams, opinions, strict=True)):
-            at = result.at(number)
-            visits, prior = result.visits[at], result.prior[at]
-            place = int(result.chosen[number])
-            if self._explore and not gumbel:
-                shares = visit_policy(visits, self._settings.temperature)
-                place = int(stream.choice(len(shares), p=shares))
-            notes: dict[str, Any] = {"values": _q_values(positions[number], visits, result.q[at])}
-            if not self._explore:
-                line = self._planner.best_line(number, place)
-                notes["best_line"] = imagination.name_commands(line)
-                parts = {}
-                if opinion.scores is not None:
-                    liking = softmax(opinion.scores, self._settings.root.temperature)
-                    parts = {"llm_prior": liking, "policy": policies[number], "mixed_prior": prior}
-                tried = np.flatnonzero(visits).tolist()
-                notes |= describe_parts(positions[number].moment, opinion, parts, tried)
-            choices.append(
-                Choice(
-                    command=lists[number][place],
-                    policy=result.policy[at].copy(),
-                    value=float(result.values[number]),
-                    visits=visits.copy(),
-                    prior=prior.copy(),
-                    statistics=root_statistics(prior, visits) | prior_metrics(opinion, visits),
-                    thoughts=self._thoughts(opinion),
-                    notes=notes,
-                )
-            )
-        return choices
+        counts = counts or [GraphCounts()] * len(positions)
+        inputs = list(map(self._root_input, positions, answers, policies, predicted.values, counts))
+        roots = list(map(self._root_policy.start, inputs, streams))
+        self.imagination.add_bonuses([root.bonus for root in roots])
+        is_noiseless = self._settings.search.rule == "gumbel" and not self._explore
+        result = self._planner.search(
+            Roots.join([root.prior for root in roots], predicted.values),
+            self.imagination,
+            None if is_noiseless else streams,
+        )
+        trees = zip(positions, answers, inputs, streams, strict=True)
+        return [self._select(result, tree, *parts) for tree, parts in enumerate(trees)]
 
-    def _add_noise(self, position: Position, root: Root, stream: np.random.Generator) -> Root:
-        if not self._explore or self._settings.search.rule == "gumbel":
-            return root
-        return root._replace(prior=add_noise(root.prior, stream, self._settings.root))
+    def _root_input(
+        self,
+        position: Position,
+        answer: ActionScores,
+        policy: Floats,
+        value: float,
+        counts: GraphCounts,
+    ) -> RootInput:
+        return RootInput(policy, value, answer.scores, position.moment.idle, self._explore, *counts)
+
+    def _select(
+        self,
+        result: SearchResult,
+        tree: int,
+        position: Position,
+        answer: ActionScores,
+        root: RootInput,
+        rng: np.random.Generator,
+    ) -> Choice:
+        """Let the root policy select a command of one tree, and record what the search saw."""
+        edges = result.at(tree)
+        prior, visits, q, policy = (
+            part[edges].copy() for part in (result.prior, result.visits, result.q, result.policy)
+        )
+        search = SearchOutput(prior, visits, q, policy, int(result.chosen[tree]))
+        selection = self._root_policy.select(root, search, rng)
+        notes: dict[str, Any] = {"values": _q_values(position, visits, q)}
+        if not self._explore:
+            line = self._planner.best_line(tree, selection.played)
+            notes["best_line"] = self.imagination.name_commands(line)
+            tried = np.flatnonzero(visits).tolist()
+            notes |= describe_parts(position.moment, answer, selection.stages, tried)
+        scores = np.zeros(0) if answer.scores is None else np.array(answer.scores, np.float64)
+        return Choice(
+            command=position.commands[selection.played],
+            policy=selection.policy_target,
+            value=float(result.values[tree]),
+            search=SearchRecord(scores, root.policy, prior, visits, q),
+            statistics=root_statistics(prior, visits) | prior_metrics(answer, visits),
+            thoughts=self._thoughts(answer),
+            notes=notes,
+        )
 
 
 def _q_values(position: Position, visits: Floats, q: Floats) -> dict[str, float]:

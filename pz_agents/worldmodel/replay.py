@@ -1,6 +1,6 @@
 """What the world model remembers: segments of play, drawn by priority, as batches of windows.
 
-A segment is an episode with the search's visits at each step. A window begins at any step; its
+A segment is an episode with the policy's target at each step. A window begins at any step; its
 horizon, and the steps after it that targets need, may run past the end of the episode, where they
 are not alive. Priorities belong to the first step of a window and really change what is drawn and
 how much it weighs (Schaul et al. 2016): P(i) ~ p_i^alpha, w_i ~ (N P(i))^-beta / max.
@@ -20,6 +20,12 @@ from numpy.typing import NDArray
 from pydantic import Field
 
 from pz_agents.config import Settings
+from pz_agents.worldmodel.search_records import (
+    NO_SEARCH,
+    SearchRecord,
+    pack_records,
+    unpack_records,
+)
 from pz_agents.worldmodel.texts import Bags, Texts
 from pz_envs.errors import ConfigError
 
@@ -46,28 +52,38 @@ class Segment:
 
     observations: [L + 1] state texts, the last one after the last action.
     actions: [L] commands played; rewards: [L].
-    lists: [L] the commands that were admissible at each step; visits: [L] of the same lengths,
-        shares that sum to 1.
+    lists: [L] the commands that were admissible at each step.
+    policy_target: [L] of the same lengths: the shares of the visits, unless a method renews them.
     terminated: whether the episode ended of itself; when it was only cut off, the value of the last
         observation still counts.
     weight: factor of all its windows.
     origin: what whoever plays wants to know of it later.
-    log_priors: [L] like ``visits``, what the policy head's logits were added to; empty: nothing.
+    log_priors: [L] likewise, what the policy head's logits were added to; empty: nothing.
     keeps_list: [L] whether the same commands were listed after the step; only with ``log_priors``.
     values: [L] value targets in place of n-step returns, in all segments or none. Not saved.
+    searches: [L] what each step's search saw; may be empty.
     """
 
     observations: tuple[int, ...]
     actions: tuple[int, ...]
     rewards: tuple[float, ...]
     lists: tuple[tuple[int, ...], ...]
-    visits: tuple[NDArray[np.float64], ...]
+    policy_target: tuple[NDArray[np.float64], ...]
     terminated: bool
     weight: float = 1.0
     origin: Any = None
     log_priors: tuple[NDArray[np.float64], ...] = ()
     keeps_list: tuple[bool, ...] = ()
     values: tuple[float, ...] = ()
+    searches: tuple[SearchRecord, ...] = ()
+
+    def played_at(self, turn: int) -> int:
+        """Return the index of a turn's played command in its list."""
+        return self.lists[turn].index(self.actions[turn])
+
+    def search_at(self, turn: int) -> SearchRecord:
+        """Return the record of a turn's search."""
+        return self.searches[turn] if self.searches else NO_SEARCH
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -146,12 +162,12 @@ class Replay:
             ConfigError: the segment is empty, or its parts are of different lengths.
         """
         steps = len(segment.actions)
-        lengths = {len(segment.rewards), len(segment.lists), len(segment.visits)}
+        lengths = {len(segment.rewards), len(segment.lists), len(segment.policy_target)}
         if steps == 0 or lengths != {steps} or len(segment.observations) != steps + 1:
             raise ConfigError(
                 f"a segment of {steps} actions needs as many rewards, lists and visits, and "
                 f"one observation more; got {len(segment.rewards)}, {len(segment.lists)}, "
-                f"{len(segment.visits)} and {len(segment.observations)}"
+                f"{len(segment.policy_target)} and {len(segment.observations)}"
             )
         highest = max((float(values.max()) for values in self._priorities), default=1.0)
         self._segments.append(segment)
@@ -201,7 +217,7 @@ class Replay:
             "counts": flat((map(len, segment.lists) for segment in segments), np.int64),
             "lists": flat((listed for segment in segments for listed in segment.lists), np.int64),
             "visits": flat(
-                (shares for segment in segments for shares in segment.visits), np.float64
+                (shares for segment in segments for shares in segment.policy_target), np.float64
             ),
             "priorities": flat(self._priorities, np.float64),
             "forgotten": torch.tensor(self._forgotten),
@@ -209,7 +225,8 @@ class Replay:
         if priors := [row for segment in segments for row in segment.log_priors]:
             state["log_priors"] = flat(priors, np.float64)
             state["keeps_list"] = flat((segment.keeps_list for segment in segments), np.bool_)
-        return state
+        records = [one.search_at(turn) for one in segments for turn in range(len(one.actions))]
+        return state | pack_records(records)
 
     def load_state(self, state: Mapping[str, torch.Tensor], origins: Iterable[Any] = ()) -> None:
         """Remember what ``state`` returned, and nothing else; it has no origins, so give them."""
@@ -217,6 +234,7 @@ class Replay:
         self._priorities.clear()
         numbers = {name: iter(value.tolist()) for name, value in state.items() if value.ndim}
         remaining = iter(origins)
+        records = unpack_records(state, len(state["actions"]))
 
         def take(name: str, count: int) -> tuple[Any, ...]:
             return tuple(itertools.islice(numbers[name], count))
@@ -230,12 +248,13 @@ class Replay:
                     actions=take("actions", steps),
                     rewards=take("rewards", steps),
                     lists=tuple(take("lists", count) for count in counts),
-                    visits=tuple(np.array(take("visits", count)) for count in counts),
+                    policy_target=tuple(np.array(take("visits", count)) for count in counts),
                     terminated=take("terminated", 1)[0],
                     weight=take("weights", 1)[0],
                     origin=next(remaining, None),
                     log_priors=tuple(np.array(take("log_priors", count)) for count in with_prior),
                     keeps_list=take("keeps_list", steps) if with_prior else (),
+                    searches=tuple(itertools.islice(records, steps)),
                 )
             )
             self._priorities.append(np.array(take("priorities", steps)))
@@ -337,7 +356,7 @@ class Replay:
                     listed = segment.lists[at]
                     rows += [number * horizon + step] * len(listed)
                     commands += map(played.__getitem__, listed)
-                    shares.append(segment.visits[at])
+                    shares.append(segment.policy_target[at])
                     if segment.log_priors:
                         log_priors.append(segment.log_priors[at])
                         keeps_list[number, step] = segment.keeps_list[at]

@@ -4,7 +4,7 @@ An observation or a command is the bag of its words and pairs of neighbouring wo
 crc32 into a fixed number of buckets. Nothing is pretrained and nothing is downloaded; two texts
 with the same bag are the same to the model. A state's text should name its admissible commands:
 without them, a quarter of the observations of a text game stand for more than one state.
-``FrozenEncoder`` can read the states instead, and a caller may give a text features of its own.
+An ``Encoder`` can read the states instead, and a caller may give a text features of its own.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 import itertools
 import re
 import zlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -20,12 +20,11 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from pz_agents.models import model_folder
-
 BUCKETS = 16_384
 _WORDS = re.compile(r"[a-z0-9']+|[^\sa-z0-9']")
 _NOTHING = np.zeros(1, np.int64)
-_MOST_TOKENS = 512
+
+Vectors = NDArray[np.float32]
 
 
 class Bags(NamedTuple):
@@ -79,28 +78,57 @@ def state_text(observation: str, commands: Iterable[str]) -> str:
     return f"{observation}\nCommands: {'; '.join(commands)}"
 
 
+class StateText(NamedTuple):
+    """A state as an encoder gets it.
+
+    text: the observation and the admissible commands, after any instruction, room and score.
+    hashes: further features that tell states of equal text apart, as words without a meaning.
+    with_hashes: both in one string, by which the state is numbered.
+    """
+
+    text: str
+    hashes: tuple[str, ...]
+    with_hashes: str
+
+
+class Encoder:
+    """Turns states and commands into fixed vectors of ``width`` numbers.
+
+    To use your own, write a subclass, and name that as `reader=path/file.py:Name`.
+    """
+
+    width: int
+
+    def encode_states(self, states: Sequence[StateText]) -> Vectors:
+        """Return the vectors [N, width] of N states."""
+        raise NotImplementedError
+
+    def encode_commands(self, state: StateText, commands: Sequence[str]) -> Vectors:
+        """Return the vectors [A, width] of a state's commands; by default, each read as a state."""
+        return self.encode_states([StateText(command, (), command) for command in commands])
+
+
 class Texts:
     """Numbers strings in the order in which they come, and keeps their features.
 
     Ids never change, so segments, vocabularies and caches can hold them in place of strings.
 
     Args:
-        encode: a frozen encoder, from a text to its vector [W]; states are then read by it, each
-            distinct one once. Commands stay n-grams.
+        encoder: reads each distinct state once, in place of its n-grams.
         distinct: each n-gram of a text counts once.
 
     Attributes:
-        vectors: of states that were read by the frozen encoder, by number.
+        vectors: of states that were read by the encoder, by number.
     """
 
     def __init__(
         self,
         buckets: int = BUCKETS,
-        encode: Callable[[str], torch.Tensor] | None = None,
+        encoder: Encoder | None = None,
         *,
         distinct: bool = False,
     ) -> None:
-        self._buckets, self._encode, self._distinct = buckets, encode, distinct
+        self._buckets, self.encoder, self._distinct = buckets, encoder, distinct
         self.vectors: dict[int, torch.Tensor] = {}
         self._ids: dict[tuple[str, tuple[int, ...]], int] = {}
         self._strings: list[str] = []
@@ -115,7 +143,7 @@ class Texts:
 
     def blank(self) -> Texts:
         """Return texts that are read in the same way, with none numbered yet."""
-        return type(self)(self._buckets, self._encode, distinct=self._distinct)
+        return type(self)(self._buckets, self.encoder, distinct=self._distinct)
 
     def intern(self, text: str, buckets: tuple[int, ...] = ()) -> int:
         """Return the string's number, a new one if it was never seen.
@@ -137,6 +165,18 @@ class Texts:
                 grams = features(text, self._buckets)
                 self._features.append(np.unique(grams) if self._distinct else grams)
         return known
+
+    def intern_state(self, state: StateText) -> int:
+        """Return a state's number; the encoder reads a new one."""
+        number = self.intern(state.with_hashes)
+        if number not in self.vectors:
+            self._encode(number, state)
+        return number
+
+    def _encode(self, number: int, state: StateText) -> None:
+        if self.encoder is not None:
+            [vector] = self.encoder.encode_states([state])
+            self.vectors[number] = torch.tensor(vector, dtype=torch.float32)
 
     def hash(self, names: tuple[str, ...]) -> tuple[int, ...]:
         """Return the bucket of each named feature."""
@@ -170,11 +210,12 @@ class Texts:
 
     def states(self, numbers: Sequence[int]) -> Bags | torch.Tensor:
         """Return what the model reads of states: bags, or the frozen encoder's vectors [N, W]."""
-        if self._encode is None:
+        if self.encoder is None:
             return self.bags(numbers)
         for number in numbers:
             if number not in self.vectors:
-                self.vectors[number] = self._encode(self._strings[number])
+                text = self._strings[number]
+                self._encode(number, StateText(text, (), text))
         return torch.stack([self.vectors[number] for number in numbers])
 
     def bags(self, numbers: Sequence[int] | NDArray[np.int64]) -> Bags:
@@ -185,36 +226,3 @@ class Texts:
         distinct, places = np.unique(alike, return_inverse=True)
         bags = make_bags([self._features[number] for number in distinct.tolist()])
         return bags._replace(places=torch.from_numpy(places))
-
-
-class FrozenEncoder:
-    """A text encoder of the Hugging Face kind that is not trained; its vectors have a ``width``.
-
-    A state's vector is the last hidden state at its first token (the CLS token of BERT-like
-    models). Texts are read one at a time, without padding, so that a vector depends on its text
-    alone, bit for bit.
-
-    Args:
-        spec: a folder that save_pretrained wrote, or the id of a downloaded model of the hub.
-        device: where it reads; its vectors are on the CPU.
-    """
-
-    def __init__(self, spec: str, device: str = "cpu") -> None:
-        from transformers import AutoModel, AutoTokenizer
-
-        folder = model_folder(spec)
-        self._tokenizer = AutoTokenizer.from_pretrained(folder)
-        self._network = AutoModel.from_pretrained(
-            folder, dtype=torch.float32, use_kernels=False
-        ).eval()
-        self._network.to(device)
-        self.width = int(self._network.config.hidden_size)
-        positions = getattr(self._network.config, "max_position_embeddings", _MOST_TOKENS)
-        self._most = min(_MOST_TOKENS, positions)
-
-    @torch.inference_mode()
-    def __call__(self, text: str) -> torch.Tensor:
-        """Return [W]; of a long text only the beginning is read."""
-        ids = self._tokenizer(text, truncation=True, max_length=self._most, return_tensors="pt")
-        vector: torch.Tensor = self._network(**ids.to(self._network.device)).last_hidden_state[0, 0]
-        return vector.to("cpu", copy=True)

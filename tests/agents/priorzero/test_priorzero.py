@@ -29,9 +29,10 @@ from pz_agents.training.metrics import last_evaluation, read_metrics
 from pz_agents.training.run import train
 from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.worldmodel.encoders import FrozenEncoder
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel
-from pz_agents.worldmodel.texts import FrozenEncoder, Texts
+from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError
 from tests.support.house import DOORS, HOUSE, OTHER_DOORS, OTHER_HOUSE, ROOMS, House

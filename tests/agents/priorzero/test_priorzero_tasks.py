@@ -19,6 +19,7 @@ from pz_agents.priorzero.prior import LanguageSettings, TranscriptPrior, make_pr
 from pz_agents.priorzero.replay_view import ReplayView
 from pz_agents.priorzero.rows import make_rows
 from pz_agents.priorzero.ruin_check import RuinCheck
+from pz_agents.priorzero.targets import make_decisions
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
@@ -108,7 +109,7 @@ def test_a_turn_from_the_replay_has_the_prompt_that_it_was_played_with(tmp_path)
     view = ReplayView(trainer.replay, trainer.texts, read_instruction=False)
     turns = [(s, turn) for s in trainer.replay.segments for turn in range(len(s.actions))]
     for moment, turn, decision in zip(
-        asked, turns, view.decisions(turns, prior, None), strict=True
+        asked, turns, make_decisions(view, turns, prior, None), strict=True
     ):
         shown = view.moment(*turn, prior.settings.history)
         assert (shown.past_lists, shown.game) == (moment.past_lists, ("toy", "action"))
@@ -241,7 +242,7 @@ def test_turns_of_an_episode_share_a_row_and_give_the_gradient_of_separate_rows(
     assert {segment for segment, _ in drawn} == set(list(trainer.replay.segments)[1:])
 
     learner = trainer.prior_trainer._learner
-    decisions = view.decisions(drawn, trainer.prior, None)
+    decisions = make_decisions(view, drawn, trainer.prior, None)
     rows, _ = make_rows(decisions, learner.options, np.random.default_rng(0))
     tries, merge_rows = [], _trie_scores.merge_rows
     monkeypatch.setattr(

@@ -43,7 +43,7 @@ def find_chances(graph, end, seed=0):
     for visit in visits:
         values.arrive(visit.command, visit.state)
     commands = end.state.commands
-    return dict(zip(commands, values.chances(np.ones(len(commands))), strict=True))
+    return dict(zip(commands, values.novelty() / values.novelty().sum(), strict=True))
 
 
 @with_and_without

@@ -18,7 +18,7 @@ from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.safe_loops import SafeLoops
 from pz_agents.go_explore.states import State
 from pz_agents.go_explore.visits import Visit
-from pz_agents.latent.method import Root
+from pz_agents.latent.root import Root, RootInput, RootPolicy
 from pz_agents.latent.trainer import LatentTrainer
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
@@ -131,7 +131,7 @@ def test_novelty_and_returns_each_find_what_noise_does_not(tmp_path, part, other
 def test_backups_teach_the_code_in_turns_that_were_played_before_it_was_found(tmp_path, backups):
     trainer, _ = collect(tmp_path, backups=backups, best_share=0)
     lost = next(segment for segment in trainer.replay.segments if len(segment.actions) == 1)
-    assert (lost.visits[0][CODE[0]] > 0.99) == backups
+    assert (lost.policy_target[0][CODE[0]] > 0.99) == backups
     assert lost.values == pytest.approx([10 * 0.98**5] * backups)
 
 
@@ -211,7 +211,7 @@ def test_backups_average_luck_join_episodes_and_prefer_the_shorter_way():
         backups = Backups(graph, discount, horizon=9)
         backups.update({})
         assert backups.with_values(segment).values == pytest.approx([value, 10])
-        assert [x.argmax() for x in backups.with_policies(segment).visits] == [best, 0]
+        assert [x.argmax() for x in backups.with_policies(segment).policy_target] == [best, 0]
 
 
 def test_a_good_prior_finds_the_code_sooner_and_a_wrong_one_does_not_hide_it(tmp_path):
@@ -240,17 +240,24 @@ def test_a_sure_policy_overrules_a_wrong_prior_in_a_product_and_not_in_a_mix():
 def test_a_bonus_is_added_to_the_q_value_of_its_command(tmp_path):
     with closing(LatentTrainer(settings(exploring=None), tmp_path, None)) as trainer:
         actor = trainer.games[0].actor
-    root = Root(np.full(4, 0.25), 0.0, None, np.array([0, 0, 3.0, 0]))
+    root = Root(np.full(4, 0.25), np.array([0, 0, 3.0, 0]))
     position = actor.position(0, *Lock().reset(seed=0), None)
-    [choice] = actor.search([position], [np.random.default_rng(0)], lambda *_: root)
+    actor._root_policy.start = lambda *_: root
+    [choice] = actor.search([position], [np.random.default_rng(0)])
     assert choice.notes["values"]["green"] == pytest.approx(3, abs=1e-3)
-    assert choice.visits.argmax() == 2
+    assert choice.search.visits.argmax() == 2
 
 
 @pytest.mark.parametrize(("value", "leaves"), [(5.0, True), (0.0, False)])
 def test_evaluation_leaves_a_loop_while_it_expects_a_reward(value, leaves):
-    root, (_, info) = Root(np.array([0.7, 0.1, 0.1, 0.1]), value, None), Lock().reset(seed=0)
-    search = SimpleNamespace(texts=Texts(), search=lambda at, _, shape: shape(at[0], root, None))
+    def start(positions, streams, counts):
+        root = RootInput(
+            np.array([0.7, 0.1, 0.1, 0.1]), value, None, np.zeros(4), False, *counts[0]
+        )
+        return RootPolicy(settings()).start(root, None)
+
+    _, info = Lock().reset(seed=0)
+    search = SimpleNamespace(texts=Texts(), search=start)
     actor, before, played = LoopAvoidingActor(search, settings(), 1, None), None, []
     for text in "ababa":
         position = actor.position(0, text, info, before)

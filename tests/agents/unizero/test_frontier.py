@@ -298,7 +298,7 @@ def test_the_best_episodes_agree_on_their_targets_and_have_their_share_of_a_batc
     assert graph.metrics()["frontier/best_score"] == 5
     short, long = best_segments(graph, texts)
     assert texts.string(long.actions[0]) == "wait"
-    assert short.visits[0].tolist() == long.visits[0].tolist() == [1, 0]
+    assert short.policy_target[0].tolist() == long.policy_target[0].tolist() == [1, 0]
     replay = Replay(texts)
     replay.add(Segment((0, 0), (0,), (0.0,), ((0,),), (np.ones(1),), True))
     replay.favour([short], 0.75)

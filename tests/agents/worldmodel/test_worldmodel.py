@@ -346,7 +346,7 @@ def segment(texts, rewards, *, terminated=True, weight=1.0, name="room"):
         actions=tuple(texts.intern(f"go {n % 2}") for n in range(steps)),
         rewards=tuple(rewards),
         lists=tuple(tuple(texts.intern(f"go {k}") for k in range(2 + n % 2)) for n in range(steps)),
-        visits=tuple(np.full(2 + n % 2, 1 / (2 + n % 2)) for n in range(steps)),
+        policy_target=tuple(np.full(2 + n % 2, 1 / (2 + n % 2)) for n in range(steps)),
         terminated=terminated,
         weight=weight,
     )

@@ -1,0 +1,122 @@
+"""The encoders that turn a state into a fixed vector, and the factory that chooses one.
+
+Without an encoder, the world model learns embeddings of a state's n-grams (``texts.py``) or tokens
+(``latent_reader.py``). It always reads commands as n-grams: below the root they have no context.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import NamedTuple
+
+import torch
+
+from pz_agents.models import model_folder
+from pz_agents.worldmodel.texts import Encoder, StateText, Vectors
+from pz_envs.catalog import load_object
+from pz_envs.errors import ConfigError
+
+READERS = ("ngrams", "tokens", "sentences")
+
+MAX_TOKENS = 512
+MAX_CACHE_ENTRIES = 4096
+PRETRAINED_BYTES = 500_000_000
+"""An allowance for a `text_encoder`: BERT-base in float32."""
+
+
+class EncoderSpec(NamedTuple):
+    """The values of the settings `reader`, `text_encoder` and `network.text_width`."""
+
+    reader: str
+    model: str
+    width: int
+
+    @property
+    def device_bytes(self) -> int:
+        """An estimate of the encoder's memory on the world model's device."""
+        return PRETRAINED_BYTES if self.model else 0
+
+
+class FrozenEncoder(Encoder):
+    """A pretrained text encoder, whose vector is the last hidden state of the first (CLS) token.
+
+    Texts are read one at a time, without padding, so that a vector depends on its text alone, bit
+    for bit. Of a long text only the beginning is read.
+
+    Args:
+        spec: a folder that save_pretrained wrote, or the id of a downloaded model of the hub.
+        device: where it reads; its vectors are on the CPU.
+    """
+
+    def __init__(self, spec: str, device: str = "cpu") -> None:
+        from transformers import AutoModel, AutoTokenizer
+
+        folder = model_folder(spec)
+        self._tokenizer = AutoTokenizer.from_pretrained(folder)
+        self._network = AutoModel.from_pretrained(
+            folder, dtype=torch.float32, use_kernels=False
+        ).eval()
+        self._network.to(device)
+        self.width = int(self._network.config.hidden_size)
+        positions = getattr(self._network.config, "max_position_embeddings", MAX_TOKENS)
+        self._max_tokens = min(MAX_TOKENS, positions)
+        self._encode_command = lru_cache(MAX_CACHE_ENTRIES)(self.__call__)
+
+    def __call__(self, text: str) -> torch.Tensor:
+        """Return the vector [W] of a text."""
+        return self._read_tokens(text)[0].to("cpu", copy=True)
+
+    def encode_states(self, states: Sequence[StateText]) -> Vectors:
+        """Return the vectors [N, W] of the states' texts with their hashes."""
+        return torch.stack([self(state.with_hashes) for state in states]).numpy()
+
+    def encode_commands(self, state: StateText, commands: Sequence[str]) -> Vectors:
+        """Return the vectors [A, W] of the commands, each read without its state."""
+        return torch.stack(list(map(self._encode_command, commands))).numpy()
+
+    @torch.no_grad()
+    def _read_tokens(self, text: str) -> torch.Tensor:
+        ids = self._tokenizer(
+            text, truncation=True, max_length=self._max_tokens, return_tensors="pt"
+        )
+        states: torch.Tensor = self._network(**ids.to(self._network.device)).last_hidden_state[0]
+        return states
+
+
+class SentenceEncoder(FrozenEncoder):
+    """A pretrained text encoder with mean pooling. It reads no hashes."""
+
+    def __call__(self, text: str) -> torch.Tensor:
+        """Return the vector [W] of a text."""
+        return self._read_tokens(text).mean(0).cpu()
+
+    def encode_states(self, states: Sequence[StateText]) -> Vectors:
+        """Return the vectors [N, W] of the states' texts."""
+        return torch.stack([self(state.text) for state in states]).numpy()
+
+
+def make_encoder(spec: EncoderSpec, device: str) -> Encoder | None:
+    """Build the encoder of a run; None where the world model learns its own embeddings.
+
+    Raises:
+        ConfigError: a width is set without an encoder, or a user's class is no ``Encoder``.
+    """
+    if spec.reader not in READERS:
+        kind = load_object(spec.reader)
+        if not (isinstance(kind, type) and issubclass(kind, Encoder)):
+            raise ConfigError(
+                f"`reader` is {spec.reader}, which is no subclass of "
+                "pz_agents.worldmodel.texts.Encoder"
+            )
+        return kind()
+    if spec.reader == "sentences":
+        return SentenceEncoder(spec.model, device)
+    if spec.model:
+        return FrozenEncoder(spec.model, device)
+    if spec.width:
+        raise ConfigError(
+            f"`network.text_width` is {spec.width}, and there is no `text_encoder` that gives such "
+            "vectors. Name one, or leave the width out"
+        )
+    return None
