@@ -87,5 +87,5 @@ class Learns(Protocol):
         ...
 
 
-AgentFunction = Callable[[str, Mapping[str, Any]], str]
+AgentFunction = Callable[[str, Mapping[str, Any]], Action | str]
 """The simplest agent: ``agent(observation, info) -> reply``."""

@@ -27,7 +27,7 @@ from pz_agents.models.protocol import (
 )
 from pz_agents.prompting._report_fields import read_fields
 from pz_agents.prompting.conversation import clip
-from pz_agents.types import Ids, Trajectory
+from pz_agents.types import STOPPED, Ids, Trajectory
 from pz_envs._thoughts import drop_thoughts
 
 Verdict = Literal["success", "success_but_inefficient", "failure"]
@@ -143,6 +143,8 @@ def episode_log(
         ]
     lines.append(f"End: {clip(trajectory.final_observation.strip(), observation_chars)}")
     ended = "the episode ended" if trajectory.terminated else f"cut ({trajectory.truncated})"
+    if trajectory.truncated == "stopped":
+        ended = STOPPED
     lines.append(
         f"Feedback: {'success' if trajectory.success else 'no success'}, "
         f"reward {trajectory.reward:g}, steps {len(trajectory.steps)}, {ended}"

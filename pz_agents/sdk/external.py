@@ -7,6 +7,7 @@ one line on its standard output, ``{"action": "go north"}``; other lines are tak
 it writes to standard error is passed on. After the last turn comes a line with ``"done": true``,
 then the end of the input. Its language model is behind the proxy (``OPENAI_MODEL`` is the name). A
 program that does not answer in time is killed with all that it started, and its episode fails.
+The line ``{"stop": true}``, without an action, ends the episode.
 """
 
 from __future__ import annotations
@@ -152,7 +153,7 @@ class _Program:
         self._action: Action | None = None
         self._failed: AgentError | None = None
         self._ignored: collections.deque[str] = collections.deque(maxlen=_LINES_KEPT)
-        self._answers: collections.deque[str | EOFError] = collections.deque()
+        self._answers: collections.deque[Action | EOFError] = collections.deque()
         self._lock = threading.Lock()
         variables = recording.variables(model)
         self._command = f"`{shlex.join(words)}`"
@@ -198,7 +199,9 @@ class _Program:
             self._fail(f"ended in turn {turn.index} (exit code {self._process.wait(5)})")
         if self._failed is not None:
             raise self.recording.attach_requests(self._failed)
-        self._action = self._action or _note_earlier(self.recording.take_action(outcome))
+        if self._action is None:
+            action = _note_earlier(self.recording.take_action(outcome.text))
+            self._action = replace(action, stop=outcome.stop)
         return self._action
 
     def end(self, last: Any, seconds: float) -> None:
@@ -225,13 +228,13 @@ class _Program:
     def _listen(self, stream: IO[bytes]) -> None:
         with stream:
             for line in (line.decode("utf-8", "replace") for line in stream):
-                if (text := _action_in(line)) is None:
+                if (action := _action_in(line)) is None:
                     self._ignored.append(line.strip()[:200])
                 else:
-                    self._add_answer(text)
+                    self._add_answer(action)
         self._add_answer(EOFError())
 
-    def _add_answer(self, answer: str | EOFError) -> None:
+    def _add_answer(self, answer: Action | EOFError) -> None:
         with self._lock:
             self._answers.append(answer)
             self._pass_answer()
@@ -274,14 +277,16 @@ def _note_earlier(action: Action) -> Action:
     )
 
 
-def _action_in(line: str) -> str | None:
+def _action_in(line: str) -> Action | None:
     """Return the action that ``line`` says, or None for any other line."""
     try:
         message = json.loads(line)
     except ValueError:
         return None
-    action = message.get("action") if isinstance(message, dict) else None
-    return action if isinstance(action, str) else None
+    if message == {"stop": True}:
+        return Action("", stop=True)
+    text = message.get("action") if isinstance(message, dict) else None
+    return Action(text) if isinstance(text, str) else None
 
 
 def _json(value: Any) -> Any:

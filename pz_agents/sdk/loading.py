@@ -263,7 +263,7 @@ class _FunctionAgent:
                 if hasattr(holder, name):
                     setattr(self, name, getattr(holder, name))
 
-    def act(self, turns: Sequence[Turn]) -> list[str]:
+    def act(self, turns: Sequence[Turn]) -> list[Action | str]:
         return [self._function(turn.observation, turn.info) for turn in turns]
 
 

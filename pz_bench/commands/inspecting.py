@@ -163,6 +163,7 @@ def view(
             env=env,
             overrides=overrides or (),
             failed_only=failed,
+            keeps_repeats=as_json or inspect is not None,
             prices=price or (),
             max_usd=max_usd,
             warn=warn,

@@ -1,6 +1,7 @@
 """``pz-bench view RUN``: a trained run plays a few held-out episodes, to be shown.
 
-They are played as ``pz-bench run -a RUN`` plays them, in a store that is deleted afterwards.
+They are played as ``pz-bench run -a RUN`` plays them, with the run's seed, in a store that is
+deleted afterwards.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from pz_bench.commands.sides import find_side
 from pz_bench.commands.view import Shown, select
 from pz_bench.matrix.selection import read_options
 from pz_bench.runner.metering import api_models
+from pz_bench.view.page import drop_repeats
 from pz_envs.errors import ConfigError
 
 PAGE = "replay.html"
@@ -54,6 +56,7 @@ def play(
     env: str | None = None,
     overrides: Sequence[str] = (),
     failed_only: bool = False,
+    keeps_repeats: bool = True,
     prices: Sequence[str] = (),
     max_usd: float | None = None,
     warn: Callable[[Iterable[str]], None] = lambda lines: None,
@@ -67,6 +70,7 @@ def play(
         env: the environment; None: those of the run.
         overrides: ``path=value`` texts, as for ``pz-bench run --set``.
         failed_only: leave out episodes that succeeded.
+        keeps_repeats: False returns equal episodes once.
         prices: of API models, as for ``pz-bench run --price``; others are those of the run.
         max_usd: what they may bill.
         warn: is given a line before they are asked, and one on what they have billed.
@@ -78,10 +82,11 @@ def play(
     run = os.path.abspath(os.path.expanduser(name))
     if agent and env is None:
         raise ConfigError(f"--agent {agent} needs the environment too: --env ID")
+    seed = (read_run_settings(run) or {}).get("seed", 0)
     selection = read_options(
         matrix=None, agents=[agent or run], envs=[env] if env else None, data=None,
         episodes=str(max(episodes, int(number or 0) + 1)), models=[run] if agent else None,
-        seeds="0", overrides=overrides, suite="replay", prices=prices, max_usd=max_usd,
+        seeds=str(seed), overrides=overrides, suite="replay", prices=prices, max_usd=max_usd,
     )  # fmt: skip
     stored = read_bill(Path(run)).prices
     priced = {"prices": override_prices(stored, selection.matrix.prices)}
@@ -108,6 +113,8 @@ def play(
         for part in parts
         for group in part.groups
     ]
+    if not keeps_repeats:
+        groups = list(map(drop_repeats, groups))
     return Shown(groups, is_episode=bool(number))
 
 

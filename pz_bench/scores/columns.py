@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from pz_agents.types import STOPPED
 from pz_bench.scores.summary import Score
 from pz_bench.texttable import (
     ABSENT,
@@ -47,8 +48,11 @@ def _billed(title: str, meaning: str, value: Callable[[Score], int | None]) -> C
 
 
 def _cut_episodes(score: Score) -> Cell:
-    total = sum(part for _, part in score.truncated)
-    parts = ", ".join(f"{limit} {percent(part)}" for limit, part in score.truncated)
+    total = sum(part for limit, part in score.truncated if limit != "stopped")
+    names = {"stopped": STOPPED}
+    parts = ", ".join(
+        f"{names.get(limit, limit)} {percent(part)}" for limit, part in score.truncated
+    )
     return number(f"{percent(total)} ({parts})" if parts else percent(total), total)
 
 

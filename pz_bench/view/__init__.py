@@ -132,7 +132,8 @@ def summary(group: Group, *, full: bool = False) -> RenderableType:
     """
     results, *tasks = _failures(group, full)
     if len(group.cells) == 1:
-        return Stack(results, overview(group.cells[0]), *tasks, *list_transcripts(group))
+        repeats = [Text(group.repeats, "dim")] if group.repeats else []
+        return Stack(results, overview(group.cells[0]), *repeats, *tasks, *list_transcripts(group))
     episodes = [
         (f"{cell.id[:_SHORT_ID]}:{episode.episode}", episode)
         for cell in group.cells

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from pz_agents.rollout.failures import select_scored
+from pz_agents.types import STOPPED
 from pz_bench.store import EpisodeRecord
 from pz_bench.texttable import count
 from pz_envs.catalog import families
@@ -89,14 +90,14 @@ def has_failed(episode: EpisodeRecord) -> bool:
 
 
 def ending(episode: EpisodeRecord) -> str:
-    """Return what ended an episode: an error, a limit and its cause, or the environment."""
+    """Return what ended an episode: an error, a limit and its cause, the agent or the game."""
     if episode.status != "ok":
         first_line = (episode.error or episode.status).strip().partition("\n")[0]
         return f"error: {first_line.partition(':')[0][:60]}"
     if episode.success:
         return "won"
-    if episode.truncated == "invalid" and (command := _find_stop(episode)):
-        return f"stopped with {command}"
+    if episode.truncated == "stopped" or _repeats_stop_command(episode):
+        return STOPPED
     if episode.truncated:
         limit = _LIMITS.get(episode.truncated, f"limit: {episode.truncated}")
         is_mostly_invalid = 2 * episode.invalid > episode.turns and episode.truncated != "invalid"
@@ -106,11 +107,13 @@ def ending(episode: EpisodeRecord) -> str:
     return "game over, partial score" if episode.score > 0 else "game over, no score"
 
 
-def _find_stop(episode: EpisodeRecord) -> str | None:
-    """Return the command for stopping a game, if the player repeated it in the last turns."""
+def _repeats_stop_command(episode: EpisodeRecord) -> bool:
+    """Return whether the player stopped as policies did up to 0.7.0, by a refused command."""
+    if episode.truncated != "invalid":
+        return False
     last = [step.get("action") for step in episode.steps[-2:]]
     commands = (family.stop_command for family in families().values())
-    return next((command for command in commands if command and last == [command] * 2), None)
+    return any(command and last == [command] * 2 for command in commands)
 
 
 def task_of(episode: EpisodeRecord) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -28,6 +28,7 @@ class Group:
 
     ``cells`` hold the episodes to show, and ``counted`` are all that were played. ``rollouts`` are
     those of one training, as ``read_rollouts`` gives them. ``note`` is shown with the counts.
+    ``repeats`` names the episodes that were left out, since they equal one that is shown.
     """
 
     row: str
@@ -36,6 +37,24 @@ class Group:
     counted: tuple[EpisodeRecord, ...]
     rollouts: tuple[Mapping[str, Any], ...] = ()
     note: str = ""
+    repeats: str = ""
+
+
+def drop_repeats(group: Group) -> Group:
+    """Return a group with one of the episodes that have the same task, replies and scores."""
+    cells, sentences = [], []
+    for cell in group.cells:
+        by_course: dict[object, list[EpisodeRecord]] = {}
+        for episode in cell.episodes:
+            start = [step["observation"] for step in episode.steps[:1]]
+            turns = [(step["action"], step["score"]) for step in episode.steps]
+            course = episode.task_id, episode.instruction, *start, *turns, failures.ending(episode)
+            by_course.setdefault(course, []).append(episode)
+        cells.append(replace(cell, episodes=tuple(first for first, *_ in by_course.values())))
+        for first, *others in by_course.values():
+            if numbers := ", ".join(str(episode.episode) for episode in others):
+                sentences.append(f"Same commands and scores as episode {first.episode}: {numbers}.")
+    return replace(group, cells=tuple(cells), repeats=" ".join(sentences))
 
 
 def read_reply(text: str) -> tuple[str, str]:
@@ -146,4 +165,5 @@ def _group_data(group: Group, tasks: dict[str, int]) -> Mapping[str, Any]:
         ],
         "rollouts": group.rollouts,
         "note": group.note,
+        "repeats": group.repeats,
     }

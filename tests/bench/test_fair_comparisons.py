@@ -85,7 +85,7 @@ def test_a_labelled_row_is_found_by_its_label_and_by_its_algorithm(cell, name):
 @pytest.mark.parametrize(
     ("actions", "ending"),
     [
-        (["north", "quit", "quit"], "stopped with quit"),
+        (["north", "quit", "quit"], "stopped by the agent"),
         (["quit", "xyzzy", "quit"], "too many invalid actions"),
         ([None, None], "too many invalid actions"),
     ],

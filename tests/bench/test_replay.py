@@ -166,3 +166,17 @@ def test_notes_of_another_shape_are_passed_over(odd):
 def test_an_agent_is_refused_without_a_run(tmp_path, capsys):
     assert cli.main(["view", "grpo", "-a", "random", "--runs", str(tmp_path)]) == 2
     assert "run's folder" in capsys.readouterr().err
+
+
+def test_replay_has_the_runs_seed_and_equal_episodes_once(tmp_path, capsys):
+    game, run = "tests.agents.unizero.test_exploring_rules:Road", str(tmp_path / "run")
+    values = {"algorithm": "go-explore", "env": game, "seed": 4711, "max_turns": 3, "steps": 1}
+    train(settings_of(values | {"turns_per_step": 6, "verdict_episodes": 0}), tmp_path / "run")
+    assert cli.main(["view", run, "-e", game, "-n", "3"]) == 0
+    printed = " ".join(capsys.readouterr().out.split())
+    assert "seed 4711" in printed
+    assert "in 3 episodes" in printed
+    assert "Same commands and scores as episode 0: 1, 2." in printed
+    assert (tmp_path / "run/replay.html").read_text("utf-8").count('"headline"') == 1
+    assert cli.main(["view", run, "-e", game, "-n", "3", "--json"]) == 0
+    assert capsys.readouterr().out.count('"ending"') == 3

@@ -27,7 +27,7 @@ from pz_agents.training.run import settings_of
 from pz_bench.matrix import Matrix, load_matrix, matrix_names
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("85e0d64", "bd5dc47", "707f390", "0f67a45", "3782d69", "b5bc97b", "94474ac")
+RELEASES = ("85e0d64", "bd5dc47", "707f390", "0f67a45", "3782d69", "b5bc97b", "94474ac", "a0b887b")
 PACKAGES = ("pz_envs", "pz_agents", "pz_bench")
 TRANSLATED = {
     *("Board", "DataFile", "Family", "Game", "OpenAIModel", "Runtime.reserve", "Score", "Template"),
