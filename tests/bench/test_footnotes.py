@@ -149,7 +149,7 @@ def test_a_learner_below_random_is_said_also_where_another_is_above(cell):
     wins = {"zeroshot": 5, "grpo": 22, "raft": 27, "random": 26}
     said = " ".join(findings.findings(report.build([cell(*item) for item in wins.items()], "s")))
     assert "in 0 of 2 comparisons" in said
-    assert "No trained model is clearly ahead of random play on Countdown." in said
+    assert "No trained model is clearly ahead of random play on Countdown" in said
     assert "Below random play: grpo on Countdown." in said
 
 

@@ -36,7 +36,9 @@ def advise(*players):
 
 @pytest.fixture(scope="module")
 def episodes():
-    return 100
+    return settings_of(
+        {"env": LINE, "algorithm": "learn", "preset": "recommended"}
+    ).verdict_episodes
 
 
 @pytest.mark.slow
