@@ -33,6 +33,8 @@ _GREED = 3.0
 """Commands are drawn by their value to this power."""
 _TAKING = 0.8
 """Chance of taking a thing along before leaving its place."""
+_MAX_DROPS = 3
+"""Things that an episode drops to make room for one that a found command may have uncovered."""
 
 
 class ActionValues:
@@ -48,6 +50,7 @@ class ActionValues:
         self._played: Counter[tuple[str, str]] = Counter()
         self._done: set[str] = set()
         self._put_down: set[str] = set()
+        self._drops_left = 0
         self._of_places: dict[str, float] = {}
 
     def arrive(self, command: str, state: State) -> None:
@@ -57,10 +60,25 @@ class ActionValues:
         self._played[origin.place, command] += 1
         if state != origin:
             self._done.add(command if stayed else state.place)
-        if stayed and state.score == origin.score:
+        if stayed and state.score == origin.score and not self._drops_left:
             self._put_down |= origin.held
         self._put_down -= state.held
         self._of_places.pop(origin.place, None)
+        self._drops_left = self._count_drops(origin, command)
+
+    def _count_drops(self, origin: State, command: str) -> int:
+        """Return how many things to drop at most, after ``command`` was played in ``origin``.
+
+        A found command has an effect. If the list shows none, it may have uncovered a thing that
+        a player with full hands cannot take.
+        """
+        state = self._state
+        if state.lying or state.place != origin.place:
+            return 0
+        is_first = self._played[origin.place, command] == 1
+        if is_first and command in origin.unlisted and state == origin:
+            return _MAX_DROPS
+        return max(self._drops_left - 1, 0)
 
     def draw(self, random: np.random.Generator) -> str:
         """Draw a command of the present state."""
@@ -118,6 +136,12 @@ class ActionValues:
             value += (REWARD * outcomes.rewards / len(outcomes.episodes) + opening) / repeats
         if state and any(state.lying.get(thing) == command for thing in self._put_down):
             value += OPENING / repeats**2
+        if outcomes.is_unlisted and repeats == 1:
+            value += OPENING / (1 + len(outcomes.episodes))
+        if self._drops_left and place == self._state.place:
+            verb, _, thing = command.partition(" ")
+            if verb == "drop" and thing in self._state.held:
+                value += REWARD
         return max(value, FLOOR)
 
     def _of_place(self, name: str) -> float:
