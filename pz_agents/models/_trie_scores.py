@@ -87,7 +87,7 @@ def score_tries(
     are_texts = len(trees) == len(rows) and not any(tree.owners.any() for _, tree in trees)
     as_paths = are_texts and candidates.prefers_no_mask(network)
     states, head = read_trie(network, trie, wanted, arithmetic, as_paths=as_paths)
-    log_probs = _pick_targets(head, states[: len(distinct)], sources, targets, logit_rows(network))
+    log_probs = pick_targets(head, states[: len(distinct)], sources, targets, logit_rows(network))
     return log_probs, states[len(distinct) :], head
 
 
@@ -165,14 +165,27 @@ def read_trie(
         return states, partial(_apply_head, head, arithmetic)
     if not head_is_plain(network):
         read, head = partial(logits_at, network, autocast=arithmetic.autocast), torch.nn.Identity()
+    states = read_nodes(network, read, trie, wanted, arithmetic, as_paths=as_paths)
+    return states, partial(_apply_head, head, arithmetic)
+
+
+def read_nodes(
+    network: Any,
+    read: Callable[..., Tensor],
+    trie: Trie,
+    wanted: Integers,
+    arithmetic: Arithmetic,
+    *,
+    as_paths: bool = False,
+) -> Tensor:
+    """Return ``read(where, **inputs)`` at the nodes ``wanted``, by the second or the third way."""
+    device = network.device
     if as_paths or not reads_tries(network):
         with arithmetic.products(device):
-            states = _read_paths(read, trie, wanted, device, arithmetic.sharded)
-    else:
-        layers = TrieLayers(network, trie, device)
-        with layers.replace(), arithmetic.products(device):
-            states = read((0, torch.from_numpy(wanted).to(device)), **layers.inputs)
-    return states, partial(_apply_head, head, arithmetic)
+            return _read_paths(read, trie, wanted, device, arithmetic.sharded)
+    layers = TrieLayers(network, trie, device)
+    with layers.replace(), arithmetic.products(device):
+        return read((0, torch.from_numpy(wanted).to(device)), **layers.inputs)
 
 
 def _apply_head(head: Head, arithmetic: Arithmetic, states: Tensor) -> Tensor:
@@ -209,7 +222,7 @@ def _group_paths(lengths: Integers) -> Iterator[range]:
     yield range(first, len(lengths))
 
 
-def _pick_targets(
+def pick_targets(
     head: Head, states: Tensor, sources: Integers, targets: Integers, size: int
 ) -> Tensor:
     """Return the log-probs [E] of ``targets`` after ``states[sources]``, ``size`` nodes at once."""

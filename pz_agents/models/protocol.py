@@ -225,6 +225,8 @@ def find_tool_calls(
 class LanguageModel(Protocol):
     """A policy over tokens.
 
+    It may also have ``read_hidden_states``, for PriorZero; see ``models/hidden_states.py``.
+
     Attributes:
         name: what a table shows.
         version: grows with every ``load_weights``.

@@ -33,6 +33,7 @@ from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.files.folders import ADAPTER_CONFIG, folder_label
 from pz_agents.models.files.origin import Origin as Origin
+from pz_agents.models.hidden_states import HiddenStates
 from pz_agents.models.network.architecture import (
     CACHE,
     context_of,
@@ -52,6 +53,7 @@ from pz_agents.models.protocol import (
     check_candidates,
     check_request,
 )
+from pz_agents.models.transformers.hidden import read_candidates
 from pz_agents.models.transformers.rounds import sample_in_rounds
 from pz_agents.models.transformers.sampling import RowEnds, SeededChoice
 from pz_agents.models.transformers.sampling import gumbel_noise as gumbel_noise
@@ -213,10 +215,20 @@ class TransformersModel(ConstrainingModel):
             return [self.score(*request) for request in requests]
         return self._score_requests(requests)
 
-    def _score_requests(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
+    def read_hidden_states(self, requests: Sequence[ScoreRequest]) -> Iterator[HiddenStates]:
+        """Yield ``score`` of each request with the hidden states of the same pass."""
+        self._check_requests(requests)
+        if sampler := self._cpu_sampler():
+            return sampler.read_hidden_states(requests)
+        return (read_candidates(self.network, *request, self.autocast) for request in requests)
+
+    def _check_requests(self, requests: Sequence[ScoreRequest]) -> None:
         for prefix_ids, candidates in requests:
             check_candidates(self, prefix_ids, candidates)
             self._check_ids(np.concatenate([prefix_ids, *candidates]))
+
+    def _score_requests(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
+        self._check_requests(requests)
         if not any(len(candidates) for _, candidates in requests):
             return [[] for _ in requests]
         if sampler := self._cpu_sampler():
