@@ -51,6 +51,7 @@ class Position:
     ``before`` is None at the start of an episode; ``moment`` is the same place as a language model
     sees it, with the turns before it. ``room`` is what the last heading named, in a text adventure.
     The last ``unlisted`` commands are missing from the game's list; a full search has found them.
+    ``text`` is the state as an encoder gets it.
     """
 
     slot: int
@@ -61,6 +62,7 @@ class Position:
     room: str = ""
     score: float = 0.0
     unlisted: int = 0
+    text: StateText | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -74,6 +76,8 @@ class Choice:
         did not think, or failed.
     log_prior: [A] what the policy head's logits were added to; None: nothing.
     notes: more for a replay to show.
+    position: in place of the one that was asked about, if the prior has added to that.
+    root: what the method's own heads learn from.
     stop: a held-out episode ends here, and the command is not played.
     """
 
@@ -85,6 +89,8 @@ class Choice:
     thoughts: Ids | None = None
     log_prior: Floats | None = None
     notes: Mapping[str, Any] = field(default_factory=dict)
+    position: Position | None = None
+    root: Any = None
     stop: bool = False
 
 
@@ -161,9 +167,10 @@ class BaseActor:
             heading += f"{info['instruction']}\n"
         if self._play.read_room:
             heading += f"{rooms.current}\nScore {score:g}\n"
-        state = self._texts.intern_state(write_state(moment, heading, visit))
+        text = write_state(moment, heading, visit)
+        state = self._texts.intern_state(text)
         numbers = tuple(map(self._texts.intern, commands))
-        return Position(slot, state, numbers, before, moment, rooms.place, score)
+        return Position(slot, state, numbers, before, moment, rooms.place, score, text=text)
 
     def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
         """Note that a training episode of at most ``turns`` turns begins."""
@@ -186,13 +193,13 @@ class BaseActor:
     ) -> PriorInput:
         """Add a turn to a slot's episode, and return it as a language model sees it."""
         listed = known_commands(info)
-        if listed is None:
+        if listed is None and not self._play.samples_commands:
             raise AgentError(
                 f"{self._play.algorithm} chooses from a list of commands, and this environment "
                 "names none in `admissible_commands`; play a family that does, or take priorzero, "
                 "whose language model proposes commands"
             )
-        commands = tuple(dict.fromkeys(listed)) or _NO_COMMANDS
+        commands = () if listed is None else tuple(dict.fromkeys(listed)) or _NO_COMMANDS
         past, lists, score = self._past[slot], self._lists[slot], float(info["score"])
         if before is None:
             past.clear()
@@ -253,7 +260,17 @@ class PriorActor(BaseActor):
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
     ) -> list[Choice]:
         """Return the prior's favourite in each position."""
-        return list(map(_choose_alone, positions, self.ask_prior(positions, streams), streams))
+        answers = self.ask_prior(positions, streams)
+        positions = list(map(self._add_samples, positions, answers))
+        return list(map(_choose_alone, positions, answers, streams))
+
+    def _add_samples(self, position: Position, answer: ActionScores) -> Position:
+        """Give a position without a list the commands that the prior has sampled."""
+        if position.commands:
+            return position
+        commands = answer.samples.commands if answer.samples else _NO_COMMANDS
+        moment = replace(position.moment, commands=commands)
+        return replace(position, commands=tuple(map(self._texts.intern, commands)), moment=moment)
 
     def _thoughts(self, opinion: ActionScores) -> Ids | None:
         """Return the ids that the commands were scored behind, if the prior has reasoned."""
@@ -330,7 +347,7 @@ class ActorAgent:
             choices = actor.choose(positions, [generator(turn.seed, "search") for turn in asked])
             for turn, position, choice in zip(asked, positions, choices, strict=True):
                 self._before[turn.episode.key] = choice.command
-                commands = position.moment.commands
+                commands = (choice.position or position).moment.commands
                 notes: dict[str, Any] = {"value": choice.value, **choice.statistics}
                 if has_partial_list(turn.info):
                     notes["partial_list"] = True

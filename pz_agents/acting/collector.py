@@ -229,7 +229,7 @@ class Collector:
             ]
             choices = self.actor.choose(positions, streams)
             for episode, position, choice in zip(ready, positions, choices, strict=True):
-                episode.positions.append(position)
+                episode.positions.append(choice.position or position)
                 episode.choices.append(choice)
                 slots[position.slot].step(self._texts.string(choice.command))
                 count_turn()

@@ -30,11 +30,12 @@ def evaluate(
     mixed: bool,
     eval_metrics: str,
     lone_prior: RootPrior | None = None,
+    needs_prior: bool = False,
 ) -> tuple[dict[str, float], float]:
     """Play every game in every mode; ``mixed``: the search that is trained asks the prior.
 
     ``eval_metrics`` names a function that also measures the episodes of the mode that counts.
-    ``lone_prior`` plays alone in place of ``prior``.
+    ``lone_prior`` plays alone in place of ``prior``. A search that ``needs_prior`` does not.
 
     Returns:
         What to log, and the score by which checkpoints are compared. A failed episode counts as
@@ -43,6 +44,8 @@ def evaluate(
     modes: list[Mode] = ["wm"]
     if prior is not None:
         modes = ["both", "wm", "llm"] if mixed else ["wm", "llm"]
+        if needs_prior:
+            modes.remove("wm")
     metrics: dict[str, float] = {}
     score = 0.0
     for mode in modes:

@@ -11,6 +11,7 @@ import numpy as np
 
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids
+from pz_agents.worldmodel.texts import PooledStates
 from pz_envs.textenv import TextEnv
 
 OFFER = "pz/offer"
@@ -95,6 +96,21 @@ class PriorInput:
         return np.array([float(command in idle) for command in self.commands])
 
 
+class Samples(NamedTuple):
+    """The distinct commands that a model wrote in a state without a list.
+
+    replies: R of [N_r] token ids, with their thoughts; empty where a server wrote a ranked list.
+    owners: [R] the index of each reply's command. log_probs: [R] of the whole replies.
+    has_greedy: whether the first reply is the greedy one.
+    """
+
+    commands: tuple[str, ...]
+    replies: tuple[Ids, ...] = ()
+    owners: tuple[int, ...] = ()
+    log_probs: tuple[float, ...] = ()
+    has_greedy: bool = False
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class ActionScores:
     """A prior's scores for the commands of one state.
@@ -106,12 +122,15 @@ class ActionScores:
     statistics: ``ok`` (0 or 1), ``latency`` (seconds), ``retries``, and where it is ok ``entropy``
         (nats, of the softmax of the scores); where the model writes, ``cut``: its length ended it.
     reply: what the model wrote, a ranked list or a thought, for a replay to show.
+    samples, hidden: pz adds these for `language.propose=sample` and `reader=hidden`.
     """
 
     scores: Floats | None = None
     prefix_ids: Ids = field(default_factory=lambda: np.empty(0, np.int32))
     statistics: Mapping[str, float] = field(default_factory=dict)
     reply: str = ""
+    samples: Samples | None = None
+    hidden: PooledStates | None = None
 
 
 def lower_idle(moment: PriorInput, answer: ActionScores) -> ActionScores:

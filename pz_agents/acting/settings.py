@@ -56,6 +56,11 @@ class PlaySettings(RunSettings):
         """Whether a language model writes commands where a game lists none."""
         return False
 
+    @property
+    def samples_commands(self) -> bool:
+        """Whether the prior writes them anew in every turn, so that a state begins without any."""
+        return False
+
     def explain_refusal(self) -> str | None:
         """Return why the run cannot be trained, if that is known without loading anything."""
         is_hidden = self.env_kwargs.get("admissible_commands") is False

@@ -31,6 +31,21 @@ class CommandTarget(NamedTuple):
     log_probs: NDArray[np.float32]
 
 
+class ReplyTarget(NamedTuple):
+    """What to learn of a turn's K whole replies, in the order of ``TrainRow.choices``.
+
+    shares: [K] the distribution to imitate.
+    advantages: [K] 0 for a reply that was not played.
+    old_scores: [K] the replies' scores when the turn was played; NaN where they are unknown.
+    is_listed: [] the policy is a softmax over these replies. Otherwise they were sampled freely.
+    """
+
+    shares: NDArray[np.float32]
+    advantages: NDArray[np.float32]
+    old_scores: NDArray[np.float32]
+    is_listed: NDArray[np.bool_]
+
+
 class TokenTarget(NamedTuple):
     """log q of some tokens at each of a reply's N positions.
 
@@ -69,7 +84,7 @@ class VocabularyTarget(NamedTuple):
         return TokenTarget(*(torch.cat(part).cpu().numpy() for part in zip(*parts, strict=True)))
 
 
-Target = CommandTarget | TokenTarget | VocabularyTarget
+Target = CommandTarget | ReplyTarget | TokenTarget | VocabularyTarget
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -15,7 +15,7 @@ from pz_agents.methods import LATENT_METHODS
 from pz_agents.search.tree import Floats
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.network import WorldModel
-from pz_agents.worldmodel.replay import Replay
+from pz_agents.worldmodel.replay import Replay, Segment
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import load_object
 
@@ -63,6 +63,10 @@ class LatentMethod:
         """Return who plays the training episodes of the game ``env``."""
         return self.actor(model, texts, **kwargs)
 
+    def add_targets(self, segments: list[Segment], episodes: Sequence[Played]) -> list[Segment]:
+        """Return the segments of a step's whole episodes as they are to enter the replay."""
+        return segments
+
     def after_collection(
         self, episodes: Sequence[Played], learner: WorldModelLearner
     ) -> dict[str, float]:
@@ -78,6 +82,9 @@ class LatentMethod:
 
     def after_updates(self) -> None:
         """Drop what the collecting actors have cached of the earlier weights."""
+
+    def after_step(self, replay: Replay) -> None:
+        """Drop what later steps do not need."""
 
     def can_teach(self, *, has_begun: bool) -> bool:
         """Return whether a language model may learn from the search."""

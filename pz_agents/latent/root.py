@@ -2,6 +2,8 @@
 
 A root policy is two pure functions of a ``RootInput`` and a generator. ``start`` runs before the
 search, and ``select`` after it. Actors only supply the numbers.
+
+``RootPolicy`` is the papers' root. ``ImprovedRoot`` is that of `root.mode=improve`.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from typing import NamedTuple
 import numpy as np
 
 from pz_agents.latent.settings import LatentSettings
-from pz_agents.search.mcts import add_noise, mix_prior, softmax, visit_policy
+from pz_agents.search.mcts import add_noise, check_scores, mix_prior, softmax, visit_policy
 from pz_agents.search.tree import Floats
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError
@@ -28,6 +30,24 @@ VALUE_SHARE = 0.2
 """A bonus grows with this share of the root's value, as the errors of its Q-values do."""
 NATS_PER_LOOP = 3.0
 
+TIE_NATS = 1e-4
+"""The scale of the noise that breaks ties."""
+
+
+class Trust(NamedTuple):
+    """The weights, from 0 to 1, that the root's parts have earned in fresh episodes.
+
+    ``spread`` is the standard deviation of the observed advantages.
+    """
+
+    prior: float = 1.0
+    head: float = 0.0
+    tree: float = 0.0
+    spread: float = 1.0
+
+
+NO_EVIDENCE = Trust()
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class RootInput:
@@ -39,6 +59,9 @@ class RootInput:
     explore: whether the episode is one of training.
     novelty: [A] Go-Explore's weights of the commands; None: it has none.
     loops: [A] Go-Explore's count of the loops that each command has begun; None likewise.
+    repeats: [A] how often the episode has played each after this observation, without a gain.
+    advantages: [A] the advantage head's, in units of reward and up to a constant.
+    trust: how far each part counts under `root.mode=improve`.
     """
 
     policy: Floats
@@ -48,6 +71,9 @@ class RootInput:
     explore: bool
     novelty: Floats | None = None
     loops: Floats | None = None
+    repeats: Floats | float = 0.0
+    advantages: Floats | float = 0.0
+    trust: Trust = NO_EVIDENCE
 
 
 class Root(NamedTuple):
@@ -66,17 +92,33 @@ class SearchOutput(NamedTuple):
     policy: Floats
     best: int
 
+    @property
+    def advantages(self) -> Floats:
+        """[A] the Q-values less their mean under the prior; 0 for a command without a visit."""
+        is_visited = self.visits > 0
+        baseline = np.average(self.q, weights=self.prior * is_visited + 1e-30)
+        return np.where(is_visited, self.q - baseline, 0.0)
+
 
 class Selection(NamedTuple):
     """The command to play, by its index.
 
     policy_target: [A] the distribution that the policy is to learn.
     stages: for the viewer, the probabilities [A] at each stage of the choice, by a note's name.
+    reason: why the language model's favourite is not played; empty if it is.
+    behaviour: [A] the distribution that ``played`` was drawn from; None: the target.
     """
 
     played: int
     policy_target: Floats
     stages: dict[str, Floats]
+    reason: str = ""
+    behaviour: Floats | None = None
+
+    @property
+    def drawn_from(self) -> Floats:
+        """[A] the behaviour policy."""
+        return self.policy_target if self.behaviour is None else self.behaviour
 
 
 class RootPolicy:
@@ -91,6 +133,8 @@ class RootPolicy:
     def start(self, root: RootInput, rng: np.random.Generator) -> Root:
         """Return the prior and the bonus that the search starts with."""
         prior = mix_prior(root.policy, root.scores, self.settings.root)
+        if self.settings.loop_penalty:
+            prior = softmax(self._guard(root, prior, rng))
         if root.novelty is not None:
             return self._add_novelty(root, prior, root.novelty, rng)
         # Where no reward is expected, a loop is safer than the unknown.
@@ -102,15 +146,27 @@ class RootPolicy:
 
     def select(self, root: RootInput, search: SearchOutput, rng: np.random.Generator) -> Selection:
         """Draw a command from the visits in training, and else take the search's best."""
-        played = search.best
+        played, visits = search.best, search.visits
+        if self.settings.loop_penalty:  # else a high Q-value would keep the player in its loop
+            visits = visits.sum() * softmax(self._guard(root, visits + search.prior, rng))
+            played = int(visits.argmax())
         if self._samples(root):
-            shares = visit_policy(search.visits, self.settings.temperature)
+            shares = visit_policy(visits, self.settings.temperature)
             played = int(rng.choice(len(shares), p=shares))
-        stages = {}
-        if root.scores is not None:
-            llm_probs = softmax(root.scores, self.settings.root.temperature)
-            stages = {"llm_prior": llm_probs, "policy": root.policy, "mixed_prior": search.prior}
-        return Selection(played, search.policy, stages)
+        if root.scores is None:
+            return Selection(played, search.policy, {})
+        llm_probs = softmax(root.scores, self.settings.root.temperature)
+        stages = {"llm_prior": llm_probs, "policy": root.policy, "mixed_prior": search.prior}
+        reason = ""
+        if llm_probs[played] < llm_probs.max():
+            is_by_mix = search.prior[played] > search.prior[llm_probs.argmax()]
+            reason = "the mixed prior" if is_by_mix else "the tree's Q-values"
+        return Selection(played, search.policy, stages, reason)
+
+    def _guard(self, root: RootInput, weights: Floats, rng: np.random.Generator) -> Floats:
+        """Return the logits of ``weights`` less the loop penalty, with ties broken."""
+        logits = np.log(weights + 1e-30) - self.settings.loop_penalty * root.repeats
+        return _break_ties(logits, rng)
 
     def _samples(self, root: RootInput) -> bool:
         """Return whether the root explores by itself. The Gumbel search has its own noise."""
@@ -146,10 +202,77 @@ class RootPolicy:
         return self.settings.search.value_floor + VALUE_SHARE * abs(root.value)
 
 
+class ImprovedRoot(RootPolicy):
+    """Regularized policy improvement. Without trust and outside loops it plays the prior.
+
+        pi'(a) ~ p(a)^(w b_prior) exp((b_head A_head(a) + b_tree A_tree(a)) / (T s) - c n(a))
+
+    p is the prior, b and s are the ``Trust``, T is `improve.temperature`, c the `loop_penalty`
+    and n the repeats. The world model's policy acts only below the root.
+    """
+
+    def start(self, root: RootInput, rng: np.random.Generator) -> Root:
+        """Return the improved policy without the tree's term."""
+        logits = np.sum(list(self._logit_terms(root, 0.0).values()), axis=0)
+        return Root(softmax(_break_ties(logits, rng)))
+
+    def select(self, root: RootInput, search: SearchOutput, rng: np.random.Generator) -> Selection:
+        """Draw a command with a share of the advantages in training, and else take the best."""
+        terms = self._logit_terms(root, search.advantages)
+        logits = np.sum(list(terms.values()), axis=0)
+        policy = softmax(logits)
+        if root.explore:
+            gains = terms["advantage head"] + terms["tree"]
+            behaviour = softmax(logits - (1 - self.settings.improve.collect_power) * gains)
+            return Selection(int(rng.choice(len(policy), p=behaviour)), policy, {}, "", behaviour)
+        played = int(_break_ties(logits, rng).argmax())
+        if root.scores is None:
+            return Selection(played, policy, {"search_policy": policy})
+        llm_probs = softmax(root.scores, self.settings.root.temperature)
+        stages = {"llm_prior": llm_probs, "head_policy": search.prior, "search_policy": policy}
+        reason = ""
+        if llm_probs[played] < llm_probs.max():
+            reason = _list_gaps(terms, played, int(llm_probs.argmax()))
+        return Selection(played, policy, stages, reason)
+
+    def _logit_terms(self, root: RootInput, tree: Floats | float) -> dict[str, Floats]:
+        """Return the terms [A] of the improved policy's logits, given the ``tree``'s advantages."""
+        settings, trust = self.settings, root.trust
+        ones = np.ones(len(root.policy))
+        nats_per_reward = ones / (settings.improve.temperature * trust.spread)
+        return {
+            "prior": trust.prior * log_prior(root, settings),
+            "advantage head": trust.head * root.advantages * nats_per_reward,
+            "tree": trust.tree * tree * nats_per_reward,
+            "loop penalty": -settings.loop_penalty * root.repeats * ones,
+        }
+
+
+def log_prior(root: RootInput, settings: LatentSettings) -> Floats:
+    """Return w log p [A] with the prior's floor; zeros without a prior."""
+    if root.scores is None:
+        return np.zeros(len(root.policy))
+    check_scores(root.scores, len(root.policy))
+    llm_probs = softmax(root.scores, settings.root.temperature)
+    floored: Floats = np.log(np.maximum(llm_probs, settings.improve.prior_floor))
+    return settings.root.llm_prior_weight * floored
+
+
+def _break_ties(logits: Floats, rng: np.random.Generator) -> Floats:
+    return logits + TIE_NATS * rng.random(len(logits))
+
+
+def _list_gaps(terms: dict[str, Floats], played: int, favourite: int) -> str:
+    """Return by how many nats each term prefers ``played`` to the prior's ``favourite``."""
+    gaps = {name: term[played] - term[favourite] for name, term in terms.items()}
+    listed = [f"{name} {gap:+.1f}" for name, gap in gaps.items() if abs(gap) >= 0.05]
+    return f"{', '.join(listed)} nats" if listed else "a near tie"
+
+
 def make_root_policy(settings: LatentSettings) -> RootPolicy:
     """Build the root policy that the settings name."""
     if not settings.root_policy:
-        return RootPolicy(settings)
+        return ImprovedRoot(settings) if settings.improves else RootPolicy(settings)
     kind = load_object(settings.root_policy)
     if not (isinstance(kind, type) and issubclass(kind, RootPolicy)):
         raise ConfigError(

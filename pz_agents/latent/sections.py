@@ -1,4 +1,4 @@
-"""The settings' sections that select a method: `exploring`, `frontier` and `tasks`."""
+"""The settings' sections `exploring`, `frontier`, `tasks` and `improve`."""
 
 from __future__ import annotations
 
@@ -115,3 +115,35 @@ class TaskSettings(Settings):
 
     repeat_penalty: float = Field(default=0.0, allow_inf_nan=False)
     """A control: nats taken from the prior's score for each time that a command was played."""
+
+
+class ImproveSettings(Settings):
+    """How the root of `root.mode=improve` improves on its prior."""
+
+    temperature: float = Field(default=0.15, gt=0, allow_inf_nan=False)
+    """The advantage that is worth one nat, in standard deviations of the observed advantages."""
+
+    collect_power: float = Field(default=0.5, ge=0, allow_inf_nan=False)
+    """The factor on the advantages in training episodes, which sample their commands."""
+
+    prior_floor: float = Field(default=1e-4, gt=0, lt=1)
+    """The least probability that the prior gives a command."""
+
+    unguided_share: float = Field(default=0.05, ge=0, le=0.5)
+    """The least share of training episodes that ignore the prior. It grows to a half while the
+    others do no better. 0: there are none, and the prior keeps its weight."""
+
+    head: bool = True
+    """Whether the root may follow the advantage head."""
+
+    tree: bool = True
+    """Whether the root may follow the Q-values of MCTS."""
+
+    gae_lambda: float = Field(default=0.8, ge=0, le=1)
+    """GAE's lambda for the observed advantages."""
+
+    window: int = Field(default=4096, ge=1)
+    """The heads and the trust are fitted to the episodes of so many recent turns."""
+
+    width: int = Field(default=128, ge=16, le=1024)
+    """Wider hidden states and vectors are projected to this width."""

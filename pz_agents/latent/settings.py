@@ -12,7 +12,12 @@ from pz_agents._legacy.run_settings import (
     flatten_loss_section,
 )
 from pz_agents.acting.settings import PlaySettings
-from pz_agents.latent.sections import ExploringSettings, FrontierSettings, TaskSettings
+from pz_agents.latent.sections import (
+    ExploringSettings,
+    FrontierSettings,
+    ImproveSettings,
+    TaskSettings,
+)
 from pz_agents.search.mcts import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
 from pz_agents.worldmodel.encoders import READERS, EncoderSpec
@@ -63,8 +68,10 @@ class LatentSettings(PlaySettings):
     reader: str = "ngrams"
     """How states are read: as bags of hashed `ngrams`, or as `tokens` with their lines and columns,
     by the planner's reader. `tokens` runs on the CPU. `sentences`: by the mean of a
-    `text_encoder`'s tokens, without pz's hashes of the state. `path/file.py:Name`: by an `Encoder`
-    of yours."""
+    `text_encoder`'s tokens, without pz's hashes of the state. `hidden`: by the hidden states of
+    PriorZero's local model; as `sentences` if a `text_encoder` is named, and as `ngrams` if there
+    is no such model or its weight is 0.
+    `path/file.py:Name`: by an `Encoder` of yours."""
 
     device: str = "auto"
     """Where the world model learns and is searched: `cpu`, `cuda`, or one GPU such as `cuda:1`.
@@ -88,6 +95,13 @@ class LatentSettings(PlaySettings):
     root: PriorSettings = PriorSettings()
     """The prior and the noise at the search's root."""
 
+    improve: ImproveSettings = ImproveSettings()
+    """The root of `root.mode=improve`."""
+
+    loop_penalty: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
+    """Nats that a command loses at the root, for each time that the episode has played it after the
+    same observation without a gain. Above 0, the root also breaks ties at random."""
+
     root_policy: str = ""
     """Your subclass of `RootPolicy`, as `path/file.py:Name`; empty: that of `root.mode`."""
 
@@ -105,7 +119,7 @@ class LatentSettings(PlaySettings):
 
     @pydantic.model_validator(mode="after")
     def _check_tasks(self) -> Self:
-        for name in ("exploring", "frontier", "search", "branching", "root_policy"):
+        for name in ("exploring", "frontier", "search", "branching", "root_policy", "loop_penalty"):
             if self.tasks and getattr(self, name) != LatentSettings.model_fields[name].default:
                 raise ConfigError(
                     f"`{name}` has no effect with `tasks`, which has its own search: see "
@@ -120,9 +134,35 @@ class LatentSettings(PlaySettings):
 
     @pydantic.model_validator(mode="after")
     def _check_exploring(self) -> Self:
+        if self.loop_penalty and (self.exploring or self.frontier):
+            raise ConfigError(
+                "`exploring` and `frontier` count loops themselves; set loop_penalty=0"
+            )
         if self.exploring and self.frontier:
             raise ConfigError("`exploring` and `frontier` are two ways to collect; leave one out")
         return self
+
+    @pydantic.model_validator(mode="after")
+    def _check_improve(self) -> Self:
+        if not self.improves:
+            if needing := self._needing_improve():
+                raise ConfigError(
+                    f"{needing[0]} needs root.mode=improve, and that is {self.root.mode}. For a "
+                    "control without the prior, set root.llm_prior_weight=0"
+                )
+            return self
+        for name in ("exploring", "frontier", "tasks", "overlap", "off_policy"):
+            if getattr(self, name, None):
+                raise ConfigError(f"root.mode=improve cannot go with `{name}`; leave one out")
+        return self
+
+    def _needing_improve(self) -> list[str]:
+        """Return the given settings that work only with `root.mode=improve`."""
+        needing = {
+            "reader=hidden": self.reader == "hidden",
+            "`improve`": self.improve != ImproveSettings(),
+        }
+        return [name for name, is_set in needing.items() if is_set]
 
     @pydantic.model_validator(mode="after")
     def _check_reader(self) -> Self:
@@ -150,7 +190,21 @@ class LatentSettings(PlaySettings):
     @property
     def encoder(self) -> EncoderSpec:
         """The encoder that the settings select."""
-        return EncoderSpec(self.reader, self.text_encoder, self.network.text_width)
+        reader = self.reader
+        if reader == "hidden" and self.text_encoder:
+            reader = "sentences"
+        elif reader == "hidden" and not (self._has_local_model and self.root.llm_prior_weight):
+            reader = "ngrams"
+        return EncoderSpec(reader, self.text_encoder, self.network.text_width, self.improve.width)
+
+    @property
+    def improves(self) -> bool:
+        """Whether the root improves on its prior, in place of mixing it with the policy."""
+        return self.root.mode == "improve"
+
+    @property
+    def _has_local_model(self) -> bool:
+        return False
 
     @property
     def games(self) -> tuple[str, ...]:

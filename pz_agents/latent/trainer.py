@@ -121,6 +121,7 @@ class LatentTrainer(CollectingTrainer):
         """Add the episodes to the replay, take the updates that are due and return the metrics."""
         metrics = self._store(step) if self.played else {}
         metrics |= self._update(step)
+        self.method.after_step(self.replay)
         self._remember_order()
         return {**self.counters, **metrics}
 
@@ -137,6 +138,7 @@ class LatentTrainer(CollectingTrainer):
             mixed=self.searches_with_prior,
             eval_metrics=self.settings.eval_metrics,
             lone_prior=self.lone_prior,
+            needs_prior=self.settings.improves,
         )
         self._remember_order()
         return metrics, score
@@ -179,7 +181,8 @@ class LatentTrainer(CollectingTrainer):
         segments = list(map(make_segment, whole))
         if self.prior is not None:
             self.counters["failed_priors"] += sum(episode.failed_priors for episode in whole)
-        for segment in self.delayed.push(self.alter(segments) if self.alter else segments):
+        segments = self.method.add_targets(self.alter(segments) if self.alter else segments, whole)
+        for segment in self.delayed.push(segments):
             self.replay.add(segment)
             self.schedule.add_turns(len(segment.actions))
         return metrics | self.method.after_collection(self._played, self.learner)

@@ -5,6 +5,11 @@
 
 s_a is the mean or the sum of the log-probs of command a's tokens. Unlike with ``choose=whole``, the
 algorithm's loss stays over the whole vocabulary. Both terms come from one pass over a trie.
+
+Rows with a ``ReplyTarget`` take the policy gradient on whole replies too, with r = pi / pi_old:
+
+    loss  = the algorithm's loss + weight * SFT + rft_weight * RFT
+    RFT   = -mean_states min(r A, clip(r, 1 - clip, 1 + clip) A)
 """
 
 from __future__ import annotations
@@ -20,9 +25,9 @@ from numpy.typing import NDArray
 from torch import Tensor
 from torch.nn.utils.rnn import pad_sequence
 
-from pz_agents.algorithms.losses import Loss, Totals, soft_cross_entropy
+from pz_agents.algorithms.losses import Loss, Totals, clipped_policy_loss, soft_cross_entropy
 from pz_agents.algorithms.rows import TrainRow
-from pz_agents.algorithms.targets import CommandTarget, TaughtRow, add_targets
+from pz_agents.algorithms.targets import CommandTarget, ReplyTarget, Target, TaughtRow, add_targets
 from pz_agents.learner.logits import pick_in_chunks
 from pz_agents.learner.policy import MicroBatch, PolicyUpdater, StepRows, at_mask
 from pz_agents.learner.whole_choice import tree_row
@@ -33,13 +38,21 @@ from pz_agents.types import Ids
 if TYPE_CHECKING:
     from pz_agents.learner.sharding import Shards
 
+MAX_REPLY_LOG_RATIO = 1.0
+"""The clip leaves a negative advantage's ratio unbounded, and a whole reply's can be huge."""
+
 
 class Imitation(NamedTuple):
-    """The weight of SFT, and how the log-probs of a command's tokens become its logit."""
+    """The weight of SFT, and how the log-probs of a command's tokens become its logit.
+
+    ``rft_weight`` and ``clip`` are for rows with a ``ReplyTarget``.
+    """
 
     weight: float
     reduction: Literal["mean", "sum"]
     temperature: float
+    rft_weight: float = 0.0
+    clip: float = math.inf
 
 
 def add_imitation(
@@ -51,6 +64,11 @@ def add_imitation(
     """
     with np.errstate(divide="ignore"):
         target = CommandTarget(np.log([] if shares is None else shares).astype(np.float32))
+    return add_commands(row, start, commands, target)
+
+
+def add_commands(row: TrainRow, start: int, commands: Sequence[Ids], target: Target) -> TrainRow:
+    """Return ``row`` with ``commands`` after ``start`` tokens, and their ``target``."""
     choices = tuple(tuple(ids.tolist()) for ids in commands)
     return add_targets(replace(row, choices=((start, choices),)), ((start, target),), False)
 
@@ -65,7 +83,7 @@ class ImitatingUpdater(PolicyUpdater):
         imitation: Imitation,
         shards: Shards | None = None,
     ) -> None:
-        if imitation.weight:  # rows are batched as tries, with room for their commands
+        if imitation.weight or imitation.rft_weight:  # tries need room for their commands
             settings = settings.model_copy(update={"choose": "whole"})
         super().__init__(module, settings, shards=shards)
         self._imitation = imitation
@@ -78,8 +96,13 @@ class ImitatingUpdater(PolicyUpdater):
         if tokens is None:
             return Loss(loss, metrics)
         states = len(_with_targets(step.rows, step.indices))
-        sft = _imitate(_with_targets(step.rows, indices), tokens, self._imitation, states)
-        return Loss(loss + self._imitation.weight * sft["sft_loss"], {**metrics, **sft})
+        rows, imitation = _with_targets(step.rows, indices), self._imitation
+        if isinstance(rows[0].targets[0][1], ReplyTarget):
+            terms = _improve(rows, tokens, imitation, states)
+            loss = loss + imitation.rft_weight * terms["rft_loss"]
+        else:
+            terms = _imitate(rows, tokens, imitation, states)
+        return Loss(loss + imitation.weight * terms["sft_loss"], {**metrics, **terms})
 
     def cut(self, step: StepRows, tokens: int) -> None:
         """Cut long rows; one without a sampled token stays if it keeps its commands."""
@@ -134,6 +157,39 @@ def _with_targets(rows: Sequence[TrainRow], indices: NDArray[np.intp]) -> list[T
     return [row for row in chosen if isinstance(row, TaughtRow) and row.choices]
 
 
+def _reduce_tokens(rows: Sequence[TaughtRow], tokens: Tensor) -> tuple[Tensor, Tensor, list[int]]:
+    """Return the sum and the mean of each command's log-probs, and each row's count of commands."""
+    lists = [row.choices[0][1] for row in rows]
+    lengths = torch.tensor(
+        [len(ids) for commands in lists for ids in commands], device=tokens.device
+    )
+    sums = tokens.new_zeros(len(lengths)).index_add(0, torch.repeat_interleave(lengths), tokens)
+    return sums, sums / lengths, list(map(len, lists))
+
+
+def _improve(
+    rows: Sequence[TaughtRow], tokens: Tensor, imitation: Imitation, states: int
+) -> dict[str, Tensor]:
+    """Return these rows' share of SFT and RFT on whole replies, over ``states`` states."""
+    sums, means, counts = _reduce_tokens(rows, tokens)
+    scores = means if imitation.reduction == "mean" else sums
+    columns = []
+    for row, new, score in zip(
+        rows, torch.split(sums, counts), torch.split(scores, counts), strict=True
+    ):
+        target = row.targets[0][1]
+        assert isinstance(target, ReplyTarget)
+        shares, advantages, old = (torch.from_numpy(part).to(tokens.device) for part in target[:3])
+        if target.is_listed:
+            new, old = ((logits / imitation.temperature).log_softmax(0) for logits in (score, old))
+        columns.append((shares, advantages, old, new))
+    shares, advantages, old, new = map(torch.cat, zip(*columns, strict=True))
+    old = torch.where(old.isnan(), new.detach(), old)
+    ratios = (new - old).clamp(max=MAX_REPLY_LOG_RATIO).exp()
+    rft = clipped_policy_loss(ratios, advantages, advantages != 0, imitation.clip, imitation.clip)
+    return {"sft_loss": -(shares * new).sum() / states, "rft_loss": rft.sum() / states}
+
+
 def _imitate(
     rows: Sequence[TaughtRow], tokens: Tensor, imitation: Imitation, states: int
 ) -> dict[str, Tensor]:
@@ -141,10 +197,8 @@ def _imitate(
 
     ``tokens`` [E] are the log-probs of all their commands' tokens, in order.
     """
-    lists, device = [row.choices[0][1] for row in rows], tokens.device
-    lengths = torch.tensor([len(ids) for commands in lists for ids in commands], device=device)
-    sums = tokens.new_zeros(len(lengths)).index_add(0, torch.repeat_interleave(lengths), tokens)
-    means, counts = sums / lengths, [len(commands) for commands in lists]
+    device = tokens.device
+    sums, means, counts = _reduce_tokens(rows, tokens)
     logits = (means if imitation.reduction == "mean" else sums) / imitation.temperature
     text_loss, scores, targets = tokens.new_zeros(()), [], []
     for row, mean, logit in zip(

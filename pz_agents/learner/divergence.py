@@ -23,6 +23,7 @@ from pz_agents.algorithms.rows import TrainRow
 from pz_agents.algorithms.targets import (
     IMPOSSIBLE,
     CommandTarget,
+    ReplyTarget,
     Target,
     TaughtRow,
     TokenTarget,
@@ -139,10 +140,12 @@ def pack_targets(rows: Sequence[TrainRow]) -> dict[str, NDArray[Any]]:
 def unpack_targets(rows: Sequence[TrainRow], arrays: dict[str, NDArray[Any]]) -> list[TrainRow]:
     """Return ``rows`` with what ``pack_targets`` put into ``arrays``, and take that out of them."""
     targets: list[list[tuple[int, Target]]] = [[] for _ in rows]
+    kinds: dict[int, Any] = {
+        len(kind._fields): kind for kind in (CommandTarget, TokenTarget, ReplyTarget)
+    }
     index = arrays.pop(_PACKED, np.empty((0, 4), np.int64))
     for turn, (number, start, count) in enumerate(index[:, :3].tolist()):
         parts = [arrays.pop(f"{_PACKED}.{turn}.{n}") for n in range(count)]
-        target = CommandTarget(*parts) if count == 1 else TokenTarget(*parts)
-        targets[number].append((start, target))
+        targets[number].append((start, kinds[count](*parts)))
     pairs, is_reverse = zip(rows, targets, strict=True), bool(index[:, 3].any())
     return [add_targets(row, tuple(own), is_reverse) for row, own in pairs]

@@ -4,16 +4,19 @@ loss = sft_weight SFT + rft_weight RFT + kl KL, each a mean over the whole optim
 the cross-entropy between the visit shares and the prior over all of a state's commands. RFT is the
 policy gradient on the played command and the thoughts before it. KL is the k3 estimate to the
 starting model on the same tokens. ``rows.py`` makes the rows, and ``PolicyUpdater`` does the rest.
+With `critic=heads`, SFT and RFT are on whole replies; see ``learner/command_imitation.py``.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
 import numpy as np
+from numpy.typing import NDArray
 
 from pz_agents._legacy.checkpoints import upgrade_priorzero_state
 from pz_agents.algorithms.losses import (
@@ -25,16 +28,18 @@ from pz_agents.algorithms.losses import (
     policy_gradient_loss,
     ratio,
 )
+from pz_agents.algorithms.rows import TrainRow
 from pz_agents.errors import ModelError
 from pz_agents.learner.batching import Step
 from pz_agents.learner.command_imitation import ImitatingUpdater, Imitation
 from pz_agents.models import untrainable
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.priorzero.prior import Decision
-from pz_agents.priorzero.rows import make_rows
+from pz_agents.priorzero.rows import make_reply_row, make_rows
 from pz_agents.priorzero.settings import (
     LanguageLearnerSettings,
 )
+from pz_agents.priorzero.targets import ReplyExample
 from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.training.schedules import Schedule
 from pz_agents.training.settings import TrainSettings
@@ -72,7 +77,8 @@ def rft_loss(tokens: Tokens, settings: LanguageLearnerSettings) -> Loss:
         rft = mean(clipped_policy_loss(ratios, advantages, mask, settings.clip, settings.clip))
     else:
         rft = mean(policy_gradient_loss(tokens.log_probs, advantages, mask))
-    metrics = {"rft_loss": rft, "ratio": mean(ratios)} if settings.rft_weight else {}
+    is_per_token = settings.rft_weight and settings.critic != "heads"
+    metrics = {"rft_loss": rft, "ratio": mean(ratios)} if is_per_token else {}
     if tokens.reference_log_probs is not None:
         metrics["kl"] = mean(kl_estimate(tokens.log_probs, tokens.reference_log_probs, mask))
     return Loss(settings.rft_weight * rft + settings.kl * metrics.get("kl", 0.0), metrics)
@@ -114,10 +120,13 @@ class LanguageLearner(ImitatingUpdater):
             raise ModelError(f"{untrainable(model.name)}, or train the world model alone")
         training = training or TrainSettings(env="", steps=1, seed=seed, **settings.for_updater())
         imitation = Imitation(settings.sft_weight, reduction, temperature)
+        if settings.critic == "heads":
+            clip = settings.clip if settings.rft == "clipped" else math.inf
+            imitation = imitation._replace(rft_weight=settings.rft_weight, clip=clip)
         super().__init__(model.network, training, imitation, shards)
         self.model, self.options, self._seed = model, settings, seed
         self.loss = partial(rft_loss, settings=settings)
-        self._recomputes_old = settings.rft == "clipped"
+        self._recomputes_old = settings.rft == "clipped" and settings.critic != "heads"
         if last := settings.cosine_updates:
             self.schedule = Schedule("cosine", settings.warmup_updates, last, _LOWEST_RATE)
         for group in self.optimizer.param_groups:
@@ -140,9 +149,23 @@ class LanguageLearner(ImitatingUpdater):
         """
         if not decisions:
             return {}
-        began = self.updates
         random = generator(self._seed, "language", self.updates + self.skipped)
-        rows, minibatches = make_rows(decisions, self.options, random)
+        logged = self._learn_rows(*make_rows(decisions, self.options, random))
+        if self.options.format_weight:
+            logged["llm_format"] = float(np.mean([turn.well_formed for turn in decisions]))
+        return logged
+
+    def learn_replies(self, batches: Sequence[Sequence[ReplyExample]]) -> dict[str, float]:
+        """Take one optimizer step on each batch, and return the metrics of ``learn``."""
+        has_kl = self.options.kl > 0
+        rows = [make_reply_row(example, has_kl=has_kl) for batch in batches for example in batch]
+        ends = np.cumsum(list(map(len, batches)))
+        return self._learn_rows(rows, np.split(np.arange(len(rows)), ends[:-1])) if rows else {}
+
+    def _learn_rows(
+        self, rows: Sequence[TrainRow], minibatches: Sequence[NDArray[np.intp]]
+    ) -> dict[str, float]:
+        began = self.updates
         step = self.step_rows(rows, minibatches=minibatches)
         metrics = self.step_metrics(self.take(step, count_empty=True))
         if self.updates > began:
@@ -150,8 +173,6 @@ class LanguageLearner(ImitatingUpdater):
         logged = {
             f"llm_{shown}": metrics[name] for name, shown in _LOGGED.items() if name in metrics
         }
-        if self.options.format_weight:
-            logged["llm_format"] = float(np.mean([turn.well_formed for turn in decisions]))
         return {**logged, "llm_updates": self.updates}
 
     def measure(self, batch: MicroBatch) -> Tensor:

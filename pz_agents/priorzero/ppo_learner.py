@@ -135,6 +135,7 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
         metrics |= {
             "rollouts": self.rollouts,
             "updates": self._learner.updates,
+            "tried_turns": self._trials.turns,
             "unfit_states": self._unfit,
         }
         if self._critic:
@@ -149,6 +150,7 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
         state: dict[str, Any] = {
             "rollouts": self.rollouts,
             "unfit": self._unfit,
+            "tried_turns": self._trials.turns,
             "policy": self._learner.checkpoint(into),
         }
         state["policy"]["trained"] = omit_saved(state["policy"]["trained"], into / "model")
@@ -167,6 +169,7 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
         if self._critic:
             self._critic.load(source, state["critic"])
         self.rollouts, self._unfit = state["rollouts"], state["unfit"]
+        self._trials.turns = state.get("tried_turns", 0)
         self._trained.version = self._learner.updates
 
     def close(self) -> None:
@@ -181,7 +184,9 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
         prior, states, visits = self._trials.prior, [], []
         for place, (segment, turn) in enumerate(memory.draw(settings.groups_per_step, random)):
             moment = memory.moment(segment, turn, settings.guide.history)
-            target = compute_target(self._target, memory, segment, turn)
+            target = np.zeros(0)  # a state whose commands were sampled shows none
+            if moment.commands:
+                target = compute_target(self._target, memory, segment, turn)
             try:
                 text, ids = prior.prompt(moment)
                 if settings.sft_weight and target.any():
@@ -207,6 +212,7 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
                     seeds=tuple(seeds),
                     replies=prior.replies(moment),
                     shares=tuple(target.tolist()),
+                    moment=moment,
                 )
             )
         return Rollout(states, visits)

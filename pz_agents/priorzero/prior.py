@@ -21,6 +21,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, NamedTuple, TypeVar, cast
 
 import numpy as np
@@ -118,6 +119,9 @@ class LanguagePrior:
     It plays with whatever weights the model has now. A plain score is remembered until they change:
     text games come back to their states.
     """
+
+    _batch_scorer: Callable[..., list[list[LogProbs]]] | None = None
+    """Scores in place of the model while ``hidden_prior.py`` wants the states of the same pass."""
 
     def __init__(self, model: LanguageModel, settings: LanguageSettings) -> None:
         use_old_judge(self)
@@ -307,7 +311,8 @@ class LanguagePrior:
             prefix = self._scored_prefix(prompt, reply)
             if (key := _state_key(prefix, commands)) not in self._remembered:
                 missing[key] = (prefix, self.candidates(commands))
-        answers = score_batch(self.model, list(missing.values()))
+        score = self._batch_scorer or partial(score_batch, self.model)
+        answers = score(list(missing.values()))
         for key, log_probs in zip(missing, answers, strict=True):
             self._remember(key, log_probs)
 
@@ -519,7 +524,7 @@ class OwnPromptPrior(LanguagePrior):
 
     def __init__(self, model: LanguageModel, settings: LanguageSettings) -> None:
         super().__init__(model, settings)
-        self.writer = OwnPrompt(model, settings.model)
+        self.writer = OwnPrompt(model, settings.model, settings.template)
 
     def prefix(self, moment: PriorInput) -> Ids:
         """Return the ids of the episode's conversation so far; see ``LanguagePrior``."""

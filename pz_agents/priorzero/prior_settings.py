@@ -57,16 +57,19 @@ class LanguageSettings(Settings):
     reads only what is new. 13 suits a history of 25."""
     list_commands: bool = True
     """Whether prompts of ``score``, ``reason`` and ranked lists show the admissible commands."""
-    propose: Literal["auto", "blanks", "always", "never"] = "auto"
+    propose: Literal["auto", "blanks", "always", "never", "sample"] = "auto"
     """When the model writes commands that join the admissible ones at the root. ``auto``: in a
     state that has none. ``blanks``: also, with the tree search, to fill in a command's blank, such
-    as WebShop's query. The planner takes no proposals."""
+    as WebShop's query. ``sample``, for `root.mode=improve`: as ``auto``, but anew in every turn,
+    with the greedy reply and the thoughts. The planner takes no proposals."""
     proposals: int = Field(default=8, ge=1, le=256)
     """Commands that the model is asked for at a time: as one ranked list with the kinds
     ``generate`` and ``rank``, and else as so many samples."""
     keep_replies: bool | None = None
     """Keep a served model's replies in pz's cache, and reuse them in every run that sends the same
     request. None: only with the kind ``rank``."""
+    template: str | None = None
+    """The prompt template of the kind ``own``, such as `brief`; None: the model's own."""
 
     @property
     def reasoning(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,13 +21,15 @@ from pz_agents.policy_records.play import write_play_record
 from pz_agents.priorzero.engine_probe import EngineProbe
 from pz_agents.priorzero.language import LanguageLearner
 from pz_agents.priorzero.model_files import FOLDER
-from pz_agents.priorzero.prior import Decision, OwnPromptPrior
+from pz_agents.priorzero.phases import plan_updates
+from pz_agents.priorzero.prior import OwnPromptPrior
 from pz_agents.priorzero.replay_view import ReplayView
 from pz_agents.priorzero.settings import (
     GuidedSettings,
     PriorZeroSettings,
 )
-from pz_agents.priorzero.targets import load_target, make_decisions
+from pz_agents.priorzero.targets import ReplyExample, load_target, make_decisions, make_examples
+from pz_agents.training.schedules import Schedule
 from pz_agents.training.weights_once import clone_tree
 from pz_agents.worldmodel.learner import WorldModelLearner
 
@@ -58,6 +61,11 @@ class PriorTrainer:
             self.model.autocast = autocast_type(precision, network.device, network)
         self.prior = settings.prior(self.model)
         self.asked = settings.root.mode != "off"
+
+    @cached_property
+    def local_model(self) -> LanguageModel:
+        """The model in this process, for its hidden states; beside engines, a further copy."""
+        return load_model(self.source) if self.engines else self.model
 
     def draw_examples(
         self,
@@ -119,6 +127,7 @@ class UpdatedPriorTrainer(PriorTrainer):
             raise ModelError(f"{untrainable(model.name)}, or freeze it with wm_llm_ratio=1")
         self._target = load_target(settings.targets)
         self._trained, self._factory = model, factory
+        self.local_model = model
         self._updaters = factory(settings, model)
         self._learner = self._updaters[0]
         model.autocast = self._learner.autocast
@@ -128,7 +137,7 @@ class UpdatedPriorTrainer(PriorTrainer):
         if team is not None:
             team.build(self._factory, self.settings, self.source, self._updaters)
         self._publisher = Publisher(self._learner, team, self.engines, None)
-        self._learner.plays = self._publisher.needs_copy
+        self._learner.plays = self._publisher.needs_copy or self.settings.reads_hidden_states
 
     def publish(self) -> dict[str, float]:
         """Give the engines the learner's weights."""
@@ -155,20 +164,34 @@ class SearchPriorTrainer(UpdatedPriorTrainer):
         updates: int,
         world: WorldModelLearner,
         random: np.random.Generator,
-    ) -> list[Decision]:
+    ) -> list[Any]:
         """Draw the decisions of ``updates`` optimizer steps; for new tasks, by episodes."""
+        if self.settings.learns_on_policy:
+            return self._split_new_turns(memory, updates)
         settings = self._learner.options
         draw = memory.draw_episodes if self.settings.tasks else memory.draw
         drawn = draw(updates * settings.batch, random)
         estimates = world if settings.critic == "world_model" else None
         return make_decisions(memory, drawn, self._writer, estimates, self._target)
 
-    def learn(self, examples: list[Decision]) -> dict[str, float]:
-        """Learn from the decisions; returns what to log."""
+    def _split_new_turns(self, memory: ReplayView, updates: int) -> list[list[ReplyExample]]:
+        """Return up to ``updates`` batches of whole episodes, whose turns share their prompts."""
+        episodes = memory.episodes()
+        batches: list[list[ReplyExample]] = [[] for _ in range(updates)]
+        for number, segment in enumerate(episodes):
+            batches[number % updates] += make_examples(memory, segment, self._writer, self._target)
+        return [batch for batch in batches if batch]
+
+    def learn(self, examples: list[Any]) -> dict[str, float]:
+        """Learn from what ``draw_examples`` returned; returns what to log."""
+        if not examples:
+            return {}
         with self._updating():
-            metrics = self._learner.learn(examples)
-            if self.engines and examples:
-                last = examples[-1]
+            if self.settings.learns_on_policy:
+                metrics, last = self._learner.learn_replies(examples), examples[-1][-1]
+            else:
+                metrics, last = self._learner.learn(examples), examples[-1]
+            if self.engines:
                 ids = np.append(last.prefix_ids, last.candidates[last.played])
                 self._probe = EngineProbe(self._learner, ids, self.settings.engines)
         return {f"train/{name}": value for name, value in metrics.items()}
@@ -203,4 +226,7 @@ def make_learners(
         training=settings.training(),
         shards=shards,
     )
+    if settings.language_learner.linear_decay:
+        updates = sum(due.language for due in plan_updates(settings))
+        learner.schedule = Schedule("linear", settings.language_learner.warmup_updates, updates)
     return [learner]

@@ -334,7 +334,7 @@ def make_proposer(
     prior: object, memory: Memory, run: LatentSettings, *, is_shared: bool
 ) -> Proposer | None:
     """Return a ``Proposer``; None where there is no prior that writes and may propose."""
-    if not isinstance(prior, LanguagePrior) or prior.settings.propose == "never":
+    if not isinstance(prior, LanguagePrior) or prior.settings.propose in ("never", "sample"):
         return None
     return Proposer(prior, memory, run, is_shared=is_shared)
 

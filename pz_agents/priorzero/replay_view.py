@@ -36,13 +36,18 @@ class ReplayView:
         chosen = total - pool + random.choice(pool, size=count, replace=count > pool)
         return [(segments[owner], turn) for owner, turn in self._replay.locate(chosen)]
 
-    def draw_episodes(self, count: int, random: np.random.Generator) -> list[tuple[Segment, int]]:
-        """Return ``count`` turns of drawn episodes, in their order; the last episode is cut."""
-        total, segments = len(self._replay), self._replay.segments
+    def episodes(self) -> list[Segment]:
+        """Return the episodes that can be drawn, oldest first."""
+        total = len(self._replay)
         if not total:
             return []
         [(first, _)] = self._replay.locate(np.array([total - min(self._newest or total, total)]))
-        order = first + random.permutation(len(segments) - first)
+        return list(self._replay.segments)[first:]
+
+    def draw_episodes(self, count: int, random: np.random.Generator) -> list[tuple[Segment, int]]:
+        """Return ``count`` turns of drawn episodes, in their order; the last episode is cut."""
+        segments = self.episodes()
+        order = random.permutation(len(segments))
         turns = ((segments[n], turn) for n in order for turn in range(len(segments[n].actions)))
         return list(islice(cycle(turns), count))
 
@@ -58,7 +63,7 @@ class ReplayView:
         return PriorInput(
             self._observation(segment, turn),
             segment.origin.instruction,
-            self.strings(segment.lists[turn]),
+            self._listed(segment, turn),
             tuple(
                 (
                     self._observation(segment, past),
@@ -68,13 +73,18 @@ class ReplayView:
                 for past in shown
             ),
             turn=turn,
-            past_lists=tuple(self.strings(segment.lists[past]) for past in shown),
+            past_lists=tuple(self._listed(segment, past) for past in shown),
             game=segment.origin.game,
         )
 
     def strings(self, numbers: Sequence[int]) -> tuple[str, ...]:
         """Return the texts of these numbers."""
         return tuple(map(self.texts.string, numbers))
+
+    def _listed(self, segment: Segment, turn: int) -> tuple[str, ...]:
+        """Return the commands that the model was shown: none where it sampled them."""
+        is_sampled = len(segment.search_at(turn).reply_lengths) > 0
+        return () if is_sampled else self.strings(segment.lists[turn])
 
     def _observation(self, segment: Segment, turn: int) -> str:
         """Return what the environment said before a turn."""

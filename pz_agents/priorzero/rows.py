@@ -9,10 +9,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from pz_agents.algorithms.rows import TrainRow
-from pz_agents.learner.command_imitation import add_imitation
+from pz_agents.learner.command_imitation import add_commands, add_imitation
 from pz_agents.priorzero.advantages import normalised
 from pz_agents.priorzero.prior import Decision
 from pz_agents.priorzero.settings import LanguageLearnerSettings
+from pz_agents.priorzero.targets import ReplyExample
 from pz_agents.search.mcts import visit_policy
 from pz_agents.types import _UNSCORED, Ids, shared_length
 
@@ -43,6 +44,14 @@ def make_rows(
 def make_visits_row(decision: Decision) -> TrainRow:
     """Return a row that only imitates a decision's visits."""
     return _add_visits(plain_row(decision.prefix_ids, len(decision.prefix_ids)), decision, 1.0)
+
+
+def make_reply_row(example: ReplyExample, *, has_kl: bool) -> TrainRow:
+    """Return the row of an example. Only the KL reads the played reply's tokens one by one."""
+    ids, start = example.prefix_ids, len(example.prefix_ids)
+    row = plain_row(np.append(ids, example.candidates[example.played]) if has_kl else ids, start)
+    row.advantages[:] = 0.0
+    return add_commands(row, start, example.candidates, example.target)
 
 
 def _make_row(decision: Decision, settings: LanguageLearnerSettings) -> TrainRow:

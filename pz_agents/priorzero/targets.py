@@ -11,16 +11,24 @@ from typing import NamedTuple
 
 import numpy as np
 
+from pz_agents.acting.root_prior import PriorInput
+from pz_agents.algorithms.targets import ReplyTarget
 from pz_agents.errors import ModelError
 from pz_agents.priorzero.advantages import estimate_advantages
 from pz_agents.priorzero.prior import Decision, LanguagePrior
+from pz_agents.priorzero.prior_settings import SCORING
 from pz_agents.priorzero.replay_view import ReplayView
-from pz_agents.search.tree import Floats
+from pz_agents.search.mcts import softmax
+from pz_agents.search.tree import Floats, Integers
+from pz_agents.types import Ids
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.search_records import SearchRecord
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError
+
+MIN_SHARE, MAX_COMMANDS = 0.003, 12
+"""To save time, an example has only the likeliest commands of the prior and of the target."""
 
 
 class StoredTurn(NamedTuple):
@@ -43,7 +51,7 @@ TargetFunction = Callable[[StoredTurn], Floats]
 
 
 def policy_target(turn: StoredTurn) -> Floats:
-    """Return the world model's own target: the visits, or with `exploring` the graph's policy."""
+    """Return the world model's own target: the visits, the graph's or the improved policy."""
     return turn.policy_target
 
 
@@ -122,10 +130,11 @@ def make_decisions(
                 else estimate_advantages(world, segment, replay.texts)
             )
         moment = replay.moment(segment, turn, prior.settings.history)
-        prefix = segment.origin.prefixes[turn] if segment.origin.prefixes else None
+        if not moment.commands:  # sampled replies are learned by `make_examples` only
+            continue
         try:
             decision = prior.decision(
-                prior.prefix(moment) if prefix is None else prefix,
+                _find_prefix(segment, turn, moment, prior),
                 prior.replies(moment),
                 compute_target(target, replay, segment, turn),
                 segment.played_at(turn),
@@ -137,3 +146,63 @@ def make_decisions(
             # No prompt fits, which was counted when the turn was played.
             continue
     return decisions
+
+
+class ReplyExample(NamedTuple):
+    """A turn's prompt, K whole replies, the index of a played one, and their target."""
+
+    prefix_ids: Ids
+    candidates: Sequence[Ids]
+    played: int
+    target: ReplyTarget
+
+
+def make_examples(
+    replay: ReplayView, segment: Segment, prior: LanguagePrior, target: TargetFunction
+) -> list[ReplyExample]:
+    """Return the turns of an episode that had a choice, with the value head's advantages."""
+    examples = []
+    for turn, search in enumerate(segment.searches):
+        if len(search.llm_scores) < 2:
+            continue
+        moment = replay.moment(segment, turn, prior.settings.history)
+        weights = compute_target(target, replay, segment, turn)
+        played = segment.played_at(turn)
+        if moment.commands:
+            prefix = _find_prefix(segment, turn, moment, prior)
+            commands = _select_commands(search.llm_scores, weights, played)
+            listed = prior.candidates(prior.replies(moment))
+            replies = [listed[command] for command in commands]
+            old_scores = search.llm_scores[commands]
+            if prior.settings.kind not in SCORING:
+                old_scores = np.full(len(commands), np.nan)
+        else:
+            prefix = prior._request_proposal(moment).prompt_ids
+            commands, old_scores = search.reply_commands, search.reply_log_probs
+            replies = np.split(search.reply_ids, search.reply_lengths.cumsum()[:-1])
+        # Replies with the same command share its weight and its advantage.
+        portions = 1 / np.bincount(commands)[commands]
+        shares = portions * weights[commands]
+        is_played = commands == played
+        reply_target = ReplyTarget(
+            shares=(shares / (shares.sum() or 1.0)).astype(np.float32),
+            advantages=(portions * is_played * segment.advantages[turn]).astype(np.float32),
+            old_scores=old_scores.astype(np.float32),
+            is_listed=np.array(bool(moment.commands)),
+        )
+        examples.append(ReplyExample(prefix, replies, int(is_played.argmax()), reply_target))
+    return examples
+
+
+def _select_commands(scores: Floats, weights: Floats, played: int) -> Integers:
+    """Return the indices of the commands that matter: at least two, and the played one."""
+    shares = np.maximum(softmax(scores), weights)
+    likeliest = np.argsort(-shares, kind="stable")[:MAX_COMMANDS]
+    favourites = np.argsort(-scores, kind="stable")[:2]
+    return np.unique([*likeliest[shares[likeliest] > MIN_SHARE], *favourites, played])
+
+
+def _find_prefix(segment: Segment, turn: int, moment: PriorInput, prior: LanguagePrior) -> Ids:
+    """Return a turn's prompt: written again or, if the model has thought aloud, as sampled."""
+    sampled = segment.origin.prefixes[turn] if segment.origin.prefixes else None
+    return prior.prefix(moment) if sampled is None else sampled

@@ -44,10 +44,11 @@ from pz_agents.priorzero.prior import (
 )
 from pz_agents.prompting.conversation import spell_command
 from pz_agents.types import Ids, Step, Trajectory
+from pz_agents.worldmodel.learner import LearnerSettings
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, EnvError, PzError
 from pz_envs.replies import parse_reply
-from pz_envs.textenv import Info, TextEnv
+from pz_envs.textenv import Info, TextEnv, known_commands
 
 STOPS = ("</answer>", "User:", "Human:", "Assistant:")
 """A reply ends with the token in which the first of these is complete."""
@@ -100,6 +101,14 @@ class TrialSettings(Protocol):
     @property
     def env_kwargs(self) -> Mapping[str, Any]:
         """Arguments of the games."""
+
+    @property
+    def max_turns(self) -> int:
+        """Most turns of an episode."""
+
+    @property
+    def learner(self) -> LearnerSettings:
+        """Has the discount."""
 
 
 class Answer(NamedTuple):
@@ -319,14 +328,21 @@ class RewardSettings(Settings):
     search: float = 0.0
     """Reward for a command, times its probability under the search's policy in that state."""
 
+    task_return: float = 0.0
+    """Reward for a command, times the discounted return of the episode that the model then plays
+    greedily to its end. The return counts in shares of the game's maximum, if that is known."""
+
 
 def reward_terms(answer: Answer, outcome: Outcome, rewards: RewardSettings) -> dict[str, float]:
     """Return what a reply is paid, by term; its reward is their sum."""
-    return {
+    terms = {
         "reward_score_gain": rewards.score_gain if outcome.gain > 0 else 0.0,
         "reward_valid": rewards.valid if outcome.valid else rewards.invalid,
         "reward_format": rewards.format if answer.well_formed else 0.0,
     }
+    if rewards.task_return:
+        terms["reward_task_return"] = rewards.task_return * outcome.task_return
+    return terms
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -336,6 +352,7 @@ class State:
     key: of its group. before: the commands that lead there from the seed's start. seen: what the
     game then says. commands: its admissible ones. seeds: one a reply. replies: each command as the
     prior writes it; empty: as it is. shares: the search's policy over the commands.
+    moment: the state as the prior sees it, for playing on.
     """
 
     key: str
@@ -349,6 +366,7 @@ class State:
     seeds: tuple[int, ...]
     replies: tuple[str, ...] = ()
     shares: tuple[float, ...] = ()
+    moment: PriorInput | None = None
 
 
 class Outcome(NamedTuple):
@@ -363,6 +381,7 @@ class Outcome(NamedTuple):
     info: Info
     terminated: bool
     valid: bool = False
+    task_return: float = 0.0
 
 
 class Trials:
@@ -373,12 +392,14 @@ class Trials:
 
     Attributes:
         prior: writes the states' prompts and reads the replies.
+        turns: played so far in tries, not counting the way back to their states.
     """
 
     def __init__(self, settings: TrialSettings, model: LanguageModel) -> None:
         self._settings, self._model = settings, model
         self.prior = make_answer_prior(model, settings)
         self._envs: dict[str, TextEnv] = {}
+        self.turns = 0
 
     def play(self, states: Sequence[State]) -> list[Trajectory]:
         """Return an episode of one turn for each seed of each state, in order.
@@ -386,14 +407,8 @@ class Trials:
         A state that cannot be reached again, or whose game breaks, gives failed episodes.
         """
         requests = [
-            GenerateRequest(
-                state.prompt_ids,
-                min(self.prior.reply_tokens, self._model.max_context - len(state.prompt_ids)),
-                seed,
-                temperature=self._settings.llm_temperature,
-                stops=self.prior.stops,
-                stops_anywhere=True,
-                choices=self._choices(state),
+            self._request(
+                state.prompt_ids, seed, self._settings.llm_temperature, self._choices(state)
             )
             for state in states
             for seed in state.seeds
@@ -408,6 +423,19 @@ class Trials:
         """Close the environments."""
         while self._envs:
             self._envs.popitem()[1].close()
+
+    def _request(
+        self, prompt: Ids, seed: int, temperature: float, choices: Choices
+    ) -> GenerateRequest:
+        return GenerateRequest(
+            prompt,
+            min(self.prior.reply_tokens, self._model.max_context - len(prompt)),
+            seed,
+            temperature=temperature,
+            stops=self.prior.stops,
+            stops_anywhere=True,
+            choices=choices,
+        )
 
     def _choices(self, state: State) -> Choices:
         return self.prior.choices(state.replies or state.commands)
@@ -456,9 +484,10 @@ class Trials:
     def _outcomes(self, state: State, commands: Sequence[str]) -> dict[str | None, Outcome]:
         """Try each command from the state; under None is the state itself."""
         if state.env not in self._envs:
-            self._envs[state.env] = catalog.make_env(
-                state.env, purpose="train", **self._settings.env_kwargs
-            )
+            kwargs = dict(self._settings.env_kwargs)
+            if self._settings.rewards.task_return:  # the later turns need their lists
+                kwargs.setdefault("admissible_commands", True)
+            self._envs[state.env] = catalog.make_env(state.env, purpose="train", **kwargs)
         env = self._envs[state.env]
         seen, info = _reach(env, state)
         saved = env.snapshot() if env.can_snapshot and commands else None
@@ -470,12 +499,54 @@ class Trials:
                 env.restore(saved)
             elif number:
                 _reach(env, state)
-            observation, _, terminated, _, after = env.step(command)
+            observation, _, terminated, truncated, after = env.step(command)
+            self.turns += 1
             gain = float(after["score"] - info["score"])
             counts = command.casefold() in searched or gain != 0 or env.state_key() != key
             valid = command.casefold() in listed or (bool(after["valid"]) and counts)
-            outcomes[command] = Outcome(observation, gain, after, terminated, valid)
+            outcome = Outcome(observation, gain, after, terminated, valid)
+            if self._settings.rewards.task_return and state.moment:
+                if not (terminated or truncated):
+                    gain += self._play_on(env, state.moment, command, outcome)
+                outcome = outcome._replace(task_return=gain / (after["max_score"] or 1.0))
+            outcomes[command] = outcome
         return outcomes
+
+    def _play_on(self, env: TextEnv, moment: PriorInput, command: str, outcome: Outcome) -> float:
+        """Play greedily from the ``outcome`` of ``command``; return the later, discounted gains."""
+        total = 0.0
+        for turn in range(1, self._settings.max_turns - moment.turn):
+            moment = _advance(moment, command, outcome, self._settings.guide.history)
+            command = self._choose_greedily(moment)
+            if not command:
+                break
+            observation, _, terminated, truncated, info = env.step(command)
+            self.turns += 1
+            outcome = Outcome(observation, info["score"] - outcome.info["score"], info, terminated)
+            total += self._settings.learner.discount**turn * outcome.gain
+            if terminated or truncated:
+                break
+        return total
+
+    def _choose_greedily(self, moment: PriorInput) -> str:
+        """Return the command of the model's greedy reply; empty if that has none."""
+        choices = self.prior.choices(self.prior.replies(moment))
+        request = self._request(self.prior.prompt(moment)[1], 0, 0.0, choices)
+        [reply] = self._model.generate([replace(request, goes_on=True)])
+        return self.prior.read(self._model.decode(reply.token_ids), moment.commands).command or ""
+
+
+def _advance(moment: PriorInput, command: str, outcome: Outcome, history: int) -> PriorInput:
+    """Return the state after ``command``, with up to ``history`` past turns."""
+    first = max(len(moment.history) + 1 - history, 0)
+    return replace(
+        moment,
+        observation=outcome.observation,
+        commands=tuple(dict.fromkeys(known_commands(outcome.info) or ())),
+        history=(*moment.history, (moment.observation, command, outcome.gain))[first:],
+        past_lists=(*moment.past_lists, moment.commands)[first:],
+        turn=moment.turn + 1,
+    )
 
 
 def _reach(env: TextEnv, state: State) -> tuple[str, Info]:

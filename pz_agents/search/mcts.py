@@ -388,15 +388,16 @@ def _broken_answer(code: int, answer: Expansion, leaves: int) -> ModelError:
 class PriorSettings(Settings):
     """How a language model's prior enters at the root."""
 
-    mode: Literal["mix", "adaptive", "replace", "off", "product"] = "mix"
+    mode: Literal["mix", "adaptive", "replace", "off", "product", "improve"] = "mix"
     """How the language model's prior is mixed with the world model's policy. ``mix``: (1 - w) world
     model + w language model with w = ``llm_prior_weight``; ``adaptive``: w = adaptive_base +
     adaptive_gain (1 - H / log n), at most 1, H the entropy of the world model's policy over n
     actions, so that the surer the world model, the larger w (PriorZero, 2026); ``replace``: w = 1;
     ``off``: w = 0. ``product``: in proportion to world model x language model^w, so that a policy
-    that has learned a state overrules a wrong prior."""
+    that has learned a state overrules a wrong prior. ``improve``: the root starts at language
+    model^w alone, and follows learned advantages; see the section `improve`."""
     llm_prior_weight: float = Field(default=0.5, ge=0.0, le=1.0)
-    """The language model's share in mode ``mix``, and its exponent in mode ``product``."""
+    """The language model's share in ``mix``, and its exponent in ``product`` and ``improve``."""
     temperature: float = Field(default=1.0, gt=0.0)
     """The language model's scores are divided by it before the softmax."""
     noise_weight: float = Field(default=0.25, ge=0.0, le=1.0)
@@ -438,11 +439,7 @@ def mix_prior(
     """
     if language is None or settings.mode == "off" or len(world) == 0:
         return world
-    if len(language) != len(world) or not np.isfinite(np.max(language)):
-        raise ModelError(
-            f"the language model scored {len(language)} of {len(world)} commands, the best with "
-            f"{np.max(language, initial=-np.inf)}; give one score a command, or None on failure"
-        )
+    check_scores(language, len(world))
     other = softmax(language, settings.temperature)
     if settings.mode == "product":
         product = world * (other + _LEAST_SHARE / len(other)) ** settings.llm_prior_weight
@@ -452,6 +449,15 @@ def mix_prior(
         certainty = 1.0 - entropy(world) / np.log(len(world)) if len(world) > 1 else 1.0
         weight = min(settings.adaptive_base + settings.adaptive_gain * float(certainty), 1.0)
     return np.asarray((1.0 - weight) * world + weight * other)
+
+
+def check_scores(scores: NDArray[np.floating], commands: int) -> None:
+    """Raise a ``ModelError`` unless each command has a score, none is NaN, and one is finite."""
+    if len(scores) != commands or not np.isfinite(np.max(scores)):
+        raise ModelError(
+            f"the language model scored {len(scores)} of {commands} commands, the best with "
+            f"{np.max(scores, initial=-np.inf)}; give one score a command, or None on failure"
+        )
 
 
 def add_noise(prior: Floats, generator: np.random.Generator, settings: PriorSettings) -> Floats:

@@ -6,7 +6,10 @@ The actor asks the prior and the world model, and hands their numbers to the roo
 
 from __future__ import annotations
 
+import hashlib
+from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -28,6 +31,9 @@ from pz_agents.search.mcts import (
     root_statistics,
 )
 from pz_agents.search.tree import Floats
+from pz_agents.unizero.features import Features, read_features
+from pz_agents.unizero.heads import Heads, RootTurn
+from pz_agents.worldmodel.encoders import NgramEncoder
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.search_records import SearchRecord
@@ -43,6 +49,7 @@ class Actor(SearchActor):
         commands: the commands, by number, that may be offered below a root from the beginning.
         prior: the language model's; None: the world model plays alone.
         alone: the language model plays alone.
+        heads: those of `root.mode=improve`.
     """
 
     def __init__(
@@ -56,10 +63,12 @@ class Actor(SearchActor):
         commands: Sequence[int] = (),
         prior: RootPrior | None = None,
         alone: bool = False,
+        heads: Heads | None = None,
     ) -> None:
         super().__init__(texts, settings, slots, prior)
         self._settings, self._explore, self._alone = settings, explore, alone
-        self._root_policy = make_root_policy(settings)
+        self._root_policy, self._heads = make_root_policy(settings), heads
+        self._is_guided = [True] * slots
         self._planner = Planner(settings.search)
         self.imagination = Imagination(
             model,
@@ -75,6 +84,11 @@ class Actor(SearchActor):
     def commands(self) -> tuple[int, ...]:
         """The commands that its searches know."""
         return self.imagination.commands
+
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+        """Draw whether a training episode follows the prior."""
+        if self._heads is not None:
+            self._is_guided[position.slot] = stream.random() >= self._heads.unguided_share
 
     def watch(self, positions: Sequence[Position]) -> None:
         """Add positions to the world model's context of their episodes; ``choose`` does so too."""
@@ -103,13 +117,20 @@ class Actor(SearchActor):
         """Search from all positions at once, with Go-Explore's ``counts`` for each, if any."""
         if not positions:
             return []
-        answers = self.ask_prior(positions, streams)
+        prior_rngs = streams
+        if self._heads:  # drawn with or without a prior, so one of weight 0 changes no command
+            prior_rngs = [np.random.default_rng(rng.integers(2**63)) for rng in streams]
+        answers = self.ask_prior(positions, prior_rngs)
+        if self._heads:
+            positions = list(map(self._add_answer, positions, answers))
         self.watch(positions)
         predicted, policies = self.imagination.roots(
             [position.slot for position in positions], [position.commands for position in positions]
         )
         counts = counts or [GraphCounts()] * len(positions)
         inputs = list(map(self._root_input, positions, answers, policies, predicted.values, counts))
+        features = list(map(self._read_features, positions, inputs))
+        inputs = list(map(self._add_advantages, inputs, features))
         roots = list(map(self._root_policy.start, inputs, streams))
         self.imagination.add_bonuses([root.bonus for root in roots])
         is_noiseless = self._settings.search.rule == "gumbel" and not self._explore
@@ -118,8 +139,23 @@ class Actor(SearchActor):
             self.imagination,
             None if is_noiseless else streams,
         )
-        trees = zip(positions, answers, inputs, streams, strict=True)
+        trees = zip(positions, answers, inputs, features, streams, strict=True)
         return [self._select(result, tree, *parts) for tree, parts in enumerate(trees)]
+
+    def _add_answer(self, position: Position, answer: ActionScores) -> Position:
+        """Return a position with the prior's sampled commands and hidden states."""
+        assert position.text is not None
+        played, limit = self._played(position), self._settings.max_turns
+        progress = len(played) / limit, (len(played) - len(set(played))) / limit
+        text = position.text._replace(hidden=answer.hidden, progress=progress)
+        if answer.hidden is not None:  # it depends on the episode so far, and on the weights
+            digest = hashlib.shake_128(np.append(answer.hidden.prompt, progress).tobytes())
+            text = text._replace(with_hashes=f"{text.with_hashes}\nHidden {digest.hexdigest(8)}")
+        position = replace(position, state=self._texts.intern_state(text), text=text)
+        return self._add_samples(position, answer)
+
+    def _played(self, position: Position) -> list[str]:
+        return [command for _, command, _ in self._past[position.slot]]
 
     def _root_input(
         self,
@@ -129,7 +165,30 @@ class Actor(SearchActor):
         value: float,
         counts: GraphCounts,
     ) -> RootInput:
-        return RootInput(policy, value, answer.scores, position.moment.idle, self._explore, *counts)
+        moment, past = position.moment, self._past[position.slot]
+        in_vain = Counter(
+            command for seen, command, gain in past if seen == moment.observation and gain <= 0
+        )
+        repeats = np.array([float(in_vain[command]) for command in moment.commands])
+        root = RootInput(policy, value, answer.scores, moment.idle, self._explore, *counts, repeats)
+        if self._heads is None:
+            return root
+        trust = self._heads.trust
+        if self._explore:
+            trust = trust._replace(prior=float(self._is_guided[position.slot]))
+        return replace(root, trust=trust)
+
+    def _read_features(self, position: Position, root: RootInput) -> Features | None:
+        if self._heads is None or position.text is None:
+            return None
+        encoder = self._texts.encoder or NgramEncoder(self._settings.improve.width)
+        commands, played = position.moment.commands, self._played(position)
+        return read_features(encoder, position.text, commands, played, root, self._settings)
+
+    def _add_advantages(self, root: RootInput, features: Features | None) -> RootInput:
+        if self._heads is None or features is None:
+            return root
+        return replace(root, advantages=self._heads.predict(features))
 
     def _select(
         self,
@@ -138,6 +197,7 @@ class Actor(SearchActor):
         position: Position,
         answer: ActionScores,
         root: RootInput,
+        features: Features | None,
         rng: np.random.Generator,
     ) -> Choice:
         """Let the root policy select a command of one tree, and record what the search saw."""
@@ -153,16 +213,35 @@ class Actor(SearchActor):
             notes["best_line"] = self.imagination.name_commands(line)
             tried = np.flatnonzero(visits).tolist()
             notes |= describe_parts(position.moment, answer, selection.stages, tried)
-        scores = np.zeros(0) if answer.scores is None else np.array(answer.scores, np.float64)
+            if selection.reason and answer.scores is not None:
+                favourite = position.moment.commands[int(np.argmax(answer.scores))]
+                notes |= {"overruled": favourite, "overruled_by": selection.reason}
         return Choice(
             command=position.commands[selection.played],
             policy=selection.policy_target,
             value=float(result.values[tree]),
-            search=SearchRecord(scores, root.policy, prior, visits, q),
+            search=_record_search(answer, root, search),
             statistics=root_statistics(prior, visits) | prior_metrics(answer, visits),
             thoughts=self._thoughts(answer),
             notes=notes,
+            position=replace(position, text=None),  # hidden states are large
+            root=features and RootTurn(root, features, search, selection),
         )
+
+
+def _record_search(answer: ActionScores, root: RootInput, search: SearchOutput) -> SearchRecord:
+    scores = np.array(() if answer.scores is None else answer.scores, np.float64)
+    record = SearchRecord(scores, root.policy, search.prior, search.visits, search.q)
+    if isinstance(root.advantages, np.ndarray):
+        record = record._replace(head_advantages=root.advantages)
+    if (samples := answer.samples) and samples.replies:
+        record = record._replace(
+            reply_ids=np.concatenate(samples.replies),
+            reply_lengths=np.array(list(map(len, samples.replies))),
+            reply_commands=np.array(samples.owners),
+            reply_log_probs=np.array(samples.log_probs),
+        )
+    return record
 
 
 def _q_values(position: Position, visits: Floats, q: Floats) -> dict[str, float]:

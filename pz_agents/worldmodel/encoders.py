@@ -6,19 +6,25 @@ Without an encoder, the world model learns embeddings of a state's n-grams (``te
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import NamedTuple
 
+import numpy as np
 import torch
 
 from pz_agents.models import model_folder
-from pz_agents.worldmodel.texts import Encoder, StateText, Vectors
+from pz_agents.worldmodel.texts import Encoder, StateText, Vectors, features
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError
 
-READERS = ("ngrams", "tokens", "sentences")
+READERS = ("ngrams", "tokens", "sentences", "hidden")
 
+POOLS, CONFIDENCES = 5, 2
+"""The vectors and the numbers of a command in ``PooledStates``."""
+
+NGRAM_BUCKETS = 4096
 MAX_TOKENS = 512
 MAX_CACHE_ENTRIES = 4096
 PRETRAINED_BYTES = 500_000_000
@@ -26,16 +32,22 @@ PRETRAINED_BYTES = 500_000_000
 
 
 class EncoderSpec(NamedTuple):
-    """The values of the settings `reader`, `text_encoder` and `network.text_width`."""
+    """The settings `reader`, `text_encoder`, `network.text_width`, `improve.width`."""
 
     reader: str
     model: str
     width: int
+    hidden_width: int
 
     @property
     def device_bytes(self) -> int:
         """An estimate of the encoder's memory on the world model's device."""
         return PRETRAINED_BYTES if self.model else 0
+
+    def describe(self) -> str:
+        """Return the name of what is read, for a run's first line."""
+        names = {"hidden": "the language model's hidden states", "ngrams": "n-grams"}
+        return self.model or names.get(self.reader, self.reader)
 
 
 class FrozenEncoder(Encoder):
@@ -96,6 +108,61 @@ class SentenceEncoder(FrozenEncoder):
         return torch.stack([self(state.text) for state in states]).numpy()
 
 
+class HiddenStateEncoder(Encoder):
+    """Projects the hidden states that the prior has computed; a state without any is all zeros."""
+
+    def __init__(self, hidden_width: int) -> None:
+        self._hidden_width = hidden_width
+        self.width = hidden_width + len(StateText._field_defaults["progress"])
+
+    def encode_states(self, states: Sequence[StateText]) -> Vectors:
+        """Return the prompts' last hidden states with the episodes' progress: [N, W + 2]."""
+        vectors = np.zeros((len(states), self.width), np.float32)
+        for vector, state in zip(vectors, states, strict=True):
+            if state.hidden is not None:
+                vector[:] = np.append(
+                    project(state.hidden.prompt, self._hidden_width), state.progress
+                )
+        return vectors
+
+    def encode_commands(self, state: StateText, commands: Sequence[str]) -> Vectors:
+        """Return the pools [A, B, W] of the commands' hidden states."""
+        if state.hidden is None:
+            return np.zeros((len(commands), POOLS, self._hidden_width), np.float32)
+        return project(state.hidden.commands, self._hidden_width)
+
+
+class NgramEncoder(Encoder):
+    """Adds up fixed random vectors of a text's n-grams, for the heads of a run without a model."""
+
+    def __init__(self, width: int) -> None:
+        self.width = width
+
+    def encode_states(self, states: Sequence[StateText]) -> Vectors:
+        """Return the vectors [N, W] of the states' texts."""
+        table = _random_matrix(NGRAM_BUCKETS, self.width)
+        bags = (np.unique(features(state.text, NGRAM_BUCKETS)) for state in states)
+        return np.array([table[bag].sum(0) / len(bag) ** 0.5 for bag in bags], np.float32)
+
+
+def project(vectors: Vectors, width: int) -> Vectors:
+    """Return [..., width] of [..., H]: filled up with zeros, or by a fixed random projection."""
+    given = vectors.shape[-1]
+    if given > width:
+        projected: Vectors = vectors @ _random_matrix(given, width) / given**0.5
+        return projected
+    zeros = np.zeros((*vectors.shape[:-1], width - given), np.float32)
+    return np.concatenate([vectors, zeros], axis=-1)
+
+
+@cache
+def _random_matrix(rows: int, columns: int) -> Vectors:
+    """Return signs from a hash. Stored heads depend on them, and NumPy's draws may change."""
+    data = hashlib.shake_128(b"projection").digest(rows * columns)
+    is_odd = np.frombuffer(data, np.uint8).reshape(rows, columns) % 2
+    return np.where(is_odd, 1, -1).astype(np.float32)
+
+
 def make_encoder(spec: EncoderSpec, device: str) -> Encoder | None:
     """Build the encoder of a run; None where the world model learns its own embeddings.
 
@@ -110,6 +177,8 @@ def make_encoder(spec: EncoderSpec, device: str) -> Encoder | None:
                 "pz_agents.worldmodel.texts.Encoder"
             )
         return kind()
+    if spec.reader == "hidden":
+        return HiddenStateEncoder(spec.hidden_width)
     if spec.reader == "sentences":
         return SentenceEncoder(spec.model, device)
     if spec.model:

@@ -81,11 +81,14 @@ class Imagination:
         self._bonuses: Sequence[Floats | None] = ()
         self._latents: dict[int, Rows] = {}
 
-    def refresh(self) -> None:
-        """Take over the model's present weights; contexts made with the old ones are forgotten."""
+    def refresh(self, commands: Sequence[int] | None = None) -> None:
+        """Take over the model's present weights; contexts made with the old ones are forgotten.
+
+        ``commands`` replace those that it knows.
+        """
         self._frozen = self._freeze(self._model)
         self._latents.clear()
-        known = list(self._vocabulary)
+        known = list(self._vocabulary if commands is None else commands)
         self._vocabulary = {}
         self._tokens, self._policy_keys = self._tokens[:0], self._policy_keys[:0]
         self.learn_commands(known)

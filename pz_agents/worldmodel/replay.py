@@ -11,7 +11,7 @@ from __future__ import annotations
 import itertools
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -62,6 +62,7 @@ class Segment:
     keeps_list: [L] whether the same commands were listed after the step; only with ``log_priors``.
     values: [L] value targets in place of n-step returns, in all segments or none. Not saved.
     searches: [L] what each step's search saw; may be empty.
+    advantages: [L] of the played commands by the value head, normalized; in all segments or none.
     """
 
     observations: tuple[int, ...]
@@ -76,6 +77,7 @@ class Segment:
     keeps_list: tuple[bool, ...] = ()
     values: tuple[float, ...] = ()
     searches: tuple[SearchRecord, ...] = ()
+    advantages: tuple[float, ...] = ()
 
     def played_at(self, turn: int) -> int:
         """Return the index of a turn's played command in its list."""
@@ -196,6 +198,20 @@ class Replay:
         """Replace each episode by what ``renew`` makes of it: the same turns with new targets."""
         self._segments = deque(map(renew, self._segments))
 
+    def forget_texts(self) -> None:
+        """Drop the texts that no stored episode has. All others get new numbers."""
+        rows = (row for one in self._segments for row in (one.observations, *one.lists))
+        renumber = self._texts.keep_only(itertools.chain.from_iterable(rows)).__getitem__
+        self._segments = deque(
+            replace(
+                segment,
+                observations=tuple(map(renumber, segment.observations)),
+                actions=tuple(map(renumber, segment.actions)),
+                lists=tuple(tuple(map(renumber, listed)) for listed in segment.lists),
+            )
+            for segment in self._segments
+        )
+
     def state(self) -> dict[str, torch.Tensor]:
         """Return everything that is remembered, as flat tensors."""
         segments = self._segments
@@ -225,6 +241,8 @@ class Replay:
         if priors := [row for segment in segments for row in segment.log_priors]:
             state["log_priors"] = flat(priors, np.float64)
             state["keeps_list"] = flat((segment.keeps_list for segment in segments), np.bool_)
+        if any(segment.advantages for segment in segments):
+            state["advantages"] = flat((segment.advantages for segment in segments), np.float64)
         records = [one.search_at(turn) for one in segments for turn in range(len(one.actions))]
         return state | pack_records(records)
 
@@ -255,6 +273,7 @@ class Replay:
                     log_priors=tuple(np.array(take("log_priors", count)) for count in with_prior),
                     keeps_list=take("keeps_list", steps) if with_prior else (),
                     searches=tuple(itertools.islice(records, steps)),
+                    advantages=take("advantages", steps) if "advantages" in state else (),
                 )
             )
             self._priorities.append(np.array(take("priorities", steps)))

@@ -19,6 +19,9 @@ class SearchRecord(NamedTuple):
     policy: [A] the world model's probabilities.
     prior: [A] the root's probabilities, as they were searched with.
     visits: [A] counts. q_values: [A], 0 for a command without a visit.
+    head_advantages: [A] the advantage head's, up to a constant.
+    reply_ids: where the commands were sampled, the tokens of R replies with their thoughts.
+    reply_lengths, reply_commands, reply_log_probs: [R] their tokens, command's index and log-prob.
     """
 
     llm_scores: NDArray[Any] = _EMPTY
@@ -26,6 +29,11 @@ class SearchRecord(NamedTuple):
     prior: NDArray[Any] = _EMPTY
     visits: NDArray[Any] = _EMPTY
     q_values: NDArray[Any] = _EMPTY
+    head_advantages: NDArray[Any] = _EMPTY
+    reply_ids: NDArray[Any] = _EMPTY
+    reply_lengths: NDArray[Any] = _EMPTY
+    reply_commands: NDArray[Any] = _EMPTY
+    reply_log_probs: NDArray[Any] = _EMPTY
 
 
 NO_SEARCH = SearchRecord()

@@ -78,17 +78,33 @@ def state_text(observation: str, commands: Iterable[str]) -> str:
     return f"{observation}\nCommands: {'; '.join(commands)}"
 
 
+class PooledStates(NamedTuple):
+    """A language model's hidden states in a state with A commands.
+
+    prompt: [H] at the prompt's end. commands: [A, B, H], B pools of each command's tokens.
+    confidence: [A, C] numbers that say how sure the model was of each.
+    """
+
+    prompt: Vectors
+    commands: Vectors
+    confidence: Vectors
+
+
 class StateText(NamedTuple):
     """A state as an encoder gets it.
 
     text: the observation and the admissible commands, after any instruction, room and score.
     hashes: further features that tell states of equal text apart, as words without a meaning.
     with_hashes: both in one string, by which the state is numbered.
+    hidden: with `reader=hidden`, what the language model has computed; None if it was not asked.
+    progress: beside that, the turns and the repeated commands so far, as shares of `max_turns`.
     """
 
     text: str
     hashes: tuple[str, ...]
     with_hashes: str
+    hidden: PooledStates | None = None
+    progress: tuple[float, float] = (0.0, 0.0)
 
 
 class Encoder:
@@ -104,14 +120,18 @@ class Encoder:
         raise NotImplementedError
 
     def encode_commands(self, state: StateText, commands: Sequence[str]) -> Vectors:
-        """Return the vectors [A, width] of a state's commands; by default, each read as a state."""
+        """Return the vectors [A, width] of a state's commands, for the advantage head.
+
+        By default each is read as a state. An encoder that reads them in the context of ``state``
+        returns [A, B, any width], with B vectors for each.
+        """
         return self.encode_states([StateText(command, (), command) for command in commands])
 
 
 class Texts:
     """Numbers strings in the order in which they come, and keeps their features.
 
-    Ids never change, so segments, vocabularies and caches can hold them in place of strings.
+    Ids change only in ``keep_only``, so segments and caches can hold them in place of strings.
 
     Args:
         encoder: reads each distinct state once, in place of its n-grams.
@@ -195,6 +215,18 @@ class Texts:
         sizes = given["sizes"].tolist() if given else [0] * len(strings)
         for text, size in zip(strings, sizes, strict=True):
             self.intern(text, tuple(itertools.islice(ids, size)))
+
+    def keep_only(self, numbers: Iterable[int]) -> dict[int, int]:
+        """Forget all other texts, and return the new number of each. None may have ``buckets``."""
+        assert not self._first_with
+        renumbered = {old: new for new, old in enumerate(sorted(set(numbers)))}
+        self._strings = [self._strings[old] for old in renumbered]
+        self._features = [self._features[old] for old in renumbered]
+        self._ids = {(text, ()): number for number, text in enumerate(self._strings)}
+        self._alike = list(renumbered.values())
+        vectors = self.vectors
+        self.vectors = {new: vectors[old] for old, new in renumbered.items() if old in vectors}
+        return renumbered
 
     def string(self, number: int) -> str:
         """Return the string of that number."""

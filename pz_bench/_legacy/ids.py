@@ -18,7 +18,7 @@ ID_VERSION = "0.1.0"
 """Stands for the version of pz's own packages in every id. Changing it makes all cells new."""
 
 _LATER = {
-    "language": ("propose", "proposals", "keep_replies"),
+    "language": ("propose", "proposals", "keep_replies", "template"),
     "frontier": (
         "grow_to",
         "direct_returns",
