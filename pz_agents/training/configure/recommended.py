@@ -18,7 +18,7 @@ from pz_agents.algorithms import base_name, imitates
 from pz_agents.config import merge_settings
 from pz_agents.data.settings import DataSource
 from pz_agents.methods import METHODS
-from pz_agents.models._specs import SPECIALISTS
+from pz_agents.models._specs import PRETRAINED, SPECIALISTS
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.runtime._gpus import find_cards
 from pz_agents.training.configure.auto import REASONS, SMALL_MODEL, choose_turn_limit
@@ -56,6 +56,9 @@ class _Start(NamedTuple):
     rl: Mapping[str, Any] = {}
     match: str = ""
     when: Mapping[str, Any] = {}
+    needs: Mapping[str, Any] = {}
+    lists: Mapping[str, Any] = {}
+    is_new: bool = False
 
 
 class Recommendation(NamedTuple):
@@ -77,31 +80,34 @@ def recommend(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool) ->
     Raises:
         ConfigError: a game does not exist, or no model is named and no bundled one can play it.
     """
+    sources = []
+    model = _find_model(given, trainer)
+    if chooses_tasks and (tasks := _narrow_tasks(given, model)):
+        sources.append(_explain("tasks that small models can learn", {"env_kwargs": tasks}))
+        given = {**given, "env_kwargs": tasks}
+
     games = _list_games(given, trainer)
     traits = [probe_traits(env, kwargs) for env, kwargs in games]
     is_fixed = bool(games) and all(game.is_fixed for game in traits)
-    start = _find_start(games) or _Start("mini", "mini-prior" if is_fixed else "")
-    names = preset_names(str(given.get("preset")), trainer)
-    # Half of one size's settings and half of another's do not go together.
-    has_size = any(
-        n in layers(trainer).get(layer, ()) for layer in ("size", "method") for n in names
-    )
+    start = _find_start(games) or _Start("mini", "mini-prior" if is_fixed else "", is_new=True)
+    if start.lists:
+        sources.append(_explain("full lists of commands are slow", {"env_kwargs": start.lists}))
 
-    sources = list(_shorten_lists(games))
+    names = set(preset_names(str(given.get("preset")), trainer))
+    # Half of one size's settings and half of another's do not go together.
+    has_size = any(names & layers(trainer).get(layer, {}).keys() for layer in ("size", "method"))
     if not has_size:
         sources.append(_read_case("fixed_game" if is_fixed else "new_tasks", trainer, given))
+    if names & _TRIALS:
+        sources.append(_explain("a trial has no verdict", {"verdict_episodes": 0}))
 
-    model = _find_model(given, trainer)
     if model == "":
-        model = (start.prior if trainer else "") or start.model
-        if not (start.match or (is_fixed and trainer) or _TRIALS.intersection(names)):
+        if not (start.match or (is_fixed and trainer) or names & _TRIALS):
             _check_playable(given, traits)
+        model = (start.prior if trainer else "") or start.model
         reason = "the bundled model for this game" if start.match else "the general bundled model"
         values = {"language": {"model": model}} if trainer else {"model": model}
         sources.append(_explain(reason, values))
-    if model in SPECIALISTS and chooses_tasks and len(games) == 1 and not given.get("env_kwargs"):
-        tasks = read_play_record(model).in_env(given["env"]).env_kwargs
-        sources.append(_explain(f"the tasks that {model} knows", {"env_kwargs": dict(tasks)}))
 
     if start.max_turns:
         turns = max(start.max_turns, *(int(kwargs.get("tries", 1)) for _, kwargs in games))
@@ -113,14 +119,10 @@ def recommend(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool) ->
 
     if model and trainer in _GUIDED_MCTS and not has_size:
         sources += _fit_prior(model, trainer, given, is_fixed=is_fixed)
-    if base_name(str(given.get("algorithm"))) == "r3l":
-        sources.append(_read_case("retries", trainer, given))
-    is_tuned = not trainer and model == start.model and bool(start.rl) and _is_plain_rl(given)
-    if is_tuned:
-        sources.append(_explain(f"{model} in this game", {**_table()["rl"], **start.rl}))
-    if _TRIALS.intersection(names):
-        sources.append(_explain("a trial has no verdict", {"verdict_episodes": 0}))
-    return Recommendation(sources, needs_rules=not trainer and not is_tuned)
+    if trainer:
+        return Recommendation(sources)
+    policy = _fit_policy(str(model), start, given, traits)
+    return Recommendation([*sources, *policy.sources], policy.needs_rules)
 
 
 def explain_rule(name: str) -> Origin:
@@ -164,7 +166,7 @@ _Game = tuple[str, Mapping[str, Any]]
 
 
 def _list_games(given: Mapping[str, Any], trainer: str) -> list[_Game]:
-    """Return a run's games, as it will make them; none for a run on files."""
+    """Return a run's games; none for a run on files."""
     if given.get("datasets"):
         return []
     kwargs = given.get("env_kwargs", {})
@@ -173,18 +175,16 @@ def _list_games(given: Mapping[str, Any], trainer: str) -> list[_Game]:
         entry: dict[str, Any] = {"env": share} if isinstance(share, str) else dict(share)
         shared = kwargs if trainer or entry["env"] == given["env"] else {}
         games.append((entry["env"], {**shared, **entry.get("env_kwargs", {})}))
-    return [(env, {**_list_kwargs(env), **kwargs}) for env, kwargs in games]
+    return games
 
 
-def _list_kwargs(env: str) -> dict[str, Any]:
-    return dict(_table()["lists"].get(catalog.find(env).family, {}))
-
-
-def _shorten_lists(games: list[_Game]) -> Iterator[Source]:
-    """Yield the arguments that make listing commands quick, if all games take the same."""
-    kwargs = [_list_kwargs(env) for env, _ in games]
-    if kwargs and kwargs[0] and all(other == kwargs[0] for other in kwargs):
-        yield _explain("this game's full lists of commands are slow", {"env_kwargs": kwargs[0]})
+def _narrow_tasks(given: Mapping[str, Any], model: str | None) -> dict[str, Any]:
+    """Return the arguments of a game's easy tasks, unless the user chose tasks or a model."""
+    if given.get("env_kwargs") or given.get("envs") or given.get("datasets"):
+        return {}
+    if model and model not in SPECIALISTS:
+        return {}
+    return dict(_table()["easy_tasks"].get(catalog.find(given["env"]).id, {}))
 
 
 def _find_start(games: list[_Game]) -> _Start | None:
@@ -194,7 +194,7 @@ def _find_start(games: list[_Game]) -> _Start | None:
         row = catalog.find(env)
         kwargs = {**row.kwargs, **kwargs}
         agrees = all(kwargs.get(name) in (None, value) for name, value in start.when.items())
-        return agrees and start.match in (row.id, row.family)
+        return agrees and start.match == row.family and start.needs.items() <= kwargs.items()
 
     starts = (_Start(**entry) for entry in _table()["start"]) if games else ()
     return next((start for start in starts if all(fits(start, *game) for game in games)), None)
@@ -224,6 +224,25 @@ def _check_playable(given: Mapping[str, Any], traits: list[GameTraits]) -> None:
         f"pretrained model, e.g.: pz-agents models get smollm2 && pz-agents train --algorithm "
         f"{shlex.quote(algorithm)} {tasks} --preset {RECOMMENDED} --model smollm2"
     )
+
+
+def _fit_policy(
+    model: str, start: _Start, given: Mapping[str, Any], traits: list[GameTraits]
+) -> Recommendation:
+    """Return the settings of a language model that is trained alone."""
+    algorithm = str(given.get("algorithm", "grpo"))
+    is_tuned = model == start.model and bool(start.rl) and _is_plain_rl(given)
+    chooses = bool(traits) and all(game.lists_commands for game in traits)
+    cases = ["retries"] if base_name(algorithm) == "r3l" else []
+    if model in PRETRAINED and chooses and given.get("choose", True) and not imitates(algorithm):
+        if start.is_new:
+            cases.append("new_game")
+        if base_name(algorithm) in ("raft", "raft-pp") and (start.is_new or not is_tuned):
+            cases.append("rare_wins")
+    sources = [_read_case(case, "", given) for case in cases]
+    if is_tuned:
+        sources.append(_explain(f"{model} in this game", {**_table()["rl"], **start.rl}))
+    return Recommendation(sources, needs_rules=not is_tuned)
 
 
 def _is_plain_rl(given: Mapping[str, Any]) -> bool:

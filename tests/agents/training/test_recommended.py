@@ -111,6 +111,20 @@ def test_probe_tells_a_fixed_game(door, varies):
     assert (settings.exploring is None) == bool(varies)
 
 
+def test_short_lists_only_where_they_can_win():
+    assert build("unizero", "pz/ScienceWorld-v0").env_kwargs == {
+        "task": "find-non-living-thing",
+        "admissible_mode": "short",
+    }
+    assert not build("unizero", "pz/ScienceWorld-Boil-v0").env_kwargs
+
+
+def test_bundled_model_explores_more_in_a_new_game():
+    new, known = build("raft"), build("raft", "pz/ALFWorld-v0")
+    assert new.temperature > known.temperature == 1
+    assert (new.options["accept"], known.options) == ("best", {})
+
+
 def test_free_text_needs_a_named_model(door):
     with pytest.raises(ConfigError, match=r"Door --preset recommended --model smollm2"):
         build("grpo", door, env_kwargs={"lists": False})

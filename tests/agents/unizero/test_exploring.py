@@ -326,7 +326,7 @@ def test_a_run_says_what_chose_its_sizes_and_what_suits_jericho(monkeypatch, gpu
     monkeypatch.setattr("torch.cuda.device_count", lambda: gpus)
     assert "--steps without --preset chose" in remarks(steps=12)
     assert "--steps" not in remarks(steps=12, preset="standard") + remarks()
-    assert "--preset exploring" in remarks()
+    assert "Take --preset recommended" in remarks()
     assert "exploring" not in remarks(env=HOUSE)
     assert "admissible_mode=fast" in remarks(preset="exploring")
     assert not remarks(preset="exploring", env_kwargs={"admissible_mode": "exact"})
