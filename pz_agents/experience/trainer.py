@@ -5,12 +5,15 @@ frozen (``sdk/frozen.py``), gives the episodes to a fresh copy in the order of t
 saves that copy. So neither the concurrency nor a resume changes what is learned.
 
 There are three sets of tasks. Steps play training tasks. `eval_episodes` plays validation tasks,
-which are set aside from those, and picks the best checkpoint. The verdict plays test tasks.
+which are set aside from those, and picks the best checkpoint. The verdict plays test tasks,
+but only after the last step, so that none can reach the saved agent. Where the agent's copies share
+a memory, its first and its last state each play them in a new process.
 """
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import numbers
 import shutil
 import sys
@@ -22,16 +25,21 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 import pydantic
 
+from pz_agents._user_code import is_pz_module
 from pz_agents.errors import AgentError
+from pz_agents.experience.round_trip import hash_attributes, list_lost
 from pz_agents.models import load_model
 from pz_agents.policy_records.trained_tasks import episode_key
-from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
+from pz_agents.rollout import EpisodeSpec, Limits, run_episodes, store
 from pz_agents.rollout.capacity import capacity_kwargs
 from pz_agents.rollout.episode import KeptSlots, MakeEnv
 from pz_agents.rollout.evaluate import play_held_out, summarize
+from pz_agents.runtime import open_runtime
+from pz_agents.sdk.agent_state import seed_global_generators
 from pz_agents.sdk.frozen import FrozenAgent, Learner
 from pz_agents.sdk.loading import load_object
 from pz_agents.sdk.object_names import name_of
+from pz_agents.sdk.sharing import SHARED, SharingWatch
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.training.run_notes import RolloutSample
@@ -46,11 +54,21 @@ from pz_envs.seeding import derive_seed
 
 _AGENT = "agent"
 """The folder in a policy that the agent writes."""
+_START = ".start"
+"""The folder in a run that has the agent's first state."""
 
 _LOGGED = ("reward", "success", "score_norm", "turns", "truncated", "cut_replies", "failed")
 _SEEDS = 2**30
 """Environment seeds stay below those of evaluations."""
 _MOST_SET_ASIDE = 0.2
+_TEST_SECONDS = 7 * 24 * 3600.0
+"""Test episodes have no time limit of their own, but a call to another process needs one."""
+_LOST = (
+    "`learn` changed %s, which `save` and `load` do not restore. Every step and episode gets a new "
+    "object, so that change is lost"
+)
+
+_logger = logging.getLogger(__name__)
 
 
 class LearnSettings(RunSettings):
@@ -99,7 +117,8 @@ class LearnTrainer(Trainer):
     KEEPS_REPLIES: ClassVar[bool] = True  # they are the agent's whole experience
 
     def __init__(self, settings: LearnSettings, folder: Path, resumed: Path | None) -> None:
-        self.settings = settings
+        self.settings, self._start = settings, folder / _START
+        self._shares_memory = False
         self._learner = _load_learner(settings.resolved())
         if torch := sys.modules.get("torch"):
             torch.set_num_threads(settings.threads)
@@ -108,11 +127,12 @@ class LearnTrainer(Trainer):
             run = read_json(resumed / "run.json")
             self._state = _State(self._copy(resumed), run["episodes"], run["env_steps"])
             self._first_hash = run["first_hash"]
+            self._shares_memory = run.get("shares_memory", False)
         else:
             start = settings.start_from
             first = self._copy(Path(start)) if start else self._save(self._learner.blank)
             self._state, self._first_hash = _State(first), hash_content(first)
-        self._before = self._state
+        self._before = self._initial = self._state
         with self._learner.restore(self._state.folder, training=False):
             pass  # a `load` that cannot read what `save` wrote fails here, once
         commands = getattr(self._learner.blank, "needs_admissible_commands", False) or None
@@ -123,6 +143,11 @@ class LearnTrainer(Trainer):
             self._tasks = len(env.task_range or (0,))
         self._set_aside = min(settings.eval_episodes, int(_MOST_SET_ASIDE * self._tasks))
         done = checkpoint.step_of(resumed) if resumed else 0
+        # The second step shows what the first `learn` shared, and the last what began late.
+        is_users = not is_pz_module(type(self._learner.blank).__module__)
+        self._checked_steps = {done + 1, done + 2, settings.steps} if is_users else set()
+        self._watch: SharingWatch | None = None
+        self._lost: set[str] = set()
         decode = getattr(self._learner.model, "decode", str)
         self._sample = RolloutSample(folder, done, settings.steps, decode)
         self._kept = KeptSlots()
@@ -150,7 +175,7 @@ class LearnTrainer(Trainer):
 
     def collect(self, step: int) -> None:
         """Play the step's batch of training tasks."""
-        if self._before.folder != self._state.folder:
+        if self._before not in (self._state, self._initial):
             shutil.rmtree(self._before.folder)
         self._before = self._state
         seeds = []
@@ -170,11 +195,22 @@ class LearnTrainer(Trainer):
         env_steps = self._state.env_steps + sum(len(episode.steps) for episode in whole)
         metrics = _measure(self._played) | {"episodes": episodes, "env_steps": env_steps}
         metrics["reward_std"] = float(np.std([episode.reward for episode in whole]))
-        with self._learner.restore(self._state.folder, training=True) as agent:
+        if is_checked := step in self._checked_steps:
+            self._check_sharing()
+        with (
+            seed_global_generators(self.settings.seed, "learn", step),
+            self._learner.restore(self._state.folder, training=True) as agent,
+        ):
+            before = hash_attributes(agent) if is_checked else {}
             told = self._learner.call(agent, "learn", whole)
             self._state = _State(self._save(agent), episodes, env_steps)
+            learned = hash_attributes(agent) if is_checked else {}
+        if learned != before:
+            self._check_round_trip(before, learned)
         self._sample.add(step, self._played, ())
         for name, value in told.items() if isinstance(told, Mapping) else ():
+            if getattr(value, "shape", None) in ((), (1,)):  # a tensor or an array
+                value = value.item()
             if isinstance(value, numbers.Real):
                 metrics[f"agent/{name}"] = float(value)
         return metrics
@@ -192,9 +228,27 @@ class LearnTrainer(Trainer):
 
     def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play test tasks with the frozen agent."""
-        agent, settings = self._learner.freeze(self._state.folder), self.settings
-        options = {"env_kwargs": settings.env_kwargs, **self._options()}
-        return list(play_held_out(agent, settings.env, numbers, **options))
+        return self._play_tests(self._state.folder, numbers)
+
+    def keep_start(self) -> bool:
+        """Copy the agent's first state into the run's folder."""
+        shutil.rmtree(self._start, ignore_errors=True)
+        shutil.copytree(self._state.folder, self._start)
+        return True
+
+    def play_start(self, numbers: Sequence[int]) -> list[Trajectory]:
+        """Play test tasks with the agent's first state."""
+        is_kept = self._start.is_dir() and hash_content(self._start) == self._first_hash
+        return self._play_tests(self._start, numbers) if is_kept else []
+
+    def list_caveats(self) -> list[str]:
+        """Return a sentence each if the copies share a memory, or lose what was learned."""
+        caveats = []
+        if self._shares_memory:
+            caveats.append("The agent's copies share a memory: one test episode can teach another.")
+        if self._lost:
+            caveats.append(f"`save` and `load` lose {_list_names(self._lost)}.")
+        return caveats
 
     def save(self, folder: Path) -> None:
         """Write the agent's folder and the settings as the policy, and the counters."""
@@ -202,7 +256,8 @@ class LearnTrainer(Trainer):
         shutil.copytree(state.folder, folder / "policy" / _AGENT)
         write_json(folder / "policy/config.json", self.settings.resolved(), indent=1)
         counters = {"episodes": state.episodes, "env_steps": state.env_steps}
-        write_json(folder / "run.json", {**counters, "first_hash": self._first_hash})
+        facts = {"first_hash": self._first_hash, "shares_memory": self._shares_memory}
+        write_json(folder / "run.json", {**counters, **facts})
 
     def close(self) -> None:
         """Close the environments, and delete the states that no checkpoint has."""
@@ -231,20 +286,38 @@ class LearnTrainer(Trainer):
         self._state = self._before
         return True
 
+    def _check_sharing(self) -> None:
+        if not self._shares_memory and self._watch and self._watch.finds_sharing():
+            self._shares_memory = True
+            _logger.warning(SHARED)
+
+    def _check_round_trip(self, before: Mapping[str, int], learned: Mapping[str, int]) -> None:
+        with self._learner.restore(self._state.folder, training=True) as loaded:
+            lost = set(list_lost(before, learned, loaded)) - self._lost
+        if lost:
+            self._lost |= lost
+            _logger.warning("%s", _LOST % _list_names(lost))
+
+    def _play_tests(self, state: Path, numbers: Sequence[int]) -> list[Trajectory]:
+        settings = self.settings
+        if not self._shares_memory:
+            return _play_tests(self._learner.freeze(state), settings, numbers)
+        with contextlib.closing(open_runtime("local")) as runtime:
+            [handle] = runtime.spawn(f"{__name__}:_Tester", kwargs={"values": settings.resolved()})
+            call = runtime.call(handle, "play", str(state), list(numbers), timeout=_TEST_SECONDS)
+            return list(map(store.decode, call.result()))
+
     def _play(self, name: str, seeds: Sequence[int], *, training: bool) -> list[Trajectory]:
         """Play tasks of the training split, and return the episodes in the order of ``seeds``."""
         agent = self._learner.freeze(self._state.folder, training=training)
         specs = [EpisodeSpec(f"{name}/{n}", self.settings.env, s) for n, s in enumerate(seeds)]
-        played = run_episodes(
-            agent, specs, make_env=self._make_env, kept=self._kept, **self._options()
-        )
-        by_key = {episode.key: episode for episode in played}
+        if training and self._watch is None:
+            self._watch = SharingWatch(agent)
+        options = _play_options(self.settings)
+        with seed_global_generators(self.settings.seed, name):
+            played = run_episodes(agent, specs, make_env=self._make_env, kept=self._kept, **options)
+            by_key = {episode.key: episode for episode in played}
         return [by_key[spec.key] for spec in specs]
-
-    def _options(self) -> dict[str, Any]:
-        settings, turns = self.settings, self.settings.max_turns
-        limits = Limits(turns=turns, invalid_streak=turns, repeats=turns)
-        return {"limits": limits, "seed": settings.seed, "concurrency": settings.concurrency}
 
     def _save(self, agent: Any) -> Path:
         folder = Path(tempfile.mkdtemp(dir=self._states.name))
@@ -259,9 +332,38 @@ class LearnTrainer(Trainer):
         return Path(shutil.copytree(_find_policy(run) / _AGENT, folder, dirs_exist_ok=True))
 
 
+class _Tester:
+    """Plays test tasks in a process that has seen no other episode."""
+
+    def __init__(self, values: Mapping[str, Any], number: int) -> None:
+        self._settings, self._learner = LearnSettings(**values), _load_learner(values)
+
+    def play(self, state: str, numbers: Sequence[int]) -> list[bytes]:
+        agent = self._learner.freeze(Path(state))
+        return list(map(store.encode, _play_tests(agent, self._settings, numbers)))
+
+
+def _play_tests(
+    agent: FrozenAgent, settings: LearnSettings, numbers: Sequence[int]
+) -> list[Trajectory]:
+    options = {"env_kwargs": settings.env_kwargs, **_play_options(settings)}
+    with seed_global_generators(settings.seed, "test"):
+        return list(play_held_out(agent, settings.env, numbers, **options))
+
+
+def _play_options(settings: LearnSettings) -> dict[str, Any]:
+    turns = settings.max_turns
+    limits = Limits(turns=turns, invalid_streak=turns, repeats=turns)
+    return {"limits": limits, "seed": settings.seed, "concurrency": settings.concurrency}
+
+
+def _list_names(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in sorted(names))
+
+
 def _load_learner(settings: Mapping[str, Any]) -> Learner:
     model = load_model(settings["model"]) if settings["model"] else None
-    return Learner(settings["agent"], model, settings["agent_kwargs"])
+    return Learner(settings["agent"], model, settings["agent_kwargs"], settings["seed"])
 
 
 def _find_policy(folder: Path) -> Path:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
 import gc
 import inspect
 import io
@@ -13,7 +14,7 @@ import random
 import subprocess
 import sys
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
@@ -22,6 +23,7 @@ import numpy as np
 
 from pz_agents.sdk.live_modules import is_users
 from pz_agents.sdk.loading import _FunctionAgent
+from pz_envs.seeding import derive_seed
 from pz_envs.textenv import TextEnv
 
 _MOST_OBJECTS, _MOST_VARIABLES = 1_000_000, 50_000
@@ -113,6 +115,20 @@ def list_global_generators() -> list[Any]:
     torch = sys.modules.get("torch")
     generators = [random, np.random.get_bit_generator()]  # type: ignore[attr-defined]
     return [*generators, torch.default_generator] if torch else generators
+
+
+@contextlib.contextmanager
+def seed_global_generators(*stream: str | int) -> Iterator[None]:
+    """Seed the global generators by the name of a stream, and restore them afterwards."""
+    seed = derive_seed(*stream) % 2**32
+    with contextlib.ExitStack() as stack:
+        for generator in list_global_generators():
+            stack.callback(remember_generator(generator))
+        random.seed(seed)
+        np.random.seed(seed)  # noqa: NPY002
+        if torch := sys.modules.get("torch"):
+            torch.manual_seed(seed)
+        yield
 
 
 def remember_generator(generator: Any) -> Callable[[], object]:

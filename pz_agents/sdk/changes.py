@@ -37,6 +37,8 @@ from pz_agents.sdk.agent_state import (
     remember_generator,
 )
 from pz_agents.sdk.dry_run import Finish, dry_run, give_up
+from pz_agents.sdk.frozen import FrozenAgent
+from pz_agents.sdk.sharing import SHARED, SharingWatch
 from pz_agents.types import Episode, Trajectory, Turn
 
 CHANGED = (
@@ -228,6 +230,8 @@ class ChangeWatch:
 
 def watch_changes(agent: Any, model: Any) -> Any:
     """Return a user's agent in a ``ChangeWatch``, and any other as it is."""
+    if isinstance(agent, FrozenAgent):
+        SharingWatch(agent)
     if is_pz_module(find_code(agent).__module__ or "") or isinstance(agent, PlaysEpisodes):
         return agent
     try:
@@ -239,6 +243,8 @@ def watch_changes(agent: Any, model: Any) -> Any:
 def describe_change(watched: Any) -> str:
     """Return a warning if the result of ``watch_changes`` has changed since; else nothing."""
     try:
+        if isinstance(watched, FrozenAgent):
+            return SHARED if watched.watch and watched.watch.finds_sharing() else ""
         return watched.describe_change() if isinstance(watched, ChangeWatch) else ""
     except Exception:  # foreign objects: the evaluation counts all the same
         return ""

@@ -3,18 +3,23 @@
 Every episode is played by a new agent that has loaded its own copy of the state's folder. So
 nothing that an agent notes while it plays reaches another episode or the saved state, whatever the
 concurrency. The copies share one language model, and their requests still make one batch.
-Variables of a module are not copied, so memory must be kept in the object.
+Variables of a module are not copied, so memory must be kept in the object; ``sdk/sharing.py``
+notices where it is not.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import copy
 import inspect
 import shutil
+import sys
 import tempfile
+import weakref
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -24,6 +29,7 @@ from pz_agents.errors import AgentError, WrongAgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.protocols import PlaysEpisodes
 from pz_agents.rollout.episode import EpisodeSpec
+from pz_agents.sdk.agent_state import match_own_modules, seed_global_generators
 from pz_agents.sdk.loading import _construct, _is_factory, load_agent, load_object
 from pz_agents.sdk.recording import Sampling
 from pz_agents.sdk.trainee import _parameters, _RecordingModel, _Strand, act_alone
@@ -31,6 +37,8 @@ from pz_agents.types import Episode, Trajectory, Turn
 from pz_envs.errors import InfraError
 
 _METHODS = {"learn": "trajectories", "save": "folder", "load": "folder"}
+_NETWORK_DEPTH, _MAX_NETWORKS = 3, 64
+"""Networks are looked for so deep in an agent's attributes, and in containers up to this size."""
 
 
 class Learner:
@@ -38,19 +46,23 @@ class Learner:
 
     Attributes:
         model: the language model that the copies share, or None.
-        blank: the agent before it has loaded anything.
+        batched_model: that model as the copies get it.
+        blank: the agent before it has loaded anything; ``seed`` decides its random weights.
 
     Raises:
         AgentError: there is no such agent, it lacks one of the three methods, or takes no model.
     """
 
-    def __init__(self, spec: str, model: LanguageModel | None, kwargs: Mapping[str, Any]) -> None:
+    def __init__(
+        self, spec: str, model: LanguageModel | None, kwargs: Mapping[str, Any], seed: int = 0
+    ) -> None:
         if model is not None and "model" not in _parameters(spec):
             raise WrongAgentError(f"The agent {spec} takes no `model`; leave {model.name} out")
         self.model, self._spec, self._kwargs = model, spec, kwargs
-        self._batched: Any = None if model is None else _RecordingModel(model, Sampling())
-        self.blank: Any = load_agent(spec, model=self._batched, kwargs=kwargs)
+        self.batched_model: Any = None if model is None else _RecordingModel(model, Sampling())
         self._target = load_object(spec)
+        self._in_eval_mode: weakref.WeakSet[Any] = weakref.WeakSet()
+        self.blank = self._make_blank(seed)
         for name, argument in _METHODS.items():
             method = getattr(self.blank, name, None)
             if not callable(method) or isinstance(getattr(method, "__self__", None), type):
@@ -59,11 +71,18 @@ class Learner:
                     "For an example: pz-bench init agent NAME --learning"
                 )
 
+    def _make_blank(self, seed: int) -> Any:
+        had_torch = "torch" in sys.modules
+        with seed_global_generators(seed, "constructor"):
+            blank = load_agent(self._spec, model=self.batched_model, kwargs=self._kwargs)
+        # A constructor that imports torch itself has drawn its weights without the seed.
+        return blank if had_torch or "torch" not in sys.modules else self._make_blank(seed)
+
     @contextlib.contextmanager
     def restore(self, state: Path, *, training: bool) -> Iterator[Any]:
         """Yield a new agent that has loaded a copy of the folder ``state``."""
         if _is_factory(self._target):
-            agent = _construct(self._spec, self._target, self._batched, dict(self._kwargs))
+            agent = _construct(self._spec, self._target, self.batched_model, dict(self._kwargs))
         else:
             agent = copy.deepcopy(self._target)
         _own_class_containers(agent)
@@ -72,12 +91,28 @@ class Learner:
         with tempfile.TemporaryDirectory(prefix="pz-agent-") as folder:
             shutil.copytree(state, folder, dirs_exist_ok=True)
             self.call(agent, "load", Path(folder))
+            self._set_network_mode(agent, training=training)
             yield agent
+
+    def _set_network_mode(self, agent: Any, *, training: bool) -> None:
+        """Put networks into evaluation mode. In training, the agent chooses their mode."""
+        if training:
+            while self._in_eval_mode:  # a cached network outlives its copy
+                self._in_eval_mode.pop().training = True
+        elif "torch" in sys.modules:
+            for layer in _list_layers(agent, match_own_modules(agent), _NETWORK_DEPTH):
+                if layer.training:
+                    layer.training = False  # an agent's own `train` may mean something else
+                    self._in_eval_mode.add(layer)
 
     def call(self, agent: Any, name: str, argument: Any) -> Any:
         """Return what the agent's method ``name`` returns; its error names its file and line."""
         try:
-            return getattr(agent, name)(argument)
+            result = getattr(agent, name)(argument)
+            if inspect.iscoroutine(result):
+                with ThreadPoolExecutor(1) as pool:  # a notebook's thread has an event loop already
+                    return pool.submit(asyncio.run, result).result()
+            return result
         except InfraError:
             raise
         except Exception as error:  # foreign code: whatever it raises, the step is lost
@@ -88,6 +123,19 @@ class Learner:
         """Return the agent that plays with the saved ``state``, and cannot change it."""
         kind = _FrozenPlayer if isinstance(self.blank, PlaysEpisodes) else FrozenAgent
         return kind(self, state, training)
+
+
+def _list_layers(item: Any, is_own: Callable[[str], bool], depth: int) -> Iterator[Any]:
+    """Yield the torch modules in ``item``, its containers and the user's objects that it holds."""
+    if isinstance(item, sys.modules["torch"].nn.Module):
+        yield from item.modules()
+    parts: Iterable[Any] = ()
+    if isinstance(item, dict | list | tuple) and len(item) <= _MAX_NETWORKS:
+        parts = item.values() if isinstance(item, dict) else item
+    elif is_own(type(item).__module__) and not isinstance(item, _RecordingModel):
+        parts = getattr(item, "__dict__", {}).values()
+    for part in parts if depth else ():
+        yield from _list_layers(part, is_own, depth - 1)
 
 
 def _own_class_containers(agent: Any) -> None:
@@ -101,12 +149,13 @@ def _own_class_containers(agent: Any) -> None:
 
 
 class FrozenAgent:
-    """Plays each episode with a copy of its own."""
+    """Plays each episode with a copy of its own. A ``SharingWatch`` sets itself as ``watch``."""
 
     def __init__(self, learner: Learner, state: Path, training: bool) -> None:
-        self.model = learner.model
+        self.model, self.learner, self.state = learner.model, learner, state
+        self.watch: Any = None
         self._restore = partial(learner.restore, state, training=training)
-        self._scheduler = learner._batched and learner._batched.scheduler
+        self._scheduler = learner.batched_model and learner.batched_model.scheduler
         self._copies: dict[str, tuple[Any, contextlib.ExitStack]] = {}
         for name in ("needs_admissible_commands", "reset_options"):
             if hasattr(learner.blank, name):
@@ -114,6 +163,8 @@ class FrozenAgent:
 
     def act(self, turns: Sequence[Turn]) -> list[Any]:
         """Return each turn's action, or its error: the loop must not ask the other copies again."""
+        if self.watch is not None:
+            self.watch.observe(turns)
         if self._scheduler is None:
             return list(map(self._act_or_fail, turns))
         strands = [_Strand(partial(self._act_or_fail, turn), turn.seed) for turn in turns]

@@ -145,6 +145,21 @@ class Trainer:
         """
         return []
 
+    def keep_start(self) -> bool:
+        """Store the initial policy for ``play_start``, and return whether that was done.
+
+        The verdict then plays no test task until the training has ended.
+        """
+        return False
+
+    def play_start(self, numbers: Sequence[int]) -> list[Trajectory]:
+        """Play held-out episodes with the policy that ``keep_start`` stored; none without one."""
+        return []
+
+    def list_caveats(self) -> list[str]:
+        """Return sentences that a reader of the verdict must know."""
+        return []
+
     def play_model_alone(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play the episodes of ``play_held_out`` without the search that a language model guides.
 

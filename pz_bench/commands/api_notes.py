@@ -9,6 +9,7 @@ from pathlib import Path
 from pz_agents.models.metering import sum_spending
 from pz_agents.models.prices import find_unused, price_of, without_address
 from pz_agents.sdk.changes import CHANGED, STATE_CHANGED
+from pz_agents.sdk.sharing import SHARED
 from pz_agents.training.spending import read_bill
 from pz_bench import store
 from pz_bench.cell import CellSpec
@@ -71,7 +72,7 @@ def list_warnings(runs: Path, jobs: Sequence[Job]) -> list[str]:
             warnings += [*cell.warnings, *_check_stated_limit(cell)]
         elif job.state == "done":
             stored = store.read_cell(store.cell_folder(runs, job.id)).warnings
-            warnings += [text for text in stored if text in (CHANGED, STATE_CHANGED)]
+            warnings += [text for text in stored if text in (CHANGED, STATE_CHANGED, SHARED)]
     return list(dict.fromkeys(warnings))
 
 

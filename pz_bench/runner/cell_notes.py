@@ -14,6 +14,7 @@ from pz_agents.models import KINDS, is_hub_id, model_folder, model_identity
 from pz_agents.models.files.folders import is_adapter
 from pz_agents.policy_records.trained_tasks import count_trained, read_trained, task_key
 from pz_agents.sdk.changes import CHANGED
+from pz_agents.sdk.sharing import SHARED
 from pz_agents.training.run_notes import made_no_update, read_warnings
 from pz_bench import store
 from pz_bench.cell import CellSpec
@@ -89,9 +90,10 @@ def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | N
 def store_change(folder: Path, warning: str) -> None:
     """Add to a sealed cell the result of ``describe_change`` for its agent."""
     cell = store.read_cell(folder)
-    if warning or cell.agent_changed:
-        warnings = (warning, *cell.warnings) if warning else cell.warnings
-        store.write_cell(folder, replace(cell, warnings=warnings, agent_changed=warning == CHANGED))
+    warnings = tuple(dict.fromkeys(filter(None, (warning, *cell.warnings))))
+    has_changed = CHANGED in warnings or SHARED in warnings  # its training may have noticed
+    if warning or has_changed != cell.agent_changed:
+        store.write_cell(folder, replace(cell, warnings=warnings, agent_changed=has_changed))
 
 
 @contextlib.contextmanager

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from pz_agents.algorithms import imitates
+from pz_agents.methods import LEARN
 from pz_agents.training.verdict import RUN, Comparison, Verdict, solves
 from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.samples import FEWEST_SAMPLES
@@ -65,12 +66,12 @@ def find_cause(
         text = f"Training at `learning_rate={rate:g}` made the policy worse."
         return Cause(text, _train_again(f"learning_rate={rate / _RATE_FACTOR:.1e}"))
     if all(map(_wins, failed)):
-        return _find_small_sample(failed) or rising
+        return _find_small_sample(failed, settings) or rising
     if cause := _find_invalid_actions(settings, advice, played) or rising:
         return cause
     is_cut = count_cut(played) >= _NEARLY_ALL * len(played) > 0
     needs_turns = is_cut and not any(_read_metric(lines, "success"))
-    if not needs_turns and (cause := _find_small_sample(failed)):
+    if not needs_turns and (cause := _find_small_sample(failed, settings)):
         return cause
     if not thirds:
         return Cause(f"The run had {verdict.step:,} steps of imitation.", more)
@@ -108,12 +109,13 @@ def _wins(comparison: Comparison) -> bool:
     return comparison.shares.get("after_success", 0.0) >= _NEARLY_ALL
 
 
-def _find_small_sample(failed: Sequence[Comparison]) -> Cause | None:
+def _find_small_sample(failed: Sequence[Comparison], settings: Any) -> Cause | None:
     if not all(comparison.episodes_needed for comparison in failed):
         return None
     setting = f"verdict_episodes={max(comparison.episodes_needed for comparison in failed)}"
     text = "The trained player is ahead, but in so few episodes that may be luck."
-    if all(comparison.over_start > 0 for comparison in failed):
+    keeps_start = settings.algorithm == LEARN
+    if keeps_start or all(comparison.over_start > 0 for comparison in failed):
         return Cause(text, ("pz-agents", "train", "--out", RUN, "--set", setting))
     return Cause(f"{text} Only a new run can measure the start again.", _train_again(setting))
 

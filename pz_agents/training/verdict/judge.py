@@ -2,7 +2,8 @@
 
 The figures of the start are stored at once, so a resumed or extended run keeps them. Nothing that
 is trained, and no line of ``metrics.jsonl``, depends on these episodes. If they cannot be played,
-the run goes on and ``verdict.json`` says why.
+the run goes on and ``verdict.json`` says why. A trainer whose policy could remember test tasks
+keeps its start, which then plays last.
 """
 
 from __future__ import annotations
@@ -119,6 +120,8 @@ class Judge:
         elif self._count:
             with self._keep_error():
                 self._play_random()
+                if self._trainer.keep_start():
+                    return
                 first, watch = range(self._count)[:_FIRST], self._warnings.observe_turns
                 with self._progress.phase("trying the start", 0, len(first), watch):
                     played = self._trainer.play_held_out(first)
@@ -141,6 +144,7 @@ class Judge:
                 self._play_random()
             with self._progress.phase("evaluating the result", 0, self._count):
                 after = self._measure(range(self._count))
+            self._play_kept_start()
             self._play_model_alone("model_after")
             self._write_verdict(step, after, trained)
 
@@ -193,6 +197,20 @@ class Judge:
         self._keys = {self._settings.env: [key for key, _ in rows]}
         return {self._settings.env: {"loss": [loss for _, loss in rows]}}
 
+    def _play_kept_start(self) -> None:
+        """Measure a start that the trainer has kept, unless it has played these episodes."""
+        if type(self._trainer).play_start is Trainer.play_start:
+            return
+        measured = self._stored.get("before", {}).values()
+        if any(len(values) >= self._count for columns in measured for values in columns.values()):
+            return
+        with self._progress.phase("evaluating the start", 0, self._count):
+            played = self._trainer.play_start(range(self._count))
+        check_no_refusal(self._folder)
+        _check_some_whole(played)
+        if played:
+            self._stored["before"] = self._tabulate(played)
+
     def _play_model_alone(self, key: str) -> None:
         """Store under ``key`` the figures of the language model without its search, if any."""
         if type(self._trainer).play_model_alone is Trainer.play_model_alone:
@@ -235,6 +253,7 @@ class Judge:
 
     def _list_limits(self, verdict: Verdict) -> Iterator[str]:
         """Yield what a reader must know about the figures."""
+        yield from self._trainer.list_caveats()
         played = self._played
         columns = [*self._stored.get("before", {}).values(), *self._tabulate(played).values()]
         if unscored := sum(sum(player.get("unscored", ())) for player in columns):

@@ -30,6 +30,8 @@ VAULT = {"algorithm": "learn", "env": "pz/Vault-v0", "steps": 6, "verdict_episod
 @pytest.fixture(autouse=True)
 def home(tmp_path, monkeypatch, no_plots):
     monkeypatch.chdir(tmp_path)
+    # Forks are slow, and test_copies.py covers them.
+    monkeypatch.setattr("pz_agents.sdk.sharing.dry_run", lambda work, seconds: None)
     Path("mine.py").write_text(AGENTS)
 
 
@@ -184,9 +186,9 @@ def test_the_baseline_shows_its_own_wins_and_explores_only_in_training():
         train(**given, model=api.spec, episodes_per_step=6, verdict_episodes=1, out="run")
     wins = json.loads(Path("run/policy/agent/wins.json").read_text())
     shown = [body["messages"][0]["content"].count("\nExample ") for body in api.seen]
-    assert (shown[0], shown[-1]) == (0, min(len(wins), 4))
+    assert (shown[0], max(shown), shown[-1]) == (0, min(len(wins), 4), 0)  # the start plays last
     assert 0 < len(wins) < 6
-    assert [api.seen[n]["temperature"] for n in (0, 6, -1)] == [0, 1, 0]
+    assert [api.seen[n]["temperature"] for n in (0, -1)] == [1, 0]
 
 
 def test_likeness_ignores_what_all_tasks_have():
