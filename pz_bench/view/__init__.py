@@ -331,6 +331,8 @@ def _step(
         parts.append(_options(thinking, action))
     if thinking.plan:
         parts.append(_text(f"  plan: {' > '.join(thinking.plan)}", style="dim"))
+    if thinking.overruled:
+        parts.append(_text(f"  {thinking.overruled}", style="yellow"))
     if thinking.best_line:
         parts.append(_text(f"  best line, imagined: {' > '.join(thinking.best_line)}", style="dim"))
     if thinking.imagined and (full or not thinking.is_foreseen):

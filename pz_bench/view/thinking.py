@@ -17,6 +17,7 @@ _COLUMNS = {
     "policy": "policy",
     "prior": "prior",
     "mixed_prior": "mixed prior",
+    "head_policy": "with the head",
     "search_policy": "search",
     "visits": "visits",
     "values": "value",
@@ -26,7 +27,7 @@ _COLUMNS = {
 NOTES = (
     *_COLUMNS,
     *("plan", "best_line", "imagined", "no_search", "llm_reply", "proposed", "idle"),
-    *("tool_calls", REQUEST_LOG),
+    *("overruled", "overruled_by", "tool_calls", REQUEST_LOG),
 )
 """The keys of the notes that are read."""
 
@@ -64,6 +65,7 @@ class Thinking(NamedTuple):
     is_foreseen: whether that is the real one, but for case and spacing.
     no_search: why no search ran.
     requests: the title and the text of each request of a program.
+    overruled: the language model's favourite, if the search played another command, and why.
     """
 
     title: str
@@ -80,6 +82,7 @@ class Thinking(NamedTuple):
     no_search: str
     tool_calls: list[str]
     requests: list[tuple[str, str]]
+    overruled: str
 
 
 def read_thinking(notes: Mapping[str, Any], command: str, next_observation: str) -> Thinking:
@@ -108,12 +111,20 @@ def read_thinking(notes: Mapping[str, Any], command: str, next_observation: str)
         _text(notes.get("no_search")),
         _texts(notes.get("tool_calls")),
         describe_requests(notes),
+        _describe_overruling(notes),
+    )
+
+
+def _describe_overruling(notes: Mapping[str, Any]) -> str:
+    favourite, reason = _text(notes.get("overruled")), _text(notes.get("overruled_by"))
+    return (
+        f"the search overruled the model's `{favourite}`: {reason}" if favourite and reason else ""
     )
 
 
 def _list_options(columns: Mapping[str, Mapping[str, float]], command: str) -> list[Option]:
     """Return the commands to show; ``columns`` are the notes that have any number."""
-    leading = next((name for name in ("visits", "search_policy", "values") if name in columns), "")
+    leading = next((name for name in ("search_policy", "visits", "values") if name in columns), "")
     if not leading:
         return []
     sizes = columns[leading]
@@ -126,7 +137,7 @@ def _list_options(columns: Mapping[str, Mapping[str, float]], command: str) -> l
     def figure(note: str, name: str) -> Figure:
         value = columns[note].get(name)
         if note == "visits":
-            return Figure(str(value or 0), round((value or 0) / sum(sizes.values()), 3))
+            return Figure(str(value or 0), round((value or 0) / sum(columns[note].values()), 3))
         if value is None:
             return Figure("")
         if note != "values":
