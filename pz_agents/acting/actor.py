@@ -251,7 +251,7 @@ class PriorActor(BaseActor):
         if self._prior is None or not positions:
             return [ActionScores()] * len(positions)
         moments = [
-            replace(position.moment, seed=int(stream.integers(2**31)))
+            replace(position.moment, seed=draw_prior_seed(stream))
             for position, stream in zip(positions, streams, strict=True)
         ]
         return list(map(lower_idle, moments, self._prior.score_actions(moments)))
@@ -276,6 +276,11 @@ class PriorActor(BaseActor):
         """Return the ids that the commands were scored behind, if the prior has reasoned."""
         reasons = self._prior is not None and self._prior.settings.reasoning
         return opinion.prefix_ids if reasons and opinion.scores is not None else None
+
+
+def draw_prior_seed(rng: np.random.Generator) -> int:
+    """Return the seed of all that a prior samples in one turn."""
+    return int(rng.integers(2**31))
 
 
 def _choose_alone(position: Position, opinion: ActionScores, stream: np.random.Generator) -> Choice:

@@ -230,9 +230,10 @@ class ImprovedRoot(RootPolicy):
             return Selection(played, policy, {"search_policy": policy})
         llm_probs = softmax(root.scores, self.settings.root.temperature)
         stages = {"llm_prior": llm_probs, "head_policy": search.prior, "search_policy": policy}
-        reason = ""
-        if llm_probs[played] < llm_probs.max():
-            reason = _list_gaps(terms, played, int(llm_probs.argmax()))
+        favourite = int(llm_probs.argmax())
+        if terms["prior"].any() and logits[favourite] == logits.max():
+            played = favourite  # of equals, the one that the model plays alone
+        reason = "" if played == favourite else _list_gaps(terms, played, favourite)
         return Selection(played, policy, stages, reason)
 
     def _logit_terms(self, root: RootInput, tree: Floats | float) -> dict[str, Floats]:

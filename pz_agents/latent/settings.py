@@ -147,7 +147,8 @@ class LatentSettings(PlaySettings):
         if not self.improves:
             if needing := self._needing_improve():
                 raise ConfigError(
-                    f"{needing[0]} needs root.mode=improve, and that is {self.root.mode}. For a "
+                    f"root.mode is {self.root.mode}, and only `improve` goes with "
+                    f"{', '.join(needing)}. For the papers' root take the preset `cpu`; for a "
                     "control without the prior, set root.llm_prior_weight=0"
                 )
             return self

@@ -17,6 +17,7 @@ import numpy as np
 from pz_agents.acting.actor import (
     Choice,
     Position,
+    draw_prior_seed,
     prior_metrics,
 )
 from pz_agents.acting.choice_notes import describe_parts
@@ -117,10 +118,7 @@ class Actor(SearchActor):
         """Search from all positions at once, with Go-Explore's ``counts`` for each, if any."""
         if not positions:
             return []
-        prior_rngs = streams
-        if self._heads:  # drawn with or without a prior, so one of weight 0 changes no command
-            prior_rngs = [np.random.default_rng(rng.integers(2**63)) for rng in streams]
-        answers = self.ask_prior(positions, prior_rngs)
+        answers = self.ask_prior(positions, streams)
         if self._heads:
             positions = list(map(self._add_answer, positions, answers))
         self.watch(positions)
@@ -141,6 +139,15 @@ class Actor(SearchActor):
         )
         trees = zip(positions, answers, inputs, features, streams, strict=True)
         return [self._select(result, tree, *parts) for tree, parts in enumerate(trees)]
+
+    def ask_prior(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> list[ActionScores]:
+        """An improved root draws the prior's seed without one too, to play as at weight 0."""
+        if self._heads and self._prior is None:
+            for rng in streams:
+                draw_prior_seed(rng)
+        return super().ask_prior(positions, streams)
 
     def _add_answer(self, position: Position, answer: ActionScores) -> Position:
         """Return a position with the prior's sampled commands and hidden states."""
@@ -211,7 +218,7 @@ class Actor(SearchActor):
         if not self._explore:
             line = self._planner.best_line(tree, selection.played)
             notes["best_line"] = self.imagination.name_commands(line)
-            tried = np.flatnonzero(visits).tolist()
+            tried = [selection.played, *np.flatnonzero(visits).tolist()]
             notes |= describe_parts(position.moment, answer, selection.stages, tried)
             if selection.reason and answer.scores is not None:
                 favourite = position.moment.commands[int(np.argmax(answer.scores))]

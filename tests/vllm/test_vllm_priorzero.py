@@ -1,8 +1,10 @@
-"""PriorZero's preset `paper`, scaled down, with vLLM on Ray."""
+"""PriorZero's presets `paper` and `recommended`, scaled down, with vLLM on Ray."""
 
 import contextlib
 
 import numpy as np
+import pytest
+from lamps import recommended
 from paper_runs import paper
 
 from pz_agents.acting.root_prior import PriorInput
@@ -26,3 +28,17 @@ def test_after_an_update_the_engine_scores_as_the_learner_does(tmp_path):
     assert metrics["train/llm_updates"] > 0 == metrics["failed_priors"]
     assert np.abs(after - before).max() > 0.1
     np.testing.assert_allclose(after, learned, atol=1e-3)
+
+
+@pytest.mark.parametrize("env", ["pz/NumberLine-v0", "pz/Countdown-v0"])
+def test_recommended_reads_hidden_states_from_the_learner(tmp_path, env):
+    placed = {"runtime": "ray", "engines": 1, "colocate_all": True, "vllm_required": True}
+    with contextlib.closing(
+        PriorZeroTrainer(recommended(env=env, **placed), tmp_path, None)
+    ) as trainer:
+        for step in (1, 2):
+            trainer.collect(step)
+            metrics = trainer.learn(step)
+    assert metrics["train/llm_updates"] > 0 == metrics["failed_priors"]
+    assert metrics["train/llm_engine_gap"] < 1e-2
+    assert trainer.texts.states(trainer.replay.segments[-1].observations[:1]).any()

@@ -17,7 +17,9 @@ from typing import Any, NamedTuple
 from pz_agents.algorithms import base_name, imitates
 from pz_agents.config import merge_settings
 from pz_agents.data.settings import DataSource
+from pz_agents.errors import ModelError
 from pz_agents.methods import METHODS
+from pz_agents.models import model_folder
 from pz_agents.models._specs import PRETRAINED, SPECIALISTS
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.runtime._gpus import find_cards
@@ -45,6 +47,8 @@ _ADAPTER_FROM = 3e8
 """Parameters from which a prior is trained through LoRA: a world model shares its device."""
 
 _ADAPTER_RANK = 16
+
+_TEXT_ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 
 
 class _Start(NamedTuple):
@@ -137,6 +141,8 @@ def list_machine_choices(settings: RunSettings) -> set[str]:
     language = getattr(settings, "language", None)
     if language and settings.own_algorithm in _GUIDED_MCTS and _is_large(language.model):
         return set(_table()["prior_on_gpu"]["all"])
+    if language and language.model.startswith("openai:"):
+        return {"reader", "text_encoder"}
     return set()
 
 
@@ -258,12 +264,26 @@ def _is_large(model: str) -> bool:
     return not model.startswith("openai:") and not 0 < count_parameters(model) < SMALL_MODEL
 
 
+def _choose_text_encoder() -> Source:
+    """Return the local encoder that stands in for a served model's hidden states."""
+    reason = "a served model gives no hidden states"
+    try:
+        model_folder(_TEXT_ENCODER)
+    except ModelError:
+        return _explain(
+            f"{reason}. For a text encoder: hf download {_TEXT_ENCODER}", {"reader": "ngrams"}
+        )
+    return _explain(reason, {"text_encoder": _TEXT_ENCODER})
+
+
 def _fit_prior(
     model: str, trainer: str, given: Mapping[str, Any], *, is_fixed: bool
 ) -> Iterator[Source]:
     """Yield what a served or a large prior needs in place of a bundled one's settings."""
     if model.startswith("openai:"):
         yield _read_case("served_prior", trainer, given)
+        if not is_fixed:
+            yield _choose_text_encoder()
     if not _is_large(model):
         return
     parameters = count_parameters(model) or _ADAPTER_FROM

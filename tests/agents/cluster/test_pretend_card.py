@@ -49,6 +49,7 @@ SMALL = (
 AUTO = "learner.precision=auto language_learner.precision=auto"
 PAPER = f"{AUTO} {ENGINE} text_encoder='' phase=sequential language.max_new_tokens=3"
 ORZ = f"precision=auto {ENGINE} groups_per_step=2 max_new_tokens=3 sft_weight=0.5"
+IMPROVING = f"{SMALL} episodes_per_step=2 max_updates=2 verdict_episodes=0"
 
 LAYOUTS = {
     "grpo": language(KL),
@@ -59,8 +60,15 @@ LAYOUTS = {
     "ranks offloaded": language("offload=true"),
     "unizero": world_model("unizero", "", f"{SMALL} episodes_per_step=2"),
     "priorzero paper": world_model("priorzero", "paper,debug", PAPER),
+    "priorzero recommended": world_model("priorzero", "recommended", IMPROVING),
 }
 MORE_LAYOUTS = {
+    "priorzero recommended lora": world_model(
+        "priorzero", "recommended,lora", f"{IMPROVING} {ENGINE}"
+    ),
+    "priorzero recommended ranks": world_model(
+        "priorzero", "recommended", f"{IMPROVING} {ENGINE} learner_ranks=0"
+    ),
     "priorzero-ppo ranks": world_model("priorzero-ppo", "debug", f"{ORZ} learner_ranks=0"),
     "priorzero": world_model("priorzero", "debug", AUTO),
     "priorzero parked": world_model("priorzero", "paper,debug", f"{PAPER} offload=true"),

@@ -1,0 +1,187 @@
+"""Runs of the preset `recommended` where every episode has a new task."""
+
+import re
+from contextlib import closing
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from pz_agents.acting import collector
+from pz_agents.algorithms import load_trainer
+from pz_agents.priorzero.agent import PriorZeroAgent
+from pz_agents.priorzero.phases import forecast_updates
+from pz_agents.priorzero.replay_view import ReplayView
+from pz_agents.priorzero.trials import Trials
+from pz_agents.rollout import Limits
+from pz_agents.rollout.evaluate import play_held_out
+from pz_agents.training import checkpoint
+from pz_agents.training.metrics import read_metrics
+from pz_agents.training.run import train
+from pz_bench.view.thinking import read_thinking
+from pz_envs.errors import ConfigError
+from tests.support.chat_prior import ChatPrior
+from tests.support.lamps import recommended
+
+pytestmark = pytest.mark.usefixtures("no_plots")
+
+LINE, COUNTDOWN = "pz/NumberLine-v0", "pz/Countdown-v0"
+
+
+def start(settings, folder, **parts):
+    return closing(load_trainer(settings.algorithm)(settings, folder, None, **parts))
+
+
+def take_steps(trainer, first=1, last=0):
+    for step in range(first, (last or trainer.settings.steps) + 1):
+        trainer.collect(step)
+        metrics = trainer.learn(step)
+    return metrics
+
+
+def with_prior(name, **changes):
+    language = {"model": "tiny", "kind": f"tests.support.lamps:{name}"}
+    sizes = {"steps": 16, "episodes_per_step": 40, "max_updates": 1}
+    return recommended(language=language, wm_llm_ratio=1, reader="ngrams", **sizes | changes)
+
+
+def won(episodes):
+    return np.mean([episode.success for episode in episodes])
+
+
+def test_search_leaves_a_confident_wrong_prior(tmp_path, seed, expect):
+    settings = with_prior("WrongPrior", seed=seed)
+    policy = str(train(settings, tmp_path))
+
+    def play(mode):
+        agent = PriorZeroAgent(folder=policy, mode=mode)
+        return list(play_held_out(agent, settings.env, 20, limits=Limits(turns=1)))
+
+    searched = play("both")
+    expect(won(searched), ">=", 0.9)
+    assert won(play("llm")) == 0
+    assert read_metrics(tmp_path / "metrics.jsonl")[-1]["trust/prior"] < 0.5
+    [step] = searched[0].steps
+    thinking = read_thinking(step.notes, step.action, "")
+    assert thinking.options[0].command == step.action
+    assert "overruled the model's `ring bell 0`" in thinking.overruled
+    assert "advantage head +" in thinking.overruled
+    with pytest.raises(ConfigError, match="cannot play alone"):
+        play("wm")
+
+
+def test_wrong_prior_is_a_trap_without_unguided_episodes(tmp_path):
+    with start(with_prior("WrongPrior", improve={"unguided_share": 0}), tmp_path) as trainer:
+        take_steps(trainer)
+        assert won(trainer.play_held_out(range(20))) == 0
+
+
+def test_shuffled_rewards_leave_a_good_prior_alone(tmp_path, seed, expect):
+    rng = np.random.default_rng(seed)
+
+    def shuffle(segments):
+        others = rng.permutation(segments)
+        return [
+            replace(one, rewards=other.rewards) for one, other in zip(segments, others, strict=True)
+        ]
+
+    with start(with_prior("GoodPrior", seed=seed), tmp_path, alter=shuffle) as trainer:
+        take_steps(trainer)
+        expect(won(trainer.play_held_out(range(40))), ">=", 0.95)
+
+
+def test_weight_0_plays_as_no_prior(tmp_path):
+    def commands(**changes):
+        with start(recommended(env=LINE, steps=3, **changes), tmp_path) as trainer:
+            take_steps(trainer)
+            return [list(map(trainer.texts.string, one.actions)) for one in trainer.replay.segments]
+
+    assert commands(language="none") == commands(root={"llm_prior_weight": 0}) != commands()
+
+
+def test_untrained_search_plays_the_priors_command(tmp_path):
+    with start(recommended(env=COUNTDOWN, max_turns=1), tmp_path) as trainer:
+        searched, alone = trainer.play_held_out(range(6)), trainer.play_model_alone(range(6))
+    assert [one.steps[0].action for one in searched] == [one.steps[0].action for one in alone]
+
+
+def test_samples_keep_their_thoughts_and_the_greedy_reply(tmp_path):
+    with start(recommended(env=COUNTDOWN, steps=1, wm_llm_ratio=1), tmp_path) as trainer:
+        take_steps(trainer)
+    segment, prior = trainer.replay.segments[0], trainer.prior
+    moment = ReplayView(trainer.replay, trainer.texts, read_instruction=True).moment(segment, 0, 0)
+    [greedy] = prior.model.generate([replace(prior._request_proposal(moment), temperature=0)])
+    record = segment.searches[0]
+    assert record.reply_ids[: record.reply_lengths[0]].tolist() == greedy.token_ids.tolist()
+    assert len(greedy.text) > 2 * len(trainer.texts.string(segment.lists[0][0]))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"env": LINE},
+        {
+            "env": COUNTDOWN,
+            "language_learner": {"lora_rank": 2, "kl": 0.1},
+            "language": {"proposals": 2},
+        },
+        {"env": LINE, "algorithm": "priorzero-ppo", "wm_llm_ratio": 0.6, "groups_per_step": 2},
+    ],
+    ids=["listed", "sampled", "ppo"],
+)
+def test_stopped_run_resumes_to_the_same_weights(tmp_path, monkeypatch, changes):
+    settings = recommended(steps=3, eval_every=1, eval_episodes=1, **changes)
+    train(settings, tmp_path / "whole")
+    turns = iter(range(read_metrics(tmp_path / "whole/metrics.jsonl")[1]["env_steps"] + 1))
+
+    def interrupt():
+        if next(turns, None) is None:
+            raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(collector, "count_turn", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            train(settings, tmp_path / "cut")
+    assert checkpoint.last_step(tmp_path / "cut") == 2
+    train(settings, tmp_path / "cut")
+    whole, cut = (checkpoint.newest(tmp_path / name / "checkpoints") for name in ("whole", "cut"))
+    [language] = whole.glob("language/model/*.safetensors")
+    for name in ("policy/model.pt", "policy/head.pt", "replay.pt", language.relative_to(whole)):
+        assert (cut / name).read_bytes() == (whole / name).read_bytes(), name
+
+
+def test_memory_does_not_grow_with_the_run(tmp_path):
+    limits = {"replay": {"capacity": 12}, "improve": {"window": 12}}
+    with start(recommended(model="tiny", wm_llm_ratio=1, **limits), tmp_path) as trainer:
+        sizes = []
+        for first in (1, 4):
+            take_steps(trainer, first, first + 2)
+            window = trainer.method.heads._window
+            sizes.append((len(trainer.texts), len(trainer.texts.vectors), len(window.reward)))
+    assert sizes[0] == sizes[1]
+
+
+@pytest.mark.parametrize(("env", "encoder"), [(LINE, "mini"), (COUNTDOWN, "")])
+def test_api_model_trains_on_a_local_encoder(tmp_path, env, encoder):
+    with ChatPrior(lambda body: "1. +\n2. -" if env == LINE else "1. 1+2\n2. 2+3") as server:
+        settings = recommended(env=env, model=server.spec, text_encoder=encoder)
+        with start(settings, tmp_path) as trainer:
+            metrics = take_steps(trainer)
+    assert forecast_updates(settings).endswith(f"Values are learned on {encoder or 'n-grams'}")
+    assert metrics["train/updates"] > 0 == metrics["failed_priors"]
+    assert trainer.replay.segments[-1].searches[0].llm_scores.argmax() == 0
+
+
+def test_ppo_pays_the_return_and_counts_its_tries(tmp_path, monkeypatch):
+    def walk(self, moment):
+        target, current = map(int, re.findall(r"-?\d+", moment.observation))
+        return "+" if current < target else "-"
+
+    monkeypatch.setattr(Trials, "_choose_greedily", walk)
+    settings = recommended(
+        algorithm="priorzero-ppo", env=LINE, steps=1, wm_llm_ratio=0.6, max_turns=20
+    )
+    with start(settings, tmp_path) as trainer:
+        metrics = take_steps(trainer)
+    assert metrics["train/llm_score_gain"] < 0.5 < metrics["train/llm_reward_mean"] < 1
+    assert metrics["train/llm_tried_turns"] > 2 * settings.groups_per_step

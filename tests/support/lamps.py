@@ -1,0 +1,95 @@
+"""A game with a new task in every episode, and a user's own parts of PriorZero for it."""
+
+import numpy as np
+
+from pz_agents.acting.root_prior import ActionScores, LearningPrior
+from pz_agents.latent.root import RootPolicy
+from pz_agents.priorzero.prior import LanguagePrior
+from pz_agents.training.configure.loading import build_settings
+from pz_agents.worldmodel.texts import Encoder
+from pz_envs.textenv import Outcome, TextEnv
+
+COLOURS = ("red", "blue")
+COMMANDS = (*(f"ring bell {number}" for number in range(14)), "press red", "press blue")
+
+
+class Lamps(TextEnv):
+    """The button of the lamp's colour wins. Any command ends the game."""
+
+    def _start(self, seed, options):
+        self._colour = np.random.default_rng(seed).choice(COLOURS)
+        self._task_id, self._max_score = str(seed), 1.0
+        return Outcome(f"Lamp {seed % 1000} is {self._colour}", 0.0, admissible_commands=COMMANDS)
+
+    def _advance(self, command):
+        won = command == f"press {self._colour}"
+        return Outcome("Done.", float(won), float(won), True, won, admissible_commands=COMMANDS)
+
+
+class WrongPrior(LanguagePrior):
+    """Is sure of a bell, and ranks the buttons last."""
+
+    def score_actions(self, moments):
+        return [ActionScores(-10.0 * np.arange(len(COMMANDS))) for _ in moments]
+
+
+class GoodPrior(LanguagePrior):
+    """Gives the right button a chance of 57 %."""
+
+    def score_actions(self, moments):
+        right = [f"press {moment.observation.split()[-1]}" for moment in moments]
+        return [ActionScores(3.0 * (np.array(COMMANDS) == command)) for command in right]
+
+    def save(self):
+        raise AssertionError("pz must not call a method of this name")
+
+
+class CountingPrior(WrongPrior, LearningPrior):
+    episodes = 0
+
+    def observe(self, episodes, rng):
+        self.episodes += len(episodes)
+        return {"counted": self.episodes}
+
+    def save(self, folder):
+        (folder / "counted").write_text(str(self.episodes))
+
+    def load(self, folder):
+        self.episodes = int((folder / "counted").read_text())
+
+
+class LastCommand(RootPolicy):
+    def select(self, root, search, rng):
+        return super().select(root, search, rng)._replace(played=len(root.policy) - 1)
+
+
+class WordCounts(Encoder):
+    width = 2
+
+    def encode_states(self, states):
+        return np.array([[len(state.text.split()), len(state.hashes)] for state in states])
+
+
+def third_command(turn):
+    return np.arange(len(turn.commands)) == 2
+
+
+def one_weight(turn):
+    return [1.0]
+
+
+def recommended(**changes):
+    """Return the preset `recommended` with a small world model."""
+    given = {
+        "algorithm": "priorzero",
+        "preset": "recommended",
+        "env": f"{__name__}:Lamps",
+        "steps": 2,
+        "episodes_per_step": 6,
+        "max_turns": 4,
+        "max_updates": 4,
+        "verdict_episodes": 0,
+        "network": {"embed": 16, "heads": 2, "buckets": 64},
+        "learner": {"batch_windows": 4},
+    }
+    return build_settings(given | changes, "the test")
