@@ -31,7 +31,7 @@ from pz_agents.rollout.episode import KeptSlots
 from pz_agents.rollout.evaluate import MAX_EPISODES, check_episodes, play_held_out, summarize
 from pz_agents.rollout.request_log import count_without_call, floor_stopped
 from pz_agents.training.settings import TrainSettings, algorithm_options
-from pz_agents.types import Trajectory, drop_untold, share_cut
+from pz_agents.types import Trajectory, drop_untold, reached_limit, share_cut
 from pz_envs.catalog import count_tasks, families
 from pz_envs.seeding import derive_seed
 
@@ -429,7 +429,7 @@ def episode_metrics(trajectories: Sequence[Trajectory], version: int) -> dict[st
         "sampled_tokens": float(sum(item.sampled_tokens for item in trajectories)),
         "cut_replies": share_cut(first),
         "invalid_actions": _mean([float(not step.valid) for item in first for step in item.steps]),
-        "truncated": _mean([float(item.truncated != "") for item in first]),
+        "truncated": _mean([float(reached_limit(item)) for item in first]),
         **{
             f"truncated_{limit}": _mean([float(item.truncated == limit) for item in first])
             for limit in ("turns", "tokens", "time")

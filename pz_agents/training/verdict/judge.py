@@ -33,7 +33,7 @@ from pz_agents.training.verdict.causes import count_cut, find_cause
 from pz_agents.training.verdict.measures import is_clipped, tabulate
 from pz_agents.training.verdict.trend import episodes_per_step
 from pz_agents.training.verdict.warning_signs import Warnings
-from pz_agents.types import Action, Trajectory, Turn
+from pz_agents.types import STOPPED, Action, Trajectory, Turn
 from pz_envs._formats import NewerFormatError
 from pz_envs.errors import DataError, PzError
 from pz_envs.seeding import generator
@@ -273,7 +273,9 @@ class Judge:
                 f"The turn limit (`max_turns={turns}`) cut {cut:,} of the trained player's "
                 f"{len(played):,} episodes."
             )
-        early = sum(episode.truncated not in ("", "turns") for episode in played)
+        if stopped := sum(episode.truncated == "stopped" for episode in played):
+            yield f"{stopped:,} of the trained player's {len(played):,} episodes were {STOPPED}."
+        early = sum(episode.truncated not in ("", "turns", "stopped") for episode in played)
         if early and any(comparison.measure == "reward" for comparison in verdict.comparisons):
             yield (
                 f"{early:,} episodes were ended early by a limit, such as that on repeats. They "

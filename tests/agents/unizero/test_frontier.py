@@ -244,7 +244,8 @@ def test_with_a_fixed_seed_evaluation_stops_at_the_best_score_of_training(tmp_pa
         write_json(policy / "stop_scores.json", {"scores": {place: 0}})
     player, limits = load_trainer(algorithm).player(policy), Limits(turns=250)
     (played,) = play_held_out(player, "pz/Zork1-v0", 1, env_kwargs=game, limits=limits, seed=0)
-    assert played.steps[-1].action == "quit"
+    assert (played.steps[-1].action, played.truncated) == ("quit", "stopped")
+    assert all(step.valid for step in played.steps)
     assert played.score == (best if algorithm == "graph" else 0)
 
 
