@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
+import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, fields
@@ -22,6 +23,23 @@ Replies = dict[str, list[Any]]
 
 TRANSPORT_OPTIONS = {"context", "timeout", "retries", "concurrency", "key_env"}
 """Options of an API model that need not name a file of its replies."""
+
+_FRESH_SINCE = "_PZ_FRESH_SINCE"
+
+
+@contextlib.contextmanager
+def ignore_replies_before(timestamp: float) -> Iterator[None]:
+    """Keep older replies in pz's cache from the priors of this process and of its workers."""
+    os.environ[_FRESH_SINCE] = repr(timestamp)
+    try:
+        yield
+    finally:
+        del os.environ[_FRESH_SINCE]
+
+
+def read_fresh_since() -> float:
+    """Return the Unix time of the oldest reply that may be taken from pz's cache."""
+    return float(os.environ.get(_FRESH_SINCE, 0.0))
 
 
 class LoggingMeter(Meter):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import numpy as np
 
@@ -16,8 +17,19 @@ _FLOOR = 1e-9
 _DOUBT = 0.3
 """The share of the uniform distribution in a steep ranking."""
 
-_RANKED = re.compile(r"^[\s#]*(\*\*)?(\d+)\s*[.):](\*\*(?=\s))?\s*(\S.*?)\s*$", re.MULTILINE)
-"""A numbered line. Its number may be bold, alone or with the text behind it."""
+_RANKED = re.compile(
+    r"^([ \t]*)[# \t]*(\*\*)?(\d+)\s*(?:[.:](?!\d)|\))(\*\*(?=\s))?\s*(\S.*?)[^\S\n]*$",
+    re.MULTILINE,
+)
+"""A numbered line, and not 3.5. Its number may be bold, alone or with the text behind it."""
+
+_PROSE_HEADING = re.compile(
+    r"\W*(?:(?:here is|here's|my|the|our) )*"
+    r"(?:plan|reason(?:s|ing)?|rationale|explanations?|analysis|thoughts?|notes?|why)\b"
+    r"(?: (?:is|are|these|this|for)\b[\w ]*)?\W*",
+    re.IGNORECASE,
+)
+_SENTENCE = re.compile(r"(?:I|It|We|You|The|This|That|There|First|Then|Next|Because)\b\S* \S+ ")
 
 _BULLETED = re.compile(r"^\s*[-*\u2022] +(\S.*?)\s*$", re.MULTILINE)
 
@@ -38,17 +50,30 @@ _FILLERS = frozenset({"the", "a", "an", "go", "walk"})
 _WORD = re.compile(r"\w+")
 
 
+class _List(NamedTuple):
+    """The items of a list in a reply, and the last line of text above it."""
+
+    heading: str
+    lines: list[str]
+
+    @property
+    def is_prose(self) -> bool:
+        """Whether it is a plan or reasons, by its heading or by most of its items."""
+        sentences = sum(bool(_SENTENCE.match(line)) for line in self.lines)
+        return bool(_PROSE_HEADING.fullmatch(self.heading)) or 2 * sentences > len(self.lines)
+
+
 def read_ranking(text: str, commands: Sequence[str], *, steep: bool = False) -> Floats | None:
     """Return log weights [A] of a ranked list such as ``1. north``; None where nothing is read.
 
     The k-th of n recognised commands (from 0) weighs n - k, all weights together 1; what is not
     named weighs next to nothing. Thoughts may be numbered too, so the last list that names a
-    command counts.
+    command counts, and a plan or reasons only if no other does.
 
     ``steep`` trusts the first place more and rules out nothing: the k-th weighs 1 / (k + 1)^2, and
     all commands share ``_DOUBT`` evenly.
     """
-    for lines in reversed(_split_lists(text)):
+    for _, lines in _find_lists(text):
         places = dict.fromkeys(_match_command(line, commands) for line in lines)
         if ranked := [place for place in places if place is not None]:
             weights = np.zeros(len(commands))
@@ -64,14 +89,16 @@ def read_ranking(text: str, commands: Sequence[str], *, steep: bool = False) -> 
 def read_listed_commands(text: str) -> list[str]:
     """Return the commands in the last list of a reply, without marks and remarks.
 
-    A reply without a list may have its commands in tags, or consist of nothing else.
+    A reply without a list may have its commands in tags, or consist of nothing else. A plan or
+    reasons count only where there is neither another list nor a tag.
     """
     text = drop_thoughts(text)[0]
-    if lists := _split_lists(text):
-        return list(map(_bare_command, lists[-1]))
+    lists, tagged = _find_lists(text), _TAGGED.findall(text)
+    if lists and not (lists[0].is_prose and tagged):
+        return list(map(_bare_command, lists[0].lines))
     lines = [line for part in text.splitlines() if (line := part.strip().strip("`"))]
     bare = [match[1] for match in map(_BARE.fullmatch, lines) if match]
-    return _TAGGED.findall(text) or (bare if len(bare) == len(lines) else [])
+    return tagged or (bare if len(bare) == len(lines) else [])
 
 
 def _bare_command(line: str) -> str:
@@ -80,17 +107,53 @@ def _bare_command(line: str) -> str:
     return _DASH.split(line)[0].removesuffix(".")
 
 
-def _split_lists(text: str) -> list[list[str]]:
-    """Return the lines of each numbered list in a text; if it has none, those with a bullet."""
-    lists: list[list[str]] = []
-    previous = 0.0
-    for opening, number, closing, line in _RANKED.findall(text):
-        if not lists or float(number) <= previous:
-            lists.append([])
-        previous = float(number)
-        lists[-1].append(line if closing else opening + line)
-    bulleted = _BULLETED.findall(text)
-    return lists or ([bulleted] if bulleted else [])
+def _find_lists(text: str) -> list[_List]:
+    """Return a text's lists, the likeliest first: numbered ones from the last, then bullets.
+
+    Plans and reasons come after all others.
+    """
+    lists = _find_numbered(text)[::-1]
+    if all(numbered.is_prose for numbered in lists):
+        lists += _find_bulleted(text, skips_indented=bool(lists))
+    return sorted(lists, key=lambda candidate: candidate.is_prose)
+
+
+def _find_numbered(text: str) -> list[_List]:
+    """Return the numbered lists in their order. Markdown lets all items have the same number."""
+    lists: list[_List] = []
+    previous, depth, end = 0.0, 0, 0
+    is_nested = False
+    for match in _RANKED.finditer(text):
+        indent, opening, number, closing, line = match.groups("")
+        heading, end = _last_heading(text[end : match.start()]), match.end()
+        is_indented = bool(lists) and not heading and len(indent) > depth + 1
+        is_nested = is_indented and (is_nested or number == "1")
+        if is_nested and not lists[-1].lines[-1].rstrip("*").endswith(":"):
+            continue  # remarks on the item above
+        is_repeat = float(number) == previous and not (heading or is_nested)
+        if not (lists and (float(number) > previous or is_repeat)):
+            lists.append(_List(heading, []))
+        previous, depth = float(number), len(indent)
+        lists[-1].lines.append(line if closing else opening + line)
+    return lists
+
+
+def _find_bulleted(text: str, *, skips_indented: bool) -> list[_List]:
+    """Return the bullets under a heading of prose, and all others, as one list each."""
+    by_heading: dict[str, list[str]] = {}
+    heading = ""
+    for line in text.splitlines():
+        if (match := _BULLETED.match(line)) is None:
+            heading = line.strip() or heading
+        elif not (skips_indented and line[0].isspace()):
+            key = heading if _PROSE_HEADING.fullmatch(heading) else ""
+            by_heading.setdefault(key, []).append(match[1])
+    return [_List(*pair) for pair in by_heading.items()]
+
+
+def _last_heading(text: str) -> str:
+    """Return the last line that is not indented, as a remark under an item would be."""
+    return next((line for line in reversed(text.splitlines()) if line[:1].strip()), "")
 
 
 def _match_command(line: str, commands: Sequence[str]) -> int | None:

@@ -55,7 +55,7 @@ from pz_agents.priorzero.prior_settings import LEARNED as LEARNED
 from pz_agents.priorzero.prior_settings import RANDOM_WEIGHTS as RANDOM_WEIGHTS
 from pz_agents.priorzero.prior_settings import SCORING
 from pz_agents.priorzero.prior_settings import LanguageSettings as LanguageSettings
-from pz_agents.priorzero.served import ServedModel, is_served
+from pz_agents.priorzero.served import IsReadable, ServedModel, is_served
 from pz_agents.search.mcts import entropy, softmax
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids, LogProbs
@@ -178,8 +178,9 @@ class LanguagePrior:
                 owners += [number] * len(seeds)
         votes: list[Counter[str]] = [Counter() for _ in moments]
         texts: list[list[str]] = [[] for _ in moments]
+        checks = [partial(self._has_proposals, moments[number]) for number in owners]
         for number, request, reply in zip(
-            owners, requests, self._generate_each(requests), strict=True
+            owners, requests, self._generate_each(requests, checks), strict=True
         ):
             texts[number] += [reply.text.strip()] if reply else []
             if reply and (whole := self._whole_text(request, reply)) is not None:
@@ -214,6 +215,13 @@ class LanguagePrior:
         if self.settings.reasoning:
             reply = reply.partition(LABEL)[2]
         return [reply.partition("\n")[0]]
+
+    def _has_proposals(self, moment: PriorInput, reply: str) -> bool:
+        return any(map(str.strip, self._read_proposals(reply, moment)))
+
+    def _can_read(self, moment: PriorInput, reply: str) -> bool:
+        """Return whether ``_read`` gets scores from a reply."""
+        return True
 
     def clear_caches(self) -> None:
         """Forget all scores, and what the model has read."""
@@ -289,7 +297,8 @@ class LanguagePrior:
                 )
                 for number, ids in prompts.items()
             ]
-            replies = self._generate_each(requests)
+            checks = [partial(self._can_read, moments[number]) for number in prompts]
+            replies = self._generate_each(requests, checks)
         roots = {
             number: (ids, self.replies(moments[number]), reply)
             for (number, ids), reply in zip(prompts.items(), replies, strict=True)
@@ -333,10 +342,13 @@ class LanguagePrior:
         seed = 0 if self._served_model and may_keep else moment.seed
         return derive_seed(seed, "prior", *attempt) % 2**31
 
-    def _generate_each(self, requests: Sequence[GenerateRequest]) -> Sequence[Completion | None]:
+    def _generate_each(
+        self, requests: Sequence[GenerateRequest], checks: Sequence[IsReadable] = ()
+    ) -> Sequence[Completion | None]:
         """Return the reply to each request, or None where it failed."""
         if self._served_model:
-            return [self._catch(future.result) for future in self._served_model.submit(requests)]
+            futures = self._served_model.submit(requests, checks)
+            return [self._catch(future.result) for future in futures]
         return self._catch(self.model.generate, requests) or [None] * len(requests)
 
     def _catch(
@@ -473,6 +485,9 @@ class RankingPrior(LanguagePrior):
 
     def _read_proposals(self, reply: str, moment: PriorInput) -> list[str]:
         return read_listed_commands(reply)
+
+    def _can_read(self, moment: PriorInput, reply: str) -> bool:
+        return read_ranking(reply, self.replies(moment)) is not None
 
     def _list_prompt(self, moment: PriorInput, **form: Any) -> Ids:
         opening = begin_reply(self.model, "")

@@ -7,7 +7,10 @@ outside an episode, so every try is a step.
 - A state is known by the game's ``state_key`` and score, whatever was proposed in it. Its list only
   grows, at its end, so that recorded paths and targets stay valid. Where a move shows the same
   room anew and the key stays, as in a desert, the steps belong to the state too.
-- A proposal that left its state as it was is idle there, until the model proposes it again.
+- A ``state_key`` holds within one task. An episode that meets the key of another task's state goes
+  on with keys of its own.
+- A proposal that left its state as it was is idle there, until the model proposes it again. If it
+  may end in a remark, it is then offered without that.
 - A new state of a place also gets the proposals that had an effect there, and the newest untried
   ones. In a game of rooms it gets the ten directions, and old states get what has had an effect.
 - The model is asked again in a state whose turns pile up, each time after twice as many.
@@ -29,6 +32,7 @@ from pz_agents.acting.choice_notes import shorten_reply
 from pz_agents.acting.root_prior import OFFER, Arrival, GameKind, Offer, PriorInput
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.priorzero.prior import LanguagePrior, Proposals
+from pz_agents.priorzero.remarks import drop_remark, with_bare_forms
 from pz_agents.training._run_files import read_json, write_json
 from pz_envs.catalog import find_family
 from pz_envs.seeding import derive_seed
@@ -62,9 +66,30 @@ _MOST_EFFECTIVE = 24
 _MOST_FAILURES = 8
 """Requests in a row without a proposal, after which the user is warned."""
 
+_MIN_TRIES, _IDLE_SHARE = 20, 0.95
+"""The user is warned if, of at least so many played proposals, this share had no effect."""
+
 _FALLBACK = "look"
 
 _logger = logging.getLogger(__name__)
+
+
+class Sighting(NamedTuple):
+    """A state's task, with checksums of the episode's first text and of the state's own."""
+
+    task_id: str
+    opening: int
+    text: int
+
+    def is_same_task(self, other: Sighting, *, has_rooms: bool) -> bool:
+        """Return whether a player may take two states with one key for the same.
+
+        Ids alone do not tell: some games give one to all tasks, and others a new one to every
+        episode. A text adventure may vary its opening by chance.
+        """
+        if self.task_id == other.task_id:
+            return has_rooms or self.opening == other.opening
+        return (self.opening, self.text) == (other.opening, other.text)
 
 
 class Memory(NamedTuple):
@@ -72,39 +97,43 @@ class Memory(NamedTuple):
 
     states: by key.
     places: by task and place, the proposals to hand on: True had an effect, False is untried.
+    sightings: by key, how a state was first met. Policies of 0.7.0 have none.
     """
 
     states: MutableMapping[str, Offer]
     places: MutableMapping[str, Mapping[str, bool]]
+    sightings: MutableMapping[str, Sighting]
 
     def copy(self) -> Memory:
         """Return what is known now."""
-        return Memory(dict(self.states), dict(self.places))
+        return Memory(dict(self.states), dict(self.places), dict(self.sightings))
 
     def save(self, policy: Path) -> None:
         """Write it into a policy's folder, unless nothing was proposed."""
         if self.states:
             rows = {"states": list(self.states.values()), "places": self.places}
-            write_json(policy / FILE, rows)
+            write_json(policy / FILE, {**rows, "sightings": self.sightings})
 
 
 def read_memory(policy: Path | None) -> Memory:
     """Return what ``Memory.save`` wrote into ``policy``; an empty one where there is nothing."""
     if policy is None or not (policy / FILE).is_file():
-        return Memory({}, {})
+        return Memory({}, {}, {})
     stored = read_json(policy / FILE)
     rows: list[list[Any]] = [
         [tuple(part) if isinstance(part, list) else part for part in row]
         for row in stored["states"]
     ]
     offers = (Offer(*row) for row in rows)
-    return Memory({offer.key: offer for offer in offers}, stored["places"])
+    sightings = {key: Sighting(*row) for key, row in stored.get("sightings", {}).items()}
+    return Memory({offer.key: offer for offer in offers}, stored["places"], sightings)
 
 
 @dataclass(slots=True)
 class _Episode:
     """What a proposer follows of an episode. Its history leaves the idle turns out.
 
+    opening: the checksum of its first text.
     world: the game's last ``state_key``.
     walked_to: the place, if steps that this key does not show have led there.
     """
@@ -118,6 +147,7 @@ class _Episode:
     score: float = 0.0
     key: str = ""
     task: str = ""
+    opening: int = 0
     world: str | None = None
     walked_to: str = ""
 
@@ -156,7 +186,8 @@ class Proposer:
         self._is_always = prior.settings.propose == "always"
         self._fills_blanks = prior.settings.propose == "blanks" and not (run.tasks or run.frontier)
         self._episodes: dict[int, _Episode] = {}
-        self._failures = 0
+        self._failures = self._tries = self._idle_tries = 0
+        self._warns_of_idle = is_shared
         self.counts: Counter[str] = Counter()
 
     def complete_lists(self, arrivals: Sequence[Arrival]) -> list[Mapping[str, Any]]:
@@ -179,15 +210,22 @@ class Proposer:
         if arrival.command is None:
             memory = self._memory
             if not self._is_shared:
-                memory = Memory(ChainMap({}, memory.states), ChainMap({}, memory.places))
-            task = f"{zlib.crc32(arrival.info['instruction'].encode()):08x}"
-            self._episodes[arrival.slot] = _Episode(memory, task=task)
+                memory = Memory(
+                    ChainMap({}, memory.states),
+                    ChainMap({}, memory.places),
+                    ChainMap({}, memory.sightings),
+                )
+            task = f"{_checksum(arrival.info['instruction']):08x}"
+            opening = _checksum(arrival.observation)
+            self._episodes[arrival.slot] = _Episode(memory, task=task, opening=opening)
         episode, score = self._episodes[arrival.slot], float(arrival.info["score"])
         listed = tuple(dict.fromkeys(known_commands(arrival.info) or ()))
         key = self._read_key(arrival, episode, listed) if self._proposes(arrival) else ""
         is_idle = bool(key) and key == episode.key
         if arrival.command is not None and episode.key:
-            self._note_turn(episode, arrival.command, is_idle=is_idle)
+            self._note_turn(
+                episode, arrival.command, is_idle=is_idle, has_rooms=_has_rooms(arrival)
+            )
         if not is_idle:
             if arrival.command is not None:
                 episode.history.append(
@@ -227,8 +265,19 @@ class Proposer:
         # Of a game that knows no key but its text, the way here may matter too.
         is_whole = world != arrival.observation or (env is not None and env.fully_observed)
         way = () if is_whole else (episode.key, arrival.command or "")
-        world += episode.walked_to
-        return f"{derive_seed(episode.task, world, repr(score), *way, *listed):x}"
+        parts = world + episode.walked_to, repr(score), *way, *listed
+        task_id = str(arrival.info.get("task_id", ""))
+        sighting = Sighting(task_id, episode.opening, _checksum(arrival.observation))
+        while True:
+            key = f"{derive_seed(episode.task, *parts):x}"
+            if key == episode.key or world == arrival.observation:
+                return key
+            if key not in episode.memory.states:
+                episode.memory.sightings[key] = sighting
+            first = episode.memory.sightings.get(key, sighting)
+            if first.is_same_task(sighting, has_rooms=_has_rooms(arrival)):
+                return key
+            episode.task = f"{derive_seed(episode.task, sighting.opening, sighting.text):x}"
 
     def _first_offer(self, arrival: Arrival, episode: _Episode) -> Offer:
         """Return a new state's list, before the model is asked."""
@@ -240,9 +289,11 @@ class Proposer:
         offer = Offer(episode.key, place, (), len(episode.listed), ())
         return _extend(offer, [*episode.listed, *added])
 
-    def _note_turn(self, episode: _Episode, command: str, *, is_idle: bool) -> None:
+    def _note_turn(
+        self, episode: _Episode, command: str, *, is_idle: bool, has_rooms: bool
+    ) -> None:
         """Record what a command has done in the episode's last state, and in its place."""
-        states, places = episode.memory
+        states, places, _ = episode.memory
         offer = states[episode.key]
         self.counts.update(turns=1, idle=int(is_idle))
         idle = tuple(other for other in offer.idle if other != command)
@@ -253,8 +304,26 @@ class Proposer:
                 kept[command] = True
             places[place] = kept
             idle += (command,) * is_idle
+            self._count_try(command, is_idle=is_idle)
+            if is_idle and not has_rooms:  # there, `normalize_command` has dropped the remark
+                offer = _offer_bare(offer, command)
         turns = offer.turns + (1.0 if is_idle else _EFFECTIVE_TURN)
         states[offer.key] = offer._replace(idle=idle, turns=turns)
+
+    def _count_try(self, command: str, *, is_idle: bool) -> None:
+        """Warn once where nearly all played proposals had no effect."""
+        if command == _FALLBACK or command in DIRECTIONS:
+            return
+        self._tries += 1
+        self._idle_tries += is_idle
+        is_futile = self._tries >= _MIN_TRIES and self._idle_tries >= _IDLE_SHARE * self._tries
+        if is_futile and is_idle and self._warns_of_idle:
+            self._warns_of_idle = False
+            _logger.warning(
+                "%d of %d played proposals of %s were refused or had no effect, such as %.100r. "
+                "Describe the commands in the game's instruction, or take a larger model",
+                *(self._idle_tries, self._tries, self._prior.model.name, command),
+            )
 
     def _ask(self, due: list[tuple[Arrival, _Episode]]) -> None:
         """Add new proposals to these states; one that got none is asked about again."""
@@ -286,12 +355,15 @@ class Proposer:
 
     def _add(self, arrival: Arrival, episode: _Episode, answer: Proposals) -> bool:
         """Add an answer's commands and weights to a state; return whether it had any."""
-        states, places = episode.memory
+        states, places, _ = episode.memory
         offer = states[episode.key]
         templates = self._templates(arrival)
         spellings = {command.casefold(): command for command in offer.commands}
         weights: dict[str, float] = {}
-        for written, weight in answer.weights.items():
+        proposals = list(answer.weights.items())
+        if not _has_rooms(arrival):
+            proposals = list(with_bare_forms(proposals, episode.listed))
+        for written, weight in proposals:
             command = normalize_command(written) if _has_rooms(arrival) else written
             command = spellings.get(command.casefold(), command)
             if command and (
@@ -352,6 +424,20 @@ def _extend(offer: Offer, added: Iterable[str]) -> Offer:
     commands = _join(offer.commands, added)
     votes = offer.votes + (0.0,) * (len(commands) - len(offer.votes))
     return offer._replace(commands=commands, votes=votes)
+
+
+def _offer_bare(offer: Offer, command: str) -> Offer:
+    """Return an offer that also has ``command`` without what may be a remark, with its votes."""
+    bare = drop_remark(command)
+    if command not in offer.commands:
+        return offer
+    votes = dict(zip(offer.commands, offer.votes, strict=True))
+    votes[bare] = max(votes.get(bare, 0.0), votes[command])
+    return offer._replace(commands=tuple(votes), votes=tuple(votes.values()))
+
+
+def _checksum(text: str) -> int:
+    return zlib.crc32(text.encode(errors="replace"))
 
 
 def _has_rooms(arrival: Arrival) -> bool:

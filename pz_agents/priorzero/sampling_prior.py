@@ -16,11 +16,15 @@ import numpy as np
 from pz_agents.acting.root_prior import ActionScores, PriorInput, Samples
 from pz_agents.models.protocol import Completion, GenerateRequest
 from pz_agents.priorzero.prior import LanguagePrior, Proposals
+from pz_agents.priorzero.remarks import drop_remark, with_bare_forms
 from pz_agents.search.mcts import entropy
 from pz_agents.search.tree import Floats
 
 GREEDY_VOTE = 1.5
 """The greedy reply counts a little more than a sample, so that it decides a tie."""
+
+BARE_VOTE = 0.5
+"""The vote of a listed proposal without what may be a remark, relative to that with it."""
 
 _FAILED = ActionScores(statistics={"ok": 0.0})
 
@@ -87,8 +91,12 @@ class SamplingPrior:
 def _score_proposals(proposals: Proposals) -> ActionScores:
     if not proposals.weights:
         return _FAILED
-    votes = np.array(list(proposals.weights.values()))
-    return _score_votes(Samples(tuple(proposals.weights)), votes, proposals.reply)
+    votes: dict[str, float] = {}
+    for command, weight in with_bare_forms(proposals.weights.items(), listed=()):
+        votes[command] = votes.get(command, 0.0) + weight
+    for command, weight in list(votes.items()):
+        votes.setdefault(drop_remark(command), BARE_VOTE * weight)
+    return _score_votes(Samples(tuple(votes)), np.array(list(votes.values())), proposals.reply)
 
 
 def _score_votes(samples: Samples, votes: Floats, reply: str) -> ActionScores:

@@ -2,7 +2,8 @@
 
 Replies are kept by their request in ``replies/`` of pz's cache, in one file for each model. They
 serve a resumed run, other seeds and later evaluations. pz cannot see a server's weights, so a model
-is known only by its name, its URL and its options.
+is known only by its name, its URL and its options. A reply from which nothing can be read serves
+only the run that got it, unless it ran into its token limit.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import json
 import logging
 import sqlite3
 import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -27,7 +29,7 @@ from pz_agents.models.metering import Answered
 from pz_agents.models.openai import OpenAIModel, parse_spec
 from pz_agents.models.openai.connection import OutOfTokensError
 from pz_agents.models.protocol import Completion, GenerateRequest
-from pz_agents.models.reply_log import TRANSPORT_OPTIONS
+from pz_agents.models.reply_log import TRANSPORT_OPTIONS, read_fresh_since
 from pz_agents.types import Ids, LogProbs
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import InfraError
@@ -38,6 +40,9 @@ _GREETING = [{"role": "user", "content": "Reply with the word OK."}]
 _GREETING_TOKENS = 16
 
 _SELECT = "SELECT reply FROM replies WHERE key = ?"
+
+IsReadable = Callable[[str], bool]
+"""Says whether the text of a reply is of use."""
 
 _Result = TypeVar("_Result")
 
@@ -63,6 +68,7 @@ class ServedModel:
         options = parse_spec(spec)[2].model_dump_json(exclude=_TRANSPORT, exclude_defaults=True)
         self._file = f"replies/{_hash(model_identity(spec), options)}.db"
         self._lock = threading.Lock()
+        self._fresh_since = read_fresh_since()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._model, name)
@@ -91,11 +97,16 @@ class ServedModel:
             self._keep(key, {})
         return can_score
 
-    def submit(self, requests: Sequence[GenerateRequest]) -> list[Future[Completion]]:
-        """Return a finished future for each request; one that failed costs the others nothing."""
+    def submit(
+        self, requests: Sequence[GenerateRequest], checks: Sequence[IsReadable] = ()
+    ) -> list[Future[Completion]]:
+        """Return a finished future for each request; one that failed costs the others nothing.
+
+        An earlier run's reply is taken only if it has text, and passes its request's check.
+        """
         keys = [_hash(r.prompt_ids.tolist(), r.seed, r.temperature, r.stops) for r in requests]
-        pairs = zip(keys, requests, strict=True)
-        return self._run(keys, [partial(self._complete, *pair) for pair in pairs])
+        rows = zip(keys, requests, checks or [bool] * len(requests), strict=True)
+        return self._run(keys, [partial(self._complete, *row) for row in rows])
 
     def score(self, prefix_ids: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
         """Return log-probs [N_k] of each candidate's tokens after ``prefix_ids``."""
@@ -140,10 +151,14 @@ class ServedModel:
             futures = {key: pool.submit(call) for key, call in distinct.items()}
         return [futures[key] for key in keys]
 
-    def _complete(self, key: str, request: GenerateRequest) -> Completion:
+    def _complete(self, key: str, request: GenerateRequest, check: IsReadable) -> Completion:
         """Return a request's reply. A whole one fits any limit, and another only its own."""
+
+        def is_useful(kept: Mapping[str, Any]) -> bool:
+            return kept["finish"] == "length" or bool(kept["text"].strip() and check(kept["text"]))
+
         limited = f"{key} {request.max_new_tokens}"
-        if (kept := self._recall(key) or self._recall(limited)) is None:
+        if (kept := self._recall(key, is_useful) or self._recall(limited, is_useful)) is None:
             [reply] = self._model.generate([request])
             kept = {"ids": reply.token_ids.tolist(), "text": reply.text, "finish": reply.finish}
             self._keep(key if reply.text and reply.finish != "length" else limited, kept)
@@ -159,22 +174,28 @@ class ServedModel:
             self._keep(key, kept)
         return np.array(kept["log_probs"], np.float32)
 
-    def _recall(self, key: str) -> Any:
+    def _recall(self, key: str, is_useful: Callable[[Any], bool] = bool) -> Any:
         with self._lock:
             rows = self._execute(_SELECT, key)
-            if rows and not self._has_reused and key not in self._new_keys:
+            kept = json.loads(rows[0][0]) if rows else None
+            if kept is None or key in self._new_keys:
+                return kept
+            if kept.get("time", 0.0) < self._fresh_since or not is_useful(kept):
+                return None
+            if not self._has_reused:
                 self._has_reused = True
                 _logger.warning(
                     "earlier replies of %s are reused from %s, at no cost. Only if that name now "
                     "has other weights, delete the file or set language.keep_replies=false",
                     *(self._model.name, cache_dir() / self._file),
                 )
-        return json.loads(rows[0][0]) if rows else None
+        return kept
 
     def _keep(self, key: str, reply: Mapping[str, Any]) -> None:
         with self._lock:
             self._new_keys.add(key)
-            self._execute("INSERT OR IGNORE INTO replies VALUES (?, ?)", key, json.dumps(reply))
+            row = json.dumps({**reply, "time": time.time()})
+            self._execute("INSERT OR REPLACE INTO replies VALUES (?, ?)", key, row)
 
     def _execute(self, statement: str, *values: str) -> list[Any]:
         """Return the rows of a statement on the file. Once that has failed, it is left alone."""

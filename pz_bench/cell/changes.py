@@ -227,6 +227,20 @@ def _reads_rooms(cell: _Stored) -> bool:
     return has_story and (reads or cell.spec.algorithm in ("graph", "go-explore"))
 
 
+def _may_misread_proposals(cell: _Stored) -> bool:
+    """Return whether a prior wrote lists, or may have proposed where a key names no task."""
+    language = cell.identity.get("spec", {}).get("train", {}).get("language") or {}
+    if not language or cell.spec.algorithm not in ("priorzero", "priorzero-ppo"):
+        return False
+    is_served = str(language.get("model")).startswith("openai:")
+    if is_served or language.get("kind") in ("rank", "generate"):
+        return True
+    propose = language.get("propose", "auto") if cell.release == "0.7.0" else "never"
+    is_hidden = cell.spec.env_kwargs.get("admissible_commands") is False
+    may_lack_list = is_hidden or not cell.spec.env.startswith("pz/")
+    return propose == "always" or (propose != "never" and may_lack_list)
+
+
 MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
 
 # Add rows at the end: ids hold the names in this order.
@@ -312,5 +326,8 @@ CHANGES = (
     Change("ppo-valid", "0.7.0", MARK,
            "`priorzero-ppo` counted every unlisted command as invalid",
            stored=_writes_unlisted_commands),
+    Change("proposals", "0.8.0", MARK,
+           "PriorZero could misread a model's list, or offer the proposals of another task",
+           stored=_may_misread_proposals),
 )
 # fmt: on

@@ -35,7 +35,7 @@ from pz_bench.runner.job import Job as Job
 from pz_bench.runner.job import State as State
 from pz_bench.runner.launcher import Launcher, visible_gpus
 from pz_bench.runner.launcher import start_cell as start_cell
-from pz_bench.runner.metering import Allowance, api_models, revoke_allowance
+from pz_bench.runner.metering import Allowance, api_models, mark_fresh, revoke_allowance
 from pz_bench.runner.node import Node, Schedule
 from pz_bench.runner.planning import first_owed as first_owed
 from pz_bench.runner.planning import is_stale as is_stale
@@ -278,6 +278,7 @@ class _Pool:
     schedule: Schedule
     allowance: Allowance | None = None
     children: list[_Child] = field(default_factory=list)
+    started: float = field(default_factory=time.time)
     limits_checked: float = field(default_factory=time.monotonic)
 
     def run(self) -> None:
@@ -374,8 +375,10 @@ class _Pool:
                 return
         if job.fresh:
             job.misplayed, job.changes = "", ()
-        job.fresh, job.stale, job.old_lists, job.outdated = False, False, False, ""
         store.create_cell(self.runs, job.spec, job.parts)
+        if job.fresh and api_models(job.spec):
+            mark_fresh(folder, self.started)
+        job.fresh, job.stale, job.old_lists, job.outdated = False, False, False, ""
         if store.read_cell(folder).status != "partial":
             store.reopen_cell(folder)
         revoke_allowance(folder)

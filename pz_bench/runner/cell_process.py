@@ -43,7 +43,7 @@ from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
 from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.runner.cell_notes import collect_warnings, store_change, store_findings, storing_play
 from pz_bench.runner.lookup import compare_with_today, examine
-from pz_bench.runner.metering import meter_cell, meter_training, other_api_models
+from pz_bench.runner.metering import meter_cell, meter_training, other_api_models, renew_replies
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
 from pz_bench.runner.play_settings import (
@@ -114,6 +114,7 @@ def measure(folder: Path) -> int:
         with (
             store.hold_cell(folder, wait_seconds=_LOCK_SECONDS),
             note_outputs(command_of(spec.algorithm, spec.train), folder),
+            renew_replies(folder),
         ):
             try:
                 remarks = _check_unchanged(cell)

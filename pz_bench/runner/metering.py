@@ -27,7 +27,7 @@ from pz_agents.errors import LimitReachedError, ModelError
 from pz_agents.models.metering import Spending
 from pz_agents.models.prices import Price, price_of
 from pz_agents.models.protocol import Completion
-from pz_agents.models.reply_log import LoggingMeter
+from pz_agents.models.reply_log import LoggingMeter, ignore_replies_before
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.training.spending import RunMeter, check_priced, meter_run
 from pz_bench.cell import CellSpec
@@ -40,6 +40,7 @@ UNITS = ("usd", "tokens")
 REPLIES = "replies.jsonl"
 
 _ALLOWANCE = "allowance.json"
+_FRESH = "fresh.json"
 _FREE = Price(read=0, write=0)
 _POLL_SECONDS = 0.05
 _STOP_SECONDS = 60.0
@@ -235,6 +236,18 @@ def meter_training(folder: Path) -> Iterator[None]:
     except LimitReachedError:
         time.sleep(_STOP_SECONDS)  # the runner stops the cell, which then stays pending
         raise KeyboardInterrupt from None
+
+
+def mark_fresh(folder: Path, timestamp: float) -> None:
+    """Note that a cell takes no cached reply from before ``timestamp``, also when it resumes."""
+    write_atomic(folder / _FRESH, json.dumps({"since": timestamp}))
+
+
+def renew_replies(folder: Path) -> contextlib.AbstractContextManager[None]:
+    """Return a context in which a cell that ``mark_fresh`` has marked asks its prior again."""
+    if not (folder / _FRESH).is_file():
+        return contextlib.nullcontext()
+    return ignore_replies_before(json.loads((folder / _FRESH).read_bytes())["since"])
 
 
 def _read_allowance(folder: Path) -> Mapping[str, Any]:

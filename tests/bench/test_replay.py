@@ -180,3 +180,15 @@ def test_replay_has_the_runs_seed_and_equal_episodes_once(tmp_path, capsys):
     assert (tmp_path / "run/replay.html").read_text("utf-8").count('"headline"') == 1
     assert cli.main(["view", run, "-e", game, "-n", "3", "--json"]) == 0
     assert capsys.readouterr().out.count('"ending"') == 3
+
+
+def test_fresh_cell_asks_its_served_prior_again(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    asked = []
+    with ChatPrior(lambda body: asked.append(body) or "1. +\n2. -") as server:
+        train(settings_of(small_run(server.spec, steps=1, turns_per_step=6)), tmp_path / "run")
+        command = ["run", "-a", "./run", "-n", "1"]
+        assert cli.main(command) == 0
+        asked.clear()
+        assert cli.main([*command, "--fresh", "all"]) == 0
+    assert asked

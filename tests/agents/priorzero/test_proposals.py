@@ -13,6 +13,7 @@ from pz_agents.priorzero._ranked_lists import read_listed_commands
 from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.prior import LanguageSettings, make_prior
 from pz_agents.priorzero.proposals import DIRECTIONS, make_proposer, read_memory
+from pz_agents.priorzero.sampling_prior import SamplingPrior
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
@@ -38,9 +39,9 @@ class Player:
         run = settings_of(small_run("tiny"))
         self.proposer = make_proposer(prior, read_memory(None), run, is_shared=is_shared)
 
-    def play(self, command=None):
+    def play(self, command=None, seed=0):
         if command is None:
-            text, info = self.env.reset(seed=0)
+            text, info = self.env.reset(seed=seed)
         else:
             text, *_, info = self.env.step(command)
         [info] = self.proposer.complete_lists([Arrival(0, self.env, text, info, command)])
@@ -62,6 +63,19 @@ class Player:
         ("It is shut, so <action>open safe</action>.", ["open safe"]),
         ("```\nnorth\n> take key\n```", ["north", "take key"]),
         ("Kitchen\nYou are in a kitchen, and a window is open.", []),
+        ("1. north\n1. east\n\n1. wait", ["north", "east", "wait"]),
+        ("1. north\nNo, rather:\n1. east", ["east"]),
+        ("3.5", ["3.5"]),
+        ("12:30", ["12:30"]),
+        ("1.north\n   2. east", ["north", "east"]),
+        ("**Plan:**\n1. Find a key\n2. Leave\n\nCommands:\n- open safe", ["open safe"]),
+        ("My plan:\n1. Find a key\n<action>open safe</action>", ["open safe"]),
+        ("Plan:\n1. open safe\n   - may hold a key", ["open safe"]),
+        ("1. north\n2. east\n\nReasons:\n1. Unexplored\n2. A door", ["north", "east"]),
+        ("1. north\n2. east\n\n1. It is new.\n2. The door is open.", ["north", "east"]),
+        ("- north\n\nWhy:\n- unexplored", ["north"]),
+        ("1. north\n   1. new\n   2. safe\n2. east", ["north", "east"]),
+        ("1. Commands:\n   1. north\n   2. east", ["north", "east"]),
     ],
 )
 def test_a_list_of_proposals_loses_its_marks_and_keeps_its_formulas(reply, commands):
@@ -87,6 +101,72 @@ def test_a_state_keeps_its_proposals_and_the_model_is_asked_again_after_idle_tur
 def test_held_out_episodes_learn_nothing_from_each_other():
     player = Player(Escape(), ["sing"], ["jump"], is_shared=False)
     assert [player.play().commands, player.play().commands] == [("sing",), ("jump",)]
+
+
+class Password(Escape):
+    """Its key is the stage. The seed shows in the text of the stage ``shown_at``."""
+
+    def __init__(self, shown_at, names_tasks=True):
+        super().__init__()
+        self._shown_at, self._names_tasks = shown_at, names_tasks
+
+    def _start(self, seed, options):
+        outcome, self._word = super()._start(seed, options), f"w{seed}"
+        self._task_id = self._word if self._names_tasks else ""
+        return self._show(outcome)
+
+    def _advance(self, command):
+        return self._show(super()._advance(command))
+
+    def _show(self, outcome):
+        is_shown = self._stage == self._shown_at
+        return replace(outcome, observation=f"It says {self._word}.") if is_shown else outcome
+
+
+@pytest.mark.parametrize(
+    ("game", "counts"),
+    [((0,), [3, 3]), ((0, False), [3, 3]), ((1,), [1, 3]), ((None,), [1, 1])],
+)
+def test_tasks_share_states_only_while_they_look_alike(game, counts, tmp_path):
+    player = Player(Password(*game), *[["open safe"]] * 6)
+    keys = [(player.play(seed=n).key, player.play("open safe").key) for n in (0, 1, 2) * 2]
+    assert keys[:3] == keys[3:]
+    assert [len(set(stage)) for stage in zip(*keys, strict=True)] == counts
+    assert len(player.prompts) == sum(counts)
+    player.proposer._memory.save(tmp_path)
+    assert read_memory(tmp_path) == player.proposer._memory
+
+
+@pytest.mark.parametrize(
+    "remark", [": it is shut", " (shut)", " # shut", ", as it is shut", " - ok"]
+)
+def test_idle_proposal_is_offered_without_its_remark(remark):
+    player = Player(Escape(), [f"open safe{remark}"])
+    [written] = player.play().commands
+    offer = player.play(written)
+    assert (offer.commands, offer.votes, offer.idle) == ((written, "open safe"), (1, 1), (written,))
+
+
+def test_prose_in_brackets_is_dropped_before_a_try_and_a_formula_never():
+    player = Player(Escape(), ["42 (six times seven)", "6 * (3 + 4)"])
+    offer = player.play()
+    assert offer.commands == ("42", "42 (six times seven)", "6 * (3 + 4)")
+    assert np.argmax(offer.votes) == 0
+    assert player.play("6 * (3 + 4)").commands == offer.commands
+
+
+def test_sampled_list_also_has_its_commands_without_remarks():
+    prior = Player(Escape(), ["open safe (it is shut)", "sing: for luck"]).proposer._prior
+    [scores] = SamplingPrior(prior).score_actions([PriorInput(SCENES[0], "", ())])
+    assert scores.samples.commands[np.argmax(scores.scores)] == "open safe"
+    assert {"sing", "sing: for luck"} < set(scores.samples.commands)
+
+
+def test_futile_proposals_warn_once_with_an_example(caplog):
+    player = Player(Escape(), *[["sing"]] * 9)
+    for command in [None, *["sing"] * 30]:
+        player.play(command)
+    assert caplog.text.count("had no effect, such as 'sing'") == 1
 
 
 class Hints(Escape):

@@ -229,3 +229,18 @@ def test_eval_says_that_mcts_takes_no_model():
     result = evaluate("--agent", "mcts", "--model", "mini", "-n", 1)
     assert result.exit_code == 0
     assert "--model has no effect" in result.stderr
+
+
+@pytest.mark.parametrize("useless", ["", "Sorry, the service is busy."])
+@pytest.mark.parametrize("method", ["propose", "score_actions"])
+def test_unreadable_reply_is_asked_again_by_a_later_run_only(useless, method):
+    reply, asked = "OK", []
+    with ChatPrior(lambda body: asked.append(body) or reply) as server:
+        runs = [prior_of(server.spec, kind="rank", tries=1) for _ in range(3)]
+        counts = []
+        for run in (0, 0, 1, 2):
+            reply = "1. +" if run else useless
+            asked.clear()
+            getattr(runs[run], method)(MOMENTS[:1])
+            counts.append(len(asked))
+    assert counts == [1, 0, 1, 0]
