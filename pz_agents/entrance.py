@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from pz_agents.algorithms import Algorithm
+from pz_agents.commands.train_console import print_progress
 from pz_agents.commands.train_start import check_memory, choose_run
 from pz_agents.data.live_rows import list_data_files
 from pz_agents.llm_rl.default_engine import add_default_engine
@@ -65,6 +67,8 @@ def train(
         resume: ``auto``, ``never``, ``must``, or the path of a checkpoint.
         plan: whether to refuse a run that the memory plan says cannot fit.
         on_progress: called after each step with the step, the number of steps, and the metrics.
+            Without it, a line of progress goes to standard error every 20 seconds, unless the
+            logger ``pz_agents`` has another level than WARNING.
         max_usd: the dollars that the run's API models may bill, since it began. A resumed run
             keeps its limit unless another is given.
         prices: ``MODEL=READ,WRITE`` for each API model, in dollars for a million tokens.
@@ -98,10 +102,15 @@ def train(
         "prices": list(map(str, _as_list(prices))),
         "settings": list(_convert_paths(name_objects(settings)).items()),
     }
-    with choose_run(_convert_paths(options), _logger.warning) as run:
+    with (
+        choose_run(_convert_paths(options), _logger.warning) as run,
+        contextlib.ExitStack() as stack,
+    ):
         chosen = add_default_engine(run.settings)
         if plan:
             check_memory(chosen, _logger.info, override="plan=False")
+        if on_progress is None and _logger.getEffectiveLevel() == logging.WARNING:
+            on_progress = stack.enter_context(print_progress(chosen))
         return train_both(chosen, run.folder, resume=run.resume, on_progress=on_progress)
 
 

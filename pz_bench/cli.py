@@ -9,6 +9,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import gc
+import itertools
 import signal
 import sys
 from collections.abc import Sequence
@@ -452,12 +453,13 @@ def doctor(
     """
     from pz_bench.commands.doctor import run_checks
 
-    findings = run_checks(runs, quick=quick)
+    findings = []
+    for finding in run_checks(runs, quick=quick):
+        findings.append(finding)
+        if not as_json:
+            say(f"{'ok     ' if finding.ok else 'missing'} {finding.text}")
     if as_json:
         print_json([finding._asdict() for finding in findings])
-    else:
-        for finding in findings:
-            say(f"{'ok     ' if finding.ok else 'missing'} {finding.text}")
     raise typer.Exit(FAILED if any(finding.fatal for finding in findings) else OK)
 
 
@@ -529,7 +531,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def name_the_matrix(words: Sequence[str]) -> list[str]:
     """Return ``words`` with ``starter`` after a ``--matrix`` that has no value."""
     named: list[str] = []
-    for word, following in zip(words, [*words[1:], "-"], strict=True):
+    for word, following in itertools.pairwise([*words, "-"]):
         named.append(word)
         if word in ("--matrix", "-m") and following.startswith("-"):
             named.append("starter")

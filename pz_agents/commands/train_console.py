@@ -16,6 +16,7 @@ from typing import Any
 import typer
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+from rich.table import Column
 from rich.text import Text
 
 from pz_agents.algorithms import imitates
@@ -27,6 +28,7 @@ from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import format_seconds, show_status
 from pz_agents.training.run_notes import WARNINGS, read_rollouts, read_warnings
 from pz_agents.training.spending import read_bill
+from pz_agents.training.steps import OnProgress
 from pz_agents.training.verdict import VERDICT, read_verdict
 from pz_agents.training.verdict.judge import explain_no_verdict
 from pz_envs._terminal import printable
@@ -35,12 +37,13 @@ PIPED_SECONDS = 20.0
 """In a pipe, a status line comes after so long without any line."""
 
 _TERMINAL_SECONDS = 2.0
+_BAR_WIDTH = 10
 _IDLE_STEPS = 4
-"""In a pipe, so many steps in a row without a usable group are shown; then every power of two."""
+"""So many steps in a row without a usable group are shown; then every power of two."""
 
 
 class StepConsole:
-    """Shows a run on standard error: a bar in a terminal, and plain lines in a pipe.
+    """Shows a run on standard error: a line for each step, and in a terminal a bar below them.
 
     A terminal also gets sample episodes, if the run in ``folder`` keeps any.
     """
@@ -49,10 +52,10 @@ class StepConsole:
         self._settings, self._folder, self._console = settings, folder, Console(stderr=True)
         columns = (
             TextColumn("{task.description}"),
-            BarColumn(),
-            MofNCompleteColumn(),
-            TimeElapsedColumn(),
-            TextColumn("{task.fields[line]}", markup=False),
+            BarColumn(_BAR_WIDTH, table_column=Column(no_wrap=True)),
+            MofNCompleteColumn(table_column=Column(no_wrap=True)),
+            TimeElapsedColumn(table_column=Column(no_wrap=True)),
+            TextColumn("{task.fields[line]}", markup=False, table_column=Column(overflow="fold")),
         )
         # Whoever fails before the first step leaves an error and no bar.
         self._bar = Progress(
@@ -94,13 +97,13 @@ class StepConsole:
         self._bar.update(self._task, completed=step, line=self._step_line)
         is_idle = metrics.get("usable_groups") == 0 and not metrics.get("rows")
         idle = self._idle_steps = self._idle_steps + 1 if is_idle else 0
-        if self._console.is_terminal:
-            self._shown = time.monotonic()
-            self._show_sample(step)
-        elif idle <= _IDLE_STEPS:
+        if idle <= _IDLE_STEPS:
             self._print(f"{epoch}step {step}/{total} | {line}")
         elif idle.bit_count() == 1 or is_evaluated or step == total:
             self._print(f"{epoch}step {step}/{total} | {line} | no usable group for {idle} steps")
+        if self._console.is_terminal:
+            self._shown = time.monotonic()
+            self._show_sample(step)
 
     def show_status(self, line: str) -> None:
         """Show what the run is doing, if nothing was shown for a while."""
@@ -122,6 +125,29 @@ class StepConsole:
     def _print(self, text: str) -> None:
         self._shown = time.monotonic()
         self._console.print(text, highlight=False, markup=False, soft_wrap=True)
+
+
+@contextlib.contextmanager
+def print_progress(settings: Any) -> Iterator[OnProgress]:
+    """Print a line every `PIPED_SECONDS` of this block's run; yield its ``on_progress``."""
+    shown, figures = time.monotonic(), ""
+
+    def show(line: str) -> None:
+        nonlocal shown
+        if time.monotonic() - shown >= PIPED_SECONDS:
+            shown = time.monotonic()
+            say(f"{line} | {figures}" if figures else line, err=True)
+
+    def show_step(step: int, total: int, metrics: Mapping[str, float]) -> None:
+        nonlocal figures
+        figures = step_line(metrics, imitates=imitates(settings.algorithm))
+        show(f"step {step}/{total}")
+
+    token = show_status.set(show)
+    try:
+        yield show_step
+    finally:
+        show_status.reset(token)
 
 
 def show_result(settings: Any, folder: Path, policy: Path) -> None:

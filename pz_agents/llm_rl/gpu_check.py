@@ -25,6 +25,7 @@ from pz_agents.learner.workload import LEARN_FLOPS
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.models import GenerateRequest, load_model, tiny_folder, vllm
 from pz_agents.models._trie_scores import Arithmetic
+from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.grammar import Grammar, OneOf
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.settings import TrainSettings
@@ -182,7 +183,8 @@ def _build_model(folder: Path) -> str:
     )
     torch.manual_seed(0)
     unfinished = shutil.copytree(tiny_folder(), folder / "model")  # for its tokenizer
-    AutoModelForCausalLM.from_config(config, dtype=torch.bfloat16).save_pretrained(unfinished)
+    with without_progress_bars():
+        AutoModelForCausalLM.from_config(config, dtype=torch.bfloat16).save_pretrained(unfinished)
     return str(unfinished.rename(model))
 
 

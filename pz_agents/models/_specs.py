@@ -176,6 +176,8 @@ def model_folder(spec: str, *, weights: bool = True) -> Path:
         except LocalEntryNotFoundError:
             raise WrongModelError(
                 f"No folder {spec}, and no model of that name in the Hugging Face cache. "
+                f"If an API serves it, write openai:{spec.removeprefix('openai/')}@URL. "
+                "Otherwise it must be downloaded. "
                 f"Get it: hf download {spec}"
             ) from None
         if weights and not has_weights(folder):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.metadata
+import itertools
 import os
 import shutil
 import sys
@@ -37,12 +38,18 @@ class Finding(NamedTuple):
     fatal: bool = False
 
 
-def run_checks(runs: Path, *, quick: bool) -> list[Finding]:
-    """Return all findings; unless ``quick``, also try the GPUs, vLLM, Ray and wandb."""
-    findings = [*_check_packages(), _check_folder(runs), *_check_environments()]
-    for tried in () if quick else examine():
-        findings.append(Finding(tried.state == "ok", f"{tried.name}: {tried.text}"))
-    return findings
+def run_checks(runs: Path, *, quick: bool) -> Iterator[Finding]:
+    """Yield all findings; unless ``quick``, also try the GPUs, vLLM, Ray and wandb."""
+    yield from _check_packages()
+    yield _check_folder(runs)
+    yield from _check_environments()
+    if quick:
+        return
+    [machine] = examine(["machine"])
+    # The trial of a training is slow; without a GPU, `pz-agents doctor` still makes it.
+    training = ["weights"] if machine.state == "ok" else []
+    for tried in itertools.chain([machine], examine([*training, "vllm", "ray", "wandb"])):
+        yield Finding(tried.state == "ok", f"{tried.name}: {tried.text}")
 
 
 def _check_packages() -> Iterator[Finding]:
@@ -68,14 +75,21 @@ def _check_folder(runs: Path) -> Finding:
 
 def _check_environments() -> Iterator[Finding]:
     """Yield a finding for each family, each stand-in, and each missing game of the starter."""
+    starter = dict(_needed_environments(load_matrix("starter")))
     for family in catalog.families().values():
         editions = {row.id: edition_of(row.id) for row in family.rows if not catalog.missing(row)}
         stand_ins = {env: edition for env, edition in editions.items() if edition is not None}
         playable = len(editions) - len(stand_ins)
         text = f"{family.title}: {playable} of {len(family.rows)} playable"
         text += f", and {len(stand_ins)} as a stand-in" if stand_ins else ""
-        yield Finding(playable > 0, text)
+        absent = [row for row in family.rows if row.id not in editions]
+        if absent:
+            example = next((row for row in absent if row.id in starter), absent[0])
+            starter.pop(example.id, None)
+            text += f". {example.id}: {catalog.missing(example)}"
+        if playable or absent:
+            yield Finding(playable > 0, text)
         yield from (Finding(False, describe_stand_in(*item)) for item in stand_ins.items())
-    for env_id in dict(_needed_environments(load_matrix("starter"))):
+    for env_id in starter:
         if reason := catalog.missing(catalog.find(env_id)):
             yield Finding(False, f"{env_id}: {reason}")

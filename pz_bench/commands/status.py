@@ -208,8 +208,8 @@ def _frame_run(runs: Path, jobs: Sequence[Job], width: int, height: int) -> Grou
 class _Lines:
     """The view of a run for a pipe or a notebook: about ten lines of cells that end, and failures.
 
-    While none is printed, a line tells of a running cell. The pause before it grows with the time,
-    so that a long training fills no log.
+    The end of a long training always has a line. While none is printed, a line tells of a running
+    cell. The pause before it grows with the time, so that a long training fills no log.
     """
 
     def __init__(self, console: Console, time_left: TimeLeft) -> None:
@@ -224,7 +224,9 @@ class _Lines:
         self._now = max([elapsed, *(job.seconds for job in board.jobs)])
         if ended is not None:
             self._ended += 1
-            if ended.state != "done" or self._ended % math.ceil(len(board.jobs) / _END_LINES) == 0:
+            is_sampled = self._ended % math.ceil(len(board.jobs) / _END_LINES) == 0
+            is_long_training = ended.spec.trains and ended.seconds >= _FIRST_LINE_SECONDS
+            if ended.state != "done" or is_sampled or is_long_training:
                 self._print(board, ended, "" if ended.reason is None else f": {ended.reason}")
             return
         running = [job for job in board.jobs if job.state == "running"]
@@ -238,7 +240,8 @@ class _Lines:
     def _print(self, board: Board, job: Job, detail: str) -> None:
         counts = board.counts()
         settled = len(board.jobs) - counts["owed"] - counts["running"]
-        text = f"{store._state_name(job.state):7} {job.title} ({job.seconds:.1f} s){detail}"
+        took = f"{job.seconds:.1f} s" + (", without its training" if job.source else "")
+        text = f"{store._state_name(job.state):7} {job.title} ({took}){detail}"
         line = f"[{settled}/{len(board.jobs)}] {text}"
         if len(board.jobs) > 1 and (total := describe_time_left(self._time_left(board.jobs))):
             line += f" | {total}"

@@ -8,7 +8,7 @@ from pz_envs import datasets
 from pz_envs.errors import ConfigError, DataError, require
 from pz_envs.families import _Edition
 from pz_envs.jericho import games
-from pz_envs.jericho.games import MIT_ZORK1_MD5, Game, find_story, how_to_get
+from pz_envs.jericho.games import MIT_ZORK1_MD5, Game, find_story
 
 MIT_EDITION = _Edition(
     "Zork1 r119", "Zork I release 119 is played; published figures are for release 88."
@@ -68,7 +68,9 @@ def fetch_story(game: Game) -> None:
     except DataError as error:
         (file,) = games.MIT_ZORK1.files
         path = datasets.download_root() / games.MIT_ZORK1.folder / file.name
+        cause = str(error).replace(str(file.url), "the address below")
         raise DataError(
-            f"{how_to_get(game)}   (It was not downloaded: {error}). Without a network, put "
-            f"{file.url} at {path}"
+            f"No story file for {game.title} is here: {cause}\n"
+            f"Download: {file.url}  (or try again: pz-envs data get {games.MIT_ZORK1.name})\n"
+            f"Save as:  {path}"
         ) from None

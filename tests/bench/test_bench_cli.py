@@ -286,8 +286,16 @@ def test_doctor_looks_at_packages_space_and_data(here, capsys):
     assert f"pz-bench {VERSION}" in printed
     assert all(f" {name}: " in printed for name in ("gpu", "vllm", "wandb"))
     assert "started an actor" in printed
-    assert "weights: on the CPU: 1 x (FSDP2 rank + engine)" in printed
+    assert "weights: on the CPU" not in printed
     assert "Countdown number puzzles: 1 of 1 playable" in printed
+
+
+def test_doctor_says_how_to_get_a_missing_family(here, capsys, monkeypatch):
+    monkeypatch.setattr("pz_envs.catalog.missing", lambda row: f"get {row.family}")
+    assert main(["doctor", "--quick"]) == 0
+    lines = [line for line in capsys.readouterr().out.splitlines() if "playable" in line]
+    assert len(lines) > 10
+    assert all(": get " in line for line in lines)
 
 
 def test_help_imports_neither_the_matrix_nor_torch():

@@ -139,6 +139,15 @@ def test_a_pipe_gets_progress_at_growing_intervals(tmp_path):
     assert lines[8].endswith("train 80/1000, 15:20 left")
 
 
+def test_end_of_a_long_training_always_has_a_line(tmp_path):
+    jobs = runner.plan(tmp_path, expand(load_matrix({"rows": TRAINED})))
+    jobs[0].state, jobs[0].seconds = "done", 40.0
+    text = io.StringIO()
+    with status.show_run(Console(file=text, force_terminal=False), Path()) as view:
+        view(runner.Board(jobs * 30), jobs[0])
+    assert "(40.0 s)" in text.getvalue()
+
+
 def test_the_time_left_counts_pending_cells_at_the_speed_so_far(tmp_path):
     jobs = runner.plan(tmp_path, expand(load_matrix({"rows": TRAINED, "seeds": [0, 1, 2, 3]})))
     time_left = TimeLeft()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import re
+from dataclasses import replace
 
 import pytest
 from rich.console import Console
@@ -27,6 +28,13 @@ def test_a_narrow_terminal_still_shows_every_score(make_cell, width):
     table = text.rpartition("tie for")[0]
     assert len(re.findall(r"15\.0\b", table)) == 3 * (5 + 1)
     assert ("15.0 [" in table) != ("the page has the" in " ".join(table.split()))
+
+
+def test_long_answer_keeps_its_last_sentence(make_cell):
+    board = report.build([make_cell("random", "pz/Zork1-v0", [0.1, 0.2])], "games")
+    console = Console(width=45, file=io.StringIO(), record=True)
+    console.print(report.render_terminal(replace(board, answer="It wins. " * 50 + "Perhaps.")))
+    assert "Perhaps." in console.export_text()
 
 
 def test_a_narrow_status_keeps_state_cell_and_progress():

@@ -107,8 +107,11 @@ def test_a_broken_download_leaves_nothing_and_the_next_one_works(server, monkeyp
     with monkeypatch.context() as patch:
         if mode == "silent":
             patch.setattr(_fetching, "_FIRST_USE_DEADLINE_S", 0.05)
-        with pytest.raises(DataError, match=f"pz-envs data get zork_mit.*{reason}"):
+        with pytest.raises(DataError, match=reason) as failure:
             find_or_fetch_story(ZORK)
+    cause, address, path = str(failure.value).splitlines()
+    assert (server.url in cause, server.url in address) == (False, True)
+    assert str(datasets.download_root()) in path
     assert downloaded() == []
     server.mode = "good"
     assert find_or_fetch_story(ZORK)[0].read_bytes() == STORY
@@ -308,7 +311,7 @@ def test_one_short_error_names_the_story_its_path_and_the_engine(server, monkeyp
     server.mode = "absent"
     monkeypatch.setitem(sys.modules, "jericho", None)
     with pytest.raises(
-        DataError, match=r"(?s)put http.* at .*zork1\.z3.*`jericho` is not"
+        DataError, match=r"(?s)Download: http.*Save as: .*zork1\.z3.*`jericho` is not"
     ) as caught:
         pz_envs.make_env("pz/Zork1-v0")
     assert "".join(traceback.format_exception(caught.value)).count("Traceback") == 1

@@ -93,7 +93,7 @@ def _first_tables(board: Leaderboard) -> Iterator[RenderableType]:
 
 @dataclass(frozen=True, slots=True)
 class _Answer:
-    """As many sentences of the opening as fit a few lines, then the marks and what is left out."""
+    """The matrix's answer or a few lines of findings, then the marks and what is left out."""
 
     board: Leaderboard
 
@@ -111,7 +111,7 @@ class _Answer:
         warnings = len(footnotes.warnings(board))
         flag = f"{count(warnings, 'warning') + ' and notes' if warnings else 'Notes'}: --details"
         end = join([*marks, flag], "dim")
-        sentences = re.split(r"(?<=[.!?]) ", board.answer) if board.answer else []
+        sentences = [board.answer] if board.answer else []  # whole: its caveats come last
         sentences = sentences or [each for each in findings.opening(board) if each not in marks]
         while sentences[1:] and height(join(sentences)) + height(end) > _MOST_LINES:
             sentences.pop()

@@ -311,6 +311,11 @@ def test_template_arguments_pass_through_the_options_of_vllm():
         parse_name("vllm:a/b?memroy=0.5", EngineSettings)
 
 
+def test_unknown_hub_id_also_names_the_api_form():
+    with pytest.raises(WrongModelError, match=r"openai:gpt-4\.1-mini@URL.* Get it: hf download"):
+        model_folder("openai/gpt-4.1-mini")
+
+
 def test_a_hub_copy_without_all_its_weights_is_not_the_model(tmp_path, monkeypatch):
     monkeypatch.setattr("huggingface_hub.snapshot_download", lambda *_, **__: str(tmp_path))
     (tmp_path / "config.json").write_text("{}")

@@ -5,6 +5,7 @@ import threading
 
 import pytest
 
+import pz_agents
 from pz_agents.commands.train_console import StepConsole
 from pz_agents.rollout.activity import count_episode, count_turn
 from pz_agents.training import progress
@@ -108,6 +109,26 @@ def test_steps_without_a_usable_group_do_not_fill_the_console(capsys):
     assert lines[-1] == "step 115/115 | usable 0/8 | no usable group for 115 steps"
 
 
+def test_narrow_terminal_cuts_nothing_off_the_bar(capsys, monkeypatch):
+    monkeypatch.setenv("TTY_COMPATIBLE", "1")
+    monkeypatch.setenv("COLUMNS", "60")
+    with StepConsole(settings_of({"env": LINE, "steps": 30})).opened() as console:
+        console.show_step(1, 30, {"reward": 0.5, "success": 0.5, "usd": 1.0, "seconds": 600})
+    printed = capsys.readouterr().err
+    assert printed.count("left") >= 2
+    assert "…" not in printed
+
+
+@pytest.mark.parametrize("on_progress", [None, lambda *step: None])
+def test_train_prints_progress_unless_it_has_a_callback(on_progress, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr("pz_agents.commands.train_console.PIPED_SECONDS", 0.0)
+    sizes = {"steps": 2, "turns_per_step": 4, "verdict_episodes": 0, "eval_episodes": 0}
+    pz_agents.train(
+        algorithm="go-explore", env=LINE, out=tmp_path, on_progress=on_progress, **sizes
+    )
+    assert ("step 2/2 | turns 8" in capsys.readouterr().err) == (on_progress is None)
+
+
 def test_a_terminal_shows_a_sample_episode_as_one_line_of_text(tmp_path, capsys, monkeypatch):
     monkeypatch.setenv("TTY_COMPATIBLE", "1")
     turns = [{"reply": "[red]up\n\x07"}, {"reply": "down"}]
@@ -115,5 +136,6 @@ def test_a_terminal_shows_a_sample_episode_as_one_line_of_text(tmp_path, capsys,
     console = StepConsole(settings_of({"env": LINE, "steps": 3}), tmp_path)
     for step in (1, 2, 3):
         console.show_step(step, 3, {})
-    [line] = capsys.readouterr().err.splitlines()
+    first, second, line, third = capsys.readouterr().err.splitlines()
+    assert [text[:8] for text in (first, second, third)] == ["step 1/3", "step 2/3", "step 3/3"]
     assert r"step 2, an episode with reward 1: [red]up \x07 > down" in line
