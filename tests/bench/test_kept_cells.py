@@ -421,3 +421,11 @@ def test_an_old_cell_of_priorzero_ppo_is_marked_if_a_game_has_a_parser(env, trai
     cell = store.read_cell(store.cell_folder(RUNS, name))
     assert "ppo-valid" not in cell.identity.get("corrections", ())
     assert ("ppo-valid" in [change.name for change in list_changes(cell, Effect.MARK)]) == is_marked
+
+
+@pytest.mark.parametrize("language", [{}, {"propose": "always"}, {"kind": "generate"}])
+def test_old_priorzero_cell_is_marked_if_its_model_wrote_commands(language):
+    row = {"algorithms": ["priorzero"], "train": {"steps": 1, "language": language}}
+    [name] = finish(plan(environments=[LINE], **row), release="0.7.0")
+    marks = list_changes(store.read_cell(store.cell_folder(RUNS, name)), Effect.MARK)
+    assert ("proposals" in [change.name for change in marks]) == bool(language)

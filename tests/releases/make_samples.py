@@ -47,6 +47,11 @@ FRONTIER = {
     **{"turns_per_step": 20, "max_turns": 5, "eval_episodes": 1, "keep_checkpoints": 1},
     "network": {"embed": 8, "layers": 1, "heads": 2, "buckets": 64},
 }
+RECOMMENDED = {
+    **{"algorithm": "priorzero", "preset": "recommended", "env": "pz/NumberLine-v0", "steps": 2},
+    **{"episodes_per_step": 4, "max_turns": 5, "max_updates": 4, "verdict_episodes": 0},
+    **{"keep_checkpoints": 1, "network": FRONTIER["network"]},
+}
 PLANNER = {
     **{"preset": "auto", "steps": 2, "width": 8, "layers": 1, "learning_rate": 0.02, "updates": 8},
     **{"max_turns": 6, "expansions": 8, "verdict_episodes": 4, "keep_checkpoints": 1},
@@ -125,6 +130,8 @@ def write_runs(release):
         Path("counter.py").write_text(COUNTER)
         runs["learn"] = {"algorithm": "learn", "agent": "./counter.py", "env": "pz/NumberLine-v0"}
         runs["learn"] |= {"steps": 2, "episodes_per_step": 3, "verdict_episodes": 0}
+    if FORMAT_VERSION >= 8:
+        runs["recommended"] = RECOMMENDED | {"model": runs["priorzero"]["language"]["model"]}
     for name, values in runs.items():
         shutil.rmtree(name, ignore_errors=True)
         train(settings_of(values, name), Path(name))

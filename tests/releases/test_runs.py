@@ -41,7 +41,8 @@ STORED = [
     *itertools.product(("85e0d64", "bd5dc47"), RUNS),
     *itertools.product(("707f390", "0f67a45", *FORMATS), LATER_RUNS),
     *itertools.product(("0f67a45", *FORMATS), ["tasks"]),
-    *itertools.product(("format-6", "format-7"), ["exploring"]),
+    *itertools.product(("format-6", "format-7", "format-8"), ["exploring"]),
+    ("format-8", "recommended"),
 ]
 LAST = Path("checkpoints/step_000002")
 
@@ -110,8 +111,9 @@ def test_a_stored_run_resumes_with_its_weights_and_optimizer(unpack, release, na
     assert type(settings)(**states[-2]).resolved() == settings.resolved()
 
 
-def test_a_stored_learning_agent_goes_on_with_what_it_saved(unpack):
-    run = unpack("format-7", "learn")
+@pytest.mark.parametrize("release", ["format-7", "format-8"])
+def test_a_stored_learning_agent_goes_on_with_what_it_saved(unpack, release):
+    run = unpack(release, "learn")
     policy = train(longer(run), run, resume="must")
     assert (policy / "agent" / "seen").read_text() == "9"
 
