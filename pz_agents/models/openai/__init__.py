@@ -423,6 +423,7 @@ class OpenAIModel(ChatModel):
         try:
             answer = self._send("/completions", {"prompt": prompt}, fields, record).answer
         except TooLongError as error:
+            trial.is_doubtful |= error.is_guess
             self._context.note_refusal(trial, error.context, size, reserved)
             raise
         self._context.note_answer(trial, size, reserved, size)
@@ -510,6 +511,7 @@ class OpenAIModel(ChatModel):
                 fixed = {"messages": fill_empty(messages), **offered}
                 answered = self._send_chat(fixed, sampling, record)
             except TooLongError as error:
+                trial.is_doubtful |= error.is_guess
                 self._context.note_refusal(trial, error.context, size, reserved)
                 refusal = error
             else:

@@ -24,6 +24,7 @@ from pz_agents.models.openai.refusals import (
     Kind,
     Refusal,
     classify,
+    classify_persistent,
     context_length,
     is_over_quota,
     needs_no_reasoning,
@@ -55,10 +56,14 @@ class OutOfTokensError(RefusedError):
 
 
 class TooLongError(RefusedError):
-    """A request was longer than the server's ``context``; 0: it did not say how long that is."""
+    """A request was longer than the server's ``context``; 0: it did not say how long that is.
+
+    ``is_guess``: the status was that of a temporary error, so later requests learn nothing from it.
+    """
 
     failure: Failure = "context"
     context = 0
+    is_guess = False
 
 
 class Connection:
@@ -162,24 +167,34 @@ class Connection:
         """
         tries = _Tries(self._retries)
         lessons = [(self._habits, "")]  # each way to ask, with what is new in it
+        is_guess = False
         while True:
             habits = lessons[-1][0]
             sent = {**habits.apply(fixed, adaptable), "model": self._name}
             answer, status, refusal = self._try(route, translate(sent), meter, record, tries)
             if refusal is None:
-                self._keep(lessons)
+                self._keep(lessons, is_guess=is_guess)
                 return Answered(answer, sent)
             kind = classify(status, refusal)
             if kind == "out_of_tokens":  # the server has taken the fields
-                self._keep(lessons)
+                self._keep(lessons, is_guess=is_guess)
             if (pause := tries.pause(kind, status, refusal)) is not None:
                 time.sleep(pause)
                 continue
-            if kind == "wrong_request" and (
+            guess = classify_persistent(status, refusal) if kind == "passing" else None
+            if "wrong_request" in (kind, guess) and (
                 lesson := habits.after(refusal, adaptable, sent.get("messages", ()), sent)
             ):
                 lessons.append(lesson)
+                is_guess = is_guess or guess is not None
                 continue
+            if guess == "too_long":
+                record.refusal = kind
+                error = TooLongError(
+                    self._describe_refusal(kind, status, refusal), status, refusal.body
+                )
+                error.failure, error.is_guess = "no_reply", True
+                raise error
             # A limit of rate that outlasts the longest wait would fail every episode.
             record.refusal = kind = "no_access" if (kind, status) == ("passing", 429) else kind
             raise _as_error(kind, self._describe_refusal(kind, status, refusal), status, refusal)
@@ -234,11 +249,15 @@ class Connection:
                 f"?context={record.cut_at} to the model, so that pz drops the oldest turns",
             )
 
-    def _keep(self, lessons: Sequence[tuple[Habits, str]]) -> None:
-        """Keep the last of ``lessons``, with which the server has taken a request."""
+    def _keep(self, lessons: Sequence[tuple[Habits, str]], *, is_guess: bool) -> None:
+        """Keep the last of ``lessons``, with which the server has taken a request.
+
+        A guess is only reported: the server may just have recovered.
+        """
         last = lessons[-1][0]
         with self._lock:
-            if self._habits is lessons[0][0]:  # else another request has learned in the meantime
+            # Another request may have learned in the meantime.
+            if self._habits is lessons[0][0] and not is_guess:
                 self._habits = last
         for (before, _), (after, difference) in itertools.pairwise(lessons):
             # A bound or another name has not helped a field that was left out in the end.

@@ -42,10 +42,12 @@ class Trial:
     """The ``guess`` with which one refused request is tried again.
 
     is_rewritten: the agent writes its prompt again, so the model need not drop messages.
+    is_doubtful: the refusal may have been a temporary error, so the guess is never kept.
     """
 
     guess: Estimate | None = None
     is_rewritten: bool = False
+    is_doubtful: bool = False
 
 
 class ContextLength:
@@ -86,7 +88,15 @@ class ContextLength:
         with self._lock:
             kept, guess = self._kept, trial.guess
             least = max(_SHORTEST_GUESS, _SHARE_KEPT * self._most_ids)
-            if guess and guess.ids >= least and (kept.tokens is None or guess.ids < kept.ids):
+            if guess and trial.is_doubtful:
+                if not self._has_warned:
+                    _logger.warning(
+                        "%s failed with status 500 until a prompt was shortened to about %d "
+                        "tokens. To save these retries, add ?context=N to it",
+                        *(self._name, guess.ids),
+                    )
+                self._has_warned = True
+            elif guess and guess.ids >= least and (kept.tokens is None or guess.ids < kept.ids):
                 self._kept = guess
                 _logger.warning(
                     "%s refused a prompt as too long, so prompt and reply are kept within about "

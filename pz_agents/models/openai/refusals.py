@@ -62,6 +62,7 @@ _UNKNOWN = re.compile(r"unknown|unrecogni[sz]ed|unsupported|extra|permitted|no s
 _UNWANTED = re.compile(
     r"unknown|unrecogni[sz]ed|unsupported|not (?:permitted|allowed|supported)|remove", re.IGNORECASE
 )
+_BAD_VALUE = re.compile(r"invalid|must be|not support|out of range|too large", re.IGNORECASE)
 _SYSTEM = re.compile(r"\b(system|developer|roles?)\b", re.IGNORECASE)
 _SPENT = re.compile(r"insufficient|billing|balance\b|credits?\b|payment|\bspen[dt]", re.IGNORECASE)
 _NO_ACCOUNT = re.compile(
@@ -289,6 +290,19 @@ def classify(status: int, refusal: Refusal) -> Kind:
         return "out_of_tokens"
     is_too_long = status == 413 or context_length(refusal) is not None
     return "too_long" if is_too_long else "wrong_request"
+
+
+def classify_persistent(status: int, refusal: Refusal) -> Kind:
+    """Return what a ``passing`` refusal is once it has outlasted the retries.
+
+    Some gateways give status 500 to every error of the server behind them.
+    """
+    if status != 500 or _GO_TIMEOUT.search(refusal.text) or _OF_RATE.search(refusal.text):
+        return "passing"
+    if _OF_TOKENS.search(refusal.text) and context_length(refusal) is not None:
+        return "too_long"
+    is_of_field = _UNWANTED.search(refusal.text) or _BAD_VALUE.search(refusal.text)
+    return "wrong_request" if is_of_field else "passing"
 
 
 def _names_context(refusal: Refusal) -> bool:

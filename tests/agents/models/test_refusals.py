@@ -69,6 +69,24 @@ def test_a_passing_failure_changes_no_request(status, text):
     assert (server.seen, model.max_context) == ([server.seen[0]] * 3, 32_768)
 
 
+@pytest.mark.parametrize(
+    ("text", "is_refused"),
+    [
+        ("Unsupported parameter: seed", lambda body: "seed" in body),
+        ("Context size has been exceeded.", lambda body: len(body["messages"]) > 70),
+    ],
+)
+def test_persistent_status_500_adapts_one_request(text, is_refused):
+    with StrictServer(
+        lambda body: Refused(error(text), 500) if is_refused(body) else None
+    ) as server:
+        model = load_model(f"{server.spec}?retries=1")
+        ask(model, turns=40)
+        ask(model, turns=40)
+    assert list(map(is_refused, server.seen)) == [True, True, False] * 2
+    assert model.max_context == 32_768
+
+
 @pytest.mark.parametrize("text", ["temperature, top_p or seed is wrong", "the input is too long"])
 def test_a_change_that_does_not_help_is_not_kept(text, caplog):
     refusals = [Refused(error(text))]
