@@ -14,10 +14,12 @@ from pz_agents.algorithms import TRAINERS
 from pz_agents.config import merge_settings
 from pz_agents.models._recipes import PREFIX as RECIPE
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
+from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.training.configure.origins import DERIVED, USER, Origin, Source, merge_sources
 from pz_agents.training.configure.presets import choose_presets, list_preset_sources
 
 _MODEL_PROMPT = Origin("model", "the prompt that the model knows")
+_NETWORK_SIZES = ("embed", "heads", "layers", "buckets")
 
 _FITTING_PRESETS = frozenset({"smoke", "grid"})
 """Under these, a prior gets the prompt that it knows, and fills in the blanks of commands."""
@@ -62,6 +64,14 @@ def list_sources(
         Source(origin, {name: value for name, value in values.items() if name not in replaced})
         for origin, values in list_preset_sources(choice.names, algorithm, known, choice.matched)
     ]
+    if "smoke" in choice.names and not _fits_network([*presets, Source(USER, known), *start]):
+        presets = [
+            Source(
+                origin,
+                {k: v for k, v in values.items() if (origin.name, k) != ("smoke", "network")},
+            )
+            for origin, values in presets
+        ]
     names = {} if choice.text is None else {"preset": choice.text}
     return [
         *presets,  # the method's defaults, then presets by layer, then what they adapt to
@@ -73,6 +83,19 @@ def list_sources(
         *start,
         Source(USER if given.get("preset") else DERIVED, names),
     ]
+
+
+def _fits_network(sources: Sequence[Source]) -> bool:
+    """Return whether the network's heads divide its width, and the starting weights fit it."""
+    values = merge_sources(sources).values
+    if not isinstance(network := values.get("network"), Mapping):
+        return True
+    embed, heads = network.get("embed"), network.get("heads")
+    if isinstance(embed, int) and isinstance(heads, int) and heads > 0 and embed % heads:
+        return False
+    start = read_run_settings(str(values["start_from"])) if values.get("start_from") else None
+    stored = (start or {}).get("network") or network
+    return all(stored.get(name) == network.get(name) for name in _NETWORK_SIZES)
 
 
 def _fit_prior(
