@@ -31,6 +31,7 @@ from pz_bench.runner.job import Job, Need
 from pz_bench.runner.metering import UNITS, api_models, bill_others, describe_stop
 from pz_bench.runner.protocol_tokens import estimate_tokens
 from pz_bench.store.spending import read_spending
+from pz_envs.errors import ConfigError
 
 _SLACK = 1 + 1e-9  # sums of fractions are not exact in the last digits
 
@@ -149,13 +150,11 @@ def gate(
         on_cpu: the machine has no GPU, so cells that would take one cost no GPU hours.
 
     Raises:
-        ConfigError: dollars are limited, and a model behind a server has no price.
+        ConfigError: dollars are limited, and a model behind a server has no price. If that is
+            the model of a training, and other cells can run, only its cells are refused.
     """
     wanted = {name: most for name, most in limits.model_dump().items() if most is not None}
-    for model in (
-        {model for job in jobs for model in api_models(job.spec)} if "usd" in wanted else ()
-    ):
-        check_priced(model, prices)
+    unpriced = _list_unpriced(jobs, prices) if "usd" in wanted else {}
     costs: dict[str, Cost] = {}  # by job; of those that run, what it will be if that is more
     started: dict[str, Job] = {}
 
@@ -171,6 +170,8 @@ def gate(
     def may_not(job: Job) -> str | None:
         if not wanted:
             return None
+        if job.id in unpriced:
+            return unpriced[job.id]
         if not costs:
             costs.update({other.id: cost(other, estimated=False) for other in jobs})
         running = job.state == "running"
@@ -193,3 +194,18 @@ def gate(
         return None
 
     return may_not
+
+
+def _list_unpriced(jobs: Sequence[Job], prices: Mapping[str, Price]) -> dict[str, str]:
+    """Return why each trained cell whose API model has no price cannot run, by its id."""
+    reasons = {}
+    for job in jobs:
+        try:
+            for model in api_models(job.spec):
+                check_priced(model, prices)
+        except ConfigError as error:
+            reasons[job.id] = str(error)
+            is_trained = job.spec.is_trained or job.spec.run_method
+            if not is_trained or all(other.id in reasons for other in jobs):
+                raise
+    return reasons

@@ -12,6 +12,9 @@ from pz_bench.cell import CellSpec
 from pz_bench.cli import main
 from pz_bench.commands.scaffold import write_agent
 from pz_bench.runner.estimates import estimate_learning_usd
+from pz_bench.runner.job import Job
+from pz_bench.runner.limits import Limits, gate
+from pz_envs.errors import ConfigError
 from tests.support.learning_agents import AGENTS
 from tests.support.strict_server import StrictServer
 
@@ -78,3 +81,14 @@ def test_a_matrix_limits_a_training_and_shows_its_dollars_beside_those_of_evalua
     (line,) = rows.values()
     assert (float(line["training_usd"]), float(line["usd"])) == (14, 20)
     assert "$6.00, training $14.00" in Path("leaderboards/t.html").read_text()
+
+
+def test_unpriced_prior_stops_only_its_own_cells(tmp_path):
+    prior = {"algorithm": "priorzero", "model": "openai:mine@http://127.0.0.1:9/v1"}
+    specs = [CellSpec(env="pz/Vault-v0", **given) for given in ({"algorithm": "first"}, prior)]
+    free, served = (Job(spec=spec, id=spec.algorithm, parts={}, state="owed") for spec in specs)
+    may_not = gate(tmp_path, [free, served], Limits(usd=5), {}, 0.0)
+    assert may_not(free) is None
+    assert "`mine` has no price" in may_not(served)
+    with pytest.raises(ConfigError, match="has no price"):
+        gate(tmp_path, [served], Limits(usd=5), {}, 0.0)
