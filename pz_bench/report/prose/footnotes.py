@@ -129,7 +129,7 @@ def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
         (f"{NO_RESULT.capitalize()}: no episode has finished.", any(map(_has_no_result, shown))),
         (trained_on, is_trained_on),
         (
-            f"{CHANGED.capitalize()}: it did so while it was scored; train it with `learn`.",
+            f"{CHANGED.capitalize()}: it did so while it was scored; its warning has the remedy.",
             any(score.agent_changed for score in shown),
         ),
         (f"{scores.TINY_LABEL}.", any(row.tiny for row in board.rows)),
