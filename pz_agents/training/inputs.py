@@ -61,14 +61,18 @@ class Inputs:
 
     def describe_changes(self, checkpoint: Path) -> str:
         """Return which inputs differ from those of ``checkpoint``; empty if none does."""
-        if not (checkpoint / INPUTS).is_file():  # earlier releases stored none
-            return ""
-        before = read_json(checkpoint / INPUTS)["hashes"]
+        before = read_input_hashes(checkpoint)
         return ", ".join(
             f"{item.name} (`{key.partition(' ')[0]}`)"
             for key, item in self._inputs.items()
             if before.get(key, item.digest) != item.digest
         )
+
+
+def read_input_hashes(checkpoint: Path) -> dict[str, str]:
+    """Return a checkpoint's hashes by "SETTING" or "SETTING FILE"; early releases stored none."""
+    path = checkpoint / INPUTS
+    return dict(read_json(path)["hashes"]) if path.is_file() else {}
 
 
 def hash_input(setting: str, text: str) -> str | None:

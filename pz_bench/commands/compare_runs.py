@@ -20,8 +20,10 @@ from rich.text import Text
 from pz_agents import algorithms
 from pz_agents.methods import method_name
 from pz_agents.policy_records.trained_tasks import read_trained
+from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_versioned_json
 from pz_agents.training.configure.origins import ABSENT, DEFAULT, Origin, SettingPath, find_origin
+from pz_agents.training.inputs import read_input_hashes
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import StoredRun, compare_values, read_stored_run
 from pz_agents.training.verdict import VERDICT, Comparison, build_verdict
@@ -39,6 +41,8 @@ _TASKS = {"env", "envs", "datasets"}
 _REWARDS = ("reward_function", "reward_model")
 _CONDITIONS = {*_REWARDS, "env_reward", "format_penalty", "env_kwargs", "max_turns", "grow_to"}
 """Settings that change how an episode is played or paid, whoever plays it."""
+_GRADERS = {*_TASKS, *_REWARDS, "env_kwargs"}
+"""Settings whose files make or grade the episodes."""
 
 
 class Run(NamedTuple):
@@ -71,6 +75,18 @@ class Difference(NamedTuple):
     is_minor: bool
 
 
+class ChangedInput(NamedTuple):
+    """A file that both runs name in one ``setting``, and whose content differs."""
+
+    setting: str
+    name: str
+
+    @property
+    def section(self) -> str:
+        """The first part of the setting's dotted name."""
+        return self.setting.partition(".")[0]
+
+
 @dataclass(frozen=True, slots=True)
 class ComparedRuns:
     """Two runs by their sides. In ``verdicts``, ``before`` is A and ``after`` is B."""
@@ -79,6 +95,7 @@ class ComparedRuns:
     settings: list[Difference]
     panels: list[Panel]
     verdicts: list[Paired]
+    inputs: list[ChangedInput]
 
 
 def read_run(folder: Path) -> Run:
@@ -108,9 +125,31 @@ def compare_runs(left: Path, right: Path) -> ComparedRuns:
     ours, theirs = read_trained(first.folder), read_trained(second.folder)
     trained = None if ours is None or theirs is None else ours | theirs
     is_same = not any(item.name in _REWARDS and any(item.values.values()) for item in settings)
+    inputs = list(_list_changed_inputs(first, second))
     verdicts = pair_verdicts(first.verdict, second.verdict, trained, has_same_rewards=is_same)
     panels = list_panels({side: run.steps for side, run in runs.items()})
-    return ComparedRuns(runs, settings, panels, list(verdicts))
+    return ComparedRuns(runs, settings, panels, list(verdicts), inputs)
+
+
+def _list_changed_inputs(*runs: Run) -> Iterator[ChangedInput]:
+    """Yield the inputs that differ between two runs' last checkpoints, under equal settings."""
+    saved = (checkpoint.steps_in(run.folder / "checkpoints") for run in runs)
+    first, second = (read_input_hashes(steps[0]) if steps else {} for steps in saved)
+    for key, digest in first.items():
+        if second.get(key, digest) != digest:
+            setting, _, file = key.partition(" ")
+            left, right = (_read_setting(run, setting) for run in runs)
+            if left == right:
+                yield ChangedInput(setting, file or str(left or setting))
+
+
+def _read_setting(run: Run, name: str) -> Any:
+    value: Any = run.stored.values
+    for key in name.split("."):
+        if isinstance(value, list):
+            value = {str(index): item for index, item in enumerate(value)}
+        value = value.get(key) if isinstance(value, Mapping) else None
+    return value
 
 
 def _list_differences(runs: Mapping[str, Run]) -> Iterator[Difference]:
@@ -134,6 +173,8 @@ def render(compared: ComparedRuns, *, details: bool) -> Iterator[str | Table]:
     yield _tabulate(shown) if shown else "\nNo setting that both runs have differs.\n"
     if hidden := len(compared.settings) - len(shown):
         yield f"{hidden} more settings exist in only one of the runs. To list them: --details\n"
+    for item in compared.inputs:
+        yield printable(f"{item.name} (`{item.setting}`) changed between the runs.")
     for panel in compared.panels:
         yield from describe_panel(panel)
     for verdict, points in compared.verdicts:
@@ -193,6 +234,11 @@ def _list_notes(compared: ComparedRuns) -> Iterator[str]:
         yield "The runs were trained on different tasks, so their curves are not comparable."
     elif conditions := _list_differing(compared, _CONDITIONS):
         yield f"Their episodes were played or paid differently: {', '.join(conditions)}."
+    if graders := [item.name for item in compared.inputs if item.section in _GRADERS]:
+        yield (
+            f"The tasks or their grading changed: {printable(', '.join(graders))}. "
+            "A difference in the scores may come from that, and not from the policies."
+        )
     if compared.verdicts:
         if len({run.verdict[FORMAT_KEY] for run in runs.values()}) > 1:
             yield "Different releases of pz have played them."
@@ -260,6 +306,7 @@ def as_data(compared: ComparedRuns) -> dict[str, Any]:
     data = {
         "runs": {side: str(run.folder) for side, run in compared.runs.items()},
         "settings": [item._asdict() for item in compared.settings],
+        "inputs": [item._asdict() for item in compared.inputs],
         "curves": [panel._asdict() for panel in compared.panels],
         "verdicts": verdicts,
         "notes": list(_list_notes(compared)),

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from pz_agents.training import checkpoint
 from pz_bench.cli import main
 from pz_bench.commands.run_curves import describe_panel, list_panels
 
@@ -138,3 +139,19 @@ def test_a_run_and_a_name_that_is_none_are_refused(tmp_path, capsys):
     run = write_run(tmp_path / "a")
     assert main(["compare", str(run), "random", "--runs", str(tmp_path)]) == 2
     assert f"pz-bench run -a {run} -a random" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("edited", "name"), [("env", "game.py:Game"), ("agent a.py", "a.py")])
+def test_compare_names_an_edited_input(tmp_path, compare, edited, name):
+    runs = [write_run(tmp_path / side, [1] * 8, env="game.py:Game", agent="a.py") for side in "ab"]
+    for run in runs:
+        text = json.dumps({"hashes": {"env": "0", "agent a.py": "0", edited: run.name}})
+        checkpoint.save(
+            run / "checkpoints",
+            2,
+            lambda folder, text=text: (folder / "inputs.json").write_text(text),
+            1,
+            None,
+        )
+    assert compare(*runs, "--json")["inputs"] == [{"setting": edited.split()[0], "name": name}]
+    assert ("their grading changed" in compare(*runs)) == (edited == "env")
