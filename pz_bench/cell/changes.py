@@ -241,6 +241,13 @@ def _may_misread_proposals(cell: _Stored) -> bool:
     return propose == "always" or (propose != "never" and may_lack_list)
 
 
+def _has_users_learner(cell: _Stored) -> bool:
+    """Return whether a cell may have played a learning agent that is not pz's own."""
+    is_learner = "learn" in (cell.spec.algorithm, cell.spec.run_method)
+    agent = cell.identity.get("spec", {}).get("train", {}).get("agent")
+    return is_learner and agent != "own-examples"
+
+
 MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
 
 # Add rows at the end: ids hold the names in this order.
@@ -329,5 +336,8 @@ CHANGES = (
     Change("proposals", "0.8.0", MARK,
            "PriorZero could misread a model's list, or offer the proposals of another task",
            stored=_may_misread_proposals),
+    Change("learner-mode", "0.8.0", MARK,
+           "a learning agent's torch networks, if it has any, were scored in training mode",
+           stored=_has_users_learner),
 )
 # fmt: on
