@@ -83,8 +83,10 @@ def test_a_matrix_limits_a_training_and_shows_its_dollars_beside_those_of_evalua
     assert "$6.00, training $14.00" in Path("leaderboards/t.html").read_text()
 
 
+@pytest.mark.slow
 def test_unpriced_prior_stops_only_its_own_cells(tmp_path):
-    prior = {"algorithm": "priorzero", "model": "openai:mine@http://127.0.0.1:9/v1"}
+    language = {"model": "openai:mine@http://127.0.0.1:9/v1", "kind": "generate"}
+    prior = {"algorithm": "priorzero", "train": {"preset": "cpu", "language": language}}
     specs = [CellSpec(env="pz/Vault-v0", **given) for given in ({"algorithm": "first"}, prior)]
     free, served = (Job(spec=spec, id=spec.algorithm, parts={}, state="owed") for spec in specs)
     may_not = gate(tmp_path, [free, served], Limits(usd=5), {}, 0.0)
