@@ -109,8 +109,10 @@ def test_trend_is_welchs_test_over_episodes(slope):
     assert last.exceeds(first) == (p < 0.05) == (slope > 0)
 
 
+@pytest.mark.slow
 def test_verdict_shows_the_model_alone(tmp_path, monkeypatch):
     monkeypatch.setattr(LearnTrainer, "play_model_alone", LearnTrainer.play_held_out)
+    monkeypatch.setattr(LearnTrainer, "keep_start", lambda self: False)
     (tmp_path / "mine.py").write_text(AGENTS)
     values = {"algorithm": "learn", "env": "pz/Vault-v0", "steps": 6, "verdict_episodes": 8}
     settings = settings_of(values | {"agent": f"{tmp_path}/mine.py:Learning"})
