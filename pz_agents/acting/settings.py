@@ -61,11 +61,16 @@ class PlaySettings(RunSettings):
         """Whether the prior writes them anew in every turn, so that a state begins without any."""
         return False
 
+    def has_list(self, env: str) -> bool:
+        """Return whether a game lists its commands, as far as that is known without making it."""
+        is_hidden = self.env_kwargs.get("admissible_commands") is False
+        return not is_hidden and find_family(find(env).family).lists_commands
+
     def explain_refusal(self) -> str | None:
         """Return why the run cannot be trained, if that is known without loading anything."""
         is_hidden = self.env_kwargs.get("admissible_commands") is False
         for row in () if self.proposes else map(find, self.games):
-            if is_hidden or not find_family(row.family).lists_commands:
+            if not self.has_list(row.id):
                 return (
                     f"{method_name(self.resolved())} chooses from a list of commands, and "
                     f"{row.name} lists none{' with admissible_commands=false' * is_hidden}. "

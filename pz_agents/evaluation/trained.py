@@ -48,11 +48,13 @@ def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any)
     if settings["algorithm"] == LEARN and "agent" not in kwargs:
         kwargs["agent"] = find_learner(folder)
         if kwargs["agent"] is None:
-            option = f"agent={settings.get('agent')}"
-            raise ConfigError(
-                f"the code of the agent that learned in {folder} is run only on request. Give the "
-                f"option `agent`: --set {option} (pz-bench: --set agent_kwargs.{option})"
-            )
+            what = f"the agent that learned in {folder}"
+            raise _not_requested(what, "agent", str(settings.get("agent")))
+    for part in ("reader", "root_policy"):
+        if ":" in (name := str(settings.get(part))) and part not in kwargs:
+            kwargs[part] = _find_own_file(name, folder)
+            if kwargs[part] is None:
+                raise _not_requested(f"the {part} of {folder}", part, name)
     try:
         agent: Agent = trainer.player(Path(folder).expanduser(), **kwargs)
     except TypeError as error:
@@ -60,6 +62,13 @@ def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any)
             raise
         raise ConfigError(f"the agent of {folder}: {error}") from None
     return agent
+
+
+def _not_requested(what: str, option: str, name: str) -> ConfigError:
+    return ConfigError(
+        f"the code of {what} is run only on request. Give the option `{option}`: "
+        f"--set {option}={name} (pz-bench: --set agent_kwargs.{option}={name})"
+    )
 
 
 def find_learner(folder: str) -> str | None:

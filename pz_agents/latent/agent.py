@@ -11,6 +11,7 @@ from pz_agents.acting.root_prior import RootPrior
 from pz_agents.config import parse_settings
 from pz_agents.latent.method import make_method
 from pz_agents.latent.policy_files import make_world_model, read_policy
+from pz_agents.latent.root import make_root_policy
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.worldmodel.network import device_names
 from pz_envs.errors import ConfigError
@@ -27,6 +28,7 @@ class TrainedAgent(ActorAgent):
             search alone; ``llm``: the command that the language model scores highest.
         simulations: of each search; None: as many as in training; 1: the policy head alone.
         slots: most episodes alive at once.
+        reader, root_policy: where the run has parts of yours, their names from here.
 
     Raises:
         ConfigError: there is nothing trained in ``folder``, an argument is out of range, or there
@@ -35,7 +37,14 @@ class TrainedAgent(ActorAgent):
     """
 
     def __init__(
-        self, *, folder: str, mode: str = "both", simulations: int | None = None, slots: int = 64
+        self,
+        *,
+        folder: str,
+        mode: str = "both",
+        simulations: int | None = None,
+        slots: int = 64,
+        reader: str = "",
+        root_policy: str = "",
     ) -> None:
         if slots < 1:
             raise ConfigError(f"slots must be at least 1; got {slots}")
@@ -43,6 +52,12 @@ class TrainedAgent(ActorAgent):
             raise ConfigError(f"priorzero: mode is {', '.join(get_args(Mode))}; got `{mode}`")
         policy = policy_folder(Path(folder))
         settings, self._commands = read_policy(policy)
+        parts = {
+            "reader": reader or settings.reader,
+            "root_policy": root_policy or settings.root_policy,
+        }
+        settings = settings.model_copy(update=parts)
+        make_root_policy(settings)  # a missing file is reported now, and not in the first episode
         if simulations is not None and settings.tasks:
             raise ConfigError(
                 f"the run in {folder} searches to `tasks.depth`; leave `simulations` out"

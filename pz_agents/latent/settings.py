@@ -199,6 +199,11 @@ class LatentSettings(PlaySettings):
         return EncoderSpec(reader, self.text_encoder, self.network.text_width, self.improve.width)
 
     @property
+    def reads_hidden_states(self) -> bool:
+        """Whether the world model and the heads read the language model's hidden states."""
+        return self.encoder.reader == "hidden"
+
+    @property
     def improves(self) -> bool:
         """Whether the root improves on its prior, in place of mixing it with the policy."""
         return self.root.mode == "improve"

@@ -19,13 +19,13 @@ import torch
 from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import PARTIAL_LISTS, Collector, mean
 from pz_agents.acting.evaluation import evaluate
-from pz_agents.acting.policy_files import load_weights, policy_folder
+from pz_agents.acting.policy_files import policy_folder
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.acting.trainer import CollectingTrainer
 from pz_agents.latent.agent import TrainedAgent
 from pz_agents.latent.delay import DelayedBatches
 from pz_agents.latent.method import make_method
-from pz_agents.latent.policy_files import make_world_model
+from pz_agents.latent.policy_files import load_start, make_world_model
 from pz_agents.latent.replay_files import load_replay
 from pz_agents.latent.schedule import Schedule
 from pz_agents.latent.segments import make_segment
@@ -78,7 +78,7 @@ class LatentTrainer(CollectingTrainer):
             model, self.texts = make_world_model(settings)
         start = policy_folder(Path(settings.start_from)) if settings.start_from else None
         if start and not resumed:
-            load_weights(model, start)
+            load_start(model, start, settings)
         self.method = make_method(settings)
         self.learner = self.method.learner(model, settings.learner)
         self.replay = Replay(self.texts, settings.replay)

@@ -33,6 +33,7 @@ from pz_agents.algorithms.targets import (
 from pz_agents.models._trie_scores import Head
 from pz_agents.models.network.architecture import logit_rows
 
+_PACKED_KINDS: tuple[Any, ...] = (CommandTarget, TokenTarget, ReplyTarget)
 _PACKED = "teacher_targets"
 
 
@@ -133,19 +134,17 @@ def pack_targets(rows: Sequence[TrainRow]) -> dict[str, NDArray[Any]]:
                 listed = target.shorten() if isinstance(target, VocabularyTarget) else target
                 parts: Sequence[NDArray[Any]] = listed
                 arrays |= {f"{_PACKED}.{len(index)}.{n}": part for n, part in enumerate(parts)}
-                index.append((number, start, len(parts), row.is_reverse))
+                index.append((number, start, _PACKED_KINDS.index(type(listed)), row.is_reverse))
     return arrays | {_PACKED: np.array(index)} if index else {}
 
 
 def unpack_targets(rows: Sequence[TrainRow], arrays: dict[str, NDArray[Any]]) -> list[TrainRow]:
     """Return ``rows`` with what ``pack_targets`` put into ``arrays``, and take that out of them."""
     targets: list[list[tuple[int, Target]]] = [[] for _ in rows]
-    kinds: dict[int, Any] = {
-        len(kind._fields): kind for kind in (CommandTarget, TokenTarget, ReplyTarget)
-    }
     index = arrays.pop(_PACKED, np.empty((0, 4), np.int64))
-    for turn, (number, start, count) in enumerate(index[:, :3].tolist()):
-        parts = [arrays.pop(f"{_PACKED}.{turn}.{n}") for n in range(count)]
-        targets[number].append((start, kinds[count](*parts)))
+    for turn, (number, start, tag) in enumerate(index[:, :3].tolist()):
+        kind = _PACKED_KINDS[tag]
+        parts = [arrays.pop(f"{_PACKED}.{turn}.{n}") for n in range(len(kind._fields))]
+        targets[number].append((start, kind(*parts)))
     pairs, is_reverse = zip(rows, targets, strict=True), bool(index[:, 3].any())
     return [add_targets(row, tuple(own), is_reverse) for row, own in pairs]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
-from pz_agents.acting.collector import Played
+from pz_agents.acting.collector import Played, mean
 from pz_agents.errors import ModelError
 from pz_agents.priorzero.served import is_served
 from pz_agents.priorzero.settings import GuidedSettings
@@ -38,6 +38,12 @@ class PriorFailures:
         if settings.guide.ranks:
             advice = "If it writes no ranked list, raise language.max_new_tokens, or take a larger "
             advice += "model" if is_served(settings.guide.model) else "model or language.kind=score"
+        elif any("llm_sampled" in episode.statistics for episode in episodes):
+            cut = mean([episode.statistics.get("llm_cut", 0.0) for episode in episodes])
+            advice = (
+                f"No sample had a command there, and {cut:.0%} of all were cut. Raise "
+                "language.max_new_tokens, or take a larger model"
+            )
         limit = settings.max_failed_collections
         if limit is not None and self._streak >= limit:
             raise ModelError(f"{text}, in {self._streak} collections in a row. {advice}")

@@ -83,7 +83,7 @@ class ReplayView:
 
     def _listed(self, segment: Segment, turn: int) -> tuple[str, ...]:
         """Return the commands that the model was shown: none where it sampled them."""
-        is_sampled = len(segment.search_at(turn).reply_lengths) > 0
+        is_sampled = segment.search_at(turn).is_sampled.any()
         return () if is_sampled else self.strings(segment.lists[turn])
 
     def _observation(self, segment: Segment, turn: int) -> str:

@@ -26,7 +26,7 @@ GREEDY_VOTE = 1.5
 BARE_VOTE = 0.5
 """The vote of a listed proposal without what may be a remark, relative to that with it."""
 
-_FAILED = ActionScores(statistics={"ok": 0.0})
+_FAILED = ActionScores(statistics={"ok": 0.0, "sampled": 1.0})
 
 
 class SamplingPrior:
@@ -72,8 +72,9 @@ class SamplingPrior:
                 written = self._prior._read_proposals(text, moment)
                 if written and written[0].strip():
                     answers[reply] = " ".join(written[0].split())
+        cut = sum(reply.finish == "length" for reply in replies if reply) / max(len(replies), 1)
         if not answers:
-            return _FAILED
+            return ActionScores(statistics={**_FAILED.statistics, "cut": cut})
         commands = tuple(dict.fromkeys(answers.values()))
         samples = Samples(
             commands,
@@ -85,7 +86,8 @@ class SamplingPrior:
         votes = [GREEDY_VOTE if reply is replies[0] else 1.0 for reply in answers]
         shown = "\n".join(dict.fromkeys(reply.text.strip() for reply in answers))
         scores = _score_votes(samples, np.bincount(samples.owners, votes).astype(float), shown)
-        return replace(scores, prefix_ids=requests[0].prompt_ids)
+        statistics = {**scores.statistics, "cut": cut}
+        return replace(scores, prefix_ids=requests[0].prompt_ids, statistics=statistics)
 
 
 def _score_proposals(proposals: Proposals) -> ActionScores:
@@ -101,5 +103,5 @@ def _score_proposals(proposals: Proposals) -> ActionScores:
 
 def _score_votes(samples: Samples, votes: Floats, reply: str) -> ActionScores:
     shares = votes / votes.sum()
-    statistics = {"ok": 1.0, "entropy": entropy(shares)}
+    statistics = {"ok": 1.0, "sampled": 1.0, "entropy": entropy(shares)}
     return ActionScores(np.log(shares), statistics=statistics, reply=reply, samples=samples)

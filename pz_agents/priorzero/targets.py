@@ -130,8 +130,11 @@ def make_decisions(
                 else estimate_advantages(world, segment, replay.texts)
             )
         moment = replay.moment(segment, turn, prior.settings.history)
-        if not moment.commands:  # sampled replies are learned by `make_examples` only
-            continue
+        if not moment.commands:
+            raise ConfigError(
+                "this game has no list, and only language_learner.critic=heads learns from the "
+                "replies of language.propose=sample. Set that, or language.propose=auto"
+            )
         try:
             decision = prior.decision(
                 _find_prefix(segment, turn, moment, prior),
@@ -163,7 +166,8 @@ def make_examples(
     """Return the turns of an episode that had a choice, with the value head's advantages."""
     examples = []
     for turn, search in enumerate(segment.searches):
-        if len(search.llm_scores) < 2:
+        is_ranked_list = search.is_sampled.any() and not len(search.reply_ids)
+        if len(search.llm_scores) < 2 or is_ranked_list:
             continue
         moment = replay.moment(segment, turn, prior.settings.history)
         weights = compute_target(target, replay, segment, turn)

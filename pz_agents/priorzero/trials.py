@@ -510,6 +510,9 @@ class Trials:
                     gain += self._play_on(env, state.moment, command, outcome)
                 outcome = outcome._replace(task_return=gain / (after["max_score"] or 1.0))
             outcomes[command] = outcome
+        # Where returns are negative, a reply without a command must not be the best.
+        lowest = min(outcome.task_return for outcome in outcomes.values())
+        outcomes[None] = outcomes[None]._replace(task_return=lowest)
         return outcomes
 
     def _play_on(self, env: TextEnv, moment: PriorInput, command: str, outcome: Outcome) -> float:

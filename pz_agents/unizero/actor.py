@@ -137,8 +137,10 @@ class Actor(SearchActor):
             self.imagination,
             None if is_noiseless else streams,
         )
-        trees = zip(positions, answers, inputs, features, streams, strict=True)
-        return [self._select(result, tree, *parts) for tree, parts in enumerate(trees)]
+        return [
+            self._select(result, tree, position, answers[tree], inputs[tree], features[tree], rng)
+            for tree, (position, rng) in enumerate(zip(positions, streams, strict=True))
+        ]
 
     def ask_prior(
         self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
@@ -223,11 +225,14 @@ class Actor(SearchActor):
             if selection.reason and answer.scores is not None:
                 favourite = position.moment.commands[int(np.argmax(answer.scores))]
                 notes |= {"overruled": favourite, "overruled_by": selection.reason}
+        record = _record_search(answer, root, search)
+        if not self._lists[position.slot][-1]:
+            record = record._replace(is_sampled=np.ones(len(visits), np.bool_))
         return Choice(
             command=position.commands[selection.played],
             policy=selection.policy_target,
             value=float(result.values[tree]),
-            search=_record_search(answer, root, search),
+            search=record,
             statistics=root_statistics(prior, visits) | prior_metrics(answer, visits),
             thoughts=self._thoughts(answer),
             notes=notes,

@@ -20,7 +20,8 @@ class SearchRecord(NamedTuple):
     prior: [A] the root's probabilities, as they were searched with.
     visits: [A] counts. q_values: [A], 0 for a command without a visit.
     head_advantages: [A] the advantage head's, up to a constant.
-    reply_ids: where the commands were sampled, the tokens of R replies with their thoughts.
+    is_sampled: [A] True, if the game had no list and the model wrote the commands in this turn.
+    reply_ids: there, the tokens of R replies with their thoughts.
     reply_lengths, reply_commands, reply_log_probs: [R] their tokens, command's index and log-prob.
     """
 
@@ -30,6 +31,7 @@ class SearchRecord(NamedTuple):
     visits: NDArray[Any] = _EMPTY
     q_values: NDArray[Any] = _EMPTY
     head_advantages: NDArray[Any] = _EMPTY
+    is_sampled: NDArray[Any] = _EMPTY
     reply_ids: NDArray[Any] = _EMPTY
     reply_lengths: NDArray[Any] = _EMPTY
     reply_commands: NDArray[Any] = _EMPTY

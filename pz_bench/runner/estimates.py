@@ -215,6 +215,13 @@ def _evaluated(spec: CellSpec, settings: Any, prompts: PromptTokens | None) -> t
     return _play(spec.model, spec.episodes, max(1.0, USED_TURNS * spec.max_turns), reply, prompts)
 
 
+def _count_samples(settings: Any) -> int:
+    """Return the replies that a prior samples in each turn of a game without a list."""
+    if not settings.samples_commands or settings.guide.ranks or settings.has_list(settings.env):
+        return 0
+    return int(settings.guide.proposals) + 1
+
+
 def _trained(
     spec: CellSpec, settings: Any, prompts: PromptTokens | None
 ) -> tuple[float, float, float]:
@@ -231,8 +238,8 @@ def _trained(
         turns = _collected_turns(settings)
         reads = turns * (1 + min(guide.history, used / 2)) * _observation_tokens(str(guide.model))
         reads = turns * prompts.later if prompts else reads
-        speaks = guide.reasoning or guide.ranks
-        writes = turns * USED_REPLY * guide.max_new_tokens if speaks else 0.0
+        replies = _count_samples(settings) or int(guide.reasoning or guide.ranks)
+        writes = turns * replies * USED_REPLY * guide.max_new_tokens
         return reads, writes, (reads + writes) if settings.trains_language else 0.0
     from pz_agents.prompting.reflect_retry import RetryOptions  # with it come all agents
 
@@ -314,8 +321,10 @@ def estimate_prior_usd(spec: CellSpec, prices: Mapping[str, Price]) -> float:
         episodes = spec.episodes if settings.eval_episodes == "all" else settings.eval_episodes
         turns += _collected_turns(settings) + 2 * evaluations * episodes * used
     prompt = (2 + min(language.history, used / 2)) * OBSERVATION_TOKENS  # with the rules
-    if language.as_asked().ranks:
-        return price.usd(Spending(round(turns * prompt), round(turns * language.max_new_tokens)))
+    if requests := turns * (_count_samples(settings) or language.as_asked().ranks):
+        return price.usd(
+            Spending(round(requests * prompt), round(requests * language.max_new_tokens))
+        )
     return price.usd(Spending(round(turns * prompt * _SCORED_COMMANDS)))
 
 

@@ -11,12 +11,14 @@ from pz_envs.families import EnvRow
 
 Listing = Literal["prompt", "agent", "no", "proposed"]
 
+_PROPOSAL_METRICS = ("proposals/states", "collector_iter/llm_sampled_mean")
+
 
 def how_listed(cell: CellResult, row: EnvRow) -> Listing:
     """Return who got the list of a game that has one; ``agent`` if pz does not know the prompt."""
     spec = cell.spec
     steps = (cell.train_metrics or {}).get("first", {}), (cell.train_metrics or {}).get("last", {})
-    if any("proposals/states" in metrics for metrics in steps):
+    if any(name in metrics for metrics in steps for name in _PROPOSAL_METRICS):
         return "proposed"
     is_hidden = spec.protocol and not spec.protocol.get("list_commands")
     if is_hidden or spec.env_kwargs.get("admissible_commands") is False:

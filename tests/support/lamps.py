@@ -84,6 +84,7 @@ def recommended(**changes):
         "algorithm": "priorzero",
         "preset": "recommended",
         "env": f"{__name__}:Lamps",
+        "reader": "hidden",
         "steps": 2,
         "episodes_per_step": 6,
         "max_turns": 4,

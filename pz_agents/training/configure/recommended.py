@@ -8,6 +8,7 @@ of the rules in ``auto.py``. No weights are loaded.
 from __future__ import annotations
 
 import functools
+import json
 import shlex
 import tomllib
 from collections.abc import Iterator, Mapping
@@ -20,7 +21,7 @@ from pz_agents.data.settings import DataSource
 from pz_agents.errors import ModelError
 from pz_agents.methods import METHODS
 from pz_agents.models import model_folder
-from pz_agents.models._specs import PRETRAINED, SPECIALISTS
+from pz_agents.models._specs import PRETRAINED, SPECIALISTS, TAUGHT_PRIORS
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.runtime._gpus import find_cards
 from pz_agents.training.configure.auto import REASONS, SMALL_MODEL, choose_turn_limit
@@ -123,6 +124,8 @@ def recommend(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool) ->
 
     if model and trainer in _GUIDED_MCTS and not has_size:
         sources += _fit_prior(model, trainer, given, is_fixed=is_fixed)
+        if start.is_new and not is_fixed and model in (*PRETRAINED, *TAUGHT_PRIORS):
+            sources.append(_read_case("unread_game", trainer, given))
     if trainer:
         return Recommendation(sources)
     policy = _fit_policy(str(model), start, given, traits)
@@ -142,7 +145,7 @@ def list_machine_choices(settings: RunSettings) -> set[str]:
     if language and settings.own_algorithm in _GUIDED_MCTS and _is_large(language.model):
         return set(_table()["prior_on_gpu"]["all"])
     if language and language.model.startswith("openai:"):
-        return {"reader", "text_encoder"}
+        return {"text_encoder"}
     return set()
 
 
@@ -224,7 +227,10 @@ def _check_playable(given: Mapping[str, Any], traits: list[GameTraits]) -> None:
         return
     files = (DataSource.model_validate(entry).path for entry in given.get("datasets", ()))
     flags = [word for file in files for word in ("--data", str(file))]
-    tasks = shlex.join(flags or ["--env", given["env"]])
+    flags = flags or ["--env", given["env"]]
+    for name, value in given.get("env_kwargs", {}).items():
+        flags += ["--set", f"env_kwargs.{name}={json.dumps(value, default=str)}"]
+    tasks = shlex.join(flags)
     raise ConfigError(
         "these tasks list no commands, and no bundled model can write replies to them. Name a "
         f"pretrained model, e.g.: pz-agents models get smollm2 && pz-agents train --algorithm "
@@ -271,7 +277,7 @@ def _choose_text_encoder() -> Source:
         model_folder(_TEXT_ENCODER)
     except ModelError:
         return _explain(
-            f"{reason}. For a text encoder: hf download {_TEXT_ENCODER}", {"reader": "ngrams"}
+            f"{reason}. For a text encoder: hf download {_TEXT_ENCODER}", {"text_encoder": ""}
         )
     return _explain(reason, {"text_encoder": _TEXT_ENCODER})
 
@@ -296,5 +302,7 @@ def _fit_prior(
         yield _explain("the model's size", {"language_learner": values})
     else:
         yield _explain("the model's size", values | {"critic_learning_rate": rate})
+    if not is_fixed:
+        yield _read_case("long_replies", trainer, given)
     if not is_fixed and find_cards():
         yield _read_case("prior_on_gpu", trainer, given)

@@ -113,7 +113,7 @@ def _fit_prior(
     # Such a model can be scored behind the usual prompt, but writes no valid reply to it.
     if is_taught and has_usual_prompt and (fits or algorithm == "priorzero-ppo"):
         yield Source(_MODEL_PROMPT, {"language": {"kind": "own"}})
-    if fits:
+    if fits and language.get("propose") != "sample":
         yield Source(Origin("preset", fits[0]), {"language": {"propose": "blanks"}})
 
 

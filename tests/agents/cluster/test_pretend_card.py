@@ -49,7 +49,7 @@ SMALL = (
 AUTO = "learner.precision=auto language_learner.precision=auto"
 PAPER = f"{AUTO} {ENGINE} text_encoder='' phase=sequential language.max_new_tokens=3"
 ORZ = f"precision=auto {ENGINE} groups_per_step=2 max_new_tokens=3 sft_weight=0.5"
-IMPROVING = f"{SMALL} episodes_per_step=2 max_updates=2 verdict_episodes=0"
+IMPROVING = f"{SMALL} episodes_per_step=2 reader=hidden max_updates=2 verdict_episodes=0"
 
 LAYOUTS = {
     "grpo": language(KL),

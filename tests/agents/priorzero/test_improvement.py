@@ -185,3 +185,23 @@ def test_ppo_pays_the_return_and_counts_its_tries(tmp_path, monkeypatch):
         metrics = take_steps(trainer)
     assert metrics["train/llm_score_gain"] < 0.5 < metrics["train/llm_reward_mean"] < 1
     assert metrics["train/llm_tried_turns"] > 2 * settings.groups_per_step
+
+
+def test_cut_samples_are_named_and_make_no_list(tmp_path, caplog):
+    with start(
+        recommended(env=COUNTDOWN, steps=1, language={"max_new_tokens": 3}), tmp_path
+    ) as trainer:
+        take_steps(trainer)
+    assert "100% of all were cut. Raise language.max_new_tokens" in caplog.text
+    view = ReplayView(trainer.replay, trainer.texts, read_instruction=True)
+    assert view.moment(trainer.replay.segments[0], 0, 0).commands == ()
+
+
+def test_start_from_a_run_on_ngrams_warns(tmp_path, caplog):
+    train(recommended(model="tiny", steps=1, reader="ngrams"), tmp_path / "first")
+    train(recommended(model="tiny", steps=1, start_from=str(tmp_path / "first")), tmp_path / "next")
+    assert "the world model starts anew" in caplog.text
+
+
+def test_smoke_run_samples_as_the_whole_run_does():
+    assert recommended(env=COUNTDOWN, preset="recommended,smoke").samples_commands

@@ -1,14 +1,18 @@
 """PriorZero's four parts can be replaced from a user's file, and its replay keeps the searches."""
 
+import shutil
 from contextlib import closing
 
 import numpy as np
 import pytest
 
 from pz_agents.acting.root_prior import PriorInput
+from pz_agents.evaluation.trained import load_trained
 from pz_agents.latent.replay_files import read_episodes
 from pz_agents.priorzero.targets import TARGETS, StoredTurn
 from pz_agents.priorzero.trainer import PriorZeroTrainer
+from pz_agents.rollout import Limits
+from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
 from pz_agents.worldmodel.search_records import (
@@ -122,3 +126,13 @@ def test_episodes_keep_the_visits_beside_the_graphs_targets(tmp_path):
         assert len(search["llm_scores"]) == len(search["q_values"]) == len(target)
         assert sum(search["prior"]) == pytest.approx(1)
     assert any(np.argmax(search["visits"]) != np.argmax(target) for search, target in turns)
+
+
+def test_part_inside_a_run_loads_only_on_request(tmp_path):
+    part = f"{shutil.copy(lamps.__file__, tmp_path)}:LastCommand"
+    train(lamps.recommended(language="none", steps=1, root_policy=part), tmp_path)
+    with pytest.raises(ConfigError, match="only on request"):
+        load_trained(str(tmp_path))
+    agent = load_trained(str(tmp_path), root_policy=part)
+    [episode] = play_held_out(agent, own("Lamps"), 1, limits=Limits(turns=1))
+    assert episode.steps[0].action == "press blue"
