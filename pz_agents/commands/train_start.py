@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pz_agents.acting.settings import PlaySettings
 from pz_agents.algorithms import load_trainer
 from pz_agents.commands.train_options import choose_settings, names_no_tasks
 from pz_agents.errors import WrongModelError
@@ -49,13 +50,22 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
         settings, folder = choose_settings({**options, "resume": resume}, out, from_run)
         prices = dict(map(parse_price, options.get("prices") or ()))
         stack.enter_context(meter_run(folder, options.get("max_usd"), prices))
-        if suggestion := suggest_command(settings, _list_run_flags(options, folder)):
+        suggestion = suggest_command(settings, _list_run_flags(options, folder))
+        if suggestion and not _is_refused(settings):
             report(suggestion)
         for remark in list_remarks(settings):
             report(remark)
         if schedule := load_trainer(settings.algorithm).describe_schedule(settings):
             report(schedule)
         yield Run(settings, folder, resume)
+
+
+def _is_refused(settings: RunSettings) -> bool:
+    """Return whether the trainer's check will refuse the run, with advice of its own."""
+    try:
+        return isinstance(settings, PlaySettings) and settings.explain_refusal() is not None
+    except ConfigError:  # there is no such game
+        return True
 
 
 def _list_run_flags(options: Mapping[str, Any], folder: Path) -> list[str]:

@@ -203,6 +203,12 @@ def test_poor_defaults_print_a_working_command(flags, tmp_path, monkeypatch):
     assert "Better" not in better.stderr
 
 
+def test_refused_run_gets_no_command_of_its_method():
+    result = CliRunner().invoke(app, f"train --algorithm unizero --env {COUNTDOWN} --why".split())
+    assert result.exit_code == 0
+    assert "Better" not in result.stderr
+
+
 @pytest.mark.parametrize(("method", "preset"), [("grpo", "smoke"), ("priorzero", "adventure")])
 def test_trials_and_named_sizes_get_no_command(method, preset):
     assert not suggest_command(build(method, preset=preset))
