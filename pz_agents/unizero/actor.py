@@ -226,7 +226,8 @@ class Actor(SearchActor):
                 favourite = position.moment.commands[int(np.argmax(answer.scores))]
                 notes |= {"overruled": favourite, "overruled_by": selection.reason}
         record = _record_search(answer, root, search)
-        if not self._lists[position.slot][-1]:
+        lists = self._lists[position.slot]  # empty where a wrapping actor reads the positions
+        if lists and not lists[-1]:
             record = record._replace(is_sampled=np.ones(len(visits), np.bool_))
         return Choice(
             command=position.commands[selection.played],
