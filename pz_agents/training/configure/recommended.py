@@ -32,7 +32,6 @@ from pz_agents.training.configure.presets import (
     RECOMMENDED,
     layers,
     list_preset_sources,
-    merge_presets,
     preset_names,
 )
 from pz_agents.training.settings import RunSettings, TrainSettings
@@ -260,7 +259,7 @@ def _fit_policy(
 def _is_plain_rl(given: Mapping[str, Any]) -> bool:
     """Return whether a run is of the kind that a start's `rl` is for: groups of its own replies."""
     algorithm = str(given.get("algorithm", "grpo"))
-    has_groups = merge_presets([base_name(algorithm)]).get("group_size") != 1
+    has_groups = layers()["algorithm"].get(base_name(algorithm), {}).get("group_size") != 1
     is_changed = any(given.get(name) for name in ("engines", "agent", "envs"))
     return has_groups and not is_changed and not imitates(algorithm)
 

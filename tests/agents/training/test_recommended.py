@@ -126,7 +126,7 @@ def test_bundled_model_explores_more_in_a_new_game():
 
 
 def test_free_text_needs_a_named_model(door):
-    with pytest.raises(ConfigError, match=r"Door --preset recommended --model smollm2"):
+    with pytest.raises(ConfigError, match=r"lists=false --preset recommended --model smollm2"):
         build("grpo", door, env_kwargs={"lists": False})
     assert not build("grpo", door, env_kwargs={"lists": False}, model="mini").choose
 
