@@ -67,7 +67,7 @@ def hash_run(settings: dict[str, Any], folder: Path) -> list[str]:
     pz_agents.train(**{"algorithm": "priorzero", **SHORT, **settings}, out=folder)
     episodes = [(episode["actions"], episode["visits"]) for episode in read_episodes(folder)]
     lines = read_metrics(folder / "metrics.jsonl")
-    scores = [line[key] for line in lines for key in sorted(line) if "reward" in key]
+    scores = [line[key] for line in lines for key in sorted(line) if "reward_mean" in key]
     weights = torch.load(folder / "policy/model.pt", weights_only=True)
     language = sorted(folder.glob("policy/language/*.safetensors"))
     return [

@@ -63,7 +63,7 @@ def _penalized_gram(rows: torch.Tensor, penalty: float) -> torch.Tensor:
 def gae(rewards: Floats, values: Floats, episodes: Integers, gamma: float, lam: float) -> Floats:
     """Return the advantages [N] of successive episodes' turns. Nothing follows an episode's end."""
     discounts = gamma * (np.diff(episodes, append=-1) == 0)
-    advantages = rewards + discounts * np.append(values[1:], 0.0) - values
+    advantages: Floats = rewards + discounts * np.append(values[1:], 0.0) - values
     for turn in reversed(range(len(rewards) - 1)):
         advantages[turn] += discounts[turn] * lam * advantages[turn + 1]
     return advantages
