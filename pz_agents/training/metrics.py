@@ -171,6 +171,8 @@ _UNLESS_ZERO = {
     "failed_priors": "failed priors {failed_priors:.0f}",
     "cut": "cut {cut:.0%}",
     "collector_iter/searched_mean": "searched {collector_iter/searched_mean:.0%}",
+    "trust/head": "head trust {trust/head:.2f}",
+    "trust/tree": "tree trust {trust/tree:.2f}",
     "train/memory": "(memory)",
 }
 _END = (
