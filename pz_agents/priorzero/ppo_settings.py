@@ -13,9 +13,10 @@ from pz_agents.algorithms.ppo import CriticSettings
 from pz_agents.config import Settings, accepted_names
 from pz_agents.learner.workload import Workload
 from pz_agents.models.protocol import LanguageModel
+from pz_agents.priorzero.ppo_prompts import make_answer_prior
 from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.priorzero.settings import GuidedSettings
-from pz_agents.priorzero.trials import RewardSettings, make_answer_prior
+from pz_agents.priorzero.trials import RewardSettings
 from pz_agents.rollout.programs import single
 from pz_agents.training.configure.presets import preset_names
 from pz_agents.training.settings import (

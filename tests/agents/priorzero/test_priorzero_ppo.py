@@ -14,10 +14,9 @@ from pz_agents.models import load_model
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.priorzero.phases import Phases
 from pz_agents.priorzero.ppo_learner import reply_metrics
+from pz_agents.priorzero.ppo_prompts import Answer, AnswerPrior
 from pz_agents.priorzero.ppo_settings import PpoSettings
 from pz_agents.priorzero.trials import (
-    Answer,
-    AnswerPrior,
     Outcome,
     RewardSettings,
     State,
