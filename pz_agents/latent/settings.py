@@ -154,7 +154,10 @@ class LatentSettings(PlaySettings):
             return self
         for name in ("exploring", "frontier", "tasks", "overlap", "off_policy"):
             if getattr(self, name, None):
-                raise ConfigError(f"root.mode=improve cannot go with `{name}`; leave one out")
+                raise ConfigError(
+                    f"root.mode=improve, which the preset `recommended` sets for new tasks, cannot "
+                    f"go with `{name}`. Leave that out, or take --preset recommended,cpu"
+                )
         return self
 
     def _needing_improve(self) -> list[str]:

@@ -156,7 +156,7 @@ def _read_with_kernels(network: Any, prefix: Ids, candidates: Sequence[Ids]) -> 
     tokens = np.concatenate([np.append(ids, 0) for ids in candidates]).astype(np.int64)
     sizes = np.array([len(ids) + 1 for ids in candidates], np.int64)
     forest = Forest(*grow_tries(tokens, sizes, np.zeros_like(sizes), 1))
-    states = network.read_forest(network.read([EMPTY], [prefix])[0], forest)
+    states = network.read_layers(network.read([EMPTY], [prefix])[0], forest)[-1]
     return [states[nodes[1:] - 1] for nodes in np.split(forest.sources, sizes.cumsum()[:-1])]
 
 

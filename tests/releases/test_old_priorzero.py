@@ -1,13 +1,12 @@
 """Priors and replays of earlier releases of PriorZero."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from pz_agents.acting.origin import Origin
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.priorzero.prior import LanguagePrior, LanguageSettings
 from pz_agents.priorzero.replay_view import ReplayView
+from pz_agents.worldmodel.replay import Segment
 from pz_agents.worldmodel.texts import Texts, state_text
 
 
@@ -32,9 +31,6 @@ def test_a_replay_without_stored_observations_shows_the_same_turn(read_instructi
     view = ReplayView(None, texts, read_instruction=read_instruction)
     stored = Origin("Win.", None, "pz/Zork1-v0", 3, ("A hall.",)).plain()
     for values in (stored, stored[:4], stored[:2]):
-        segment = SimpleNamespace(
-            origin=Origin.of(*values),
-            observations=[texts.intern(state)],
-            lists=[[texts.intern("north")]],
-        )
+        hall, north = texts.intern(state), texts.intern("north")
+        segment = Segment((hall,), (), (), ((north,),), (), False, origin=Origin.of(*values))
         assert view.moment(segment, 0, 0).observation == "A hall."

@@ -16,7 +16,11 @@ from pz_agents.models._recipes import PREFIX as RECIPE
 from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.training.configure.origins import DERIVED, USER, Origin, Source, merge_sources
-from pz_agents.training.configure.presets import choose_presets, list_preset_sources
+from pz_agents.training.configure.presets import (
+    choose_presets,
+    list_preset_sources,
+    names_recommended,
+)
 
 _MODEL_PROMPT = Origin("model", "the prompt that the model knows")
 _NETWORK_SIZES = ("embed", "heads", "layers", "buckets")
@@ -113,7 +117,7 @@ def _fit_prior(
     # Such a model can be scored behind the usual prompt, but writes no valid reply to it.
     if is_taught and has_usual_prompt and (fits or algorithm == "priorzero-ppo"):
         yield Source(_MODEL_PROMPT, {"language": {"kind": "own"}})
-    if fits and language.get("propose") != "sample":
+    if fits and not names_recommended(values.get("preset")):  # which proposes in its own way
         yield Source(Origin("preset", fits[0]), {"language": {"propose": "blanks"}})
 
 

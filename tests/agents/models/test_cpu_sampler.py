@@ -124,13 +124,13 @@ def test_shared_and_kept_tokens_are_read_once(model, monkeypatch):
     assert counts == [50, 10]
     model.generate([replace(requests[2], prompt_ids=IDS[:67])])
     assert counts[2:] == [7]
-    nodes, read_forest = [], Network.read_forest
+    nodes, read_layers = [], Network.read_layers
 
     def count_nodes(self, texts, forest):
         nodes.append(len(forest.ids))
-        return read_forest(self, texts, forest)
+        return read_layers(self, texts, forest)
 
-    monkeypatch.setattr(Network, "read_forest", count_nodes)
+    monkeypatch.setattr(Network, "read_layers", count_nodes)
     model.score(IDS[:100], [IDS[:1]])
     model.score(IDS[:104], [IDS[:3], IDS[:4]])
     assert (counts[3:], nodes) == ([100, 4], [0, 3])

@@ -7,7 +7,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from pz_agents.acting import collector
 from pz_agents.algorithms import load_trainer
 from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.phases import forecast_updates
@@ -21,6 +20,7 @@ from pz_agents.training.run import train
 from pz_bench.view.thinking import read_thinking
 from pz_envs.errors import ConfigError
 from tests.support.chat_prior import ChatPrior
+from tests.support.interrupts import train_until_turn
 from tests.support.lamps import recommended
 
 pytestmark = pytest.mark.usefixtures("no_plots")
@@ -129,19 +129,14 @@ def test_samples_keep_their_thoughts_and_the_greedy_reply(tmp_path):
     ],
     ids=["listed", "sampled", "ppo"],
 )
-def test_stopped_run_resumes_to_the_same_weights(tmp_path, monkeypatch, changes):
+def test_stopped_run_resumes_to_the_same_weights(tmp_path, changes):
     settings = recommended(steps=3, eval_every=1, eval_episodes=1, **changes)
     train(settings, tmp_path / "whole")
-    turns = iter(range(read_metrics(tmp_path / "whole/metrics.jsonl")[1]["env_steps"] + 1))
-
-    def interrupt():
-        if next(turns, None) is None:
-            raise KeyboardInterrupt
-
-    with monkeypatch.context() as patch:
-        patch.setattr(collector, "count_turn", interrupt)
-        with pytest.raises(KeyboardInterrupt):
-            train(settings, tmp_path / "cut")
+    train_until_turn(
+        settings,
+        tmp_path / "cut",
+        read_metrics(tmp_path / "whole/metrics.jsonl")[1]["env_steps"] + 1,
+    )
     assert checkpoint.last_step(tmp_path / "cut") == 2
     train(settings, tmp_path / "cut")
     whole, cut = (checkpoint.newest(tmp_path / name / "checkpoints") for name in ("whole", "cut"))

@@ -8,7 +8,6 @@ import numpy as np
 import pytest
 
 import pz_agents
-from pz_agents.acting import collector
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.algorithms import load_trainer
 from pz_agents.go_explore.backups import Backups
@@ -31,6 +30,7 @@ from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError
 from pz_envs.textenv import Outcome, TextEnv
 from tests.support.house import HOUSE, OTHER_HOUSE, House
+from tests.support.interrupts import train_until_turn
 
 LOCK, NUMBERED = f"{__name__}:Lock", f"{__name__}:NumberedHouse"
 LAIR = f"{__name__}:Lair"
@@ -275,21 +275,12 @@ def test_evaluation_leaves_a_loop_while_it_expects_a_reward(value, leaves):
     ],
 )
 @pytest.mark.quick
-def test_a_run_stopped_while_it_collects_ends_with_the_same_bytes(tmp_path, monkeypatch, changes):
+def test_a_run_stopped_while_it_collects_ends_with_the_same_bytes(tmp_path, changes):
     updates = {"new_best_updates": 1, "fit_updates": 2}
     sizes = {"steps": 3, "turns_per_step": 30, "exploring": updates}
     chosen = settings(env=OTHER_HOUSE, **sizes, **changes)
     train(chosen, tmp_path / "whole")
-    turns = iter(range(75 * len(chosen.games)))
-
-    def interrupt():
-        if next(turns, None) is None:
-            raise KeyboardInterrupt
-
-    with monkeypatch.context() as patch:
-        patch.setattr(collector, "count_turn", interrupt)
-        with pytest.raises(KeyboardInterrupt):
-            train(chosen, tmp_path / "cut")
+    train_until_turn(chosen, tmp_path / "cut", 75 * len(chosen.games))
     assert checkpoint.last_step(tmp_path / "cut") == 2
     train(chosen, tmp_path / "cut")
     whole, cut = (checkpoint.newest(tmp_path / name / "checkpoints") for name in ("whole", "cut"))
