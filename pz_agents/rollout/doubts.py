@@ -62,9 +62,10 @@ def count_flaws(episode: Trajectory) -> dict[str, int]:
     log = EpisodeLog.of(episode)
     requests = requests_in(log.notes)
     flawed = [request for request in requests if find_flaw(request)]
+    stop = episode.steps[-1] if episode.steps and episode.truncated == "stopped" else None
     flaws = {
         "no_call": int(made_no_call(log)),
-        "empty_replies": sum(map(_count_empty, episode.steps)),
+        "empty_replies": sum(_count_empty(step, is_stop=step is stop) for step in episode.steps),
         "lost_replies": sum("answered_by" in r and "other_model" not in r for r in flawed),
         "second_model": sum("other_model" in request for request in flawed),
         "prompts_cut_at": max((request.get("cut_at", 0) for request in requests), default=0),
@@ -72,9 +73,11 @@ def count_flaws(episode: Trajectory) -> dict[str, int]:
     return {name: count for name, count in flaws.items() if count}
 
 
-def _count_empty(step: Step) -> int:
+def _count_empty(step: Step, *, is_stop: bool) -> int:
     if requests := log_of(step.notes).get("requests"):
         return sum(find_flaw(r) == "empty" and "other_model" not in r for r in requests)
+    if is_stop:  # it needs no text, so its action tells nothing of the reply
+        return 0
     return int(step.replies > step.cut_replies == 0 and not step.action.strip())
 
 

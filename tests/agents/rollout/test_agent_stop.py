@@ -7,6 +7,7 @@ import pytest
 from pz_agents import load_agent, play_held_out
 from pz_agents.models.scripted import ScriptedModel
 from pz_agents.rollout import Limits
+from pz_agents.rollout.doubts import count_flaws
 from pz_agents.sdk import Action, check_agent
 from pz_agents.types import reached_limit
 from pz_envs.textenv import Outcome, TextEnv
@@ -72,3 +73,10 @@ def test_external_program_stops_by_a_line_without_an_action(tmp_path):
     [episode] = play_held_out(agent, MINE, 1)
     agent.close()
     assert (episode.truncated, episode.score) == ("stopped", 1)
+
+
+@pytest.mark.parametrize("stop", [False, True])
+def test_stop_is_no_empty_reply(stop):
+    player = Player(Action("", notes={"other_replies": 1}, stop=stop))
+    [episode] = play_held_out(player, MINE, 1)
+    assert count_flaws(episode) == ({} if stop else {"empty_replies": 1})
