@@ -2,13 +2,17 @@
 
 A fresh copy of one saved state must be the same before and after other copies have played. Two
 things are compared: the files that it saves, and its answers to the first turns. The answers come
-from a dry run, which sends no request. What also varies by itself, such as a date, does not count.
+from a dry run, which sends no request. Dates and times of day are left out of both, and what
+also varies from one look to the next does not count.
 """
 
 from __future__ import annotations
 
 import contextlib
+import hashlib
+import os
 import random
+import re
 import tempfile
 import time
 from collections.abc import Sequence
@@ -39,6 +43,28 @@ _CONFIRMATIONS = 6
 _CLOCK_SECONDS = 2.0
 """After this time, a saved timestamp has changed; ZIP files count in steps of two seconds."""
 
+_MAX_TEXT_BYTES = 2**22
+"""A larger file is not searched for dates: it would take seconds."""
+
+_DATE_OR_TIME = re.compile(
+    rb"""\d\d?:\d\d (:\d\d)? (\s?[AaPp][Mm])?                         # 9:05 PM
+    | 20\d\d ([-/._]?\d\d){2} ([-T_\ ]?\d\d ([-_:]?\d\d){0,2})?      # 2026-12-31, 20261231_2105
+    | \d\d?[-/.]\d\d?[-/.](20)?\d\d                                  # 31.12.2026
+    | (\d\d?\ )? (Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)[a-z]* (,?\ +\d+\b(?!:))+
+    | (Mon|Tues?|Wed(nes)?|Thu(rs)?|Fri|Sat(ur)?|Sun)(day)?\b""",
+    re.VERBOSE,
+)
+
+
+def _hash_undated(content: bytes) -> str:
+    return hashlib.sha256(_DATE_OR_TIME.sub(b"", content)).hexdigest()
+
+
+def _hash_file(path: Path) -> str:
+    is_large = path.stat().st_size > _MAX_TEXT_BYTES
+    content = hash_content(path).encode() if is_large else path.read_bytes()
+    return _hash_undated(os.fsencode(path.name) + b"\0" + content)
+
 
 class _Request(BaseException):
     """Ends a turn of a dry run at its first request to the model, and holds the prompts."""
@@ -50,7 +76,7 @@ class SharingWatch:
     def __init__(self, agent: FrozenAgent) -> None:
         self._learner, self._state = agent.learner, agent.state
         self._turns: Sequence[Turn] = ()
-        self._files: dict[str, str] | None = None
+        self._files: set[str] | None = None
         self._answers: object = None
         if not is_pz_module(type(self._learner.blank).__module__):
             self._files = self._hash_saved_files()
@@ -75,13 +101,13 @@ class SharingWatch:
     def _files_differ(self) -> bool:
         if self._files is None:
             return False
-        changed = (self._hash_saved_files() or {}).items() - self._files.items()
+        changed = (self._hash_saved_files() or set()) - self._files
         if not changed:
             return False
         time.sleep(_CLOCK_SECONDS)
-        return not changed.isdisjoint((self._hash_saved_files() or {}).items())
+        return not changed.isdisjoint(self._hash_saved_files() or ())
 
-    def _hash_saved_files(self) -> dict[str, str] | None:
+    def _hash_saved_files(self) -> set[str] | None:
         with (
             contextlib.suppress(Exception),  # foreign code: a check must not end the evaluation
             self._learner.restore(self._state, training=True) as agent,
@@ -89,7 +115,7 @@ class SharingWatch:
         ):
             self._learner.call(agent, "save", Path(folder))
             files = (path for path in Path(folder).rglob("*") if path.is_file())
-            return {str(path.relative_to(folder)): hash_content(path) for path in files}
+            return set(map(_hash_file, files))
         return None
 
     def _collect_answers(self) -> object:
@@ -103,11 +129,12 @@ class SharingWatch:
                 return dry_run(partial(self._answer, agent, state.generators), _DRY_RUN_SECONDS)
         return None
 
-    def _answer(self, agent: Any, generators: Sequence[Any], finish: Finish) -> list[object]:
-        """Return each turn's action or first prompts, with all random generators reset."""
+    def _answer(self, agent: Any, generators: Sequence[Any], finish: Finish) -> str:
+        """Hash each turn's action or first prompts, with all random generators reset."""
 
         def generate(requests: Sequence[Any]) -> NoReturn:
-            raise _Request(*(np.asarray(request.prompt_ids).tobytes() for request in requests))
+            decode = self._learner.batched_model.decode
+            raise _Request(*(decode(request.prompt_ids) for request in requests))
 
         if self._learner.batched_model is not None:
             self._learner.batched_model.generate = generate
@@ -125,4 +152,4 @@ class SharingWatch:
                 answers.append(str(getattr(action, "text", action)))
             except _Request as request:
                 answers.append(request.args)
-        return answers
+        return _hash_undated(ascii(answers).encode())

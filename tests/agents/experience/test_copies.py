@@ -2,6 +2,7 @@
 
 import json
 import random
+from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -11,6 +12,7 @@ import torch
 
 from pz_agents import train
 from pz_agents.experience.round_trip import hash_attributes, list_lost
+from pz_agents.models.scripted import ScriptedModel
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk.changes import describe_change, watch_changes
 from pz_agents.sdk.frozen import Learner
@@ -20,7 +22,9 @@ from pz_agents.training.run_notes import read_warnings
 from tests.support.learning_agents import AGENTS
 
 MORE = """
-import random, time
+import os, random, time
+from pz_agents.prompting import ZeroShot
+from dataclasses import replace
 KEYS, ENDED, RNG = {}, [], random.Random(0)
 
 class SavesGlobal(Learning):
@@ -45,6 +49,22 @@ class Noisy(SavesGlobal):
     def save(self, folder):
         Learning.save(self, folder)
         (folder / "time").write_text(str(time.time()))
+
+class SavesClock(Learning):
+    def save(self, folder):
+        super().save(folder)
+        (folder / "time").write_text(os.environ["NOW"])
+
+class PromptsClock(Learning):
+    def __init__(self, model):
+        super().__init__()
+        self.player = ZeroShot(model)
+
+    def act(self, turns):
+        return self.player.act([replace(turn, observation=os.environ["NOW"]) for turn in turns])
+
+    def end(self, trajectory):
+        pass
 
 class Forgetful(Learning):
     def load(self, folder):
@@ -78,8 +98,8 @@ def run(name, **given):
     return train(algorithm="learn", env="pz/Vault-v0", agent=f"./mine.py:{name}", **values)
 
 
-def freeze(name):
-    learner = Learner(f"./mine.py:{name}", None, {})
+def freeze(name, model=None):
+    learner = Learner(f"./mine.py:{name}", model, {})
     (state := Path("state")).mkdir()
     learner.blank.save(state)
     return learner.freeze(state)
@@ -94,6 +114,19 @@ def test_evaluation_notices_shared_memory(name, warning):
     agent = watch_changes(freeze(name), None)
     list(play_held_out(agent, "pz/Vault-v0", 8, concurrency=8))
     assert describe_change(agent) == warning
+
+
+@pytest.mark.parametrize("name", ["SavesClock", "PromptsClock"])
+def test_clock_is_no_shared_memory(name, monkeypatch):
+    formats = "%H:%M; %I:%M %p; %Y-%m-%d %H:%M; %Y%m%d_%H%M; %x; %A, %B %d, %Y; %d %b %Y"
+    monkeypatch.setenv("NOW", datetime(2026, 12, 31, 23, 59).strftime(formats))
+    model = ScriptedModel(["wait"]) if name == "PromptsClock" else None
+    agent = watch_changes(freeze(name, model), None)
+    list(play_held_out(agent, "pz/Vault-v0", 1))
+    monkeypatch.setenv("NOW", datetime(2027, 1, 1).strftime(formats))
+    assert not describe_change(agent)
+    monkeypatch.setenv("NOW", "a note of another copy")
+    assert describe_change(agent) == SHARED
 
 
 @pytest.mark.slow
