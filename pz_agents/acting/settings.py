@@ -7,6 +7,8 @@ from typing import Any
 import pydantic
 
 from pz_agents.methods import method_name
+from pz_agents.policy_records.play import join_command
+from pz_agents.training.configure.advised_command import advise_command, select_model, select_tasks
 from pz_agents.training.settings import RunSettings
 from pz_envs.catalog import find, find_family
 
@@ -71,11 +73,11 @@ class PlaySettings(RunSettings):
         is_hidden = self.env_kwargs.get("admissible_commands") is False
         for row in () if self.proposes else map(find, self.games):
             if not self.has_list(row.id):
+                given = {"algorithm": "priorzero", **select_tasks(self), **select_model(self)}
                 return (
                     f"{method_name(self.resolved())} chooses from a list of commands, and "
                     f"{row.name} lists none{' with admissible_commands=false' * is_hidden}. "
-                    "priorzero's language model can propose commands: pz-agents train --algorithm "
-                    f"priorzero --env {row.name} --preset recommended"
-                    f"{' --set env_kwargs.admissible_commands=false' * is_hidden}"
+                    "priorzero's language model can propose commands: "
+                    f"{join_command(advise_command(given))}"
                 )
         return None

@@ -26,6 +26,7 @@ from pz_agents.policy_records.play import spell_setting
 from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
 from pz_agents.training.progress import format_seconds, show_status
+from pz_agents.training.resuming import find_decay
 from pz_agents.training.run_notes import WARNINGS, read_rollouts, read_warnings
 from pz_agents.training.spending import read_bill
 from pz_agents.training.steps import OnProgress
@@ -184,7 +185,7 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
         yield "watch", f"pz-bench view {run}{'' if agent in BUILT_IN else in_agent}"
         own = f"{shlex.quote(agent)} --model {run} -e {shlex.quote(settings.env)}"
         yield "compare", f"pz-bench run -a {run if agent in BUILT_IN else own} -a random -n 50"
-    if getattr(settings, "schedule", None) not in ("linear", "cosine"):
+    if not find_decay(settings):
         yield "train on", f"pz-agents train --out {run} --steps {2 * settings.steps}"
     if agent in BUILT_IN:
         yield "in Python", f"pz_agents.sdk.load_agent({str(folder)!r})"

@@ -100,7 +100,8 @@ def evaluate(
     if agent == "mcts" and model != "tiny":
         say(
             "warning: mcts searches the true game and takes no language model, so --model has no "
-            "effect. To search with a prior: pz-agents train --algorithm priorzero --model MODEL",
+            "effect. To search with a prior: pz-agents train --algorithm priorzero --model MODEL "
+            "--env ID --preset recommended",
             err=True,
         )
     if is_run(agent):

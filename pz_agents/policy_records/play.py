@@ -11,7 +11,8 @@ import contextlib
 import itertools
 import json
 import os
-from collections.abc import Iterator, Mapping
+import shlex
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -292,6 +293,11 @@ def _differences(recorded: Mapping[str, Any], given: Mapping[str, Any]) -> Itera
     for name, value in recorded.items():
         if value is not None and given.get(name, value) != value:
             yield f"{spell_setting(name, given[name])} (the run: {json.dumps(value, default=str)})"
+
+
+def join_command(words: Iterable[str]) -> str:
+    """Return a line for a shell; the word ``&&`` separates two commands."""
+    return " ".join(word if word == "&&" else shlex.quote(word) for word in words)
 
 
 def spell_setting(name: str, value: Any) -> str:

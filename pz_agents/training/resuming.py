@@ -129,6 +129,12 @@ def check_resumable(saved: Mapping[str, Any], settings: RunSettings, folder: str
     _refuse_changes(StoredRun(upgrade_run(saved), {}), settings, folder)
 
 
+def find_decay(settings: RunSettings) -> str | None:
+    """Return the run's `schedule` if it depends on `steps`, so that the run cannot be extended."""
+    schedule = getattr(settings, "schedule", None)
+    return schedule if schedule in ("linear", "cosine") else None
+
+
 def _read_aligned(config: Path, settings: RunSettings, run: Path) -> StoredRun:
     stored = read_stored_run(config, run)
     return stored._replace(values=align_paths(stored.values, settings.resolved(), run))
@@ -219,7 +225,7 @@ def _refuse_changes(stored: StoredRun, settings: RunSettings, folder: str) -> No
                 f"`{'.'.join(path)}` was {_show(old)} when the run in {folder} began and is "
                 f"{_show(new)} now; set it back, or train into another folder."
             )
-        if (schedule := getattr(settings, "schedule", None)) in ("linear", "cosine"):
+        if schedule := find_decay(settings):
             raise ConfigError(
                 f"`steps` was {old} when the run in {folder} began and is {new} now, and the "
                 f"{schedule} `schedule` depends on it; set it back, or train on in another "

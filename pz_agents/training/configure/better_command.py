@@ -2,28 +2,19 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 
 from pz_agents.algorithms import imitates
 from pz_agents.methods import method_name
 from pz_agents.models._specs import PRETRAINED
-from pz_agents.policy_records.play import spell_setting
-from pz_agents.training.configure.origins import DEFAULT, flatten_settings
+from pz_agents.policy_records.play import join_command
+from pz_agents.training.configure.advised_command import advise_command
+from pz_agents.training.configure.origins import DEFAULT, flatten_settings, replace_value
 from pz_agents.training.configure.presets import RECOMMENDED, names_computed
 from pz_agents.training.configure.remarks import TRIAL_STEPS, describe_low_rate, describe_toy
 from pz_agents.training.settings import RunSettings, TrainSettings
 from pz_envs.catalog import find, find_family
 from pz_envs.errors import ConfigError
-
-_FLAGS = {
-    ("env",): "--env",
-    ("model",): "--model",
-    ("language", "model"): "--model",
-    ("agent",): "--agent",
-    ("steps",): "--steps",
-    ("seed",): "--seed",
-}
 
 
 def suggest_command(settings: RunSettings, flags: Sequence[str] = ()) -> str:
@@ -37,15 +28,11 @@ def suggest_command(settings: RunSettings, flags: Sequence[str] = ()) -> str:
     presets = [RECOMMENDED]
     if settings.origin_of("preset").kind == "user":
         presets += dict.fromkeys(o.name for o in settings.origins.values() if o.kind == "preset")
-    words = ["--algorithm", settings.algorithm, "--preset", ",".join(presets)]
+    given = {"algorithm": settings.algorithm, "preset": ",".join(presets)}
     for path, value in flatten_settings(values):
-        if settings.origin_of(*path).kind != "user" or path[0] in ("algorithm", "preset"):
-            continue
-        if path in _FLAGS:
-            words += [_FLAGS[path], str(value)]
-        else:
-            words += ["--set", spell_setting(".".join(path), value)]
-    command = shlex.join(["pz-agents", "train", *words, *flags])
+        if settings.origin_of(*path).kind == "user" and path[0] not in ("algorithm", "preset"):
+            given = replace_value(given, path, value)
+    command = join_command(advise_command(given, flags))
     return f"the defaults are not fitted to this game and model. Better: {command}"
 
 

@@ -17,8 +17,9 @@ from pz_agents.algorithms import TRAINERS, Algorithm, load_trainer, name_algorit
 from pz_agents.config import has_place, merge_settings, parse_settings, set_nested
 from pz_agents.methods import LEARN, METHODS, method_name, select_trainer
 from pz_agents.models import merge_adapter
-from pz_agents.policy_records.play import PlayRecord, read_play_record
+from pz_agents.policy_records.play import PlayRecord, join_command, read_play_record
 from pz_agents.sdk.object_names import name_of
+from pz_agents.training.configure.advised_command import advise_command
 from pz_agents.training.configure.auto import choose_automatically
 from pz_agents.training.configure.inheritance import PLAY_RECORD, inherit_play, warn_of_other_play
 from pz_agents.training.configure.origins import (
@@ -42,7 +43,7 @@ from pz_agents.training.configure.presets import (
     names_recommended,
     preset_names,
 )
-from pz_agents.training.configure.recommended import explain_rule, recommend
+from pz_agents.training.configure.recommended import explain_rule, lacks_model, recommend
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.configure.sources import list_sources, resolve
 from pz_agents.training.resuming import keep_stored_values, read_stored_run
@@ -137,6 +138,7 @@ def build_settings(
         known = merge_sources([*named, *implied, Source(USER, given), *start]).values
         _check_tasks(known)
         try:
+            _check_model(known, own, kind.own_algorithm)
             choices, has_rules = recommend(known, kind.own_algorithm, chooses_tasks=record is None)
         except (TypeError, ValueError, LookupError, AttributeError):
             merge()  # names the setting, if one of the wrong type is the cause
@@ -263,6 +265,17 @@ def _check_tasks(values: Mapping[str, Any]) -> None:
     if not values.get("env") and not values.get("datasets"):
         raise ConfigError(
             "no environment to train on. Name one: --env pz/Countdown-v0; all ids: pz-envs list"
+        )
+
+
+def _check_model(known: Mapping[str, Any], given: Mapping[str, Any], trainer: str) -> None:
+    """Refuse `recommended` where no bundled model fits; the advice keeps what was ``given``."""
+    if lacks_model(known, trainer):
+        tasks = {name: known[name] for name in ("env", "env_kwargs") if known.get(name)}
+        command = advise_command(given if known.get("datasets") else merge_settings(tasks, given))
+        raise ConfigError(
+            "these tasks list no commands, and no bundled model can write replies to them. Name a "
+            f"pretrained model, e.g.: {join_command(command)}"
         )
 
 

@@ -8,8 +8,6 @@ of the rules in ``auto.py``. No weights are loaded.
 from __future__ import annotations
 
 import functools
-import json
-import shlex
 import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -17,7 +15,6 @@ from typing import Any, NamedTuple
 
 from pz_agents.algorithms import base_name, imitates
 from pz_agents.config import merge_settings
-from pz_agents.data.settings import DataSource
 from pz_agents.errors import ModelError
 from pz_agents.methods import METHODS
 from pz_agents.models import model_folder
@@ -36,7 +33,6 @@ from pz_agents.training.configure.presets import (
 )
 from pz_agents.training.settings import RunSettings, TrainSettings
 from pz_envs import catalog
-from pz_envs.errors import ConfigError
 
 _COMMON = "common"
 _GUIDED_MCTS = ("priorzero", "priorzero-ppo")
@@ -82,7 +78,7 @@ def recommend(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool) ->
             bundled model knows. A matrix decides the tasks itself.
 
     Raises:
-        ConfigError: a game does not exist, or no model is named and no bundled one can play it.
+        ConfigError: a game does not exist.
     """
     sources = []
     model = _find_model(given, trainer)
@@ -106,8 +102,6 @@ def recommend(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool) ->
         sources.append(_explain("a trial has no verdict", {"verdict_episodes": 0}))
 
     if model == "":
-        if not (start.match or (is_fixed and trainer) or names & _TRIALS):
-            _check_playable(given, traits)
         model = (start.prior if trainer else "") or start.model
         reason = "the bundled model for this game" if start.match else "the general bundled model"
         values = {"language": {"model": model}} if trainer else {"model": model}
@@ -129,6 +123,22 @@ def recommend(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool) ->
         return Recommendation(sources)
     policy = _fit_policy(str(model), start, given, traits)
     return Recommendation([*sources, *policy.sources], policy.needs_rules)
+
+
+def lacks_model(given: Mapping[str, Any], trainer: str) -> bool:
+    """Return whether no model is named, and a bundled one would face free text that is new to it.
+
+    The arguments are those of ``recommend``. Imitation and trials can do with any model.
+    """
+    if _find_model(given, trainer) != "" or imitates(str(given.get("algorithm", "grpo"))):
+        return False
+    games = _list_games(given, trainer)
+    if _find_start(games) or _TRIALS.intersection(preset_names(str(given.get("preset")), trainer)):
+        return False
+    traits = [probe_traits(env, kwargs) for env, kwargs in games]
+    if trainer and traits and all(game.is_fixed for game in traits):
+        return False
+    return not any(game.lists_commands for game in traits)
 
 
 def explain_rule(name: str) -> Origin:
@@ -217,24 +227,6 @@ def _find_model(given: Mapping[str, Any], trainer: str) -> str | None:
     if not is_guided or language in (None, "none"):
         return None
     return str(dict(language).get("model", ""))
-
-
-def _check_playable(given: Mapping[str, Any], traits: list[GameTraits]) -> None:
-    """Refuse to let a bundled model learn from rewards for free text that it has never seen."""
-    algorithm = str(given.get("algorithm", "grpo"))
-    if any(game.lists_commands for game in traits) or imitates(algorithm):
-        return
-    files = (DataSource.model_validate(entry).path for entry in given.get("datasets", ()))
-    flags = [word for file in files for word in ("--data", str(file))]
-    flags = flags or ["--env", given["env"]]
-    for name, value in given.get("env_kwargs", {}).items():
-        flags += ["--set", f"env_kwargs.{name}={json.dumps(value, default=str)}"]
-    tasks = shlex.join(flags)
-    raise ConfigError(
-        "these tasks list no commands, and no bundled model can write replies to them. Name a "
-        f"pretrained model, e.g.: pz-agents models get smollm2 && pz-agents train --algorithm "
-        f"{shlex.quote(algorithm)} {tasks} --preset {RECOMMENDED} --model smollm2"
-    )
 
 
 def _fit_policy(

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-import json
-import shlex
 from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, imitates
 from pz_agents.methods import LEARN
+from pz_agents.policy_records.play import join_command
 from pz_agents.training._run_files import read_json
+from pz_agents.training.configure.advised_command import advise_command, select_model, select_tasks
 from pz_envs.catalog import find, find_family
 from pz_envs.errors import PzError
 
@@ -68,11 +68,11 @@ class Advice:
     def next_run(self) -> str:
         """Return ``next_command`` as a sentence; empty if there is none."""
         if words := self.recommended_command():
-            return f"For settings that suit the game, try: {shlex.join(words)}"
+            return f"For settings that suit the game, try: {join_command(words)}"
         if not (words := self._planner_command()):
             return ""
         where = "" if self.lists_commands else "where commands are listed, "
-        return f"To learn the game from scratch, {where}try: {shlex.join(words)}"
+        return f"To learn the game from scratch, {where}try: {join_command(words)}"
 
     def next_command(self) -> list[str]:
         """Return the command to try next: the preset `recommended`, or else the planner."""
@@ -89,25 +89,20 @@ class Advice:
         has_own_agent = getattr(settings, "agent", "zeroshot") != "zeroshot"
         if self._is_recommended or has_own_agent or has_own_task:
             return []
-        model = getattr(settings, "model", None)
-        is_chosen = model not in (None, "tiny") and settings.origin_of("model").kind == "user"
-        options = ["--model", str(model)] if is_chosen else []
-        return [*self._train_command(algorithm), *options, "--preset", "recommended"]
+        model = select_model(settings) if settings else {}
+        return advise_command({"algorithm": algorithm, **self._select_tasks(), **model})
 
     def _planner_command(self) -> list[str]:
         algorithm = getattr(self._settings, "own_algorithm", "")
         is_planner = algorithm == "planner" or (self._is_auto and algorithm)
         if self.lists_commands is False or is_planner or algorithm == LEARN:
             return []
-        return [*self._train_command("planner"), "--preset", "recommended"]
+        tasks = self._select_tasks()
+        tasks.pop("envs", None)  # the planner is advised for the first game
+        return advise_command({"algorithm": "planner", **tasks})
 
-    def _train_command(self, algorithm: str) -> list[str]:
-        env = getattr(self._settings, "env", "ID")
-        words = ["pz-agents", "train", "--algorithm", algorithm, "--env", env]
-        for name, value in getattr(self._settings, "env_kwargs", {}).items():
-            text = value if isinstance(value, str) else json.dumps(value, default=str)
-            words += ["--set", f"env_kwargs.{name}={text}"]
-        return words
+    def _select_tasks(self) -> dict[str, Any]:
+        return select_tasks(self._settings) if self._settings else {"env": "ID"}
 
     def _has_imitated(self) -> bool:
         """Return whether this run imitates, or starts from the model of a run that did."""

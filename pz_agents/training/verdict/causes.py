@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from pz_agents.algorithms import imitates
 from pz_agents.methods import LEARN
+from pz_agents.training.resuming import find_decay
 from pz_agents.training.verdict import RUN, Comparison, Verdict, solves
 from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.samples import FEWEST_SAMPLES
@@ -49,7 +50,7 @@ def find_cause(
     failed = [c for c in verdict.comparisons if c.before and not (c.learned or c.was_solved)]
     if not failed and all(solves(c.after) for c in verdict.comparisons):
         return None
-    more = ("pz-agents", "train", "--out", RUN, "--steps", str(2 * verdict.step))
+    more = _train_longer(settings, 2 * verdict.step)
     thirds = [] if imitates(settings.algorithm) else pool_thirds(lines, settings)
     rising = None
     if thirds and thirds[2].exceeds(thirds[1]):
@@ -136,6 +137,13 @@ def _find_invalid_actions(
     if advice.lists_commands:
         return Cause(text, _train_again(advice.restriction))
     return Cause(f"{text} {advice.for_invalid_actions()}.", ("pz-agents", "episodes", RUN))
+
+
+def _train_longer(settings: Any, steps: int) -> tuple[str, ...]:
+    """Return the command that extends the run, or repeats it if its rate has decayed."""
+    if find_decay(settings):
+        return _train_again(f"steps={steps}")
+    return "pz-agents", "train", "--out", RUN, "--steps", str(steps)
 
 
 def _train_again(setting: str) -> tuple[str, ...]:

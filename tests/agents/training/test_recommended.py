@@ -10,11 +10,15 @@ from typer.testing import CliRunner
 from pz_agents.cli import app
 from pz_agents.latent.settings import LatentSettings
 from pz_agents.methods import METHODS, has_prior, method_name
+from pz_agents.planner.checks import check_environment
 from pz_agents.training.configure import recommended
 from pz_agents.training.configure.better_command import suggest_command
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.configure.remarks import explain_settings
 from pz_agents.training.resuming import compare_values, write_settings
+from pz_agents.training.verdict import RUN, Verdict, compare
+from pz_agents.training.verdict.advice import Advice
+from pz_agents.training.verdict.causes import find_cause
 from pz_bench.cell import training_settings
 from pz_bench.matrix import Matrix, expand
 from pz_envs.errors import ConfigError
@@ -212,3 +216,53 @@ def test_refused_run_gets_no_command_of_its_method():
 @pytest.mark.parametrize(("method", "preset"), [("grpo", "smoke"), ("priorzero", "adventure")])
 def test_trials_and_named_sizes_get_no_command(method, preset):
     assert not suggest_command(build(method, preset=preset))
+
+
+def follow(advice):
+    """Return what `--why` prints for the command that ends a piece of advice."""
+    words = shlex.split(advice.rpartition("pz-agents ")[2])
+    result = CliRunner().invoke(app, [*words, "--why"])
+    assert result.exit_code == 0, result.exception
+    return result.stdout
+
+
+def test_advice_keeps_the_prior_and_the_turn_limit():
+    settings = build("priorzero", preset="quick", model="mini-shop", max_turns=7)
+    printed = follow(Advice(settings).next_run())
+    assert "language.model = mini-shop (given)" in printed
+    assert "max_turns = 7 (given)" in printed
+
+
+def test_advice_names_a_model_for_free_text(door):
+    given = {"preset": None, "env_kwargs": {"lists": False}}
+    grpo = build("grpo", door, **given)
+    unizero = build("unizero", env_kwargs={"admissible_commands": False})
+    with pytest.raises(ConfigError) as planner:
+        check_environment(door, build("planner", door, **given))
+    refusals = unizero.explain_refusal(), str(planner.value)
+    for advice in (suggest_command(grpo), Advice(grpo).next_run(), *refusals):
+        assert ": pz-agents models get smollm2 && pz-agents train" in advice
+        assert "model = smollm2 (given)" in follow(advice)
+
+
+def test_refusal_keeps_what_was_given(door):
+    given = {"agent": "react", "reward_function": "math:sqrt", "env_kwargs": {"lists": False}}
+    with pytest.raises(ConfigError, match="--agent react --set reward_function=math:sqrt"):
+        build("grpo", door, **given)
+    refusal = build("unizero", COUNTDOWN, env_kwargs={"numbers": 4}).explain_refusal()
+    assert "env_kwargs.numbers = 4 (given)" in follow(refusal)
+
+
+def test_decayed_run_is_advised_a_longer_new_run(tmp_path):
+    settings = build("grpo", COUNTDOWN, steps=4)
+    write_settings(tmp_path, settings)
+    lost = {"success": [0] * 40, "score": [0] * 40}
+    verdict = Verdict(4, (compare(COUNTDOWN, lost, lost, lost),))
+    cause = find_cause(verdict, settings, Advice(settings), [{"reward": 0.0}] * 4, [])
+    assert cause.command[-2:] == ("--out", f"{RUN}-2")
+    assert "steps = 8 (given)" in follow(shlex.join(cause.command).replace(RUN, str(tmp_path)))
+
+
+def test_named_specialist_adds_its_recorded_arguments():
+    settings = build("grpo", COUNTDOWN, model="mini-countdown", env_kwargs={"numbers": 4})
+    assert settings.env_kwargs == {"numbers": 4, "max_number": 20, "operators": "+-*"}
