@@ -80,7 +80,7 @@ class Steps:
         rewards = [line["reward"] for line in lines if line.get("reward") is not None]
         self.rewards = deque(rewards, settings.save_every)
         self.finished = self.done > 0 and self._is_finished()
-        advice, is_imitation = Advice(settings), imitates(settings.algorithm)
+        advice, is_imitation = Advice(settings, folder), imitates(settings.algorithm)
         self.warnings = Warnings(imitates=is_imitation, advice=advice, given=warning_log.texts)
         self.warnings.recall(lines)
         self.progress = progress

@@ -11,6 +11,7 @@ from pz_agents.methods import LEARN
 from pz_agents.policy_records.play import join_command
 from pz_agents.training._run_files import read_json
 from pz_agents.training.configure.advised_command import advise_command, select_model, select_tasks
+from pz_agents.training.spending import read_bill
 from pz_envs.catalog import find, find_family
 from pz_envs.errors import PzError
 
@@ -24,8 +25,8 @@ class Advice:
         lists_commands: whether the environment lists its admissible commands; None: not known.
     """
 
-    def __init__(self, settings: Any = None) -> None:
-        self._settings = settings
+    def __init__(self, settings: Any = None, folder: Path | None = None) -> None:
+        self._settings, self._folder = settings, folder
         self.lists_commands: bool | None = None
         if getattr(settings, "datasets", ()) or _never_lists(getattr(settings, "env", "")):
             self.lists_commands = False
@@ -44,6 +45,11 @@ class Advice:
             return "choose=true"
         has_room = getattr(self._settings, "max_new_tokens", 0) >= MIN_REPLY_TOKENS
         return "choose=think" if has_room else "choose=whole"
+
+    @property
+    def limit_flags(self) -> list[str]:
+        """The run's limit of dollars, which is no setting: an advised command must repeat it."""
+        return read_bill(self._folder).list_flags() if self._folder else []
 
     def for_invalid_actions(self) -> str:
         """Return how a model gets to write valid actions."""
@@ -68,7 +74,7 @@ class Advice:
     def next_run(self) -> str:
         """Return ``next_command`` as a sentence; empty if there is none."""
         if words := self.recommended_command():
-            return f"For settings that suit the game, try: {join_command(words)}"
+            return f"For settings that suit the game, try: {join_command(words + self.limit_flags)}"
         if not (words := self._planner_command()):
             return ""
         where = "" if self.lists_commands else "where commands are listed, "

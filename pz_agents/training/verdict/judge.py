@@ -159,7 +159,8 @@ class Judge:
         lines = read_metrics(self._folder / "metrics.jsonl")
         cause = find_cause(verdict, self._settings, self._advice, lines, self._played)
         notes = [*self._list_limits(verdict), *([cause.text] if cause else [])]
-        values |= {"notes": notes, "command": list(cause.command) if cause else []}
+        command = [*cause.command, *self._advice.limit_flags] if cause and cause.command else []
+        values |= {"notes": notes, "command": command}
         text = str(replace(verdict, notes=tuple(notes)))
         self._write(**values, text=text.splitlines())
         STEPS.info("%s", build_verdict(self._stored, self._folder))
