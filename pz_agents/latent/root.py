@@ -60,6 +60,7 @@ class RootInput:
     novelty: [A] Go-Explore's weights of the commands; None: it has none.
     loops: [A] Go-Explore's count of the loops that each command has begun; None likewise.
     repeats: [A] how often the episode has played each after this observation, without a gain.
+        All 0 with `exploring` or `frontier`.
     advantages: [A] the advantage head's, in units of reward and up to a constant.
     trust: how far each part counts under `root.mode=improve`.
     """
