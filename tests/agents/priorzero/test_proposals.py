@@ -147,7 +147,7 @@ def test_idle_proposal_is_offered_without_its_remark(remark):
     assert (offer.commands, offer.votes, offer.idle) == ((written, "open safe"), (1, 1), (written,))
 
 
-def test_prose_in_brackets_is_dropped_before_a_try_and_a_formula_never():
+def test_brackets_lose_prose_and_keep_formulas():
     player = Player(Escape(), ["42 (six times seven)", "6 * (3 + 4)"])
     offer = player.play()
     assert offer.commands == ("42", "42 (six times seven)", "6 * (3 + 4)")

@@ -38,7 +38,7 @@ class Mine(TextEnv):
         return ("dig rock",) if self.room == "Mine" else ()
 
 
-def test_room_is_searched_after_a_stall_and_again_with_a_new_thing():
+def test_stalled_room_is_searched_for_each_new_thing():
     missing, env = MissingCommands(30), Mine()
     env.room = "Mine"
 
