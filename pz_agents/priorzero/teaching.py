@@ -11,9 +11,10 @@ import sys
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
+from typing import Self
 
 import numpy as np
-from pydantic import Field, field_validator
+from pydantic import Field, field_validator, model_validator
 
 from pz_agents.acting.root_prior import GameKind, PriorInput
 from pz_agents.errors import ModelError
@@ -57,6 +58,14 @@ class TeachingSettings(LanguageLearnerSettings):
     @classmethod
     def _check_template(cls, name: str | None) -> str | None:
         return name and find_template(name).name
+
+    @model_validator(mode="after")
+    def _refuse_unused(self) -> Self:
+        if self.critic == "heads" or self.linear_decay:
+            raise ValueError(
+                "critic=heads and linear_decay are priorzero's; the planner has neither"
+            )
+        return self
 
 
 class Teacher:

@@ -19,6 +19,7 @@ ID_VERSION = "0.1.0"
 
 _LATER = {
     "language": ("propose", "proposals", "keep_replies", "template"),
+    "language_learner": ("linear_decay", "trained_layers"),
     "frontier": (
         "grow_to",
         "direct_returns",

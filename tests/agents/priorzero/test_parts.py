@@ -136,3 +136,9 @@ def test_part_inside_a_run_loads_only_on_request(tmp_path):
     agent = load_trained(str(tmp_path), root_policy=part)
     [episode] = play_held_out(agent, own("Lamps"), 1, limits=Limits(turns=1))
     assert episode.steps[0].action == "press blue"
+
+
+@pytest.mark.parametrize("learner", [{"critic": "heads"}, {"linear_decay": True}])
+def test_planner_refuses_the_improved_roots_teaching(learner):
+    with pytest.raises(ConfigError, match="the planner has neither"):
+        settings_of({"algorithm": "priorzero-planner", "env": HOUSE, "language_learner": learner})
