@@ -84,7 +84,9 @@ class GraphMethod(LatentMethod):
         """Return ``player`` with the policy's stop scores and unlisted commands."""
         needed = self._stored_commands
         if needed is None:
-            needed = find_needed_commands(self.graphs.values())
+            section = self.settings.exploring or self.settings.frontier
+            has_searched = section is not None and section.stall_turns > 0
+            needed = find_needed_commands(self.graphs.values()) if has_searched else {}
         return offer_commands(self._stop_at_best(player, **kwargs), needed, self.settings)
 
     def _stop_at_best(self, player: BaseActor, **kwargs: Any) -> BaseActor:

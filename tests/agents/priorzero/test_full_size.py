@@ -133,7 +133,9 @@ def test_an_engine_gives_the_priors_of_none_though_it_is_killed(micro, tmp_path,
                     os.kill(runtime.pid(trainer.prior.model.engines.handles[0]), signal.SIGKILL)
                 trainer.collect(step)
                 assert trainer.learn(step)["failed_priors"] == 0
-                priors += [turn.prior for one in trainer.played[0][1] for turn in one.choices]
+                priors += [
+                    turn.search.prior for one in trainer.played[0][1] for turn in one.choices
+                ]
             assert not engines or trainer.prior.model.engines.replaced == 1
         return priors
 
