@@ -7,6 +7,7 @@ import math
 import numpy as np
 import torch
 
+from pz_agents.algorithms import credit
 from pz_agents.search.tree import Floats, Integers
 from pz_agents.worldmodel.texts import Vectors
 
@@ -62,10 +63,8 @@ def _penalized_gram(rows: torch.Tensor, penalty: float) -> torch.Tensor:
 
 def gae(rewards: Floats, values: Floats, episodes: Integers, gamma: float, lam: float) -> Floats:
     """Return the advantages [N] of successive episodes' turns. Nothing follows an episode's end."""
-    discounts = gamma * (np.diff(episodes, append=-1) == 0)
-    advantages: Floats = rewards + discounts * np.append(values[1:], 0.0) - values
-    for turn in reversed(range(len(rewards) - 1)):
-        advantages[turn] += discounts[turn] * lam * advantages[turn + 1]
+    _, lengths = np.unique(episodes, return_counts=True)
+    advantages, _ = credit.gae(rewards, values, lengths.tolist(), gamma=gamma, lam=lam)
     return advantages
 
 
