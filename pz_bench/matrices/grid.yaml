@@ -1,8 +1,7 @@
-# The seven methods in the six environments, with their controls, in two CPU-hours. The initial
-# models are those of the matrix `study`; `--model M` puts your own in their place. The sizes come
-# from the preset `grid`, so that this tries every cell in small ones, and pretrains no model:
-#   pz-bench run --matrix grid --set train.preset=smoke --set 'models=[mini]' --set max_turns=4 \
-#       --seeds 0 -n 2
+# The seven methods in the six environments, with their controls, in about two CPU-hours. The
+# initial models come with pz; `--model M` puts your own in their place. Settings are those of the
+# preset `recommended`, and budgets those of the preset `grid`. This tries every cell briefly:
+#   pz-bench run --matrix grid --set train.steps=1 --set max_turns=4 --seeds 0 -n 2
 # It needs Zork I, ALFWorld's games, WebShop's 1,000 products (pz-envs data get), and ScienceWorld.
 name: grid
 title: Seven methods in six environments
@@ -42,17 +41,18 @@ tables:
 seeds: [0, 1, 2]
 controls: [prior alone, hand rule]
 defaults:
-  train: {preset: grid}
+  train: {preset: "recommended,grid", verdict_episodes: 0}
 rows:
-  - &zork
-    label: "{algorithm}"
-    column_label: Zork I
+  - <<: &zork
+      label: "{algorithm}"
+      column_label: Zork I
+      environments: [pz/Zork1-v0]
+      env_kwargs: {admissible_mode: fast, fixed_seed: true}
+      episodes: 4
+      max_turns: 100
     algorithms: [unizero, priorzero, priorzero-ppo]
     models: [mini-prior]
-    environments: [pz/Zork1-v0]
-    env_kwargs: {admissible_mode: fast, fixed_seed: true}
-    episodes: 4
-    max_turns: 100
+    train: &explore {preset: recommended, steps: 5, turns_per_step: 500, eval_episodes: 0}
   - {<<: *zork, algorithms: [grpo, opmd, raft, r3l, grpo-shuffled, zeroshot, random], models: [mini]}
   - &all
     label: "{algorithm}"
@@ -71,9 +71,10 @@ rows:
     env_kwargs: {source: products_1000, goals: synthetic}
     episodes: 200
     max_turns: 8
-  - <<: *all
+  - &science
+    <<: *all
     column_label: ScienceWorld
-    models: ["recipe:scienceworld"]
+    models: [mini-science]
     environments: [pz/ScienceWorld-FindNonLivingThing-v0]
     env_kwargs: {admissible_mode: short}
     episodes: 40
@@ -81,54 +82,87 @@ rows:
   - &countdown
     <<: *all
     column_label: Countdown
-    models: ["recipe:countdown"]
+    models: [mini-countdown]
     environments: [pz/Countdown-v0]
     env_kwargs: {numbers: 3, max_number: 20, operators: "+-*"}
     episodes: 300
     max_turns: 1
-  - <<: *all
+  - &math
+    <<: *all
     column_label: Math
-    models: ["recipe:math"]
+    models: [mini-math]
     environments: [pz/Math-v0]
     env_kwargs: {level: 1}
     episodes: 300
     max_turns: 1
   - <<: *shop
+    label: frozen prior
     column_label: WebShop, own queries
     algorithms: [priorzero]
-    models: ["recipe:shop-query"]
+    models: [mini-query]
+    train: {wm_llm_ratio: 1.0, language: {propose: blanks}}
+    players: [&prior {agent_kwargs: {mode: llm}, label: prior alone}]
   - {<<: *all, label: hand rule, algorithms: [hand-rule]}
   - {<<: *shop, label: hand rule, algorithms: [webshop-rule], models: []}
   - {<<: *countdown, label: hand rule, algorithms: [blind-search], models: [],
      agent_kwargs: {tries: 20}}
+  # PriorZero's own runs again, for further players. They are trained once.
+  - <<:
+      - &taught
+        algorithms: [priorzero]
+        players: [{agent_kwargs: {mode: llm}, label: taught model alone}]
+      - *all
+  - <<: [*taught, *shop]
+  - <<: [*taught, *science]
+  - <<: [*taught, *countdown]
+  - <<: [*taught, *math]
+  # Each adds one part: prior alone, no tree (the heads), frozen prior (the tree), priorzero.
+  - <<:
+      - &frozen
+        label: frozen prior
+        algorithms: [priorzero]
+        train: {wm_llm_ratio: 1.0}
+        players: &parts [*prior, {agent_kwargs: {simulations: 1}, label: "frozen prior, no tree"}]
+      - *all
+  - <<: [*frozen, *shop]
+  - <<: [*frozen, *science]
+  - <<: [*frozen, *countdown]
+  - <<: [*frozen, *math]
+  # In the other columns, the row grpo has PriorZero's budget already.
+  - <<:
+      - &equal
+        label: grpo, 320 episodes
+        algorithms: [grpo]
+        train: &episodes {steps: 16, groups_per_step: 5, group_size: 4}
+      - *shop
+  - <<: [*equal, *countdown]
+  - <<: [*equal, *math]
+    train: {<<: *episodes, learning_rate: 2.0e-4}  # the preset's is for batches of 128 episodes
+  - {<<: *zork, algorithms: [go-explore], label: go-explore, train: *explore}
 # This rule scores commands, which a chat API cannot do.
 exclude: [{algorithm: hand-rule, model: "openai:*"}]
 adjust:
-  - {algorithm: "*zero", train: {preset: "cpu,grid", read_instruction: true}}
-  - {algorithm: priorzero-ppo, train: {preset: "small,grid", read_instruction: true}}
-  - {algorithm: "*zero", env: pz/Zork1-v0, train: &exploring {preset: "exploring,grid", read_instruction: false}}
-  - {algorithm: priorzero-ppo, env: pz/Zork1-v0, train: *exploring}
-  - {algorithm: priorzero, players: [{agent_kwargs: {mode: llm}, label: prior alone}]}
-  # A plain attempt takes the place of a retry that no report asks for.
-  - {algorithm: r3l, train: {options: {fill_groups: true}}}
-  # How each start plays and learns in `study`. The glob names the rows that do not search.
+  # In a fixed game, `recommended` freezes the prior.
+  - {algorithm: priorzero, env: pz/Zork1-v0, players: *parts}
+  # A served prior is frozen everywhere, so the rows priorzero and frozen prior become one.
+  - algorithm: priorzero
+    model: "openai:*"
+    label: priorzero
+    train: {wm_llm_ratio: 1.0}
+    players: *parts
+  # A model decodes alike before and after training. The glob names the rows that do not search.
   - &whole
     algorithm: "[gorz]*"
     model: mini
     agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 16}
-    train: {choose: whole, max_new_tokens: 256, learning_rate: 2.5e-4}
+  - {<<: *whole, model: mini-science}
+  - {<<: *whole, env: pz/Zork1-v0, agent_kwargs: {choose: true, max_new_tokens: 32}}
   - <<: *whole
     model: mini-shop
     agent_kwargs: {choose: true, temperature: 0.4, max_new_tokens: 32}
-    train: {choose: true, max_new_tokens: 32, learning_rate: 3.0e-4}
   - <<: *whole
-    model: "recipe:scienceworld"
-    train: {choose: whole, max_new_tokens: 16, learning_rate: 6.0e-4}
-  - <<: *whole
-    model: "recipe:countdown"
+    model: mini-countdown
     agent_kwargs: {choose: false, temperature: 1.0, max_new_tokens: 256}
-    train: {choose: false, max_new_tokens: 112, learning_rate: 1.5e-4}
   - <<: *whole
-    model: "recipe:math"
+    model: mini-math
     agent_kwargs: {choose: false, temperature: 0.0, max_new_tokens: 20}
-    train: {choose: false, max_new_tokens: 20, learning_rate: 6.0e-4}

@@ -9,6 +9,7 @@ from pz_agents.training.run import settings_of, train
 from pz_bench.cell import training_settings
 from pz_bench.cli import main
 from pz_bench.matrix import expand, load_matrix
+from pz_bench.matrix.expansion import label_cells
 from pz_bench.runner.refusals import explain_refusal
 from tests.support.chat_prior import ChatPrior, small_run
 
@@ -37,25 +38,42 @@ def refused(cells):
     return {(spec.algorithm, spec.env) for spec in cells if explain_refusal(spec)}
 
 
-def test_only_unizero_without_a_list_cannot_run_and_a_column_has_one_budget():
+def test_only_unizero_without_a_list_cannot_run_and_columns_have_their_budgets():
     cells = cells_of()
     pairs = {(spec.algorithm, spec.env) for spec in cells if spec.algorithm in METHODS}
     assert len(pairs) == 7 * 6
     assert refused(cells) == {("unizero", "pz/Countdown-v0"), ("unizero", "pz/Math-v0")}
     runs = [(spec.env, training_settings(spec)) for spec in cells if spec.trains and spec.model]
     budgets = {(env, run.steps * run.groups_per_step * run.group_size) for env, run in runs}
-    assert sorted(episodes for _, episodes in budgets) == [24, 192, 320, 768, 7680, 7680]
+    assert sorted(episodes for _, episodes in budgets) == [24, 192, *[320] * 4, 768, 7680, 7680]
+
+
+@pytest.mark.slow
+def test_controls_play_the_weights_that_their_labels_name():
+    matrix = load_matrix("grid", ["seeds=[0]", "episodes=2"])
+    labels, cells = label_cells(matrix), expand(matrix)
+
+    def teaches(label):
+        row = (spec for spec in cells if labels[spec.model_dump_json()].row == label)
+        return [training_settings(spec).trains_language for spec in row]
+
+    assert teaches("taught model alone") == [True] * 5
+    assert teaches("prior alone") == [False] * 7
 
 
 def test_a_served_model_takes_the_rows_that_do_not_train_it():
     cells = cells_of(f"models=['{API}']")
     left = {spec.algorithm for spec in cells if not explain_refusal(spec)}
-    assert left == {"unizero", "priorzero", "zeroshot", "random", "webshop-rule", "blind-search"}
+    controls = {"zeroshot", "random", "webshop-rule", "blind-search", "go-explore"}
+    assert left == {"unizero", "priorzero", *controls}
+    searches = [spec.env for spec in cells if spec.algorithm == "priorzero" and spec.trains]
+    assert searches.count("pz/Math-v0") == 1
 
 
 @pytest.mark.slow
 def test_a_column_runs_with_smoke_and_its_table_names_the_cell_that_cannot(bench):
     words = ["--matrix", "grid", "-e", "pz/Countdown-v0", "--seeds", 0, "-n", 2]
+    words += ["--set", "train.steps=1"]
     words += ["--set", "train.preset=smoke", "--set", "models=[mini]"]
     words += ["-a", "unizero,priorzero,priorzero-ppo,grpo,random"]
     _, plan, warnings = bench("plan", *words)
