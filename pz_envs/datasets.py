@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_envs.errors import ConfigError, DataError, InfraError, did_you_mean
-from pz_envs.families import DataFile, Dataset
+from pz_envs.families import DataFile, Dataset, TaskHashes
 from pz_envs.files import sha256_file, write_atomic
 
 _LARGE = 16 << 20
@@ -220,6 +220,21 @@ def hash_file(path: Path, algorithm: str = "sha256") -> str:
         return _digest(real, algorithm)
     version = (status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
     return _hash_of_version(real, algorithm, version)
+
+
+def _hash_text(files: Mapping[str, Path]) -> TaskHashes:
+    """Return the hash of the text in files, plain or ``.gz``; raises DataError for a broken one."""
+    import gzip
+    import zlib
+
+    digest = hashlib.sha256()
+    for path in files.values():
+        try:
+            content = path.read_bytes()
+            digest.update(gzip.decompress(content) if path.suffix == ".gz" else content)
+        except (OSError, EOFError, zlib.error) as error:
+            raise DataError(f"{path} cannot be read ({error})") from error
+    return TaskHashes(digest.hexdigest())
 
 
 def files_below(folder: Path) -> Iterator[tuple[str, Path]]:

@@ -87,6 +87,31 @@ class Dataset(NamedTuple):
     files: tuple[DataFile, ...]
 
 
+class TaskHashes(NamedTuple):
+    """The hash of a set's tasks, and that of its stored solutions if it has any."""
+
+    tasks: str
+    solutions: str = ""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class TaskSet:
+    """Published tasks that come in more than one container; see ``pz_envs._data_identity``.
+
+    reference: file name -> sha256 of the copy that stands for all others.
+    download: the same of what ``data get`` writes; empty where those bytes vary.
+    hashes: what ``hash_tasks`` returns for every copy.
+    find_files: returns the files of this machine's copy, by name.
+    hash_tasks: reads such files; raises DataError if they are broken or incomplete.
+    """
+
+    reference: Mapping[str, str]
+    download: Mapping[str, str]
+    hashes: TaskHashes
+    find_files: Callable[[], Mapping[str, Path]]
+    hash_tasks: Callable[[Mapping[str, Path]], TaskHashes]
+
+
 class _Edition(NamedTuple):
     """Something that is played under a benchmark's id and is not that benchmark.
 
@@ -137,7 +162,7 @@ class Prompt(NamedTuple):
         return self.user.format(observation=observation) + shown
 
 
-@added_from("has_rooms")
+@added_from("has_rooms", "_task_sets")
 @dataclass(frozen=True, slots=True)
 class Family:
     """Environments that share an engine and the meaning of their score.
@@ -180,3 +205,4 @@ class Family:
     has_rooms: bool = False
     stop_command: str | None = None
     lists_commands: bool = True
+    _task_sets: tuple[TaskSet, ...] = ()

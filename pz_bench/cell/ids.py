@@ -38,6 +38,7 @@ from pz_bench.cell.contents import (
     map_texts,
     texts_in,
 )
+from pz_bench.cell.data import uses_expert
 from pz_bench.cell.programs import PROGRAM_FILES, command_content, command_of, hash_inputs
 from pz_bench.cell.spec import Spec, mark_own_algorithm
 from pz_bench.cell.training import (
@@ -45,6 +46,7 @@ from pz_bench.cell.training import (
     map_settings,
     training_settings,
 )
+from pz_envs._data_identity import replace_copies
 from pz_envs._version import PACKAGES
 from pz_envs.catalog import engine_module, find, rows
 from pz_envs.datasets import hash_content
@@ -162,12 +164,17 @@ def code_version() -> str:
 
 def _data(spec: Spec, envs: Sequence[str]) -> dict[str, str]:
     """Return the hashes of the files that are played, and of others that training plays."""
-    played = data_identity(spec.env, spec.env_kwargs, spec.player)
+
+    def identify(env: str, env_kwargs: Mapping[str, Any]) -> dict[str, str]:
+        hashes = data_identity(env, env_kwargs, spec.player)
+        return replace_copies(find(env), hashes, with_solutions=uses_expert(spec))
+
+    played = identify(spec.env, spec.env_kwargs)
     trained: dict[str, str] = {}
     for env in envs:
         prefix = "train" if env == spec.env else f"train {env}"
         env_kwargs = spec.train.get("env_kwargs", spec.env_kwargs)
-        for name, digest in data_identity(env, env_kwargs, spec.player).items():
+        for name, digest in identify(env, env_kwargs).items():
             if digest not in played.values():
                 trained[f"{prefix} {name}"] = digest
     return played | trained

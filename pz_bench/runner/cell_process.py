@@ -38,6 +38,7 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, identity, training_settings
 from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.contents import named_in_code, note_writes, texts_in
+from pz_bench.cell.data import normalize_inputs
 from pz_bench.cell.given import PARENTS, list_inputs
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
 from pz_bench.protocol.schema import TEMPLATED
@@ -167,9 +168,10 @@ def _check_unchanged(cell: store.CellResult) -> list[str]:
     """
     parts = identity(cell.spec)
     found, inputs = compare_with_today(cell, parts), list_inputs(cell.spec, parts)
+    inputs, stored = (normalize_inputs(cell.spec, hashes) for hashes in (inputs, cell.inputs))
     # A cell beside this one may be writing the program's log.
-    keys = {*inputs, *cell.inputs} - {PROGRAM_FILES, *(f"spec.{name}" for name in PARENTS)}
-    changed = {key.partition(".")[0] for key in keys if inputs.get(key) != cell.inputs.get(key)}
+    keys = {*inputs, *stored} - {PROGRAM_FILES, *(f"spec.{name}" for name in PARENTS)}
+    changed = {key.partition(".")[0] for key in keys if inputs.get(key) != stored.get(key)}
     changed |= {"spec"} if found.other_defaults and not cell.code else set()
     if changed:
         raise ConfigError(

@@ -19,6 +19,7 @@ from pz_bench import store
 from pz_bench._legacy.old_cells import adopt_files, inspect_cell
 from pz_bench.cell import CellSpec, canonical, cell_id, identity
 from pz_bench.cell.changes import CHANGES, find_change, find_corrections, is_before
+from pz_bench.cell.data import normalize_inputs
 from pz_bench.cell.given import (
     DEBUG_MODE,
     PARENTS,
@@ -136,6 +137,7 @@ class Lookup:
 
 def _place(spec: CellSpec, inputs: Mapping[str, Any]) -> str:
     """Return a key that is the same for all cells that may stand for each other."""
+    inputs = normalize_inputs(spec, inputs)
     return canonical([spec.seed, {key: inputs[key] for key in inputs if key != PROGRAM_FILES}])
 
 

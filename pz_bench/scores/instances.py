@@ -10,6 +10,7 @@ import numpy as np
 
 from pz_agents.rollout.failures import select_scored
 from pz_bench import stats
+from pz_bench.cell.data import normalize_data
 from pz_bench.store import CellResult, EpisodeRecord
 from pz_envs import catalog
 from pz_envs.families import EnvRow
@@ -149,7 +150,8 @@ def means_by_instance(
 
 def played_tasks(cell: CellResult) -> dict[str, str]:
     """Return the hashes of the cell's data files by name and its tasks by the instance's seed."""
-    files = {f"{FILE_KEY}{name}": digest for name, digest in cell.data.items()}
+    data = normalize_data(cell.spec, cell.data)
+    files = {f"{FILE_KEY}{name}": digest for name, digest in data.items()}
     good = (episode for episode in cell.episodes if episode.status == "ok")
     return files | {str(e.env_seed): e.task_id for e in good if not _is_named_by_seed(e)}
 

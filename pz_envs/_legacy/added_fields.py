@@ -12,14 +12,15 @@ from typing import Any, TypeVar
 _Class = TypeVar("_Class")
 
 
-def added_from(name: str) -> Callable[[_Class], _Class]:
-    """Let pickles leave out the field ``name`` and all later ones, while these have defaults."""
+def added_from(*names: str) -> Callable[[_Class], _Class]:
+    """Let pickles leave out a field of ``names`` and all later ones, while at their defaults."""
 
     def get_state(self: Any) -> list[Any]:
         fields = dataclasses.fields(self)
-        count = [field.name for field in fields].index(name)
-        has_defaults = all(getattr(self, field.name) is field.default for field in fields[count:])
-        return [getattr(self, field.name) for field in (fields[:count] if has_defaults else fields)]
+        for count in map([field.name for field in fields].index, names):
+            if all(getattr(self, field.name) is field.default for field in fields[count:]):
+                return [getattr(self, field.name) for field in fields[:count]]
+        return [getattr(self, field.name) for field in fields]
 
     def decorate(cls: Any) -> Any:
         cls.__getstate__, cls.__setstate__ = get_state, _set_state

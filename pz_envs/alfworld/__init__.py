@@ -1,12 +1,13 @@
 """ALFWorld: household tasks in text, from the published game files, in a native engine."""
 
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import get_args
 
 from pz_envs.alfworld.editions import GENERATED_EDITION, RELEASED_GAMES
 from pz_envs.datasets import named_file
-from pz_envs.families import Dataset, EnvRow, Family, Kwargs, Prompt, _Edition
+from pz_envs.families import Dataset, EnvRow, Family, Kwargs, Prompt, TaskHashes, TaskSet, _Edition
 
 
 def _missing(row: EnvRow) -> str | None:
@@ -30,6 +31,28 @@ def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None
         return None if any(not name.startswith("train ") for name in files) else GENERATED_EDITION
     return GENERATED_EDITION if source == "generated" else _Edition.own_data("Households", source)
 
+
+def _hash_tasks(files: Mapping[str, Path]) -> TaskHashes:
+    from pz_envs.alfworld.games import hash_games
+
+    return hash_games(files.values())
+
+
+_ARCHIVE_HASHES = {
+    "train": "ee6f10f85ec8c3b947c3579cd86d7c59bb8fbb437b5b8e9387f6ba7e03b9bca2",
+    "valid_seen": "f252c3da3b09358b6eae55d5e692694767c85e6222b240362ad6254d1b081fc6",
+    "valid_unseen": "28f3f544be3f6383fdced7b802f94ce0445e27b349d37e67d3a711ea7e3f12b1",
+}
+_GAMES = TaskSet(
+    reference={f"games_{split}.tar.xz": digest for split, digest in _ARCHIVE_HASHES.items()},
+    download={RELEASED_GAMES.name: RELEASED_GAMES.sha256},
+    hashes=TaskHashes(
+        "72d08bda80cd0e5011b4ed991b38b3de7a9dbd7cade36101bb99cd7360726071",
+        "14b708af82ecbbfa1aa4bc5acfa5acbd2d313d540a096aee76ec9b4b81b5724d",
+    ),
+    find_files=partial(_played_files, {}),
+    hash_tasks=_hash_tasks,
+)
 
 FAMILY = Family(
     name="alfworld",
@@ -70,4 +93,5 @@ FAMILY = Family(
     missing=_missing,
     files=_played_files,
     _edition=_edition,
+    _task_sets=(_GAMES,),
 )

@@ -20,7 +20,7 @@ import re
 import tarfile
 import zipfile
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, get_args
@@ -34,6 +34,7 @@ from pz_envs.alfworld.household import TASK_TYPES, generate
 from pz_envs.alfworld.native import Record, World, task_line
 from pz_envs.alfworld.parsing import NotCoveredError
 from pz_envs.errors import ConfigError, DataError, did_you_mean
+from pz_envs.families import TaskHashes
 from pz_envs.files import write_atomic
 
 Split = Literal["train", "valid_seen", "valid_unseen"]
@@ -265,6 +266,30 @@ def published(split: Split) -> Path | None:
     root = os.environ.get("ALFWORLD_DATA") or "~/.cache/alfworld"
     folder = Path(root).expanduser() / "json_2.1.1" / split
     return folder if folder.is_dir() else datasets.find_file("alfworld", RELEASED_GAMES.name)
+
+
+def hash_games(paths: Iterable[Path]) -> TaskHashes:
+    """Return the hashes of the playable games in archives or folders, and of their walkthroughs.
+
+    Raises:
+        DataError: a source or a game file is broken.
+    """
+    tasks, solutions = set(), set()
+    for path in paths:
+        try:
+            for member, content in _members(path):
+                name, game = member.split("/")[-4:-1], json.loads(content)
+                if name[:1] != ["valid_train"] and game.get("solvable", True):
+                    texts = (game["pddl_domain"], game["grammar"], game["pddl_problem"])
+                    tasks.add(_hash_texts([*name, *texts]))
+                    solutions.add(_hash_texts([*name, *(game.get("walkthrough") or ())]))
+        except (*_UNREADABLE, ValueError, KeyError, TypeError, AttributeError) as error:
+            raise DataError(f"{path} cannot be read as ALFWorld's games ({error!r})") from error
+    return TaskHashes(_hash_texts(sorted(tasks)), _hash_texts(sorted(solutions)))
+
+
+def _hash_texts(texts: Iterable[str]) -> str:
+    return hashlib.sha256("\0".join(texts).encode()).hexdigest()
 
 
 def _fingerprint(path: Path) -> str:

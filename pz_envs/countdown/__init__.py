@@ -6,9 +6,9 @@ from functools import partial
 from pathlib import Path
 
 from pz_envs.countdown.files import FILES
-from pz_envs.datasets import find_files, named_file
+from pz_envs.datasets import _hash_text, find_files, named_file
 from pz_envs.errors import PzError
-from pz_envs.families import DataFile, Dataset, EnvRow, Family, Kwargs, Prompt
+from pz_envs.families import DataFile, Dataset, EnvRow, Family, Kwargs, Prompt, TaskHashes, TaskSet
 
 _SOURCE = (
     "https://raw.githubusercontent.com/liumy2010/UFT/"
@@ -38,6 +38,26 @@ def _rewrite(content: bytes, rows: int) -> bytes:
     return jsonl_from_parquet(content, rows)
 
 
+_DOWNLOADS = (
+    DataFile(
+        FILES["train"],
+        "09e30ea4b9879c32d51ac733f9fa4d284c77ce49754a797f612fa29aafa9d871",
+        _SOURCE + "train.parquet",
+        partial(_rewrite, rows=10240),
+    ),
+    DataFile(
+        FILES["test"],
+        "f8041880f98993303e2d55e2419a3578e398d5cbcbdbef0afbed62a976f0d0ce",
+        _SOURCE + "test.parquet",
+        partial(_rewrite, rows=1024),
+    ),
+)
+# Of one gzip of each file. The bytes of a gzip differ between versions of Python.
+_GZIP_HASHES = {
+    FILES["train"]: "1bbc4bf552bd772f10064f09ff8c1c0612b00cf833a7c0a94823c9ef20728528",
+    FILES["test"]: "f17666d5487f16ab157de791d815ced6a3c4fbeacd8f661a960dff48a5e95fcf",
+}
+
 FAMILY = Family(
     name="countdown",
     title="Countdown number puzzles",
@@ -62,22 +82,19 @@ FAMILY = Family(
             "10,240 train and 1,024 test rows of Countdown-Tasks-3to4 (liumy2010/UFT at ad3c8ec)",
             "countdown",
             "Apache-2.0",
-            (
-                DataFile(
-                    FILES["train"],
-                    "09e30ea4b9879c32d51ac733f9fa4d284c77ce49754a797f612fa29aafa9d871",
-                    _SOURCE + "train.parquet",
-                    partial(_rewrite, rows=10240),
-                ),
-                DataFile(
-                    FILES["test"],
-                    "f8041880f98993303e2d55e2419a3578e398d5cbcbdbef0afbed62a976f0d0ce",
-                    _SOURCE + "test.parquet",
-                    partial(_rewrite, rows=1024),
-                ),
-            ),
+            _DOWNLOADS,
         ),
     ),
     prompt=Prompt(reminder=""),
     files=_played_files,
+    _task_sets=tuple(
+        TaskSet(
+            reference={file.name: _GZIP_HASHES[file.name]},
+            download={},
+            hashes=TaskHashes(file.sha256),
+            find_files=partial(find_files, "countdown", [file.name]),
+            hash_tasks=_hash_text,
+        )
+        for file in _DOWNLOADS
+    ),
 )

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from pz_envs.datasets import named_file
-from pz_envs.families import EnvRow, Family, Kwargs, Prompt, _Edition
+from pz_envs.families import EnvRow, Family, Kwargs, Prompt, TaskHashes, TaskSet, _Edition
 from pz_envs.webshop.downloads import FULL_SHOP, SMALL_SHOP
 
 _NOT_FULL = "not WebShop's full shop of 1.18 million products. Published figures do not apply."
@@ -36,6 +36,30 @@ def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None
     name = Path(source).name
     return _Edition(f"Shop ({name})", f"Your own shop {name}, {_NOT_FULL}")
 
+
+def _find_small_shop() -> Mapping[str, Path]:
+    files = _played_files({"source": "products_1000"})
+    return {name: path for name, path in files.items() if name != "title_nouns.json"}
+
+
+def _hash_tasks(files: Mapping[str, Path]) -> TaskHashes:
+    from pz_envs.webshop.sources import hash_products
+
+    return TaskHashes(hash_products(files))
+
+
+_CLEANED_HASH = "1eaf53f26bf558317ce00624e4cd9b2216b07c20c61ac122a4b2f75f31fa9367"
+_DOWNLOAD_HASHES = {file.name: file.sha256 for file in SMALL_SHOP.files}
+_PRODUCTS = TaskSet(
+    reference={
+        "products_1000.jsonl.gz": _CLEANED_HASH,
+        "items_ins_v2_1000.json": _DOWNLOAD_HASHES["items_ins_v2_1000.json"],
+    },
+    download=_DOWNLOAD_HASHES,
+    hashes=TaskHashes("23bc471738e93d39079cafab57e516a0c8a8daf940b7cdb6e2228774c303dd83"),
+    find_files=_find_small_shop,
+    hash_tasks=_hash_tasks,
+)
 
 FAMILY = Family(
     name="webshop",
@@ -69,4 +93,5 @@ FAMILY = Family(
     ),
     files=_played_files,
     _edition=_edition,
+    _task_sets=(_PRODUCTS,),
 )

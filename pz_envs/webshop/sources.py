@@ -30,7 +30,7 @@ from pz_envs.errors import ConfigError, DataError
 from pz_envs.webshop import catalogue
 from pz_envs.webshop.downloads import FULL_SHOP, SMALL_SHOP
 from pz_envs.webshop.layout import VERSION, is_folder, open_folder
-from pz_envs.webshop.products import Product, Row, clean_products
+from pz_envs.webshop.products import Product, Row, clean_products, pack_product
 from pz_envs.webshop.shop import Shop, build_shop, deletion_advice, shop_cache
 
 PUBLISHED = "products_1000"
@@ -167,15 +167,47 @@ def _build_published(
     files: tuple[Path, Path, Path | None], num_products: int | None, target: Path
 ) -> None:
     items, attributes, titles = files
-    mined = dict(JsonStream(attributes).members("{"))
     nouns = {} if titles is None else dict(JsonStream(titles).members("{"))
-    rows = (
-        # Its `pricing` is a list already, of which the original's text is `Price`.
-        ({**row, "pricing": row["Price"]}, mined.get(row["asin"], {}), row.get("instructions", ()))
-        for row in islice(read_rows(items), num_products)
-    )
+    rows = islice(_read_cleaned(items, attributes), num_products)
     origin = "lexicon" if titles is None else "given"
     build_shop(clean_products(rows, nouns.get), target, name=PUBLISHED, nouns=origin)
+
+
+def _read_cleaned(items: Path, attributes: Path) -> Iterator[Row]:
+    mined = dict(JsonStream(attributes).members("{"))
+    for row in read_rows(items):
+        # Its `pricing` is a list already, of which the original's text is `Price`.
+        record = {**row, "pricing": row["Price"]}
+        yield record, mined.get(row["asin"], {}), row.get("instructions", ())
+
+
+def _read_original(
+    items: JsonStream, mined: Callable[[str], Any], people: Callable[[str], Any]
+) -> Iterator[Row]:
+    for _, record in items.members("["):
+        asin = str(record.get("asin")) if isinstance(record, Mapping) else ""
+        yield record, mined(asin) or {}, people(asin) or ()
+
+
+def hash_products(files: Mapping[str, Path]) -> str:
+    """Return the hash of the small shop's products and goals, from its cleaned or original files.
+
+    Raises:
+        DataError: a file is missing or broken.
+    """
+    digest = hashlib.sha256()
+    try:
+        if _CLEANED_FILES[0] in files:
+            rows = _read_cleaned(*(files[name] for name in _CLEANED_FILES))
+        else:
+            items, *tables = (JsonStream(files[file.name]) for file in SMALL_SHOP.files)
+            mined, people = (dict(table.members("{")) for table in tables)
+            rows = _read_original(items, mined.get, people.get)
+        for product in clean_products(rows, nouns=lambda title: ()):
+            digest.update(pack_product(product))
+    except (KeyError, TypeError) as error:
+        raise DataError(f"{', '.join(files)} are not WebShop's files ({error!r})") from error
+    return digest.hexdigest()
 
 
 def _find_original(folder: Path) -> tuple[Path, Path, Path | None, Path | None]:
@@ -253,11 +285,7 @@ def _build_original(
         mined, people, nouns = (
             _load_table(database, f"table{number}", path) for number, path in enumerate(others)
         )
-
-        def read(stream: JsonStream) -> Iterator[Row]:
-            for _, record in stream.members("["):
-                asin = str(record.get("asin")) if isinstance(record, Mapping) else ""
-                yield record, mined(asin) or {}, people(asin) or ()
+        read = functools.partial(_read_original, mined=mined, people=people)
 
         def searched(size: int) -> Iterable[Product]:
             if num_products is None:

@@ -1,0 +1,111 @@
+"""Published data is known by its tasks, in ids, in the store and in paired tests."""
+
+import dataclasses
+import gzip
+import json
+import zipfile
+
+import pytest
+
+from pz_bench import runner, store
+from pz_bench.cell import CellSpec, identity
+from pz_bench.cell.data import normalize_data
+from pz_envs import _data_identity
+from pz_envs._data_identity import identify_data
+from pz_envs.catalog import families, find_family
+from pz_envs.datasets import hash_content
+
+ALFWORLD = "pz/ALFWorld-v0"
+ZIP = "json_2.1.3_tw-pddl.zip"
+SPLITS = ("train", "valid_seen", "valid_unseen")
+GAME = {"pddl_domain": "d", "grammar": "g", "pddl_problem": "p", "walkthrough": ["look"]}
+
+
+def write_zip(root, splits=SPLITS, **changes):
+    (root / "alfworld").mkdir(exist_ok=True)
+    with zipfile.ZipFile(root / "alfworld" / ZIP, "w") as bundle:
+        for split in splits:
+            name = f"json_2.1.1/{split}/task/trial/game.tw-pddl"
+            bundle.writestr(name, json.dumps(GAME | changes))
+    return root / "alfworld" / ZIP
+
+
+@pytest.fixture
+def games(tmp_path, monkeypatch):
+    """Make three games the published ones, and return their task set."""
+    for name in ("PZ_DATA", "PZ_CACHE", "ALFWORLD_DATA"):
+        monkeypatch.setenv(name, str(tmp_path))
+    family = find_family("alfworld")
+    (real,) = family._task_sets
+    small = dataclasses.replace(real, hashes=real.hash_tasks({ZIP: write_zip(tmp_path)}))
+    family = dataclasses.replace(family, _task_sets=(small,))
+    monkeypatch.setattr(_data_identity, "find_family", lambda name: family)
+    return small
+
+
+def store_cell(runs, spec, data):
+    folder = store.create_cell(runs, spec, identity(spec) | {"data": data})
+    return store.finish_cell(folder, "done")
+
+
+def test_zip_and_folder_are_the_same_data(games, tmp_path):
+    archive = write_zip(tmp_path, ("valid_train", *reversed(SPLITS)))
+    assert identify_data(ALFWORLD) == games.reference
+    zipfile.ZipFile(archive).extractall(tmp_path)
+    archive.unlink()
+    assert identify_data(ALFWORLD) == games.reference
+
+
+@pytest.mark.parametrize("changes", [{"grammar": "old"}, {"splits": SPLITS[1:]}, {"grammar": 1}])
+def test_other_games_are_other_data(games, tmp_path, changes):
+    archive = write_zip(tmp_path, **changes)
+    assert identify_data(ALFWORLD) == {ZIP: hash_content(archive)}
+
+
+def test_walkthroughs_count_only_for_the_expert(games, tmp_path):
+    random, expert = (CellSpec(algorithm=name, env=ALFWORLD) for name in ("random", "expert"))
+    before = random.id, expert.id
+    write_zip(tmp_path, walkthrough=["inventory"])
+    assert random.id == before[0]
+    assert expert.id != before[1]
+
+
+def test_cell_stored_under_its_container_is_found(games, tmp_path):
+    spec = CellSpec(algorithm="random", env=ALFWORLD)
+    cell = store_cell(tmp_path / "runs", spec, {ZIP: hash_content(write_zip(tmp_path))})
+    (job,) = runner.plan(tmp_path / "runs", [spec])
+    assert (job.id, job.state) == (cell.id, "done")
+
+
+def test_unread_file_does_not_hide_a_cell(tmp_path):
+    spec = CellSpec(algorithm="random", env="pz/NumberLine-v0")
+    cell = store_cell(tmp_path, spec, {"notes.txt": "0" * 64})
+    assert runner.plan(tmp_path, [spec])[0].id == cell.id
+
+
+@pytest.mark.parametrize("family", ["alfworld", "webshop"])
+def test_pinned_download_is_the_reference(family):
+    family = find_family(family)
+    download = {file.name: file.sha256 for file in family.datasets[0].files}
+    spec = CellSpec(algorithm="random", env=family.rows[0].id)
+    assert normalize_data(spec, download) == family._task_sets[0].reference
+
+
+@pytest.mark.data
+def test_recorded_hashes_fit_the_real_data():
+    for family in families().values():
+        for task_set in family._task_sets:
+            if files := task_set.find_files():
+                assert task_set.hash_tasks(files).tasks == task_set.hashes.tasks
+
+
+@pytest.mark.data
+def test_countdown_is_the_same_in_another_gzip(tmp_path, monkeypatch):
+    tasks = {"source": "tasks"}
+    before = identify_data("pz/Countdown-v0", tasks)
+    (tmp_path / "countdown").mkdir()
+    for name, path in find_family("countdown").files(tasks).items():
+        text = gzip.decompress(path.read_bytes())
+        (tmp_path / "countdown" / name).write_bytes(gzip.compress(text, 1))
+    monkeypatch.setenv("PZ_DATA", str(tmp_path))
+    assert identify_data("pz/Countdown-v0", tasks) == before
