@@ -100,12 +100,11 @@ def _describe_tokenizer(model: LanguageModel) -> object:
 
 def grade(teacher: LanguageModel, replies: Sequence[Reply], is_exact: bool) -> list[Grade]:
     """Return the teacher's grade of each reply; with targets only if ``is_exact``."""
-    has_network = hasattr(teacher, "network")
 
     def choose_way(reply: Reply) -> Any:
         if is_exact and (reply.own.choices or reply.own.allowed):
             return _grade_commands
-        is_visible = is_exact and has_network and reply.shares_tokens
+        is_visible = is_exact and reply.shares_tokens and hasattr(teacher, "network")
         return _grade_vocabulary if is_visible else _grade_samples
 
     ways = [choose_way(reply) for reply in replies]

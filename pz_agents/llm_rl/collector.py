@@ -68,7 +68,7 @@ class Player:
             model = load_model(source, device=HOST if idle else None)
             if not isinstance(model, TransformersModel):
                 raise WrongModelError(f"{untrainable(settings.model)}.")
-        take_precision(model, settings)
+        take_precision(model, settings, is_trained=True)
         self.policy = model
         self.record = record_of_settings(settings.resolved())
         self.environments = list_environments(settings)
@@ -358,8 +358,15 @@ def _close_agent(agent: Any) -> bool:
     return can_close
 
 
-def take_precision(model: Any, settings: TrainSettings | PlayRecord) -> None:
-    """Let a model in this process compute in the run's ``precision``; an engine keeps its own."""
+def take_precision(
+    model: Any, settings: TrainSettings | PlayRecord, *, is_trained: bool = False
+) -> None:
+    """Let a model in this process compute in the run's ``precision``; an engine keeps its own.
+
+    A 16-bit model stays so, unless it ``is_trained`` or the precision is float32.
+    """
+    if getattr(model, "is_mapped", False) and not is_trained and settings.precision != "float32":
+        return
     if hasattr(model, "network"):
         from pz_agents.learner.devices import autocast_type
 

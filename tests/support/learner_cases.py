@@ -36,6 +36,7 @@ def wide_network(architecture="llama", vocabulary=32):
         num_key_value_heads=2,
         initializer_range=0.05,
         eos_token_id=None,
+        pad_token_id=None,
     )
     torch.manual_seed(0)
     return AutoModelForCausalLM.from_config(config).eval()

@@ -54,7 +54,12 @@ _logger = logging.getLogger(__name__)
 
 
 def is_enabled() -> bool:
-    """Return whether numba is installed and the switch allows the sampler.
+    """Return whether numba is installed and the switch allows the sampler."""
+    return not is_switched_off() and find_spec("numba") is not None
+
+
+def is_switched_off() -> bool:
+    """Return whether the user asks for transformers' own computation, in float32.
 
     Raises:
         ConfigError: the switch has an unknown value.
@@ -62,7 +67,7 @@ def is_enabled() -> bool:
     choice = os.environ.get(SWITCH) or "auto"
     if choice not in ("auto", "transformers"):
         raise ConfigError(f"{SWITCH} is `{choice}`. Allowed: `auto`, `transformers`")
-    return choice == "auto" and find_spec("numba") is not None
+    return choice == "transformers"
 
 
 def is_supported(network: Any, *, any_type: bool = False) -> bool:

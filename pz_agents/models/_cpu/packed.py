@@ -26,7 +26,7 @@ from pz_agents.models.network.candidates import keeps_conversations
 from pz_agents.models.network.conversations import Prefix
 from pz_agents.types import Ids, shared_length
 
-ARCHITECTURES = ("llama", "qwen2", "qwen3")
+ARCHITECTURES = ("llama", "qwen2", "qwen3", "smollm3")
 """Those that are tested to know of other tokens through attention and positions alone."""
 
 LEAST_WIDTH = _cpu.LEAST_WIDTH
@@ -34,6 +34,9 @@ LEAST_WIDTH = _cpu.LEAST_WIDTH
 
 _SPARE = 256
 """Most tokens that a new buffer has room for beyond the need, so that it is seldom copied."""
+
+_PASS_TOKENS = 1024
+"""Most tokens that are prefilled in one pass, which bounds the memory of the activations."""
 
 _ATTENTION = "pz_packed"
 
@@ -58,15 +61,14 @@ class Packed:
     Args:
         network: one that ``packs``.
         prompts: B of [P] ids.
-        prefixes: what ``prefix`` gave of each prompt's beginning; None: nothing.
+        prefixes: what ``prefix`` gave of each prompt's beginning; None: nothing. Each is
+            set to None once it has been copied, which frees its memory.
 
     Attributes:
         logits: [V] of each row, for the token that follows what it has read.
     """
 
-    def __init__(
-        self, network: Any, prompts: Sequence[Ids], prefixes: Sequence[Prefix | None]
-    ) -> None:
+    def __init__(self, network: Any, prompts: Sequence[Ids], prefixes: list[Prefix | None]) -> None:
         self._network = network
         config = network.config
         width = getattr(config, "head_dim", config.hidden_size // config.num_attention_heads)
@@ -74,25 +76,64 @@ class Packed:
         self._buffers = [torch.empty(shape, dtype=_product_type(network))] * len(prompts)
         self._lengths = [0] * len(prompts)
         self.logits: dict[int, Tensor] = {}
+        # Rows that begin with the same cached tokens, or with none, share what follows them too.
+        groups: dict[bytes, list[int]] = {}
         for row, prefix in enumerate(prefixes):
-            if prefix is not None and prefix.buffer is not None:
-                self._buffers[row], self._lengths[row] = prefix.buffer, len(prefix.ids)
-        new = [row for row, length in enumerate(self._lengths) if not length]
-        opening = min(shared_lengths([prompts[row] for row in new])[1:], default=0)
-        self.read({row: prompts[row][:opening] for row in new})
-        self.read({row: ids[self._lengths[row] :] for row, ids in enumerate(prompts)})
+            groups.setdefault(prefix.ids.tobytes() if prefix else b"", []).append(row)
+        openings = {}
+        for rows in groups.values():
+            if prefix := prefixes[rows[0]]:
+                self._restore(prefix, rows)
+            for row in rows:
+                prefixes[row] = None
+            end = min(shared_lengths([prompts[row] for row in rows])[1:], default=0)
+            openings |= {row: prompts[row][:end] for row in rows}
+        self._prefill(openings)
+        self._prefill(dict(enumerate(prompts)))
 
-    def read(self, new: Mapping[int, Ids]) -> None:
-        """Read further ids [N] of some rows, and renew their ``logits``; N may be 0."""
+    def _restore(self, prefix: Prefix, rows: Sequence[int]) -> None:
+        """Let ``rows``, which have read nothing, continue from ``prefix``."""
+        length = len(prefix.ids)
+        if prefix.buffer is None:
+            buffer, _ = self._make_room(rows, length)
+            for layer, pair in enumerate(prefix.layers):
+                buffer[layer, :, :, :length] = torch.stack(pair)
+            return
+        for row in rows:
+            self._buffers[row], self._lengths[row] = prefix.buffer, length
+
+    def _prefill(self, prompts: Mapping[int, Ids]) -> None:
+        """Read the rest of some rows' prompts, in passes of at most ``_PASS_TOKENS``."""
+        unread = {row: ids[self._lengths[row] :] for row, ids in prompts.items()}
+        batch: dict[int, Ids] = {}
+        room = _PASS_TOKENS
+        for rows in self._group_rows(unread):
+            ids = unread[rows[0]]
+            while len(ids):
+                part, ids = ids[:room], ids[room:]
+                batch |= dict.fromkeys(rows, part)
+                room -= len(part)
+                if not room:
+                    self.read(batch)
+                    batch, room = {}, _PASS_TOKENS
+        self.read(batch)
+
+    def _group_rows(self, new: Mapping[int, Ids]) -> list[list[int]]:
+        """Return the groups of rows that have the same buffer and the same new ids."""
         alike: dict[tuple[int, bytes], list[int]] = {}
         for row, ids in new.items():
             if len(ids):
                 alike.setdefault((id(self._buffers[row]), ids.tobytes()), []).append(row)
+        return list(alike.values())
+
+    def read(self, new: Mapping[int, Ids]) -> None:
+        """Read further ids [N] of some rows, and renew their ``logits``; N may be 0."""
+        alike = self._group_rows(new)
         if not alike:
             return
-        texts = [new[rows[0]] for rows in alike.values()]
+        texts = [new[rows[0]] for rows in alike]
         sizes = [*map(len, texts)]
-        buffers, spans = zip(*map(self._make_room, alike.values(), sizes), strict=True)
+        buffers, spans = zip(*map(self._make_room, alike, sizes), strict=True)
 
         def known(layer: int, pairs: Tensor) -> Iterator[Tensor]:
             parts = pairs.split_with_sizes(sizes, 2)
@@ -104,13 +145,15 @@ class Packed:
         input_ids = torch.from_numpy(np.concatenate(texts)).long()[None]
         lasts = torch.tensor(sizes).cumsum(0) - 1
         output = _call(self._network, spans, known, input_ids=input_ids, logits_to_keep=lasts)
-        for rows, logits in zip(alike.values(), output.logits[0], strict=True):
+        for rows, logits in zip(alike, output.logits[0], strict=True):
             # A view would keep the logits of all rows alive for as long as one that has ended.
             self.logits |= dict.fromkeys(rows, logits.clone())
 
     def prefix(self, row: int, ids: Ids) -> Prefix:
         """Return what was computed for ``ids`` [L], which a row has read."""
-        return Prefix(ids, (), self._buffers[row])
+        buffer = self._buffers[row]
+        layers = [(keys, values) for keys, values in buffer[:, :, :, : len(ids)]]
+        return Prefix(ids, layers, buffer)
 
     def _make_room(self, rows: Sequence[int], tokens: int) -> tuple[Tensor, range]:
         """Return a buffer that these rows alone have, and the positions of further tokens."""

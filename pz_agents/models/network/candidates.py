@@ -34,9 +34,19 @@ EXPANDED_ROWS = 16
 """Most copies of the prefix in one pass of ``score_expanded`` and ``score_whole``."""
 
 Scorer = Callable[[Any, Ids, Sequence[Ids]], list[LogProbs]]
+PrefixReader = Callable[[Any, Ids], tuple[Tensor, Any]]
 
 
-def score_candidates(network: Any, prefix: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
+def read_prefix(network: Any, prefix: Ids) -> tuple[Tensor, Any]:
+    """Return the float32 logits [1, 1, V] after the prefix, and its cache."""
+    ids = torch.from_numpy(np.asarray(prefix, np.int64)[None]).to(network.device)
+    logits, output = last_logits(network, ids, 1, use_cache=True)
+    return logits, getattr(output, CACHE, None)
+
+
+def score_candidates(
+    network: Any, prefix: Ids, candidates: Sequence[Ids], read: PrefixReader = read_prefix
+) -> list[LogProbs]:
     """Return log-softmax(logits) [N_k] at each candidate's tokens after ``prefix``, in float32.
 
     Three ways give the same numbers. ``score_tree`` lays the candidates out as a tree of tokens
@@ -50,6 +60,7 @@ def score_candidates(network: Any, prefix: Ids, candidates: Sequence[Ids]) -> li
         network: a causal language model of transformers, in evaluation mode.
         prefix: [P] token ids, P >= 1.
         candidates: K of [N_k] token ids; one may be empty, or the beginning of another.
+        read: prefills the prefix for ``score_tree``, perhaps from a cache.
     """
     if not candidates:
         return []
@@ -59,7 +70,7 @@ def score_candidates(network: Any, prefix: Ids, candidates: Sequence[Ids]) -> li
     if len(candidates) == 1 and prefers_no_mask(network):
         return score_whole(network, prefix, candidates)
     if takes_tree_mask(network):
-        return score_tree(network, prefix, candidates)
+        return score_tree(network, prefix, candidates, read)
     score = score_expanded if shares_prefix(network) else score_whole
     return score(network, prefix, candidates)
 
@@ -79,7 +90,7 @@ def takes_tree_mask(network: Any) -> bool:
     if network.config._attn_implementation != "sdpa":
         # Older architectures have masks of their own beside the one they are given.
         return False
-    _, cache = _read_prefix(network, some_ids(network, 1).cpu().numpy())
+    _, cache = read_prefix(network, some_ids(network, 1).cpu().numpy())
     if not isinstance(cache, DynamicCache):
         return False
     # By name: the transformers that vLLM allows has no DummyLayer.
@@ -119,19 +130,21 @@ def _scores_agree(score: Scorer, network: Any, dtype: torch.dtype) -> bool:
 
 
 @torch.no_grad()
-def score_tree(network: Any, prefix: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
+def score_tree(
+    network: Any, prefix: Ids, candidates: Sequence[Ids], read: PrefixReader = read_prefix
+) -> list[LogProbs]:
     """Score by a tree mask; see ``score_candidates``."""
-    first, cache = _read_prefix(network, prefix)
+    first, cache = read(network, prefix)
     scores: list[LogProbs] = []
-    for chunk in _chunks(candidates):
-        scores.extend(_score_chunk(network, len(prefix), first, cache, chunk))
+    for chunk in split_candidates(candidates):
+        scores.extend(score_chunk(network, len(prefix), first, cache, chunk))
     return scores
 
 
 @torch.no_grad()
 def score_expanded(network: Any, prefix: Ids, candidates: Sequence[Ids]) -> list[LogProbs]:
     """Score by copies of the cached prefix; see ``score_candidates``."""
-    first, cache = _read_prefix(network, prefix)
+    first, cache = read_prefix(network, prefix)
     scores: list[LogProbs] = []
     for chunk, ids in _rows(candidates, first.device):
         logits = first.expand(len(chunk), 1, -1)
@@ -175,14 +188,7 @@ def _pick(logits: Tensor, ids: Tensor, candidates: Sequence[Ids]) -> Iterator[Lo
     return (picked[row, : len(candidate)] for row, candidate in enumerate(candidates))
 
 
-def _read_prefix(network: Any, prefix: Ids) -> tuple[Tensor, Any]:
-    """Return the float32 logits [1, 1, V] after the prefix, and its cache."""
-    ids = torch.from_numpy(np.asarray(prefix, np.int64)[None]).to(network.device)
-    logits, output = last_logits(network, ids, 1, use_cache=True)
-    return logits, getattr(output, CACHE, None)
-
-
-def _chunks(candidates: Sequence[Ids]) -> Iterator[list[Ids]]:
+def split_candidates(candidates: Sequence[Ids]) -> Iterator[list[Ids]]:
     """Split into runs of candidates whose tokens together stay within ``TREE_TOKENS``."""
     chunk: list[Ids] = []
     tokens = 0
@@ -195,9 +201,10 @@ def _chunks(candidates: Sequence[Ids]) -> Iterator[list[Ids]]:
     yield chunk
 
 
-def _score_chunk(
+def score_chunk(
     network: Any, past: int, first: Tensor, cache: Any, candidates: Sequence[Ids]
 ) -> list[LogProbs]:
+    """Score in one pass, behind a prefix of ``past`` tokens with these logits and this cache."""
     tree, parents, sources = token_tree(candidates)
     logits = first[0]
     if tree:

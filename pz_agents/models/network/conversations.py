@@ -35,7 +35,7 @@ class Prefix:
     """What was computed for the ids [L] of a prompt's beginning.
 
     layers: keys and values, [heads, L, width] each.
-    buffer: [layers, 2, heads, L or more, width], in their place where rows are packed; one who
+    buffer: [layers, 2, heads, L or more, width], which holds them where rows are packed; one who
         goes on from here may write behind the first L.
     """
 
@@ -49,6 +49,13 @@ class Prefix:
         if self.buffer is not None:
             return self.buffer.numel() * self.buffer.element_size()
         return sum(part.numel() * part.element_size() for pair in self.layers for part in pair)
+
+    def cut(self, length: int) -> Prefix:
+        """Return the prefix of the first ``length`` tokens; a shorter one has no buffer."""
+        if length == len(self.ids):
+            return self
+        layers = [(keys[:, :length], values[:, :length]) for keys, values in self.layers]
+        return Prefix(self.ids[:length], layers)
 
 
 class _Kept(Protocol):

@@ -8,7 +8,7 @@ from typing import Any
 import torch
 from torch.overrides import TorchFunctionMode
 
-_SHORT = (torch.bfloat16, torch.float16)
+HALF_TYPES = (torch.bfloat16, torch.float16)
 
 
 class Float32Mode(TorchFunctionMode):
@@ -29,12 +29,13 @@ class Float32Mode(TorchFunctionMode):
         kwargs = kwargs or {}
         if getattr(func, "__name__", "") == "__get__":  # an attribute, such as a shape
             return func(*args, **kwargs)
-        return func(*map(_widen, args), **{name: _widen(value) for name, value in kwargs.items()})
+        return func(*map(widen, args), **{name: widen(value) for name, value in kwargs.items()})
 
 
-def _widen(value: Any) -> Any:
+def widen(value: Any) -> Any:
+    """Return ``value`` with float32 in place of its 16-bit tensors and types."""
     if isinstance(value, torch.Tensor):
-        return value.float() if value.dtype in _SHORT else value
+        return value.float() if value.dtype in HALF_TYPES else value
     if isinstance(value, torch.dtype):
-        return torch.float32 if value in _SHORT else value
-    return type(value)(map(_widen, value)) if type(value) in (list, tuple) else value
+        return torch.float32 if value in HALF_TYPES else value
+    return type(value)(map(widen, value)) if type(value) in (list, tuple) else value

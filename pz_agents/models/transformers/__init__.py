@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
 from functools import cache, cached_property, partial
 from itertools import chain
 from pathlib import Path
@@ -28,6 +29,7 @@ from transformers import (
 from pz_agents.errors import ModelError
 from pz_agents.models import _cpu
 from pz_agents.models._choices import Constraint, allowed_next
+from pz_agents.models._cpu.half_precision import HalfProducts
 from pz_agents.models._cpu.packed import Packed, packs
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.chat.tokenizer import without_progress_bars
@@ -45,7 +47,7 @@ from pz_agents.models.network.architecture import (
     vocabulary_of,
 )
 from pz_agents.models.network.candidates import keeps_conversations, score_candidates
-from pz_agents.models.network.conversations import Conversations, Prefix, join, split
+from pz_agents.models.network.conversations import Prefix, join, split
 from pz_agents.models.protocol import (
     Completion,
     ConstrainingModel,
@@ -53,7 +55,8 @@ from pz_agents.models.protocol import (
     check_candidates,
     check_request,
 )
-from pz_agents.models.transformers.hidden import read_candidates
+from pz_agents.models.transformers.hidden import read_behind_cache, read_candidates
+from pz_agents.models.transformers.prefixes import PrefixCache, reuses_prefixes
 from pz_agents.models.transformers.rounds import sample_in_rounds
 from pz_agents.models.transformers.sampling import RowEnds, SeededChoice
 from pz_agents.models.transformers.sampling import gumbel_noise as gumbel_noise
@@ -91,13 +94,22 @@ def disable_cudnn_attention(device: torch.device) -> None:
         torch.backends.cuda.enable_cudnn_sdp(False)
 
 
+def _prepare_network(network: Any) -> None:
+    """Put a network in evaluation mode, without its folder's generation settings."""
+    network.eval()
+    network.generation_config = GenerationConfig()
+    if hasattr(network.config, "rescale_every"):
+        # RWKV would halve weights in place when it answers, and they would be saved so.
+        network.config.rescale_every = 0
+
+
 class TransformersModel(ConstrainingModel):
     """A policy from a ``save_pretrained`` folder; see ``LanguageModel``.
 
     Args:
         folder: weights, configuration, tokenizer with a chat template.
         device: a torch device or ``HOST``; None takes CUDA when there is one. CUDA weights are
-            bfloat16, CPU weights float32.
+            bfloat16. CPU weights are float32, or stay 16-bit while a large model only plays.
         name: what a table shows; None takes the folder's name, or that of the run it is of.
         batch_tokens: most tokens (prompt and reply, padding included) in one batch.
         template_arguments: variables of the chat template, such as ``enable_thinking``.
@@ -115,6 +127,7 @@ class TransformersModel(ConstrainingModel):
 
     can_choose = True
     _mapped: MappedNetwork | None = None
+    _half_products: HalfProducts | None = None
 
     def __init__(
         self,
@@ -134,34 +147,38 @@ class TransformersModel(ConstrainingModel):
         self.autocast: torch.dtype | None = None
         chat = read_tokenizer(folder, template_arguments)
         self._may_compile = _cpu.is_enabled()
-        mapped = map_network(folder) if target.type == "cpu" else None
-        if mapped is None:
-            self.network = read_network(folder, self._dtype).to(self._device)
-        elif self._may_compile and _cpu.is_supported(mapped.network, any_type=True):
-            self._mapped = mapped
-        else:
-            self.network = mapped.to_float32()
-        network = mapped.network if mapped else self.network
+        network = self._load_network(folder, target)
         self.origin = Origin(folder)
         self.origin.keep_arguments(chat.template.arguments)
         if chat.replacement:
             self.origin.replace_template(chat.replacement)
-        network.eval()
-        if hasattr(network.config, "rescale_every"):
-            # RWKV would halve weights in place when it answers, and they would be saved so.
-            network.config.rescale_every = 0
         ends = network.generation_config.eos_token_id
         self._ends = {chat.end_of_turn_id, *([ends] if isinstance(ends, int) else ends or ())}
-        network.generation_config = GenerationConfig()
+        _prepare_network(network)
         config = network.config.get_text_config(decoder=True)
         template = str(getattr(config, "pz_template", "chat"))
         super().__init__(name or folder_label(folder.resolve()), chat, template)
         self.report_form = str(getattr(config, "pz_report", "json"))
         self.max_context = context_of(config, chat.tokenizer)
         self.vocabulary = vocabulary_of(network)
-        self._conversations: Conversations[Prefix] = Conversations()
+        self._prefixes = PrefixCache()
         self._sampler: Sampler | None = None
         self._refuse_unfit(network, folder)
+
+    def _load_network(self, folder: Path, target: torch.device) -> Any:
+        """Load and return the network that plays, in 16 bits where that saves a CPU's memory."""
+        mapped = map_network(folder) if target.type == "cpu" else None
+        if mapped is None:
+            self.network = read_network(folder, self._dtype).to(self._device)
+            return self.network
+        is_compiled = self._may_compile and _cpu.is_supported(mapped.network, any_type=True)
+        if _cpu.is_switched_off() or (is_compiled and not mapped.is_exact):
+            self.network = mapped.to_float32()
+            return self.network
+        self._mapped = mapped
+        if not is_compiled:
+            self._half_products = HalfProducts(mapped.release if mapped.is_exact else None)
+        return mapped.network
 
     @cached_property
     def network(self) -> Any:
@@ -171,14 +188,20 @@ class TransformersModel(ConstrainingModel):
         """
         if self._mapped is None:
             raise AttributeError("network")
-        self._sampler = None
+        self._sampler, self._half_products, self._prefixes = None, None, PrefixCache()
         network, self._mapped = self._mapped.to_float32(), None
+        _prepare_network(network)
         return network
 
     @property
     def is_mapped(self) -> bool:
         """Whether it plays from its 16-bit files; reading ``network`` would make them float32."""
-        return self._mapped is not None
+        return self._mapped is not None and "network" not in vars(self)
+
+    @property
+    def _player(self) -> Any:
+        """The network that answers, in the type that it has now."""
+        return self._mapped.network if self._mapped and self.is_mapped else self.network
 
     @torch.no_grad()
     def generate(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
@@ -199,6 +222,7 @@ class TransformersModel(ConstrainingModel):
             range(len(requests)),
             key=lambda i: (-len(requests[i].prompt_ids), -requests[i].max_new_tokens),
         )
+        self._refresh_prefixes()
         completions: dict[int, Completion] = {}
         for batch in self._batches(order, requests):
             answers = self._generate_batch([requests[i] for i in batch])
@@ -220,7 +244,14 @@ class TransformersModel(ConstrainingModel):
         self._check_requests(requests)
         if sampler := self._cpu_sampler():
             return sampler.read_hidden_states(requests)
-        return (read_candidates(self.network, *request, self.autocast) for request in requests)
+        return (self._read_states(*request) for request in requests)
+
+    def _read_states(self, prefix: Ids, candidates: Sequence[Ids]) -> HiddenStates:
+        self._refresh_prefixes()
+        with self._products():
+            if reuses_prefixes(self._player):
+                return read_behind_cache(self._player, prefix, candidates, self._prefixes.read)
+            return read_candidates(self._player, prefix, candidates, self.autocast)
 
     def _check_requests(self, requests: Sequence[ScoreRequest]) -> None:
         for prefix_ids, candidates in requests:
@@ -233,8 +264,12 @@ class TransformersModel(ConstrainingModel):
             return [[] for _ in requests]
         if sampler := self._cpu_sampler():
             return sampler.score(requests)
+        self._refresh_prefixes()
         with self._products():
-            return [score_candidates(self.network, *request) for request in requests]
+            return [
+                score_candidates(self._player, *request, self._prefixes.read)
+                for request in requests
+            ]
 
     def load_weights(self, source: Path) -> int:
         """Load a folder's weights in place; see ``LanguageModel``.
@@ -256,7 +291,7 @@ class TransformersModel(ConstrainingModel):
         that the model was loaded from. The adapter's folder has the path of the weights it belongs
         to, which must stay there.
         """
-        mapped = None if "network" in vars(self) else self._mapped
+        mapped = self._mapped if self.is_mapped and self._mapped and self._mapped.is_exact else None
         network = mapped.network if mapped else self.network
         with without_progress_bars():
             tokenizer_class = type(self.chat.tokenizer).__name__
@@ -280,16 +315,19 @@ class TransformersModel(ConstrainingModel):
 
     def clear_caches(self) -> None:
         """Forget what was read, so that later answers are rounded as those of a fresh model."""
-        self._conversations = Conversations()
+        self._prefixes = PrefixCache()
         self._sampler = None
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the attributes for a copy, without the sampler: its cache holds addresses."""
-        return {**vars(self), "network": self.network, "_sampler": None, "_mapped": None}
+        unset = dict.fromkeys(("_sampler", "_mapped", "_half_products"))
+        return {**vars(self), "network": self.network, "_prefixes": PrefixCache(), **unset}
 
     def _cpu_sampler(self) -> Sampler | None:
         """Return pz's own sampler with the current weights; None where transformers computes."""
-        if self._mapped is not None and "network" not in vars(self) and self._may_compile:
+        if self.is_mapped and self._half_products is not None:
+            return None
+        if self._mapped is not None and self.is_mapped and self._may_compile:
             from pz_agents.models._cpu.sampler import Sampler
 
             network = self._mapped.network  # checks its files, which the sampler still reads
@@ -333,7 +371,12 @@ class TransformersModel(ConstrainingModel):
             for reply in sampler.generate(requests, has_ended, self._batch_tokens, self._constraint)
         ]
 
-    def _products(self) -> torch.autocast:
+    def _refresh_prefixes(self) -> None:
+        self._prefixes.refresh(self._player, (self.version, self.autocast))
+
+    def _products(self) -> AbstractContextManager[Any]:
+        if self.is_mapped and self._half_products is not None:
+            return self._half_products
         return torch.autocast(self._device.type, self.autocast, enabled=self.autocast is not None)
 
     def _refuse_unfit(self, network: Any, folder: Path) -> None:
@@ -381,9 +424,9 @@ class TransformersModel(ConstrainingModel):
         Requests go together only where that does not change their answers.
         """
         lengths = {len(request.prompt_ids) for request in requests}
-        mixed = len(lengths) == 1 or takes_padding(self.network)
-        together = len(requests) == 1 or takes_padding(self.network) or takes_batches(self.network)
-        switch = position_switch(self.network)
+        mixed = len(lengths) == 1 or takes_padding(self._player)
+        together = len(requests) == 1 or takes_padding(self._player) or takes_batches(self._player)
+        switch = position_switch(self._player)
         batch: list[int] = []
         longest = new = 0
         for i in order:
@@ -402,10 +445,11 @@ class TransformersModel(ConstrainingModel):
 
     def _generate_batch(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
         prompts = [request.prompt_ids for request in requests]
-        keeps = any(request.goes_on for request in requests) and keeps_conversations(self.network)
-        if keeps and packs(self.network):
+        goes_on = any(request.goes_on for request in requests)
+        keeps = keeps_conversations(self._player) if goes_on else reuses_prefixes(self._player)
+        if keeps and packs(self._player):
             with self._products():
-                return self._generate_packed(requests)
+                return self._generate_packed(requests, goes_on)
         kept = self._read_before(prompts) if keeps else [None] * len(prompts)
         batch = join(prompts, kept, self.end_of_turn_id)
         width = batch.ids.shape[1]
@@ -413,7 +457,7 @@ class TransformersModel(ConstrainingModel):
         stop = RowEnds(requests, self._ends, width, self._device, self._stop_rule)
         sequences, mask = batch.ids.to(self._device), batch.mask.to(self._device)
         ends = [width + max(request.max_new_tokens for request in requests)]
-        switch = position_switch(self.network)
+        switch = position_switch(self._player)
         if switch is not None and width <= switch < ends[0] - 1:
             ends.insert(0, switch + 1)  # all is read again there, with the other positions
         for end in ends:
@@ -421,7 +465,7 @@ class TransformersModel(ConstrainingModel):
                 break
             mask = torch.nn.functional.pad(mask, (0, sequences.shape[1] - mask.shape[1]), value=1)
             with self._products():
-                sequences = self.network.generate(
+                sequences = self._player.generate(
                     input_ids=sequences,
                     attention_mask=mask,
                     generation_config=GenerationConfig(
@@ -434,15 +478,20 @@ class TransformersModel(ConstrainingModel):
                     **({CACHE: batch.cache} if keeps else {}),
                 )
         completions = self._completions(requests, sequences[:, width:], sampler, stop)
-        if keeps:
-            self._keep(prompts, completions, kept, partial(split, batch))
+        if keeps and goes_on:
+            self._prefixes.release(prompts)
+            self._keep(prompts, completions, partial(split, batch))
         return completions
 
-    def _generate_packed(self, requests: Sequence[GenerateRequest]) -> list[Completion]:
+    def _generate_packed(
+        self, requests: Sequence[GenerateRequest], goes_on: bool
+    ) -> list[Completion]:
         """Sample without padding; a row that has ended leaves the batch."""
         prompts = [request.prompt_ids for request in requests]
-        kept = [self._conversations.find(ids, self.version) for ids in prompts]
-        batch = Packed(self.network, prompts, kept)
+        kept = [self._prefixes.find(ids) for ids in prompts]
+        if goes_on:
+            self._prefixes.release(prompts)
+        batch = Packed(self._player, prompts, kept)
         sampler = SeededChoice(requests, self._device, map(self._constraint, requests))
         stop = RowEnds(requests, self._ends, 0, self._device, self._stop_rule)
         tokens = torch.empty(len(requests), 0, dtype=torch.int64)
@@ -454,38 +503,37 @@ class TransformersModel(ConstrainingModel):
             if live := [row for row in live if not ended[row]]:
                 batch.read({row: tokens[row, -1:].numpy() for row in live})
         completions = self._completions(requests, tokens, sampler, stop)
-        self._keep(prompts, completions, kept, batch.prefix)
+        if goes_on:
+            self._keep(prompts, completions, batch.prefix)
         return completions
 
     def _keep(
         self,
         prompts: Sequence[Ids],
         completions: Sequence[Completion],
-        kept: Sequence[Prefix | None],
         prefix_of: Callable[[int, Ids], Prefix],
     ) -> None:
-        """Keep each row's conversation in place of what was kept of it."""
-        for prefix in filter(None, kept):
-            self._conversations.forget(prefix)
+        """Keep each row's conversation for its next turn."""
         for row, completion in enumerate(completions):
             # The last token was sampled and not read.
             ids = np.concatenate([prompts[row], completion.token_ids[:-1]])
-            self._conversations.keep(prefix_of(row, ids))
+            self._prefixes.keep(prefix_of(row, ids))
 
     def _read_before(self, prompts: Sequence[Ids]) -> list[Prefix | None]:
         """Return what was kept of each prompt; one that several requests have is read once here."""
-        kept = [self._conversations.find(ids, self.version) for ids in prompts]
-        new = Counter(
-            ids.tobytes() for ids, prefix in zip(prompts, kept, strict=True) if not prefix
-        )
-        shared = {ids.tobytes(): ids for ids in prompts if new[ids.tobytes()] > 1 and len(ids) > 1}
+        kept = [self._prefixes.find(ids) for ids in prompts]
+        counts = Counter(ids.tobytes() for ids in prompts)
+        continues = reuses_prefixes(self._player)
+        shared, starts = {}, {}
+        for ids, prefix in zip(prompts, kept, strict=True):
+            unread = len(ids) - (len(prefix.ids) if prefix else 0)
+            if counts[ids.tobytes()] > 1 and unread > 1 and (continues or not prefix):
+                shared[ids.tobytes()], starts[ids.tobytes()] = ids[:-1], prefix
         if not shared:
             return kept
-        batch = join(
-            [ids[:-1] for ids in shared.values()], [None] * len(shared), self.end_of_turn_id
-        )
+        batch = join([*shared.values()], [*starts.values()], self.end_of_turn_id)
         with self._products():
-            self.network.generate(
+            self._player.generate(
                 input_ids=batch.ids.to(self._device),
                 attention_mask=batch.mask.to(self._device),
                 generation_config=GenerationConfig(
@@ -493,10 +541,8 @@ class TransformersModel(ConstrainingModel):
                 ),
                 **{CACHE: batch.cache},
             )
-        read = {key: split(batch, row, shared[key][:-1]) for row, key in enumerate(shared)}
-        return [
-            prefix or read.get(ids.tobytes()) for ids, prefix in zip(prompts, kept, strict=True)
-        ]
+        read = {key: split(batch, row, shared[key]) for row, key in enumerate(shared)}
+        return [read.get(ids.tobytes(), prefix) for ids, prefix in zip(prompts, kept, strict=True)]
 
     def _completions(
         self,

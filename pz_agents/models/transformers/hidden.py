@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -19,10 +20,35 @@ from pz_agents.models.network.architecture import (
     logit_rows,
     states_at,
 )
-from pz_agents.models.network.candidates import score_candidates
+from pz_agents.models.network.candidates import (
+    PrefixReader,
+    score_candidates,
+    score_chunk,
+    split_candidates,
+    token_tree,
+)
 from pz_agents.models.network.reply_trees import TreeRow, reply_tree
 from pz_agents.models.network.tries import merge_rows
-from pz_agents.types import Ids
+from pz_agents.types import Ids, LogProbs
+
+
+@torch.no_grad()
+def read_behind_cache(
+    network: Any, prefix: Ids, candidates: Sequence[Ids], read: PrefixReader
+) -> HiddenStates:
+    """Return ``read_candidates`` of a network that takes a tree mask; ``read`` has the cache."""
+    with _record_layers(network, (0, -1)) as at_prefix:
+        first, cache = read(network, prefix)
+    last = at_prefix[-1].float().cpu().numpy()
+    log_probs: list[LogProbs] = []
+    tokens = [np.empty((0, 3, len(last)), np.float32)]
+    for chunk in split_candidates(candidates):
+        with _record_layers(network, 0) as at_nodes:
+            log_probs += score_chunk(network, len(prefix), first, cache, chunk)
+        _, _, sources = token_tree(chunk)
+        if nodes := [source - 1 for source in sources if source]:
+            tokens.append(torch.stack(at_nodes, 1).float().cpu().numpy()[nodes])
+    return HiddenStates(log_probs, last.copy(), np.concatenate(tokens))
 
 
 @torch.no_grad()
@@ -52,6 +78,14 @@ def read_candidates(
 
 def _read_layers(network: Any, where: Any, **inputs: Tensor) -> Tensor:
     """Return the three layers of ``HiddenStates`` and the head's input, side by side."""
+    with _record_layers(network, where) as states:
+        final = states_at(network, where, **inputs)
+    return torch.cat([*states, final], dim=1)
+
+
+@contextmanager
+def _record_layers(network: Any, where: Any) -> Iterator[list[Tensor]]:
+    """Yield a list that a pass fills with the three layers of ``HiddenStates`` at ``where``."""
     layers = decoder_layers(network.get_decoder())
     if not layers:
         raise ModelError(f"pz finds no layers in {type(network).__name__}. Set reader=ngrams")
@@ -68,5 +102,4 @@ def _read_layers(network: Any, where: Any, **inputs: Tensor) -> Tensor:
         layers[middle_layer(len(layers))].register_forward_hook(keep_output),
         layers[-1].register_forward_hook(keep_output),
     ):
-        final = states_at(network, where, **inputs)
-    return torch.cat([*states, final], dim=1)
+        yield states

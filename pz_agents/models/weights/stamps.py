@@ -1,0 +1,36 @@
+"""Notices that a network's weights have changed, so that what was computed from them is dropped."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+
+_PROBES = 16
+"""Entries of each weight tensor that are compared to notice a change that torch does not count."""
+
+
+def stamp_weights(network: Any, version: object) -> list[object]:
+    """Return a value that changes when the weights, the active adapters or ``version`` do.
+
+    Torch counts most writes to a tensor, but not those through ``.data`` or by a fused optimizer.
+    So some entries are part of the value too, except of 16-bit weights on a CPU: these are views
+    of their files, which nobody writes to.
+    """
+    stamp: list[object] = [version]
+    for attributes in map(vars, network.modules()):
+        if "_disable_adapters" in attributes:
+            stamp.append((attributes["_disable_adapters"], str(attributes.get("_active_adapter"))))
+    on_gpu = []
+    for weight in network.parameters():
+        if type(weight) is not torch.nn.Parameter:  # quantized
+            continue
+        stamp.append((id(weight), 0 if weight.is_inference() else weight._version))
+        step = weight.numel() // _PROBES + 1
+        if not weight.is_cpu:
+            on_gpu.append(weight.detach().flatten()[::step].float())
+        elif weight.dtype is torch.float32:
+            stamp.append((weight.data_ptr(), weight.detach().numpy().reshape(-1)[::step].tobytes()))
+    if on_gpu:
+        stamp.append(torch.cat(on_gpu).tolist())
+    return stamp
