@@ -649,17 +649,21 @@ app.add_typer(
 )
 
 
-@models_app.command("get", **_help("Fetch a model, once.", "models get smollm2"))
-def get_model(name: Annotated[str, typer.Argument(help="smollm2 (270 MB, Apache-2.0).")]) -> None:
-    """Fetch a model from the Hugging Face hub, once."""
+@models_app.command("get", **_help("Download a model before its first use.", "models get smollm2"))
+def get_model(
+    name: Annotated[str, typer.Argument(help="ORG/NAME, or smollm2 (270 MB, Apache-2.0).")],
+) -> None:
+    """Download a model from the Hugging Face hub, for a run that will have no network."""
+    from pz_agents.models import fetch_model, is_hub_id, model_folder
     from pz_agents.models.files.gguf import SMOLLM2, get_smollm2
     from pz_envs.errors import ConfigError
 
+    if is_hub_id(name):
+        fetch_model(name)
+        print(f"it is in {model_folder(name)}; use it with --model {name}")
+        return
     if name != SMOLLM2:
-        raise ConfigError(
-            f"No model `{name}` to get here; allowed is {SMOLLM2}. Those of the Hugging Face hub: "
-            f"hf download {name}"
-        )
+        raise ConfigError(f"No model `{name}` to get; allowed are ORG/NAME and {SMOLLM2}")
     print(f"{SMOLLM2}: SmolLM2-135M-Instruct by Hugging Face, licence Apache-2.0", flush=True)
     print(f"it is in {get_smollm2()}; use it with --model {SMOLLM2}")
 
@@ -679,12 +683,12 @@ def models(context: typer.Context) -> None:
         "mini-math": "one for Math's generated problems of level 1",
         "mini-science": "one for ScienceWorld's task find-non-living-thing",
         "mini-query": "one that writes its own query in WebShop's 1,000 products",
-        "smollm2": "a chat model of 135 M parameters: `pz-agents models get smollm2` fetches it",
+        "smollm2": "a chat model of 135 M parameters, downloaded at first use (270 MB)",
         "mini-prior": "a prior for priorzero of 1 M parameters that comes with pz-agents",
-        "smollm2-prior": "smollm2 with an adapter that makes it such a prior; it needs smollm2",
+        "smollm2-prior": "smollm2 with an adapter that makes it such a prior",
         "recipe:NAME": "the model of a recipe of `pz-agents pretrain`, built once and kept",
         "FILE.gguf": "a model in one file, converted once",
-        "ORG/NAME": "a model of the Hugging Face hub: `hf download ORG/NAME` fetches it",
+        "ORG/NAME": "a model of the Hugging Face hub, downloaded at first use",
         "PATH": "a folder written by transformers' save_pretrained, or by `pz-agents train`",
         **{kind.form: kind.about for kind in KINDS.values()},
     }

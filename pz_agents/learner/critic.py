@@ -32,10 +32,11 @@ from pz_agents.learner.policy import (
     micro_batch,
 )
 from pz_agents.learner.shared_prefixes import trie_pays
-from pz_agents.models import find_recipe_model, is_hub_id, model_folder
+from pz_agents.models import check_model, find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._specs import PRETRAINED
 from pz_agents.models._trie_scores import body_states
 from pz_agents.models.chat.tokenizer import without_progress_bars
+from pz_agents.models.files.folders import has_weights
 from pz_agents.models.network.architecture import states_at
 from pz_agents.models.protocol import Message, past_reply
 from pz_agents.models.transformers import Origin, TransformersModel, default_device
@@ -54,7 +55,7 @@ _TAKES = {
     "reward_model": "a folder with a transformers sequence classifier of one label",
 }
 
-_ALSO = "or such a model of the Hugging Face hub that was downloaded (hf download ORG/NAME)"
+_ALSO = "or such a model of the Hugging Face hub (ORG/NAME)"
 
 _MAKE = (
     "To make one, train AutoModelForSequenceClassification.from_pretrained(FOLDER, num_labels=1) "
@@ -296,8 +297,10 @@ def value_network(policy: Any, folder: str) -> Any:
     return module.eval()
 
 
-def classifier_folder(spec: str, setting: Literal["critic_model", "reward_model"]) -> Path:
-    """Return where the weights of a setting's model lie; nothing is downloaded or loaded.
+def classifier_folder(
+    spec: str, setting: Literal["critic_model", "reward_model"], *, weights: bool = True
+) -> Path:
+    """Return the folder of a setting's model, with or without downloading its ``weights``.
 
     Raises:
         WrongModelError: there is no such model, transformers can make no classifier of it, or it
@@ -314,7 +317,7 @@ def classifier_folder(spec: str, setting: Literal["critic_model", "reward_model"
     if not is_hub_id(spec) and not (Path(spec).expanduser() / "config.json").is_file():
         made = f" {_MAKE}" if setting == "reward_model" else ""
         raise WrongModelError(f"No model `{spec}` (no {spec}/config.json). {takes}.{made}")
-    folder = model_folder(spec)
+    folder = model_folder(spec) if weights else check_model(spec)
     try:
         kind = type(AutoConfig.from_pretrained(folder, local_files_only=True))
     except (OSError, ValueError) as error:
@@ -322,7 +325,7 @@ def classifier_folder(spec: str, setting: Literal["critic_model", "reward_model"
     if kind not in MODEL_FOR_SEQUENCE_CLASSIFICATION_MAPPING:
         raise WrongModelError(f"transformers has no sequence classifier for {folder}. {takes}")
     if setting == "reward_model":
-        labels = _head_labels(folder)
+        labels = _head_labels(folder) if has_weights(folder) else None
         if labels == 0:
             raise _headless(folder)
         if labels not in (None, 1):

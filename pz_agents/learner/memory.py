@@ -25,9 +25,10 @@ from typing import Any, NamedTuple
 from pz_agents.algorithms import load_algorithm
 from pz_agents.errors import WrongModelError
 from pz_agents.learner.workload import Workload, find_workload
-from pz_agents.models import find_recipe_model, model_folder
+from pz_agents.models import find_hub_weights, find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._choices import CANNOT_CHOOSE
 from pz_agents.models._scoring import LOGITS
+from pz_agents.models.files.folders import has_weights
 from pz_agents.runtime._gpus import find_cards
 from pz_agents.training.configure.presets import layers, merge_presets
 from pz_agents.training.settings import (
@@ -168,7 +169,7 @@ SHAPES: Mapping[str, Shape] = {
     "qwen2.5-3b": Shape(36, 2048, 11_008, 2048, 256, 151_936, 32_768, tied=True, heads=16),
     "qwen2.5-7b": Shape(28, 3584, 18_944, 3584, 512, 152_064, 32_768, tied=False, heads=28),
 }
-"""Models that can be planned before they are downloaded, by how their names begin."""
+"""Models that can be planned offline without their files, by how their names begin."""
 
 
 def shape_of(model: str) -> Shape:
@@ -196,6 +197,16 @@ def shape_of(model: str) -> Shape:
         ) from error
 
 
+def _count_by_index(folder: Path, config: Mapping[str, Any]) -> int:
+    """Return the parameters in shards that are not downloaded yet; 0 without their index."""
+    index = folder / "model.safetensors.index.json"
+    if not index.is_file() or "quantization_config" in config:
+        return 0
+    size = json.loads(index.read_text("utf-8")).get("metadata", {}).get("total_size", 0)
+    dtype = config.get("dtype") or config.get("torch_dtype") or "float32"
+    return int(size) // (4 if dtype == "float32" else 2)
+
+
 def _read_shape(folder: Path) -> Shape:
     from safetensors import SafetensorError, safe_open
 
@@ -203,8 +214,9 @@ def _read_shape(folder: Path) -> Shape:
     config = {**whole, **whole.get("text_config", {})}
     width, heads = int(config["hidden_size"]), int(config["num_attention_heads"])
     head = int(config.get("head_dim") or width // heads)
-    counted = 0
-    for path in folder.glob("model*.safetensors"):
+    is_whole = has_weights(folder)
+    counted = 0 if is_whole else _count_by_index(folder, config)
+    for path in folder.glob("model*.safetensors") if is_whole else ():
         try:
             with safe_open(path, "numpy") as file:
                 names = file.keys()
@@ -630,6 +642,8 @@ def plan_memory(
     if engine:
         engine["KV cache"] += max(run.engine_bytes - sum(engine.values()), 0)
     policy = 4 * run.trained[0] if run.lora else 2 * run.shape.parameters
+    if run.load.is_frozen and _has_hub_weights(run.settings.model):
+        policy = 0
     critic = 2 * (run.parameters - run.shape.parameters)
     return Plan(
         settings=run.settings,
@@ -650,6 +664,14 @@ def plan_memory(
         run_settings=settings,
         prompts=prompts,
     )
+
+
+def _has_hub_weights(model: str) -> bool:
+    """Return whether a checkpoint refers to this model, if it is frozen, and holds no copy."""
+    try:
+        return is_hub_id(model) or find_hub_weights(model) is not None
+    except WrongModelError:  # it is planned by its name
+        return False
 
 
 def longest_row(settings: TrainSettings) -> int:

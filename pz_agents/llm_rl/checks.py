@@ -34,12 +34,12 @@ def check(settings: TrainSettings, *, plays: bool = True) -> None:
         WrongModelError: there is no such model, it cannot be trained, or it is no critic or no
             reward model.
     """
-    from pz_agents.models import model_folder
+    from pz_agents.models import check_model
 
     check_setup(settings, plays=plays)
     for name, model in list_helper_models(settings).items():
         check_helper_model(name, model)
-    model_folder(settings.model)
+    check_model(settings.model)
     check_environments(settings, plays=plays)
     for line in describe_cut_rows(settings, settings.model, plays=plays):
         warn_once(line)
@@ -83,15 +83,15 @@ def list_helper_models(settings: TrainSettings) -> dict[HelperModel, str]:
 
 
 def check_helper_model(name: HelperModel, model: str) -> None:
-    """Raise a ``WrongModelError`` unless ``model`` is here and suits the setting ``name``."""
-    from pz_agents.models import KINDS, find_recipe_model, model_folder
+    """Raise a ``WrongModelError`` unless ``model`` can be had and suits the setting ``name``."""
+    from pz_agents.models import KINDS, check_model, find_recipe_model
 
     if name != "teacher_model":
         from pz_agents.learner.critic import classifier_folder
 
-        classifier_folder(model, name)
+        classifier_folder(model, name, weights=False)
     elif model.partition(":")[0] not in KINDS and not find_recipe_model(model):
-        model_folder(model)
+        check_model(model)
 
 
 def check_environments(settings: TrainSettings, *, plays: bool = True) -> None:

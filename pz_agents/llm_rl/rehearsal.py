@@ -32,6 +32,7 @@ from pz_agents.llm_rl.rehearsal_report import Problem, Rehearsal
 from pz_agents.llm_rl.stand_in import REPLY_FORMS, CuedAgent, StandIn, redirect_play, role_of
 from pz_agents.methods import LEARN
 from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder
+from pz_agents.models.files.hub import is_offline
 from pz_agents.prompting.agents import ZeroShot
 from pz_agents.prompting.conversation import Template, find_template
 from pz_agents.protocols import Agent
@@ -158,7 +159,7 @@ class Rehearser:
             try:
                 return self._load(name), name, []
             except ModelError as error:
-                if not is_hub_id(name):
+                if not is_hub_id(name) or not (is_offline() or self._tokenizer):
                     return None, "", [Problem.of_error(str(error))]
                 mend = f"hf download {name} --exclude '*.safetensors', or add --tokenizer MODEL"
                 remark = Problem(f"The tokenizer of {name} is not on this machine", mend)
@@ -264,7 +265,7 @@ def _check_start(settings: TrainSettings, has_games: bool) -> Iterator[str]:
         try:
             start.check_helper_model(name, model)
         except ModelError as error:
-            if not is_hub_id(model):
+            if not (is_hub_id(model) and is_offline()):
                 raise
             yield f"`{name}` is not checked. {error}"
     if has_games:

@@ -18,11 +18,13 @@ from pathlib import Path
 from urllib.parse import quote, unquote_plus
 
 from pz_agents._legacy.run_names import follow_run_name
+from pz_agents.errors import ModelError
 from pz_agents.models._recipes import PREFIX as _RECIPE
 from pz_agents.models._recipes import find_recipe_model as find_recipe_model
 from pz_agents.models._specs import KINDS as KINDS
 from pz_agents.models._specs import NAMED as NAMED
 from pz_agents.models._specs import Kind as Kind
+from pz_agents.models._specs import find_folder
 from pz_agents.models._specs import is_hub_id as is_hub_id
 from pz_agents.models._specs import is_named as is_named
 from pz_agents.models._specs import model_folder as model_folder
@@ -43,6 +45,14 @@ from pz_agents.models.files.folders import (
     merges_on_load,
     read_config,
 )
+from pz_agents.models.files.hub import (
+    HubModel,
+    cached_revision,
+    hub_folder,
+    is_offline,
+    parse_snapshot,
+)
+from pz_agents.models.files.reference import read_reference
 from pz_agents.models.metering import attach_inherited_meter
 from pz_agents.models.protocol import Completion, GenerateRequest, LanguageModel, Message
 from pz_envs.catalog import load_object
@@ -67,7 +77,7 @@ _BASE = "base_model_name_or_path"
 
 @pause_gc()
 def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
-    """Return the model that ``spec`` names.
+    """Return the model that ``spec`` names. One of the hub is downloaded if it is not here.
 
     Args:
         spec: a name, a folder or a form that `pz-agents models` lists.
@@ -85,23 +95,74 @@ def load_model(spec: str, *, device: str | None = None) -> LanguageModel:
     from pz_agents.models.transformers import TransformersModel
 
     folder, arguments = model_folder(spec), split_arguments(spec)[1]
-    name = name_model(spec, folder)
+    name = name_model(spec)
     if merges_on_load(folder):
         folder = merge_adapter(folder.resolve())
     return TransformersModel(folder, device=device, name=name, template_arguments=arguments)
 
 
-def name_model(spec: str, folder: Path) -> str:
-    """Return what a table calls the local model ``spec``, whose weights are in ``folder``."""
+def fetch_model(spec: str, *, weights: bool = True) -> None:
+    """Download what the model ``spec`` needs from the hub, if anything; nothing is loaded.
+
+    Without ``weights`` only its small files come, which fix its identity. Where pz is offline,
+    missing weights are an error all the same, since they cannot come later.
+
+    Raises:
+        ModelError: files of the hub are missing, and cannot or may not be downloaded.
+    """
+    kind, _, rest = spec.partition(":")
+    if kind in ("supervised", "vllm"):
+        return fetch_model(rest, weights=weights)
+    name = spec.partition("?")[0]
+    if kind in KINDS or name.startswith(_RECIPE) or name.endswith(".gguf"):
+        return None
+    if name == "smollm2" or is_hub_id(name) or parse_snapshot(Path(name)):
+        folder = find_folder(name, weights=weights or is_offline())
+    else:
+        try:
+            folder = find_folder(name)
+        except ModelError:  # loading reports it, and an agent may read it as something else
+            return None
+    if reference := read_reference(folder):
+        hub_folder(reference, weights=weights or is_offline())
+    elif is_adapter(folder) and (base := read_config(folder / ADAPTER_CONFIG).get(_BASE)):
+        try:
+            fetch_model(str(base), weights=weights)
+        except ModelError as error:
+            raise type(error)(f"The adapter {name} belongs to `{base}`. {error}") from error
+    return None
+
+
+def check_model(spec: str) -> Path:
+    """Return the folder of a local model whose weights are here, or can still be downloaded.
+
+    Raises:
+        ModelError: there is no such model.
+    """
+    fetch_model(spec, weights=False)
+    return model_folder(spec, weights=False)
+
+
+def find_hub_weights(spec: str) -> HubModel | None:
+    """Return the revision on the hub that has all weights of the local model ``spec``, if any."""
+    folder = model_folder(spec, weights=False)
+    return None if is_adapter(folder) else read_reference(folder) or parse_snapshot(folder)
+
+
+def name_model(spec: str) -> str:
+    """Return what a table calls the local model ``spec``."""
     name = split_arguments(spec)[0]
     if is_named(name) or is_hub_id(name) or name.startswith(_RECIPE):
         return change_folder(spec, folder_label)
-    label = Path(name).stem if name.endswith(".gguf") else folder_label(folder.resolve())
+    if name.endswith(".gguf"):
+        label = Path(name).stem
+    else:
+        label = folder_label(model_folder(name, weights=False).resolve())
     return label + spec.removeprefix(name)
 
 
 def model_identity(spec: str) -> str:
-    """Return a hash of what decides the model's answers, without loading it.
+    """Return a hash of what decides the model's answers, without loading or downloading it.
 
     That of ``tiny`` is fixed. A folder is all that it holds but texts for people (``.md``), an
     adapter also the weights it belongs to, a model of the hub its name and revision, and
@@ -136,11 +197,16 @@ def model_identity(spec: str) -> str:
     if recipe := find_recipe_model(name):
         return recipe.identity
     if is_hub_id(name):
-        return _hash("hub", name, _revision(name))
+        return _hash("hub", name, cached_revision(name))
+    if name == "smollm2":
+        from pz_agents.models.files import gguf
+
+        if gguf.awaits_smollm2():
+            return gguf.SMOLLM2_IDENTITY
     folder = Path(name).expanduser()
     if not is_named(name) and is_run(folder) and not holds_model(folder / "policy"):
         return _folder_hash(folder)  # an agent may read more of it than a language model
-    return _folder_hash(model_folder(spec))
+    return _folder_hash(find_folder(spec, download=False))
 
 
 def _folder_hash(folder: Path) -> str:
@@ -155,14 +221,6 @@ def _folder_hash(folder: Path) -> str:
         base = config.pop(_BASE, None)
         parts += [json.dumps(config, sort_keys=True), model_identity(str(base)) if base else ""]
     return _hash("folder", *parts)
-
-
-def _revision(hub_id: str) -> str:
-    """Return the commit that the hub's copy in the local cache is of; empty without a copy."""
-    from huggingface_hub.constants import HF_HUB_CACHE
-
-    reference = Path(HF_HUB_CACHE) / f"models--{hub_id.replace('/', '--')}" / "refs" / "main"
-    return reference.read_text("ascii").strip() if reference.is_file() else ""
 
 
 def change_folder(spec: str, change: Callable[[str], str]) -> str:

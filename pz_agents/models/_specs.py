@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -15,10 +14,12 @@ from pz_agents.models.chat.template_arguments import separate_options, split_arg
 from pz_agents.models.files.folders import (
     bundled_name,
     find_policy,
+    has_config,
     has_weights,
-    is_adapter,
     is_run,
 )
+from pz_agents.models.files.hub import HUB_ID, HubModel, hub_folder, parse_snapshot
+from pz_agents.models.files.reference import link_weights, read_reference
 from pz_envs.errors import ConfigError, did_you_mean
 
 
@@ -89,9 +90,6 @@ NAMED = ("tiny", *PRETRAINED, "smollm2", *TAUGHT_PRIORS)
 """Models that go by a name of their own."""
 
 
-_HUB_ID = re.compile(r"[A-Za-z0-9][\w.-]*/[A-Za-z0-9][\w.-]*")
-
-
 def parse_name(spec: str, options: type[AnySettings]) -> tuple[str, AnySettings]:
     """Return what ``KIND:NAME?option=value&option=value`` names, and its options.
 
@@ -121,7 +119,7 @@ def is_hub_id(spec: str) -> bool:
     """Return whether ``spec`` names a model of the Hugging Face hub: of its form and no folder."""
     name = spec.partition("?")[0]
     is_file = name.endswith(".gguf")
-    return _HUB_ID.fullmatch(name) is not None and not is_file and not Path(name).is_dir()
+    return HUB_ID.fullmatch(name) is not None and not is_file and not Path(name).is_dir()
 
 
 def is_named(name: str) -> bool:
@@ -129,7 +127,7 @@ def is_named(name: str) -> bool:
 
     A specialist's name meant a folder in earlier releases, so a model in such a folder wins.
     """
-    return name in NAMED and not (name in SPECIALISTS and _has_config(Path(name)))
+    return name in NAMED and not (name in SPECIALISTS and has_config(Path(name)))
 
 
 def tiny_folder() -> Path:
@@ -140,22 +138,27 @@ def tiny_folder() -> Path:
 def model_folder(spec: str, *, weights: bool = True) -> Path:
     """Return where the weights lie: the folder itself, a run's policy, or the hub's local copy.
 
-    Nothing is downloaded: a study of 7B models should not begin with a surprise. The model of a
-    recipe is built if it is not there yet.
+    A model of the hub is downloaded, and that of a recipe is built, if it is not there yet.
 
     Args:
         spec: a local model, with or without template arguments.
-        weights: False accepts a copy from the hub whose weights are not downloaded.
+        weights: False asks only for the configuration and the tokenizer, and downloads no weights.
 
     Raises:
-        ModelError: there is no such folder, or the model was never downloaded; the message has
-            the command that does it.
+        ModelError: there is no such folder, or the model cannot be downloaded.
     """
+    folder = find_folder(spec, weights=weights)
+    reference = read_reference(folder) if weights else None
+    return link_weights(folder, reference) if reference else folder
+
+
+def find_folder(spec: str, *, weights: bool = True, download: bool = True) -> Path:
+    """Do what ``model_folder`` does, but return a folder that refers to the hub as it is."""
     spec = split_arguments(spec)[0]
     if recipe := find_recipe_model(spec):
         return recipe.build()
     is_bundled = is_named(spec)
-    if (name := bundled_name(spec)) and not _has_config(Path(spec)):  # of another installation
+    if (name := bundled_name(spec)) and not has_config(Path(spec)):  # of another installation
         spec, is_bundled = name, True
     if spec == "tiny":
         return tiny_folder()
@@ -164,43 +167,20 @@ def model_folder(spec: str, *, weights: bool = True) -> Path:
     if spec == "smollm2" or spec.endswith(".gguf"):
         from pz_agents.models.files import gguf
 
-        file = Path(spec).expanduser()
-        return gguf.smollm2_folder() if spec == "smollm2" else gguf.convert_gguf(file)
+        if spec == "smollm2":
+            return gguf.smollm2_folder(weights=weights, download=download)
+        return gguf.convert_gguf(Path(spec).expanduser())
     if is_hub_id(spec):
-        from huggingface_hub import snapshot_download
-        from huggingface_hub.errors import LocalEntryNotFoundError
-
-        try:
-            # Without the pattern the hub's client asks for every file, also of other formats.
-            folder = Path(snapshot_download(spec, local_files_only=True, ignore_patterns="*"))
-        except LocalEntryNotFoundError:
-            raise WrongModelError(
-                f"No folder {spec}, and no model of that name in the Hugging Face cache. "
-                f"If an API serves it, write openai:{spec.removeprefix('openai/')}@URL. "
-                "Otherwise it must be downloaded. "
-                f"Get it: hf download {spec}"
-            ) from None
-        if weights and not has_weights(folder):
-            raise WrongModelError(
-                f"The Hugging Face cache has files of {spec}, but not all of its weights. "
-                f"Get it: hf download {spec}"
-            )
-        if not _has_config(folder):
-            raise WrongModelError(
-                f"The Hugging Face cache has files of {spec}, but no config.json. "
-                f"Get it: hf download {spec}"
-            )
-        return folder
+        return hub_folder(HubModel(spec), weights=weights, download=download)
     folder = Path(spec).expanduser()
+    # An adapter names its base by a folder in the hub's cache, perhaps that of another machine.
+    if (model := parse_snapshot(folder)) and not (has_weights if weights else has_config)(folder):
+        return hub_folder(model, weights=weights, download=download)
     if is_run(folder):
         return find_policy(folder)
-    if not _has_config(folder):
+    if not has_config(folder):
         raise WrongModelError(
             f"No model `{spec}`.{did_you_mean(spec, NAMED)} {_ALLOWED}"
             + (f"; {folder} holds no config.json" if folder.is_dir() else "")
         )
     return folder
-
-
-def _has_config(folder: Path) -> bool:
-    return (folder / "config.json").is_file() or is_adapter(folder)

@@ -678,6 +678,9 @@ class SupervisedModel(RemoteModel):
 
 def supervised_model(spec: str, *, device: str | None = None) -> SupervisedModel:
     """Return the model behind ``supervised:`` in a process of its own."""
+    from pz_agents.models import fetch_model
+
+    fetch_model(spec)  # a download may take longer than a process has to start
     return SupervisedModel(spec.partition(":")[2], device=device)
 
 

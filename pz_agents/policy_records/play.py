@@ -275,7 +275,7 @@ def _find_folder(model: str) -> Path | None:
         name = name.removeprefix(f"{kind}:")
     if name in SPECIALISTS or (name and kind not in KINDS and Path(name).expanduser().is_dir()):
         with contextlib.suppress(ModelError):  # loading the model reports it
-            return model_folder(name).resolve()
+            return model_folder(name, weights=False).resolve()
     return None
 
 

@@ -115,7 +115,7 @@ def reads_transcripts(spec: str) -> bool:
     if not Path(spec).expanduser().is_dir():
         return False
     with contextlib.suppress(ModelError):  # loading the model reports it
-        folder = model_folder(spec).resolve()
+        folder = model_folder(spec, weights=False).resolve()
         if (recipe := folder / "recipe.json").is_file():
             return "wrong_commands" in read_config(recipe)
         # The language model of a run lies in `policy/language`, or in a checkpoint one deeper.

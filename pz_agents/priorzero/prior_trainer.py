@@ -14,7 +14,8 @@ from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.errors import ModelError
 from pz_agents.learner.devices import autocast_type
 from pz_agents.llm_rl.publishing import Publisher
-from pz_agents.models import load_model, untrainable
+from pz_agents.models import KINDS, find_hub_weights, load_model, untrainable
+from pz_agents.models.files.reference import write_reference
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.models.transformers import HOST, TransformersModel
 from pz_agents.policy_records.play import write_play_record
@@ -59,6 +60,8 @@ class PriorTrainer:
         if isinstance(self.model, TransformersModel) and not self.model.is_mapped:
             network, precision = self.model.network, settings.training().precision
             self.model.autocast = autocast_type(precision, network.device, network)
+        is_local = source.partition(":")[0] not in KINDS
+        self._hub_weights = find_hub_weights(source) if is_local else None
         self.prior = settings.prior(self.model)
         self.asked = settings.root.mode != "off"
 
@@ -89,11 +92,18 @@ class PriorTrainer:
         return {}
 
     def save(self, folder: Path) -> None:
-        """Write the model into a checkpoint's folder: any checkpoint may become the policy."""
+        """Write the model into a checkpoint's folder: any checkpoint may become the policy.
+
+        Of a model of the hub, its revision takes the place of its weights.
+        """
         target, settings = folder / FOLDER / "model", self.settings
         keeps_copy = getattr(settings, "language_learner", True) is not None
         if keeps_copy and isinstance(self.model, TransformersModel):
-            self.model.save(target)
+            if self._hub_weights:
+                self.model.origin.save_without_weights(target)
+                write_reference(target, self._hub_weights)
+            else:
+                self.model.save(target)
         elif self.source != settings.guide.model:  # the one of `start_from`
             clone_tree(Path(self.source), target)
 

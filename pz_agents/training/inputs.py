@@ -28,6 +28,10 @@ INPUTS = "inputs.json"
 
 _CODE = re.compile(r"(.+\.py|[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)*):[A-Za-z_][\w.]*")
 _STARTING_MODELS = ("model", "language.model", "start_from")
+_LOADED_MODELS = (
+    *("model", "language.model", "reward_model", "text_encoder"),
+    *("options.critic_model", "options.teacher_model"),
+)
 
 
 class _Input(NamedTuple):
@@ -85,6 +89,11 @@ def hash_input(setting: str, text: str) -> str | None:
 def starting_models(settings: Any) -> list[str]:
     """Return the models and runs whose weights a run begins with."""
     return [text for setting, text in _texts(settings) if setting in _STARTING_MODELS]
+
+
+def list_models(settings: Any) -> list[str]:
+    """Return the models that pz loads for a run. What a user's code loads is not among them."""
+    return [text for setting, text in _texts(settings, with_free=True) if setting in _LOADED_MODELS]
 
 
 def write_working_folder(run: Path, settings: Any) -> None:

@@ -34,13 +34,14 @@ from pz_agents.errors import (
     is_out_of_memory,
 )
 from pz_agents.interrupt import Interrupt
+from pz_agents.models import fetch_model
 from pz_agents.rollout.failures import find_request_error
 from pz_agents.runtime import LostError
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import check_json_format
 from pz_agents.training.configure.loading import settings_of as settings_of
 from pz_agents.training.full_disk import explain_full_disk
-from pz_agents.training.inputs import Inputs, write_working_folder
+from pz_agents.training.inputs import Inputs, list_models, write_working_folder
 from pz_agents.training.metrics import log_to, plot_metrics, read_metrics
 from pz_agents.training.progress import Progress
 from pz_agents.training.resuming import check_stored, keep_stored_values
@@ -138,6 +139,9 @@ def _train_metered(
     settings = keep_stored_values(settings, folder, resume)
     trainer.check_folder(settings, folder, resume, **parts)
     _check_resume(settings, folder, resume)
+    if resume != "auto" or not checkpoint.has_ended(folder, settings.steps):
+        for model in list_models(settings):  # once, before any worker starts
+            fetch_model(model)
     with _alone_in(folder), pin_algorithm(settings.algorithm), contextlib.ExitStack() as stack:
         forget_refusal(folder)
         if resume == "never":  # set the old run aside before the new logs are there
@@ -313,7 +317,7 @@ def _take_steps(
         with progress.phase("loading"), interrupt.allowed():
             trainer = kind(settings, folder, resumed, **parts)
             stack.callback(trainer.close)
-            inputs = Inputs(settings)  # a model of the hub is here only now
+            inputs = Inputs(settings)
         if resumed:
             _warn_of_changes(inputs, resumed, "The run goes on with what is there now")
         write_settings(folder, settings)  # only now that nothing was refused

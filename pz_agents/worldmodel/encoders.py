@@ -57,7 +57,7 @@ class FrozenEncoder(Encoder):
     for bit. Of a long text only the beginning is read.
 
     Args:
-        spec: a folder that save_pretrained wrote, or the id of a downloaded model of the hub.
+        spec: a folder that save_pretrained wrote, or the id of a model of the hub.
         device: where it reads; its vectors are on the CPU.
     """
 

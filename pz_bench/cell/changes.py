@@ -20,7 +20,8 @@ from typing import Any, NamedTuple, Protocol
 from pz_agents._legacy.failures import warned_of_temperature, was_taken_for_context
 from pz_agents.algorithms import base_name, imitates
 from pz_agents.errors import ModelError
-from pz_agents.models import find_recipe_model, model_folder
+from pz_agents.models import find_recipe_model
+from pz_agents.models._specs import find_folder
 from pz_agents.models.files.folders import read_config
 from pz_agents.sdk._external import PROGRAM
 from pz_agents.training.settings import TrainSettings, algorithm_options
@@ -146,7 +147,8 @@ def _corrects_reports(settings: Any) -> bool:
         config = {"pz_report": "short"}
     else:
         with suppress(ModelError, OSError):  # it may not be downloaded yet
-            config = read_config(model_folder(settings.model, weights=False) / "config.json")
+            folder = find_folder(settings.model, weights=False, download=False)
+            config = read_config(folder / "config.json")
     form = config.get("pz_report", "json") if options["report"] == "auto" else options["report"]
     return bool(form == "json" and (settings.template or config.get("pz_template")) != "compact")
 

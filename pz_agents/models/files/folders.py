@@ -75,6 +75,11 @@ def holds_model(folder: Path) -> bool:
         return False
 
 
+def has_config(folder: Path) -> bool:
+    """Return whether ``folder`` has a ``config.json``, or an adapter's."""
+    return (folder / "config.json").is_file() or is_adapter(folder)
+
+
 def has_tokenizer(folder: Path) -> bool:
     """Return whether ``folder`` holds a tokenizer's vocabulary."""
     return any(any(folder.glob(pattern)) for pattern in _VOCABULARIES)

@@ -17,6 +17,7 @@ from pathlib import Path
 from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models.files.folders import FORMAT_FILE, read_config
 from pz_agents.models.files.gguf_positions import add_positions
+from pz_agents.models.files.hub import HubModel, download_model, is_offline
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import require
@@ -26,7 +27,11 @@ from pz_envs.imports import pause_gc
 SMOLLM2 = "smollm2"
 """The name of SmolLM2-135M-Instruct (Apache-2.0, Hugging Face), a Llama with a context of 8,192."""
 
+SMOLLM2_IDENTITY = "4fc69c24a7d24a97"
+"""The identity of the folder that ``get_smollm2`` makes; a plan needs it before the download."""
+
 _HUB_ID = "HuggingFaceTB/SmolLM2-135M-Instruct"
+_HUB_REVISION = "12fd25f77366fa6b3b4b768ec3050bf629380bac"
 _WEIGHTS = "model.safetensors"
 _HUB_FILES = ("config.json", "generation_config.json", "tokenizer.json", "tokenizer_config.json")
 _HUB_DIGEST = "5af571cbf074e6d21a03528d2330792e532ca608f24ac70a143f6b369968ab8c"
@@ -34,50 +39,54 @@ _HUB_DIGEST = "5af571cbf074e6d21a03528d2330792e532ca608f24ac70a143f6b369968ab8c"
 _logger = logging.getLogger(__name__)
 
 
-def smollm2_folder() -> Path:
-    """Return the folder of ``smollm2``.
+def awaits_smollm2() -> bool:
+    """Return whether ``smollm2`` is not here yet, and will be downloaded when it is loaded."""
+    return not _hub_folder().is_dir() and not is_offline()
+
+
+def smollm2_folder(*, weights: bool = True, download: bool = True) -> Path:
+    """Return the folder of ``smollm2``; without ``weights`` it may have only its other files.
 
     Raises:
-        WrongModelError: it was not fetched yet; the message has the command that does it.
+        WrongModelError: it is not here, and cannot or may not be downloaded.
     """
     if (folder := _hub_folder()).is_dir():
         return folder
+    if download and not is_offline():
+        return get_smollm2(weights=weights)
     raise WrongModelError(
         f"`{SMOLLM2}` is not on this machine (270 MB to fetch). "
         f"Get it: pz-agents models get {SMOLLM2}"
     )
 
 
-def get_smollm2() -> Path:
+def get_smollm2(*, weights: bool = True) -> Path:
     """Fetch ``smollm2`` unless it is here, compare its checksum, and return its folder.
 
     Raises:
         ModelError: the hub cannot be reached, or sent other weights.
     """
-    from huggingface_hub import hf_hub_download
-
-    if (folder := _hub_folder()).is_dir():
+    folder = _hub_folder() if weights else _hub_folder().with_suffix(".config")
+    if folder.is_dir():
         return folder
     folder.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        snapshot = download_model(HubModel(_HUB_ID, _HUB_REVISION), weights=weights)
+    except WrongModelError as error:
+        raise WrongModelError(
+            f"could not fetch {SMOLLM2} from the hub. A copy that you have is a model too: "
+            f"--model FOLDER or --model FILE.gguf. {error}"
+        ) from error
     with tempfile.TemporaryDirectory(dir=folder.parent) as scratch:
         fetched = Path(scratch, SMOLLM2)
-        try:
-            for name in (*_HUB_FILES, _WEIGHTS):
-                hf_hub_download(_HUB_ID, name, local_dir=fetched)
-        except Exception as error:  # the hub's client passes on errors of several libraries
-            reason = str(error).partition("\n")[0]
-            raise ModelError(
-                f"could not fetch {_HUB_ID} from the hub ({reason}). Run the command again with a "
-                "network, or name a mirror in HF_ENDPOINT. A copy that you have is a model too: "
-                "--model FOLDER or --model FILE.gguf"
-            ) from error
-        if sha256_file(fetched / _WEIGHTS) != _HUB_DIGEST:
-            raise ModelError(
-                f"{_HUB_ID} has other weights than expected; nothing was kept. To use them under "
-                f"their own name: hf download {_HUB_ID}"
-            )
-        shutil.rmtree(fetched / ".cache", ignore_errors=True)
-        _widen(fetched)
+        fetched.mkdir()
+        for name in _HUB_FILES:
+            shutil.copyfile(snapshot / name, fetched / name)
+        if weights:
+            if sha256_file(snapshot / _WEIGHTS) != _HUB_DIGEST:
+                raise ModelError(f"{snapshot} has other weights than those of {SMOLLM2}")
+            shutil.copyfile(snapshot / _WEIGHTS, fetched / _WEIGHTS)
+            _widen(fetched)
         _settle(fetched, dtype="float32", pz_template="brief")
         if not folder.is_dir():  # else another process was quicker
             os.replace(fetched, folder)

@@ -156,9 +156,11 @@ class Origin:
             kept[TOKENIZER_CONFIG_FILE] = _name_class(
                 kept.get(TOKENIZER_CONFIG_FILE, b"{}"), tokenizer_class
             )
-        for name, data in kept.items():
-            (folder / name).parent.mkdir(exist_ok=True)
-            (folder / name).write_bytes(data)
+        _write_files(folder, kept)
+
+    def save_without_weights(self, folder: Path) -> None:
+        """Write a whole model's configuration, tokenizer and other files."""
+        _write_files(folder, {**self._files, CONFIG_NAME: self._config})
 
     @property
     def _is_tied(self) -> bool:
@@ -224,6 +226,12 @@ class Origin:
         beside = file.with_suffix(".new")
         save_file(tensors, beside, {"format": "pt"})
         os.replace(beside, file)
+
+
+def _write_files(folder: Path, files: Mapping[str, bytes]) -> None:
+    for name, data in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(data)
 
 
 def _list_tensors(file: Path) -> Iterator[tuple[str, torch.dtype, Any]]:

@@ -125,7 +125,7 @@ def vllm_model(spec: str, *, device: str | None = None) -> LanguageModel:
         _logger.warning("vLLM is not installed; transformers serves %s instead", folder)
         return load_model(folder, device=device)
     path, arguments = model_folder(folder), split_arguments(folder)[1]
-    return VllmModel(path, settings, name=name_model(folder, path), template_arguments=arguments)
+    return VllmModel(path, settings, name=name_model(folder), template_arguments=arguments)
 
 
 class VllmModel(ConstrainingModel):

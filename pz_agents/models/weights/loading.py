@@ -53,10 +53,10 @@ def base_folder(folder: Path, *, weights: bool = True) -> Path:
 
     Args:
         folder: of an adapter or a whole model.
-        weights: False accepts a copy from the hub whose weights are not downloaded.
+        weights: False downloads no weights.
 
     Raises:
-        WrongModelError: the adapter names no model, or one that is not on this machine.
+        WrongModelError: the adapter names no model, or one that cannot be had.
     """
     if not is_adapter(folder):
         return folder

@@ -17,7 +17,6 @@ from safetensors import SafetensorError, safe_open
 from transformers import AutoConfig, AutoModelForCausalLM
 
 from pz_agents.errors import ModelError
-from pz_agents.models._specs import NAMED
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.files.folders import ADAPTER_CONFIG, bundled_name, is_adapter, read_config
 from pz_agents.models.network.architecture import FAILURES, vocabulary_of
@@ -46,10 +45,9 @@ def read_network(folder: Path, dtype: torch.dtype | None = None) -> Any:
         return _read_with_transformers(folder, dtype)
     require("peft", "pz-agents[train]")
     base = base_folder(folder)
-    # transformers would look on the hub for a base such as `smollm2`, or one that has moved.
+    # transformers would look on the hub for a base that has a name, or has moved.
     stored = read_config(folder / ADAPTER_CONFIG)["base_model_name_or_path"]
-    is_named = stored in NAMED or bundled_name(stored) is not None
-    if is_plain_lora(folder) and not is_named:
+    if is_plain_lora(folder) and Path(stored) == base and bundled_name(stored) is None:
         return _read_with_transformers(folder, dtype)
     return _add_with_peft(read_network(base, dtype), folder)
 

@@ -48,8 +48,7 @@ def advise_command(given: Mapping[str, Any], flags: Sequence[str] = ()) -> list[
         words += _spell_option(path, value)
     words += ["--preset", preset]
     if _needs_model({**values, "preset": preset}):
-        download = ["pz-agents", "models", "get", _FREE_TEXT_MODEL]
-        words = [*download, "&&", *words, "--model", _FREE_TEXT_MODEL]
+        words += ["--model", _FREE_TEXT_MODEL]
     return [*words, *flags]
 
 

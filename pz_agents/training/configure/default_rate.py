@@ -1,7 +1,7 @@
 """Default learning rates, by the model's size.
 
 The rate of the preset `sft` suits small models, and that of a large model's preset suits RL.
-A model's size is read from its folder or its name; nothing is downloaded or loaded.
+A model's size is read from its folder or its name; no weights are downloaded or loaded.
 """
 
 from __future__ import annotations

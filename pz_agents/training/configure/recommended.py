@@ -17,7 +17,7 @@ from pz_agents.algorithms import base_name, imitates
 from pz_agents.config import merge_settings
 from pz_agents.errors import ModelError
 from pz_agents.methods import METHODS
-from pz_agents.models import model_folder
+from pz_agents.models import check_model
 from pz_agents.models._specs import PRETRAINED, SPECIALISTS, TAUGHT_PRIORS
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.runtime._gpus import find_cards
@@ -265,11 +265,9 @@ def _choose_text_encoder() -> Source:
     """Return the local encoder that stands in for a served model's hidden states."""
     reason = "a served model gives no hidden states"
     try:
-        model_folder(_TEXT_ENCODER)
+        check_model(_TEXT_ENCODER)
     except ModelError:
-        return _explain(
-            f"{reason}. For a text encoder: hf download {_TEXT_ENCODER}", {"text_encoder": ""}
-        )
+        return _explain(f"{reason}, and {_TEXT_ENCODER} cannot be downloaded", {"text_encoder": ""})
     return _explain(reason, {"text_encoder": _TEXT_ENCODER})
 
 

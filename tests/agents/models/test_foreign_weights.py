@@ -317,7 +317,7 @@ def test_unknown_hub_id_also_names_the_api_form():
 
 
 def test_a_hub_copy_without_all_its_weights_is_not_the_model(tmp_path, monkeypatch):
-    monkeypatch.setattr("huggingface_hub.snapshot_download", lambda *_, **__: str(tmp_path))
+    monkeypatch.setattr("pz_agents.models.files.hub._snapshot_folder", lambda _: tmp_path)
     (tmp_path / "config.json").write_text("{}")
     assert model_folder("some/model", weights=False) == tmp_path
     index = json.dumps({"weight_map": {"a": "1.safetensors", "b": "2.safetensors"}})

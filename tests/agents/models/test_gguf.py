@@ -6,7 +6,7 @@ from safetensors.numpy import load_file
 
 from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models import GenerateRequest, load_model, model_folder, model_identity
-from pz_agents.models.files.gguf import get_smollm2
+from pz_agents.models.files.gguf import SMOLLM2_IDENTITY, get_smollm2
 
 
 def test_smollm2_says_how_to_get_it(monkeypatch, tmp_path):
@@ -27,7 +27,7 @@ def test_smollm2_comes_from_the_hub_and_answers(monkeypatch, tmp_path):
     question = model.render([{"role": "user", "content": "What is the capital of France?"}])
     (answer,) = model.generate([GenerateRequest(question, 16, seed=0, temperature=0.0)])
     assert "Paris" in answer.text
-    assert model_identity("smollm2") == model_identity(str(folder))
+    assert model_identity("smollm2") == model_identity(str(folder)) == SMOLLM2_IDENTITY
     # A step of RL, far below what bfloat16 can tell apart, survives saving.
     weight = model.network.model.norm.weight
     weight.data += 1e-5

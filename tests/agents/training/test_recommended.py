@@ -241,7 +241,7 @@ def test_advice_names_a_model_for_free_text(door):
         check_environment(door, build("planner", door, **given))
     refusals = unizero.explain_refusal(), str(planner.value)
     for advice in (suggest_command(grpo), Advice(grpo).next_run(), *refusals):
-        assert ": pz-agents models get smollm2 && pz-agents train" in advice
+        assert ": pz-agents train" in advice
         assert "model = smollm2 (given)" in follow(advice)
 
 

@@ -1,0 +1,168 @@
+"""Models of the hub are downloaded when they are first needed. The hub here is a mock."""
+
+import json
+import shutil
+import subprocess
+import sys
+import threading
+
+import network
+import pytest
+from huggingface_hub import constants
+from mock_hub import MockHub
+
+import pz_agents
+from pz_agents.errors import WrongModelError
+from pz_agents.learner.memory import Machine, plan_memory
+from pz_agents.models import fetch_model, load_model, model_folder, model_identity, tiny_folder
+from pz_agents.models.files import gguf
+from pz_agents.training.configure.loading import build_settings
+from pz_bench import runner
+from pz_bench.cell import CellSpec
+from pz_bench.runner.downloads import fetch_models
+
+NAME, WEIGHTS = "org/tiny", "model.safetensors"
+TINY = {path.name: path.read_bytes() for path in tiny_folder().iterdir()}
+UNUSED = ("README.md", "modeling.py", "pytorch_model.bin", "consolidated.safetensors")
+GAME = "pz/NumberLine-v0"
+
+
+@pytest.fixture
+def hub(tmp_path, monkeypatch):
+    with network.serving(MockHub()) as server:
+        server.publish(NAME, TINY | dict.fromkeys((*UNUSED, "onnx/config.json"), b"unused"))
+        for name in (*network.VARIABLES, "PZ_OFFLINE", "HF_HUB_OFFLINE"):
+            monkeypatch.delenv(name, raising=False)
+        monkeypatch.setenv("PZ_CACHE", str(tmp_path / "pz"))
+        monkeypatch.setenv("HF_ENDPOINT", server.url)
+        monkeypatch.setenv("HF_HUB_CACHE", str(tmp_path / "hub"))
+        template = constants.HUGGINGFACE_CO_URL_TEMPLATE.replace(constants.ENDPOINT, server.url)
+        monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
+        monkeypatch.setattr(constants, "ENDPOINT", server.url)
+        monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path / "hub"))
+        monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
+        monkeypatch.setattr("pz_agents.models.files.hub._failures", {})
+        yield server
+
+
+def test_first_use_downloads_only_what_is_loaded(hub, caplog):
+    assert load_model(NAME).name == NAME
+    assert sorted(hub.sent) == sorted(TINY)
+    assert f"Downloading {NAME} (1 MB)" in caplog.text
+    hub.requests.clear()
+    load_model(NAME)
+    assert not hub.requests
+
+
+def test_cut_download_fetches_the_rest_next_time(hub):
+    index = json.dumps({"weight_map": {"a": "1.safetensors", "b": "2.safetensors"}}).encode()
+    shards = {f"{WEIGHTS}.index.json": index, "1.safetensors": b"one", "2.safetensors": b"two"}
+    hub.publish(NAME, {name: TINY[name] for name in TINY.keys() - {WEIGHTS}} | shards)
+    hub.cut.add("2.safetensors")
+    with pytest.raises(WrongModelError, match=r"failed .* Run the command again"):
+        model_folder(NAME)
+    hub.cut.clear()
+    hub.sent.clear()
+    assert (model_folder(NAME) / "2.safetensors").read_bytes() == b"two"
+    assert hub.sent == ["2.safetensors"]
+
+
+@pytest.mark.parametrize(
+    ("name", "message"),
+    [
+        (NAME, "is gated. Ask for access"),
+        ("org/tinny", "Check the spelling"),
+        ("openai/gpt-4.1", "Write openai:gpt-4.1@URL"),
+        ("org/quantized", "Name one of its .gguf files"),
+        ("org/custom", "runs no code from the hub"),
+    ],
+)
+def test_failure_names_its_cause(hub, name, message):
+    hub.gated.add(NAME)
+    hub.publish("org/quantized", {"q4.gguf": b"weights"})
+    config = {"model_type": "custom", "auto_map": {"AutoConfig": "modeling.Config"}}
+    hub.publish("org/custom", TINY | {"config.json": json.dumps(config).encode()})
+    with pytest.raises(WrongModelError, match=message):
+        load_model(name)
+    hub.requests.clear()
+    with pytest.raises(WrongModelError, match=message):
+        model_folder(name, weights=False)
+    assert not hub.requests
+    assert WEIGHTS not in hub.sent
+
+
+@pytest.mark.parametrize("variable", ["PZ_OFFLINE", "HF_HUB_OFFLINE"])
+def test_offline_sends_no_request(hub, monkeypatch, variable):
+    monkeypatch.setenv(variable, "1")
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", variable == "HF_HUB_OFFLINE")
+    with pytest.raises(WrongModelError, match=f"Get it: hf download {NAME}$"):
+        load_model(NAME)
+    assert not hub.requests
+
+
+@pytest.mark.slow
+def test_two_commands_download_once(hub):
+    both = threading.Barrier(2, timeout=100)
+    hub.before_file = lambda *request: request == ("HEAD", WEIGHTS) and both.wait()
+    command = [sys.executable, "-c", f"import pz_agents.models as m; m.fetch_model({NAME!r})"]
+    processes = [subprocess.Popen(command) for _ in range(2)]
+    assert [process.wait() for process in processes] == [0, 0]
+    assert (model_folder(NAME) / WEIGHTS).read_bytes() == TINY[WEIGHTS]
+    assert hub.sent.count(WEIGHTS) == 1
+
+
+def test_adapter_brings_its_base(hub):
+    config = json.dumps({"base_model_name_or_path": NAME}).encode()
+    hub.publish("org/lora", {"adapter_config.json": config, "adapter_model.safetensors": b"w"})
+    fetch_model("supervised:vllm:org/lora?memory=0.5")
+    assert {WEIGHTS, "adapter_model.safetensors"} <= set(hub.sent)
+
+
+def test_snapshot_of_another_machine_is_fetched_by_revision(hub):
+    path = f"/elsewhere/hub/models--org--tiny/snapshots/{hub.heads[NAME]}"
+    hub.publish(NAME, TINY | {WEIGHTS: b"newer"})
+    assert (model_folder(path) / WEIGHTS).read_bytes() == TINY[WEIGHTS]
+
+
+def test_smollm2_is_planned_without_weights(hub, monkeypatch):
+    monkeypatch.setattr(gguf, "_HUB_REVISION", hub.publish(gguf._HUB_ID, TINY))
+    assert "brief" in (model_folder("smollm2", weights=False) / "config.json").read_text()
+    assert model_identity("smollm2") == gguf.SMOLLM2_IDENTITY
+    assert WEIGHTS not in hub.sent
+
+
+@pytest.mark.slow
+def test_cell_ids_survive_the_download(hub, tmp_path):
+    hub.publish("org/teacher", TINY)
+    teacher = {"options": {"teacher_model": "org/teacher"}}
+    specs = [
+        CellSpec(algorithm="zeroshot", env=GAME, model=NAME),
+        CellSpec(algorithm="distill", env=GAME, model="tiny", train=teacher),
+        CellSpec(algorithm="priorzero", env=GAME, train={"language": {"model": "org/tinny"}}),
+    ]
+    before = runner.plan(tmp_path, specs)
+    assert [job.state for job in before] == ["owed", "owed", "not_run"]
+    assert WEIGHTS not in hub.sent
+    hub.publish(NAME, TINY | {WEIGHTS: b"newer"})
+    assert list(fetch_models(specs, weights=True)) == ["org/tinny"]
+    assert hub.sent.count(WEIGHTS) == 2
+    assert [job.id for job in runner.plan(tmp_path, specs)] == [job.id for job in before]
+    assert (model_folder(NAME) / WEIGHTS).read_bytes() == TINY[WEIGHTS]
+
+
+@pytest.mark.slow
+def test_checkpoint_refers_to_frozen_model(hub, tmp_path):
+    run = tmp_path / "run"
+    given = {"algorithm": "priorzero", "env": GAME, "preset": "smoke", "steps": 1}
+    given |= {"language": {"model": NAME}, "wm_llm_ratio": 1.0}
+    assert plan_memory(build_settings(given, "test"), Machine()).policy_bytes == 0
+    pz_agents.train(out=run, **given)
+    assert not list(run.rglob(WEIGHTS))
+
+    shutil.rmtree(tmp_path / "hub")
+    hub.publish(NAME, TINY | {WEIGHTS: b"newer"})
+    model = load_model(str(run))
+    assert model.name == "run"
+    assert (model_folder(str(run)) / WEIGHTS).read_bytes() == TINY[WEIGHTS]
+    model.save(tmp_path / "whole")
+    assert model_folder(str(tmp_path / "whole")) == tmp_path / "whole"
