@@ -26,7 +26,7 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 os.environ.setdefault("RAY_worker_niceness", "0")
 _STARTUP = str(_REPOSITORY / "tests" / "support" / "startup")
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_STARTUP, os.environ.get("PYTHONPATH"))))
-os.environ["PZ_OFFLINE"] = "1"
+os.environ["PZ_OFFLINE"] = os.environ["HF_HUB_OFFLINE"] = "1"
 
 # A shell starts background jobs with Ctrl-C ignored, and children inherit that; tests that
 # interrupt a child need it to be as a terminal would have it.

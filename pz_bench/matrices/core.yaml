@@ -2,7 +2,7 @@
 # beside them where an episode is short. With the tiny model it shows that the machinery works: tiny
 # has learned nothing of these tasks. smollm2 is a real chat model as it comes from its makers: it
 # chats where a command is wanted, and solves nothing here. The matrix `laptop` trains it.
-# First: pz-agents models get smollm2. Or leave it out: --models tiny
+# It downloads smollm2 (270 MB). To leave that out: --models tiny
 name: core
 title: Every family, every player
 seeds: [0, 1, 2]

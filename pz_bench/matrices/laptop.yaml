@@ -1,5 +1,5 @@
 # A real chat model as it is, after imitating the expert, and after RL on top of that.
-# First: pz-agents models get smollm2. With `--models tiny` it checks the machinery.
+# It downloads smollm2 (270 MB). With `--models tiny` it checks the machinery.
 # On a CPU without instructions for bfloat16, add: --set train.precision=float32
 name: laptop
 title: A small chat model, imitation, then RL

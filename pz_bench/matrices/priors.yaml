@@ -1,5 +1,5 @@
 # A pretrained model guides the planner, and the planner teaches a language model.
-# First: pip install '.[twx]' && hf download HuggingFaceTB/SmolLM2-135M-Instruct
+# First: pip install '.[twx]'
 name: priors
 title: A pretrained model as the planner's prior
 question: Does a pretrained model help the planner, and can the planner teach a language model?

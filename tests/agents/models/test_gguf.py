@@ -15,9 +15,14 @@ def test_smollm2_says_how_to_get_it(monkeypatch, tmp_path):
         load_model("smollm2")
 
 
-@pytest.mark.network
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_smollm2_comes_from_the_hub_and_answers(monkeypatch, tmp_path):
+    try:
+        snapshot = model_folder("HuggingFaceTB/SmolLM2-135M-Instruct")
+    except WrongModelError:
+        pytest.skip("needs: pz-agents models get HuggingFaceTB/SmolLM2-135M-Instruct")
+    monkeypatch.setattr("pz_agents.models.files.gguf.download_model", lambda *_, **__: snapshot)
     monkeypatch.setenv("PZ_CACHE", str(tmp_path))
     folder = get_smollm2()
     assert get_smollm2() == folder
