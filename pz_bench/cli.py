@@ -553,6 +553,7 @@ def _publish(
         What is wrong, which is printed too, and the files that were written.
     """
     from pz_bench import report, store
+    from pz_bench.store.sharing import hold_suite
 
     problems = store.verify(runs)
     written: list[str] = []
@@ -560,8 +561,9 @@ def _publish(
         problems = report.differences(runs, names, out)
     elif not problems:
         for name in names:
-            board = report.load(runs, name)
-            files = [str(path) for path in report.write(board, out)]
+            with hold_suite(runs, name, read_only=True):
+                board = report.load(runs, name)
+                files = [str(path) for path in report.write(board, out)]
             warn(report.list_missing_letters(board))
             if show:
                 open_console().print(report.render_terminal(board, details=details))

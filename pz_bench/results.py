@@ -27,6 +27,7 @@ from pz_bench.commands.measuring import default_out, measure_selection
 from pz_bench.matrix.selection import read_options
 from pz_bench.report.content.names import choose_fullest, column_namer, label_rows
 from pz_bench.report.render import latex
+from pz_bench.store.sharing import hold_suite
 from pz_envs._terminal import printable
 from pz_envs.errors import ConfigError, DataError
 
@@ -209,8 +210,9 @@ def run(
             selection, store_folder, console, warn, workers=jobs, retry_failed=retry_failed,
             fresh=names(fresh), page=page,
         )  # fmt: skip
-        board = load(name, store_folder).board
-        files = report.write(board, folder)
+        with hold_suite(store_folder, name):
+            board = load(name, store_folder).board
+            files = report.write(board, folder)
     lines = (*notes.list_stale(cells), *notes.list_problems(store_folder, cells))
     problems = tuple(map(printable, lines))
     warn([*problems, *report.list_missing_letters(board)])

@@ -7,6 +7,7 @@ and a holder that dies, however it dies, is no obstacle.
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import hashlib
 import os
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
     import sqlite3
 
 _LOOK_SECONDS = 0.1
+_READER_SECONDS = 2.0
+"""How long a lock is waited for that is only shared, as it is during ``is_taken``."""
+_NO_LOCKS = (errno.ENOSYS, errno.ENOLCK, errno.ENOTSUP, errno.EOPNOTSUPP)
 
 
 def write_atomic(path: Path | str, data: bytes | str) -> None:
@@ -63,7 +67,7 @@ def locked(file: Path) -> Iterator[int]:
     """Wait for the lock ``file``, make it if needed, and hold it; gives its open descriptor."""
     descriptor = _open(file)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        _flock(file, descriptor, fcntl.LOCK_EX)
         yield descriptor
     finally:
         os.close(descriptor)
@@ -71,6 +75,31 @@ def locked(file: Path) -> Iterator[int]:
 
 class Locked(InfraError):
     """Another process holds the lock."""
+
+
+class NoLocksError(InfraError, OSError):
+    """A file system has no locks."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message)
+        self.strerror = message
+
+
+def _flock(file: Path, descriptor: int, operation: int) -> bool:
+    """Return whether the lock was taken; raises NoLocksError where there are none."""
+    try:
+        fcntl.flock(descriptor, operation)
+    except OSError as error:
+        # SMB answers EACCES for a lock that is held.
+        if operation & fcntl.LOCK_NB and error.errno in (errno.EAGAIN, errno.EACCES):
+            return False
+        if error.errno not in _NO_LOCKS:
+            raise
+        raise NoLocksError(
+            f"The file system of {file.parent} cannot lock files ({error.strerror}). Use a folder "
+            "on another one, or have it mounted with locks (Lustre: -o flock)"
+        ) from None
+    return True
 
 
 def take_lock(file: Path, what: Path, does: str, *, wait_seconds: float = 0.0) -> int:
@@ -87,22 +116,21 @@ def take_lock(file: Path, what: Path, does: str, *, wait_seconds: float = 0.0) -
 
     Raises:
         Locked: another process holds the lock.
+        NoLocksError: the file system has no locks.
     """
     descriptor = _open(file)
     give_up = time.monotonic() + wait_seconds
-    while True:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            break
-        except OSError as error:
-            if time.monotonic() < give_up:
-                time.sleep(_LOOK_SECONDS)
-                continue
-            holder = os.read(descriptor, 200).decode(errors="replace") or "an unknown process"
-            os.close(descriptor)
-            raise Locked(
-                f"{what} is open in {holder}; stop that one first, or use another place"
-            ) from error
+    try:
+        while not _flock(file, descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB):
+            if time.monotonic() >= give_up + (0.0 if is_taken(file) else _READER_SECONDS):
+                holder = os.read(descriptor, 200).decode(errors="replace") or "an unknown process"
+                raise Locked(
+                    f"{what} is open in {holder}; stop that one first, or use another place"
+                )
+            time.sleep(_LOOK_SECONDS)
+    except BaseException:
+        os.close(descriptor)
+        raise
     os.ftruncate(descriptor, 0)
     os.write(descriptor, f"process {os.getpid()} on {os.uname().nodename} {does}".encode())
     return descriptor
@@ -115,12 +143,11 @@ def is_taken(file: Path) -> bool:
     except FileNotFoundError:
         return False
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
+        return not _flock(file, descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except NoLocksError:
+        return False
     finally:
         os.close(descriptor)
-    return False
 
 
 def _open(file: Path) -> int:

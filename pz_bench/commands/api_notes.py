@@ -14,8 +14,8 @@ from pz_agents.training.spending import read_bill
 from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.matrix import Matrix
+from pz_bench.runner.allowance import api_models, bill_others
 from pz_bench.runner.job import Job
-from pz_bench.runner.metering import api_models, bill_others
 from pz_bench.store.spending import read_spending
 
 _STATED_LIMIT = re.compile(r"\b(\d{1,6}) (?:moves|turns|steps|guesses|attempts)\b")

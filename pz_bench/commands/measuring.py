@@ -19,10 +19,11 @@ from pz_bench.matrix import Matrix
 from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
 from pz_bench.matrix.suites import update_suite
+from pz_bench.runner.allowance import UNITS, Allowance
 from pz_bench.runner.job import Job
 from pz_bench.runner.limits import find_left, gate
-from pz_bench.runner.metering import UNITS, Allowance, open_allowance
 from pz_bench.runner.node import Node, find_node, fit_jobs
+from pz_bench.store.sharing import hold_suite
 from pz_envs._terminal import printable
 from pz_envs.platforms import count_cores
 
@@ -70,10 +71,8 @@ def measure_selection(
         warn(notes.list_reused_programs(cells))
         with _list_in_suite(runs, selection, cells, others):
             if owed:
-                with (
-                    _allow(runs, matrix, owed, counted, 0.0 if on_cpu else gpu_price) as allowance,
-                    status.show_run(console, runs) as view,
-                ):
+                allowance = _allow(runs, matrix, owed, counted, 0.0 if on_cpu else gpu_price)
+                with status.show_run(console, runs) as view:
                     runner.run_jobs(
                         runs,
                         owed,
@@ -98,10 +97,11 @@ def _list_in_suite(
     """List the cells in their suite. A renewed one that is not begun gets its old result back."""
 
     def write(jobs: Sequence[Job]) -> None:
-        update_suite(
-            runs, selection.matrix, jobs, others, by_hand=selection.by_hand,
-            reference=selection.reference, absent=notes.describe_absent(selection.matrix),
-        )  # fmt: skip
+        with hold_suite(runs, selection.matrix.name):
+            update_suite(
+                runs, selection.matrix, jobs, others, by_hand=selection.by_hand,
+                reference=selection.reference, absent=notes.describe_absent(selection.matrix),
+            )  # fmt: skip
 
     write(cells)
     try:
@@ -125,14 +125,14 @@ def _join_views(*views: runner.View) -> runner.View:
 
 def _allow(
     runs: Path, matrix: Matrix, owed: Sequence[Job], counted: Sequence[Job], gpu_price: float
-) -> contextlib.AbstractContextManager[Allowance | None]:
+) -> Allowance | None:
     """Return the allowance of a run; None without limits and prices, or if no cell asks an API."""
     limits = matrix.limits.model_dump(include=set(UNITS), exclude_none=True)
     may_ask = any(job.spec.trains or api_notes.uses_api(job) for job in owed)
     if not (may_ask and (limits or matrix.prices)):
-        return contextlib.nullcontext()
-    left = find_left(runs, counted, matrix.limits, matrix.prices, gpu_price)
-    return open_allowance(runs, limits, left, matrix.prices)
+        return None
+    left = find_left(runs, counted, matrix.limits, matrix.prices, gpu_price, with_bills=False)
+    return Allowance.of_jobs(runs, counted, limits, left, matrix.prices)
 
 
 def _describe_done(cells: Sequence[Job]) -> str:

@@ -25,7 +25,7 @@ from pz_bench.commands.measuring import measure_selection
 from pz_bench.commands.sides import find_side
 from pz_bench.commands.view import Shown, select
 from pz_bench.matrix.selection import read_options
-from pz_bench.runner.metering import api_models
+from pz_bench.runner.allowance import api_models
 from pz_bench.view.page import drop_repeats
 from pz_envs.errors import ConfigError
 

@@ -15,7 +15,7 @@ from pz_bench.matrix.changes import mark_cells, table_key
 from pz_bench.matrix.labels import Labels, tasks_of
 from pz_bench.protocol.schema import Reference
 from pz_bench.runner import Job
-from pz_bench.runner.metering import other_api_models
+from pz_bench.runner.allowance import other_api_models
 
 
 def find_suite(runs: Path, name: str) -> store.Suite | None:

@@ -5,6 +5,9 @@ at any moment costs at most the episode that was being written. A cell whose pro
 tried once more. Which cell starts next, and on which GPUs, is decided in ``node.py``. A training
 with a memory plan starts only if the disk has room for it.
 
+A cell's folder is changed only under a claim (``store/sharing.py``). A cell that another command
+has claimed is left to it, and looked at once more at the end.
+
 On a Ray cluster each cell has an actor with its own resources, which starts the same process in the
 cell's folder: locks, logs, progress and resumption are the same. Folder, data and cache must be
 where every node sees them. Ray keeps a cell waiting until a node has room for it. An actor that is
@@ -29,20 +32,22 @@ from typing import Protocol
 from pz_agents.learner.memory import Machine, size_text
 from pz_agents.runtime import LostError, Resources, Runtime
 from pz_bench import store
+from pz_bench.runner.allowance import Allowance, api_models, revoke_allowance
 from pz_bench.runner.cell_process import DONE, FAILED, LOCKED, TRAINED
 from pz_bench.runner.estimates import disk_use
 from pz_bench.runner.job import Job as Job
 from pz_bench.runner.job import State as State
 from pz_bench.runner.launcher import Launcher, visible_gpus
 from pz_bench.runner.launcher import start_cell as start_cell
-from pz_bench.runner.metering import Allowance, api_models, mark_fresh, revoke_allowance
+from pz_bench.runner.metering import mark_fresh
 from pz_bench.runner.node import Node, Schedule
 from pz_bench.runner.planning import first_owed as first_owed
 from pz_bench.runner.planning import is_stale as is_stale
-from pz_bench.runner.planning import list_ancestors
+from pz_bench.runner.planning import list_ancestors, read_seal
 from pz_bench.runner.planning import plan as plan
 from pz_bench.runner.planning import renew as renew
 from pz_bench.runner.planning import unavailable as unavailable
+from pz_bench.store.sharing import Ledger, claim_cell, hold_starts
 from pz_envs.files import Locked
 
 ATTEMPTS = 2
@@ -53,6 +58,7 @@ _SHORTEST_POLL_SECONDS = 0.01
 _LIMITS_SECONDS = 1.0
 _LOG_LINES = 15
 _LOST = -9
+_LOCKED_REASON = "another process is measuring it"
 _WAIT_SECONDS = 0.5
 _FOREVER = 1e9
 
@@ -74,7 +80,7 @@ View = Callable[[Board, Job | None], None]
 
 
 def _forget(runs: Path, job: Job) -> None:
-    """Delete what the store has of a job, with the cells that depend on what it has trained.
+    """Delete what the store has of a claimed job, with the cells that use its weights.
 
     Raises:
         Locked: another process measures one of them; nothing was deleted.
@@ -84,16 +90,16 @@ def _forget(runs: Path, job: Job) -> None:
         for folder in (store.cell_folders(runs) if job.spec.trains else ())
         if job.id in list_ancestors(store.read_cell(folder).identity)
     ]
-    folders.append(store.cell_folder(runs, job.id))
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as claims:
         for folder in folders:
-            held.enter_context(store.hold_cell(folder))
-        for folder in folders:
+            claims.enter_context(claim_cell(folder))
+        for folder in (*folders, store.cell_folder(runs, job.id)):
             _empty(folder)
+            Ledger(runs).add(folder.name)
 
 
 def _empty(folder: Path) -> None:
-    """Delete all in a cell's folder but its lock, which is still held."""
+    """Delete all in a cell's folder but its lock."""
     (folder / store.CELL).unlink(missing_ok=True)
     for path in folder.iterdir():
         if path.is_dir():
@@ -231,13 +237,15 @@ def run_jobs(
     """
     firsts: dict[str, Job] = {}  # copies of a user's file are one cell, which is measured once
     board = Board([job for job in jobs if firsts.setdefault(job.id, job) is job])
-    schedule = Schedule((job for job in board.jobs if job.state == "owed"), node or Node(Machine()))
+    node = node or Node(Machine())
+    schedule = Schedule((job for job in board.jobs if job.state == "owed"), node)
     launcher = Launcher(board.jobs)
     may_not, view = may_not or (lambda job: None), view or (lambda board, ended: None)
     pool = _Pool(runs, board, max(workers, 1), view, launch or launcher, may_not, schedule)
     pool.allowance = allowance
     try:
         pool.run()
+        pool.retry_locked(node)
     finally:
         pool.stop()
         launcher.end_idle()
@@ -253,6 +261,7 @@ class _Child:
     process: Process
     folder: Path
     job: Job
+    claim: contextlib.ExitStack
     ended_for: str | None = None
     """Why it was told to end before its job was done."""
     patience_ends: float = math.inf
@@ -295,6 +304,22 @@ class _Pool:
                 age = time.monotonic() - self.children[-1].job.began
                 time.sleep(min(max(age / 4, _SHORTEST_POLL_SECONDS), _POLL_SECONDS))
 
+    def retry_locked(self, node: Node) -> None:
+        """Try the cells again that other commands had: these may have finished them, or died."""
+        ids = {job.id for job in self.board.jobs if job.state == "locked" and not job.fresh}
+        jobs = [
+            job
+            for job in self.board.jobs
+            if job.id in ids or (ids and job.state == "owed" and ids & list_ancestors(job.parts))
+        ]
+        for job in jobs:
+            job.state, job.reason = "owed", None
+        self.schedule = Schedule(jobs, node)
+        self.run()
+        for job in self.board.jobs:
+            if job.state == "locked":
+                self.view(self.board, job)
+
     def stop(self) -> None:
         """End the children: first asked to save, then killed with whatever they started."""
         for child in self.children:
@@ -303,6 +328,7 @@ class _Pool:
             with contextlib.suppress(KeyboardInterrupt):
                 child.process.wait(max(child.patience_ends - time.monotonic(), 0.0))
             child.process.kill()
+            child.claim.close()
         self.children.clear()
 
     def _keep_limits(self) -> None:
@@ -329,7 +355,7 @@ class _Pool:
             if job.reason and any(child.job.trains for child in self.children):
                 later.append(job)  # a training gives room back when it ends
                 continue
-            job.reason = job.reason or self._lacks_policy(job) or self.may_not(job)
+            job.reason = job.reason or self._lacks_policy(job)
             if job.reason is None:
                 self._start(job)
             if job.state != "running":
@@ -365,14 +391,40 @@ class _Pool:
         return max(left, 0)
 
     def _start(self, job: Job) -> None:
+        """Start a job, unless another command has its cell or has ended it, or a limit forbids."""
         folder = store.cell_folder(self.runs, job.id)
-        if job.fresh and folder.exists():
+        with contextlib.ExitStack() as claim:
             try:
-                _forget(self.runs, job)
+                with hold_starts(self.runs), contextlib.ExitStack() as tentative:
+                    tentative.enter_context(claim_cell(folder))
+                    self._take_result(job, folder)
+                    if job.state == "owed":
+                        job.reason = self.may_not(job)
+                    if job.state == "owed" and job.reason is None:
+                        self._prepare(job, folder)
+                        claim.push(tentative.pop_all())
             except Locked:
-                job.state, job.reason = "locked", "another process is measuring it"
-                self.view(self.board, job)
-                return
+                job.state, job.reason = "locked", _LOCKED_REASON
+            if job.state == "running":
+                self.children.append(_Child(self.launch(folder, job), folder, job, claim.pop_all()))
+        if job.state in ("done", "failed"):
+            self.view(self.board, job)
+
+    def _take_result(self, job: Job, folder: Path) -> None:
+        """Give a job the result of another command that has ended its cell since planning."""
+        if job.seal is None or not (folder / store.CELL).exists():
+            return
+        cell = store.read_cell(folder)
+        if job.fresh and cell.created < self.started:
+            return
+        if read_seal(cell) not in ("", job.seal):
+            job.fresh = False
+            _end_job(job, cell)
+
+    def _prepare(self, job: Job, folder: Path) -> None:
+        """Make the folder of a claimed cell ready for its process."""
+        if job.fresh and folder.exists():
+            _forget(self.runs, job)
         if job.fresh:
             job.misplayed, job.changes = "", ()
         store.create_cell(self.runs, job.spec, job.parts)
@@ -381,11 +433,12 @@ class _Pool:
         job.fresh, job.stale, job.old_lists, job.outdated = False, False, False, ""
         if store.read_cell(folder).status != "partial":
             store.reopen_cell(folder)
+        job.seal = ""
+        Ledger(self.runs).add(job.id)
         revoke_allowance(folder)
         if self.allowance is not None and (job.spec.trains or api_models(job.spec)):
-            self.allowance.grant(folder, job.spec)
+            self.allowance.grant(folder)
         job.state, job.began, job.attempts = "running", time.monotonic(), job.attempts + 1
-        self.children.append(_Child(self.launch(folder, job), folder, job))
 
     def _look_at(self, child: _Child) -> None:
         code = child.process.poll()
@@ -394,13 +447,14 @@ class _Pool:
         if code is None:
             return
         self.children.remove(child)
-        child.process.kill()
-        child.job.trains = child.job.spec.trains and not store.has_trained(child.folder)
-        if child.ended_for is not None and code not in (DONE, FAILED):
-            child.job.state, child.job.reason = "owed", child.ended_for
-            self.view(self.board, child.job)
-        else:
-            self._settle(child.job, child.folder, code)
+        with child.claim:
+            child.process.kill()
+            child.job.trains = child.job.spec.trains and not store.has_trained(child.folder)
+            if child.ended_for is not None and code not in (DONE, FAILED):
+                child.job.state, child.job.reason = "owed", child.ended_for
+                self.view(self.board, child.job)
+            else:
+                self._settle(child.job, child.folder, code)
         self.schedule.release(child.job, again=child.job.state == "owed" and not child.ended_for)
 
     def _settle(self, job: Job, folder: Path, code: int) -> None:
@@ -409,10 +463,10 @@ class _Pool:
         # Python's own exit code for a process that could not even start is FAILED too.
         sealed = code in (DONE, FAILED) and cell.status != "partial"
         if code == LOCKED:
-            job.state, job.reason = "locked", "another process is measuring it"
-        elif sealed:
-            job.state = "done" if cell.status == "done" else "failed"
-            job.reason, job.seconds = cell.reason, max(job.seconds, cell.seconds)
+            job.state, job.reason = "locked", _LOCKED_REASON
+            return
+        if sealed:
+            _end_job(job, cell)
         elif code == TRAINED and store.has_trained(folder):
             job.state, job.attempts = "owed", 0
             return
@@ -427,8 +481,13 @@ class _Pool:
             # Tables show only the first line, and a traceback names its cause in the last.
             first = f"its process ended {_ending(code)}, twice, after: {tail[-1].strip()}"
             job.reason = "\n".join([first, f"{log} ends:", *tail])
-            store.finish_cell(folder, "failed", reason=job.reason)
+            _end_job(job, store.finish_cell(folder, "failed", reason=job.reason))
         self.view(self.board, job)
+
+
+def _end_job(job: Job, cell: store.CellResult) -> None:
+    job.state = "done" if cell.status == "done" else "failed"
+    job.reason, job.seconds, job.seal = cell.reason, max(job.seconds, cell.seconds), read_seal(cell)
 
 
 def _ending(code: int) -> str:

@@ -52,6 +52,7 @@ class Job:
     what its release got wrong in its game. ``rehearsal`` is what ``plan --rehearse`` found.
     ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
     ``other_versions`` say how the stored cell differs from one that would begin today.
+    ``seal`` is what planning got from ``read_seal``; it changes if another command ends the cell.
     """
 
     spec: CellSpec
@@ -80,6 +81,7 @@ class Job:
     changes: tuple[str, ...] = ()
     other_defaults: str = ""
     other_versions: str = ""
+    seal: str | None = field(default=None, compare=False)
 
     @property
     def title(self) -> str:

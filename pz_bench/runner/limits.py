@@ -4,13 +4,15 @@ A done cell costs what its files say: tokens at the model's price, or GPU hours.
 costs its estimate, or what it has spent if that is more. A cell is started only while all of that
 and its own estimate fit the limits of the matrix. Estimates can be too low, so running cells are
 stopped as soon as what was really spent reaches a limit; they keep their episodes and stay pending.
-Cells of API models also check the limits before every request: see ``metering.py``.
+Cells of API models also check the limits before every request: see ``allowance.py``.
+Cells that other commands measure in the same store count like the command's own.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,17 +21,18 @@ import pydantic
 from pz_agents.config import Settings
 from pz_agents.models.metering import Spending
 from pz_agents.models.prices import Price, price_of
-from pz_agents.training.spending import check_priced, read_bill
+from pz_agents.training.spending import check_priced
 from pz_bench import store
 from pz_bench.cell import CellSpec
+from pz_bench.runner.allowance import UNITS, api_models, describe_stop, sum_bills
 from pz_bench.runner.estimates import (
     USED_TURNS,
     Estimate,
     estimate,
 )
 from pz_bench.runner.job import Job, Need
-from pz_bench.runner.metering import UNITS, api_models, bill_others, describe_stop
 from pz_bench.runner.protocol_tokens import estimate_tokens
+from pz_bench.store.sharing import Ledger, read_claim_seconds
 from pz_bench.store.spending import read_spending
 from pz_envs.errors import ConfigError
 
@@ -92,35 +95,52 @@ def spent(
     A program's other models, and the API models of a training, count with their ``prices``.
     """
     folder = store.cell_folder(runs, job.id)
+    cost = _read_unbilled(folder, job, guess, price, gpu_price)
+    billed = sum_bills(folder, job.spec, price, prices)
+    return cost._replace(usd=cost.usd + billed["usd"], tokens=cost.tokens + billed["tokens"])
+
+
+def _read_unbilled(
+    folder: Path, job: Job, guess: Estimate, price: Price | None, gpu_price: float
+) -> Cost:
+    """Return the part of ``spent`` that no API has billed."""
     if not (folder / store.CELL).exists():
         return Cost()
     finished = store.read_totals(folder)
-    billed = read_spending(folder) or Spending(finished.prompt_tokens, finished.sampled_tokens)
+    counted = Spending(finished.prompt_tokens, finished.sampled_tokens)
+    if read_spending(folder):
+        counted = Spending()
     cell = store.read_cell(folder)
     running = job.seconds if job.state == "running" else 0.0
     is_recorded = cell.gpu_seconds is not None and job.need.gpus
     gpu_seconds = (cell.gpu_seconds or 0.0) if is_recorded else guess.gpus * cell.seconds
     gpu_hours = (gpu_seconds + guess.gpus * running) / 3600
-    usd = gpu_hours * gpu_price if price is None else price.usd(billed)
-    tokens = float(billed.prompt_tokens + billed.sampled_tokens)
-    for other, other_price in bill_others(folder, job.spec, prices):
-        usd += other_price.usd(other) if other_price else 0.0
-        tokens += other.prompt_tokens + other.sampled_tokens
-    training = read_bill(folder / store.TRAIN)
-    usd += training.usd(prices) or 0.0
-    tokens += training.total.prompt_tokens + training.total.sampled_tokens
+    usd = gpu_hours * gpu_price if price is None else price.usd(counted)
+    tokens = float(counted.prompt_tokens + counted.sampled_tokens)
     return Cost(usd, tokens, float(finished.turns), (cell.seconds + running) / 3600)
 
 
 def find_left(
-    runs: Path, jobs: Sequence[Job], limits: Limits, prices: Mapping[str, Price], gpu_price: float
+    runs: Path,
+    jobs: Sequence[Job],
+    limits: Limits,
+    prices: Mapping[str, Price],
+    gpu_price: float,
+    *,
+    with_bills: bool = True,
 ) -> dict[str, float]:
-    """Return the dollars and the tokens that ``jobs`` may still spend, where they are limited."""
-    kept = {job.id: job for job in jobs if not job.fresh}.values()
-    costs = [
-        spent(runs, job, estimate(job.spec), price_of(job.spec.model, prices), gpu_price, prices)
-        for job in kept
-    ]
+    """Return the dollars and the tokens that ``jobs`` may still spend, where they are limited.
+
+    Without ``with_bills``, what APIs have billed is not taken off.
+    """
+
+    def read_cost(job: Job) -> Cost:
+        guess, price = estimate(job.spec), price_of(job.spec.model, prices)
+        if with_bills:
+            return spent(runs, job, guess, price, gpu_price, prices)
+        return _read_unbilled(store.cell_folder(runs, job.id), job, guess, price, gpu_price)
+
+    costs = list(map(read_cost, {job.id: job for job in jobs if not job.fresh}.values()))
     return {
         unit: limit * _SLACK - math.fsum(getattr(cost, unit) for cost in costs)
         for unit in UNITS
@@ -139,7 +159,7 @@ def gate(
     """Return a function that says why a job of ``jobs`` may not be started, or go on, else None.
 
     It is asked before each start and, of jobs that run, now and then. The files of a job are read
-    again only while it runs.
+    again only while it runs, in this command or in another.
 
     Args:
         runs: the store.
@@ -156,7 +176,9 @@ def gate(
     wanted = {name: most for name, most in limits.model_dump().items() if most is not None}
     unpriced = _list_unpriced(jobs, prices) if "usd" in wanted else {}
     costs: dict[str, Cost] = {}  # by job; of those that run, what it will be if that is more
-    started: dict[str, Job] = {}
+    by_id = {job.id: job for job in jobs}
+    active = set(by_id)  # their cost may have changed since it was read
+    ledger = Ledger(runs)
 
     def cost(job: Job, *, estimated: bool) -> Cost:
         """Return what a job has taken; if ``estimated``, its estimate where that is more."""
@@ -172,13 +194,14 @@ def gate(
             return None
         if job.id in unpriced:
             return unpriced[job.id]
-        if not costs:
-            costs.update({other.id: cost(other, estimated=False) for other in jobs})
         running = job.state == "running"
-        for other in list(started.values()):
-            costs[other.id] = cost(other, estimated=other.state == "running" and not running)
-            if other.state not in ("running", "owed"):
-                del started[other.id]
+        by_id[job.id] = job
+        active.update(ledger.read_changed() & by_id.keys())
+        for name in list(active):
+            other = job if name == job.id else _as_claimed(runs, by_id[name])
+            costs[name] = cost(other, estimated=other.state == "running" and not running)
+            if other.state != "running":
+                active.remove(name)
         total = costs if running else {**costs, job.id: cost(job, estimated=True)}
         for unit, limit in wanted.items():
             amount = math.fsum(getattr(part, unit) for part in total.values())
@@ -190,10 +213,21 @@ def gate(
                     f"{limit:,.4g} {unit}; raise the limit to go on"
                 )
         if not running:
-            costs[job.id], started[job.id] = total[job.id], job
+            active.add(job.id)
         return None
 
     return may_not
+
+
+def _as_claimed(runs: Path, job: Job) -> Job:
+    """Return ``job``, or a running copy of it if another command measures its cell."""
+    folder = store.cell_folder(runs, job.id)
+    if job.state == "running" or (seconds := read_claim_seconds(folder)) is None:
+        return job
+    if store.peek_status(runs, job.id) != "partial":  # its files have all of its seconds
+        return job
+    trains = job.spec.trains and not store.has_trained(folder)
+    return replace(job, state="running", seconds=seconds, trains=trains)
 
 
 def _list_unpriced(jobs: Sequence[Job], prices: Mapping[str, Price]) -> dict[str, str]:

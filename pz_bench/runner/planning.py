@@ -63,8 +63,10 @@ def _job(runs: Path, lookup: Lookup, spec: CellSpec, retry_failed: bool) -> Job:
     job.other_defaults, job.other_versions = found.other_defaults, found.other_versions
     folder = store.cell_folder(runs, job.id)
     job.trains = spec.trains and not store.has_trained(folder)
+    job.seal = ""
     if (folder / store.CELL).exists():
         cell = store.read_cell(folder)
+        job.seal = read_seal(cell)
         if cell.status in {"done", "failed"}:
             job.state, job.reason = ("done" if cell.status == "done" else "failed"), cell.reason
             job.measured_seconds = cell.seconds if cell.status == "done" else 0.0
@@ -77,6 +79,11 @@ def _job(runs: Path, lookup: Lookup, spec: CellSpec, retry_failed: bool) -> Job:
                 job.state, job.reason = "owed", None
                 job.changed = "--retry-failed plays the failed episodes again"
     return job
+
+
+def read_seal(cell: store.CellResult) -> str:
+    """Return a text that differs each time that a cell ends; empty while it is pending."""
+    return "" if cell.status == "partial" else f"{cell.status} {cell.sha256} {cell.seconds}"
 
 
 def _note_changes(job: Job, folder: Path, cell: store.CellResult) -> None:

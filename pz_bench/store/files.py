@@ -32,7 +32,7 @@ def cell_folder(runs: Path, identifier: str) -> Path:
 
 def cell_folders(runs: Path) -> list[Path]:
     """Return the folder of every cell in the store, in order of id."""
-    return sorted(path.parent for path in runs.glob(f"*/{CELL}"))
+    return sorted(path.parent for path in runs.glob(f"[!.]*/{CELL}"))  # `merge` hides its copies
 
 
 def policy_folder(folder: Path, *, best: bool = False) -> Path:

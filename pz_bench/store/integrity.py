@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
+import os
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -20,6 +21,7 @@ from pz_bench.store.files import (
     cell_folders,
     parse_versioned,
 )
+from pz_bench.store.sharing import read_claim_seconds
 from pz_bench.store.suites import (
     read_suite,
     suite_names,
@@ -34,7 +36,7 @@ _VERSION_IN_FILE = re.compile(rf'"{FORMAT_KEY}":\s*(\d+)'.encode())
 def verify(runs: Path) -> list[str]:
     """Return what is wrong with the store's files, each problem naming its file."""
     checks: list[Callable[[], object]] = [
-        *(functools.partial(verify_cell, folder) for folder in cell_folders(runs)),
+        *(functools.partial(_verify_unless_claimed, folder) for folder in cell_folders(runs)),
         *(functools.partial(read_suite, runs, name) for name in suite_names(runs)),
     ]
     problems = []
@@ -44,6 +46,15 @@ def verify(runs: Path) -> list[str]:
         except DataError as error:
             problems.append(str(error))
     return problems
+
+
+def _verify_unless_claimed(folder: Path) -> None:
+    """Verify a cell, which another command may reopen or delete between two reads."""
+    try:
+        verify_cell(folder)
+    except DataError:
+        if read_claim_seconds(folder) is None and os.path.lexists(folder / CELL):
+            verify_cell(folder)
 
 
 def verify_cell(folder: Path) -> CellResult:

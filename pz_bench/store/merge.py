@@ -16,12 +16,14 @@ import os
 import shutil
 import tempfile
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from pz_bench import store
 from pz_bench.store.pack import unpack
+from pz_bench.store.sharing import Ledger, claim_cell, hold_suite, read_claim_seconds
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import sha256_file, write_atomic
 
@@ -74,36 +76,48 @@ def _merge_folder(runs: Path, other: Path, name: Path) -> Merged:
         outcome = _merge_cell(source, store.cell_folder(runs, source.name))
         outcomes.setdefault(outcome, []).append(source.name)
     for suite in store.suite_names(other):
-        known = suite in store.suite_names(runs)
-        old = store.read_suite(runs, suite) if known else None
-        store.write_suite(runs, _unite_suites(old, store.read_suite(other, suite)))
+        with hold_suite(runs, suite):
+            known = suite in store.suite_names(runs)
+            old = store.read_suite(runs, suite) if known else None
+            store.write_suite(runs, _unite_suites(old, store.read_suite(other, suite)))
     return Merged(**{outcome: tuple(names) for outcome, names in outcomes.items()})
 
 
 def _merge_cell(source: Path, target: Path) -> str:
     """Copy a cell if it is fuller than ours; returns the field of ``Merged`` that it belongs to."""
+    outcome, copy = _compare_cells(source, target)
+    if copy is None:
+        return outcome
+    with claim_cell(target):
+        outcome, copy = _compare_cells(source, target)  # a run may have finished it meanwhile
+        if copy is not None:
+            copy()
+            Ledger(target.parent).add(target.name)
+    return outcome
+
+
+def _compare_cells(source: Path, target: Path) -> tuple[str, Callable[[], None] | None]:
+    """Return a cell's field of ``Merged``, and the copy to make, if any."""
     if not (target / store.CELL).exists():
-        _copy(source, target)
-        return "copied"
+        return "copied", partial(_copy, source, target)
     theirs, ours = store.read_result(source), store.read_result(target)
     their_episodes = {episode.episode: episode for episode in theirs.episodes}
     pairs = [(e, their_episodes[e.episode]) for e in ours.episodes if e.episode in their_episodes]
     if theirs.status == ours.status == "done":
         if len(ours.episodes) != len(theirs.episodes) or not all(_agree(*p) for p in pairs):
-            return "conflicts"
+            return "conflicts", None
         if not any(our.scores_only and not their.scores_only for our, their in pairs):
-            return "equal"
+            return "equal", None
     elif _fullness(theirs) <= _fullness(ours):
-        return "equal"
+        return "equal", None
     only_here = [(our, their) for our, their in pairs if their.scores_only and not our.scores_only]
     if not all(_agree(our, their) or our.status == "failed" for our, their in only_here):
-        return "conflicts"
+        return "conflicts", None
     transcripts = [our for our, their in only_here if _agree(our, their)]
     # A packed cell has no weights. Ours stay unless they played otherwise.
     keeps_weights = store.has_trained(target) and not store.has_trained(source)
-    with store.hold_cell(target):
-        _copy(source, target, transcripts, keeps_weights and all(_agree(*p) for p in pairs))
-    return "replaced"
+    keeps_files = keeps_weights and all(_agree(*p) for p in pairs)
+    return "replaced", partial(_copy, source, target, transcripts, keeps_files)
 
 
 def _agree(ours: store.EpisodeRecord, theirs: store.EpisodeRecord) -> bool:
@@ -145,7 +159,7 @@ def _copy(
     Raises:
         DataError: a process is writing the source.
     """
-    if store.is_held(source):
+    if store.is_held(source) or read_claim_seconds(source) is not None:
         raise DataError(f"{source} is being written; merge again when its run has ended")
     mark = uuid.uuid4().hex[:8]
     fresh = target.with_name(f".{target.name}.{mark}.new")

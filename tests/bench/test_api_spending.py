@@ -47,7 +47,7 @@ def test_a_stopped_run_reports_the_servers_dollars_and_resumes_without_paying_ag
     assert len({json.dumps(body, sort_keys=True) for body in server.seen}) == asked
     assert f"${asked * EACH:.4f}" in said
     assert re.search("10 moves.*max_turns=4", said)
-    assert not [*Path("runs").glob(".ledger*"), *Path("runs").glob("*/replies.jsonl")]
+    assert not [*Path("runs").glob("*/replies.jsonl")]
 
     steps = [s for cell in store.load(Path("runs")) for e in cell.episodes for s in e.steps]
     prices = [request["usd"] for request in requests_in(step["notes"] for step in steps)]
