@@ -29,14 +29,15 @@ rpm_packages() {
   case $1 in python) echo python3.11 ;; compiler) echo gcc gcc-c++ make ;; java) echo java-latest-openjdk-headless ;; esac
 }
 
-# Prints the first Python that is new enough and has venv. The system's 3.11 comes first if it has
-# headers: it is an optimized build, and pyenv's is not. For another one, make .venv beforehand.
+# Prints the first Python that has venv, and wheels of the pinned versions. The system's 3.11 comes
+# first if it has headers: it is an optimized build, and pyenv's is not. For another one, make .venv
+# beforehand.
 find_python() {
   local first='' name
   if [ "$system" = Linux ] && [ -f /usr/include/python3.11/Python.h ]; then first=/usr/bin/python3.11; fi
   for name in .venv/bin/python $first python3.11 python3.12 python3.13 python3 python3.14 python \
     /opt/homebrew/bin/python3 /usr/local/bin/python3; do
-    if "$name" -c 'import sys, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+    if "$name" -c 'import sys, ensurepip; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null; then
       echo "$name"
       return
     fi
@@ -62,7 +63,7 @@ if [ -n "$packages" ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; th
     say "apt-get failed"
 fi
 python=$(find_python) || {
-  say "pz needs Python 3.11 or newer with venv; python3 is: $(python3 --version 2>&1 || true)"
+  say "pz needs Python 3.11 to 3.14 with venv; python3 is: $(python3 --version 2>&1 || true)"
   say "get it: $(advice python), or see https://www.python.org/downloads/"
   exit 1
 }
@@ -70,6 +71,11 @@ has compiler || say "no C compiler, which Jericho and TextWorld need. Get it: $(
 has java || say "no Java, which ScienceWorld and TextWorldExpress need. Get it: $(advice java)"
 
 [ "$python" = .venv/bin/python ] || {
+  # venv would keep the interpreter that is there.
+  if .venv/bin/python -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; then
+    say "pz needs Python 3.11 to 3.14, and .venv has a later one. Delete it: make clean"
+    exit 1
+  fi
   say "creating .venv with $("$python" --version)"
   "$python" -m venv .venv
 }

@@ -4,6 +4,10 @@ on:
   push:
     branches: [main]
   pull_request:
+  # New versions and moved downloads break pz without a commit.
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -11,7 +15,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
@@ -22,3 +26,62 @@ jobs:
           distribution: temurin
           java-version: "17"
       - run: .ci/run
+
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: "17"
+      - run: python -m venv .venv
+      - run: make bench
+      - run: make test-fast
+
+  versions:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {versions: lowest, python: "3.11"}
+          - {versions: newest, python: "3.14"}
+    env:
+      TORCH_INDEX: https://download.pytorch.org/whl/cpu
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: bash tools/test-versions.sh ${{ matrix.versions }}
+
+  downloads:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: "17"
+      - run: make install && echo "$PWD/.venv/bin" >> "$GITHUB_PATH"
+      - run: for name in jericho alfworld webshop math; do pz-envs data get "$name"; done
+      - run: pz-bench plan --matrix grid
+      - name: Play the downloaded games
+        run: >-
+          pz-bench run --agent random --episodes 2
+          --env pz/Detective-v0 --env pz/ALFWorld-v0 --env pz/WebShop-v0 --env pz/GSM8K-v0
+      - name: Play with a model of the hub
+        run: >-
+          pz-bench run --agent zeroshot --model HuggingFaceTB/SmolLM2-135M-Instruct
+          --env pz/NumberLine-v0 --episodes 1

@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -56,3 +57,17 @@ def test_a_missing_engine_is_an_error_where_all_are_demanded(install):
     done = install("all", PZ_ALL_ENGINES="1")
     assert done.returncode == 1
     assert "installing pz-envs" in done.stdout
+
+
+@pytest.mark.parametrize("program", ["bin/python3.13", ".venv/bin/python"])
+def test_python_without_pinned_wheels_is_refused(install, tmp_path, program):
+    python = tmp_path / program
+    python.parent.mkdir(parents=True, exist_ok=True)
+    code = "import sys, ensurepip; sys.version_info = (3, 15, 0); $2"
+    python.write_text(f'#!/bin/sh\nexec "{sys.executable}" -c "{code}"\n')
+    python.chmod(0o755)
+    script = tmp_path / "tools" / "install.sh"  # the machine's own Pythons are not to be found
+    script.write_text(script.read_text().replace("/bin/python3", "/bin/absent"))
+    done = install("bench")
+    assert done.returncode == 1
+    assert "pz needs Python 3.11 to 3.14" in done.stdout
