@@ -195,6 +195,7 @@ class LearnTrainer(Trainer):
         env_steps = self._state.env_steps + sum(len(episode.steps) for episode in whole)
         metrics = _measure(self._played) | {"episodes": episodes, "env_steps": env_steps}
         metrics["reward_std"] = float(np.std([episode.reward for episode in whole]))
+        metrics["sampled_tokens"] = sum(episode.sampled_tokens for episode in self._played)
         if is_checked := step in self._checked_steps:
             self._check_sharing()
         with (

@@ -41,7 +41,13 @@ from pz_agents.planner.settings import PlannerSettings
 from pz_agents.planner.trainer import PlannerTrainer
 from pz_agents.priorzero.learned_prior import LearnedPrior
 from pz_agents.priorzero.model_files import copy_policy, trained_model
-from pz_agents.priorzero.prior import AUTO, LanguagePrior, LanguageSettings, make_prior
+from pz_agents.priorzero.prior import (
+    AUTO,
+    LanguagePrior,
+    LanguageSettings,
+    get_sampled_tokens,
+    make_prior,
+)
 from pz_agents.priorzero.prior_weights import PriorWeights, discounted_returns
 from pz_agents.priorzero.short_look import choose_kind
 from pz_agents.priorzero.teaching import Teacher, TeachingSettings, load_own_prior
@@ -254,6 +260,7 @@ class GuidedPlannerTrainer(PlannerTrainer):
 
     settings: GuidedPlannerSettings
     _collecting: list[GuidedPlannerActor]  # type: ignore[assignment]
+    _collected_tokens = 0
 
     def __init__(self, settings: GuidedPlannerSettings, folder: Path, resumed: Path | None) -> None:
         state = read_json(resumed / "policy" / _WEIGHTS) if resumed else None
@@ -288,7 +295,9 @@ class GuidedPlannerTrainer(PlannerTrainer):
         self.prior.clear_caches()
         for actor in self._collecting:
             actor.returns.clear()
+        tokens_before = get_sampled_tokens(self.prior)
         super().collect(step)
+        self._collected_tokens = get_sampled_tokens(self.prior) - tokens_before
 
     def has_converged(self) -> bool:
         """Return whether the planner has converged, and has no language model to teach."""
@@ -317,7 +326,7 @@ class GuidedPlannerTrainer(PlannerTrainer):
         self.weights.observe([row for actor in self._collecting for row in actor.returns])
         new = [play.episode for actor in self._collecting for play in actor.finished]
         random = generator(self.settings.seed, "prior", step)
-        metrics: dict[str, float] = {}
+        metrics = {"sampled_tokens": float(self._collected_tokens)}
         if new and isinstance(self.prior, LearnedPrior):
             # First, so that the policy head learns only what the prior leaves open.
             view = self.policy.view._replace(common=find_common_sentences([*self.episodes, *new]))

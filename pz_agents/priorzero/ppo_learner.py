@@ -119,6 +119,7 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
             Means over the rollouts, to be logged, and what was done so far.
         """
         rows = []
+        tokens_before = self._trials.sampled_tokens
         for number, (states, visits) in enumerate(examples):
             if number:
                 self.publish()
@@ -136,6 +137,7 @@ class PpoPriorTrainer(UpdatedPriorTrainer):
             "rollouts": self.rollouts,
             "updates": self._learner.updates,
             "tried_turns": self._trials.turns,
+            "sampled_tokens": self._trials.sampled_tokens - tokens_before,
             "unfit_states": self._unfit,
         }
         if self._critic:

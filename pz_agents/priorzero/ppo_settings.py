@@ -53,7 +53,7 @@ class PpoSettings(CriticSettings, PolicySettings, GuidedSettings):
     """A sequence classifier with one label, whose score is added to a reply's reward."""
 
     sft_weight: float = pydantic.Field(default=0.0, ge=0, allow_inf_nan=False)
-    """Weight of the cross-entropy between the search's visits and the prior, in the same update."""
+    """Weight of the cross-entropy between the policy's target and the prior, in the same update."""
 
     @property
     def turns_per_update(self) -> int:

@@ -113,6 +113,11 @@ class Proposals(NamedTuple):
     reply: str
 
 
+def get_sampled_tokens(prior: object) -> int:
+    """Return how many tokens a prior has sampled; 0 for one that cannot write."""
+    return prior.sampled_tokens if isinstance(prior, LanguagePrior) else 0
+
+
 class LanguagePrior:
     """Scores every command behind one shared prefix (PriorZero, arXiv 2605.12289, 2026).
 
@@ -122,6 +127,9 @@ class LanguagePrior:
 
     _batch_scorer: Callable[..., list[list[LogProbs]]] | None = None
     """Scores in place of the model while ``hidden_prior.py`` wants the states of the same pass."""
+
+    sampled_tokens = 0
+    """Tokens of all its proposals, thoughts and ranked lists so far. Scoring samples none."""
 
     def __init__(self, model: LanguageModel, settings: LanguageSettings) -> None:
         use_old_judge(self)
@@ -348,8 +356,14 @@ class LanguagePrior:
         """Return the reply to each request, or None where it failed."""
         if self._served_model:
             futures = self._served_model.submit(requests, checks)
-            return [self._catch(future.result) for future in futures]
-        return self._catch(self.model.generate, requests) or [None] * len(requests)
+            replies = [self._catch(future.result) for future in futures]
+        else:
+            replies = list(self._catch(self.model.generate, requests) or [None] * len(requests))
+        for reply in filter(None, replies):
+            self.sampled_tokens += (
+                reply.usage.sampled_tokens if reply.usage else len(reply.token_ids)
+            )
+        return replies
 
     def _catch(
         self, call: Callable[..., _Result], *arguments: Any, warns: bool = True

@@ -28,7 +28,7 @@ from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.metering import Answered
 from pz_agents.models.openai import OpenAIModel, parse_spec
 from pz_agents.models.openai.connection import OutOfTokensError
-from pz_agents.models.protocol import Completion, GenerateRequest
+from pz_agents.models.protocol import Completion, GenerateRequest, Usage
 from pz_agents.models.reply_log import TRANSPORT_OPTIONS, read_fresh_since
 from pz_agents.types import Ids, LogProbs
 from pz_envs.datasets import cache_dir
@@ -161,9 +161,11 @@ class ServedModel:
         if (kept := self._recall(key, is_useful) or self._recall(limited, is_useful)) is None:
             [reply] = self._model.generate([request])
             kept = {"ids": reply.token_ids.tolist(), "text": reply.text, "finish": reply.finish}
+            kept["usage"] = reply.usage
             self._keep(key if reply.text and reply.finish != "length" else limited, kept)
         ids, log_probs = np.array(kept["ids"], np.int32), np.empty(0, np.float32)
-        return Completion(ids, log_probs, kept["text"], kept["finish"], self._model.version)
+        usage = Usage(*kept["usage"]) if kept.get("usage") else None
+        return Completion(ids, log_probs, kept["text"], kept["finish"], self._model.version, usage)
 
     def _score(self, key: str, prefix: Ids, candidate: Ids) -> LogProbs:
         def ask() -> Answered:

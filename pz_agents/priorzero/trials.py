@@ -139,6 +139,7 @@ class Trials:
     Attributes:
         prior: writes the states' prompts and reads the replies.
         turns: played so far in tries, not counting the way back to their states.
+        sampled_tokens: of the replies in these tries.
     """
 
     def __init__(self, settings: TrialSettings, model: LanguageModel) -> None:
@@ -146,6 +147,7 @@ class Trials:
         self.prior = make_answer_prior(model, settings)
         self._envs: dict[str, TextEnv] = {}
         self.turns = 0
+        self.sampled_tokens = 0
 
     def play(self, states: Sequence[State]) -> list[Trajectory]:
         """Return an episode of one turn for each seed of each state, in order.
@@ -159,7 +161,7 @@ class Trials:
             for state in states
             for seed in state.seeds
         ]
-        replies = iter(self._model.generate(requests))
+        replies = iter(self._generate(requests))
         played: list[Trajectory] = []
         for state in states:
             played += self._try_replies(state, [next(replies) for _ in state.seeds])
@@ -169,6 +171,11 @@ class Trials:
         """Close the environments."""
         while self._envs:
             self._envs.popitem()[1].close()
+
+    def _generate(self, requests: Sequence[GenerateRequest]) -> Sequence[Completion]:
+        replies = self._model.generate(requests)
+        self.sampled_tokens += sum(len(reply.token_ids) for reply in replies)
+        return replies
 
     def _request(
         self, prompt: Ids, seed: int, temperature: float, choices: Choices
@@ -281,7 +288,7 @@ class Trials:
         """Return the command of the model's greedy reply; empty if that has none."""
         choices = self.prior.choices(self.prior.replies(moment))
         request = self._request(self.prior.prompt(moment)[1], 0, 0.0, choices)
-        [reply] = self._model.generate([replace(request, goes_on=True)])
+        [reply] = self._generate([replace(request, goes_on=True)])
         return self.prior.read(self._model.decode(reply.token_ids), moment.commands).command or ""
 
 

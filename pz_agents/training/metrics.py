@@ -202,7 +202,7 @@ def step_line(metrics: Mapping[str, float], *, imitates: bool = False) -> str:
             if name.startswith("eval_") or name.rpartition("/")[2] not in _OF_THE_EXPERT
         }
     shown = {**metrics, "cut": share_of_cut_replies(metrics)}
-    if "sampled_tokens" in metrics:
+    if metrics.get("sampled_tokens"):
         shown["speed"] = metrics["sampled_tokens"] / max(metrics["seconds"], 1e-9)
     line = _CRITIC_LINE if "value_loss" in metrics else _LINE
     if "env_reward" in metrics:

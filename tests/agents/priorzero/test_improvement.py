@@ -180,6 +180,25 @@ def test_ppo_pays_the_return_and_counts_its_tries(tmp_path, monkeypatch):
         metrics = take_steps(trainer)
     assert metrics["train/llm_score_gain"] < 0.5 < metrics["train/llm_reward_mean"] < 1
     assert metrics["train/llm_tried_turns"] > 2 * settings.groups_per_step
+    assert metrics["sampled_tokens"] == metrics["train/llm_sampled_tokens"] > 0
+
+
+@pytest.mark.slow
+def test_sampled_tokens_count_proposals_but_no_evaluation(tmp_path, monkeypatch):
+    settings = recommended(env=COUNTDOWN, steps=2, episodes_per_step=2, wm_llm_ratio=1)
+    with start(settings, tmp_path) as trainer:
+        take_steps(trainer, last=1)
+        trainer.play_held_out([0])
+        generate, replies = trainer.prior.model.generate, []
+
+        def record(requests):
+            replies.extend(batch := generate(requests))
+            return batch
+
+        monkeypatch.setattr(trainer.prior.model, "generate", record)
+        metrics = take_steps(trainer, first=2)
+    assert len(replies) == 2 * 9
+    assert metrics["sampled_tokens"] == sum(len(reply.token_ids) for reply in replies)
 
 
 def test_cut_samples_are_named_and_make_no_list(tmp_path, caplog):
