@@ -28,6 +28,13 @@ class TableLayout(Settings):
     """Make the page one of Jericho games, in points and with published scores, even if the matrix
     has more than nine."""
 
+    column_notes: Mapping[str, str] = {}
+    """Notes that stand under their columns, by heading or glob. A stand-in has another heading than
+    its benchmark, and does not get that note."""
+
+    training: bool = False
+    """Show the episodes and the sampled tokens of training beside each score on the pages."""
+
 
 class PublishedRow(Settings):
     """Figures of others, shown under the measured rows and never ranked."""

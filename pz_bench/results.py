@@ -60,7 +60,7 @@ class Results:
 
         ``value``, ``low`` and ``high`` are the score and its interval.
         """
-        headings = {column.name: column.short for column in self.board.environments}
+        headings = self.board.column_keys
         return _frame(
             {"row": row.label, "column": headings[score.environment]}
             | {"algorithm": row.algorithm, "model": row.model, **asdict(score)}
@@ -110,7 +110,7 @@ class Results:
     def _read_episodes(self) -> Iterator[tuple[dict[str, Any], store.EpisodeRecord]]:
         """Yield each episode of the table with the columns that say whose it is."""
         cells = choose_fullest(store.load_suite(self.runs, self.board.suite))[0]
-        headings = {column.name: column.short for column in self.board.environments}
+        headings = self.board.column_keys
         rows, column_of = dict(label_rows(cells)), column_namer(cells)
         for row in self.board.rows:
             for cell in rows[row.label]:

@@ -52,6 +52,7 @@ class Cell:
     """One cell: what is shown, what it sorts by, what a pointer over it explains.
 
     ``note`` is a few words below the text. ``link`` is where a click on it leads in a web page.
+    ``training`` is a further line on pages, with what the score's training took.
     """
 
     text: str
@@ -62,16 +63,21 @@ class Cell:
     note: str = ""
     link: str = ""
     bar: Bar | None = None
+    training: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """A column's head; ``link`` is the name of its definition, and ``note`` has its unit."""
+    """A column's head; ``link`` is the name of its definition, and ``note`` has its unit.
+
+    On a page, ``footer`` stands under the column.
+    """
 
     text: str
     title: str = ""
     link: str = ""
     note: str = ""
+    footer: str = ""
 
 
 @dataclass(frozen=True, slots=True)

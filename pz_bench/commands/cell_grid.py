@@ -18,7 +18,7 @@ _GAP = 2
 def draw_grid(
     jobs: Sequence[Job], styles: Mapping[str, str], width: int, height: int
 ) -> list[Text]:
-    """Return a line for each player, with how many of its cells are done in each environment.
+    """Return a line for each label or player, with its finished cells in each environment.
 
     Where the environments do not fit into ``width``, their families are the columns. The result
     is empty if that does not fit either. ``styles`` are those of the cells' states.
@@ -37,7 +37,7 @@ def _draw(
     states: defaultdict[str, defaultdict[str, Counter[str]]]
     states = defaultdict(lambda: defaultdict(Counter))
     for job in jobs:
-        states[job.spec._shown_player][column_of[job.spec.env]][job.state] += 1
+        states[job.row_label or job.spec._shown_player][column_of[job.spec.env]][job.state] += 1
     columns = list(dict.fromkeys(column_of.values()))
     table = [[Text(printable(name), "dim") for name in ("", *columns)]]
     for player, counts in states.items():

@@ -97,7 +97,7 @@ def _columns(
     chosen = exact or [
         name
         for name, column in columns.items()
-        if fnmatch.filter((headings[name], column[0].spec.env), env or "")
+        if fnmatch.filter((headings[name], column[0].column_label, column[0].spec.env), env or "")
     ]
     if not chosen:
         raise ConfigError(f"--env {env}: `{label}` played {'; '.join(sorted(headings.values()))}")

@@ -33,6 +33,7 @@ from pz_bench.matrix import (
 from pz_bench.matrix.additions import add_cells
 from pz_bench.matrix.changes import explain_changes
 from pz_bench.matrix.expansion import _expand, _needed_environments, has_models
+from pz_bench.matrix.labels import Labels
 from pz_bench.matrix.loading import Overrides, spell_overrides
 from pz_bench.matrix.names import match_environments
 from pz_bench.matrix.suites import find_suite
@@ -119,8 +120,10 @@ class Selection:
     ) -> list[runner.Job]:
         """Compare cells with the store, and note why any finished cell is measured again."""
         describe_splits([spec for spec in specs if spec.env == QUESTIONS_ENV])  # checks every row
-        label_cells(self.matrix)  # checks the labels
+        labels = label_cells(self.matrix)
         jobs = runner.plan(runs, specs, retry_failed=retry_failed)
+        for job in jobs:
+            job.row_label = labels.get(job.spec.model_dump_json(), Labels()).row
         runner.renew(jobs, fresh)
         protocols.refuse_stand_ins(self.matrix, jobs)
         suite = None if self.by_hand else find_suite(runs, self.matrix.name)

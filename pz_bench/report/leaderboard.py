@@ -38,6 +38,7 @@ from pz_bench.report.content.board import (
 from pz_bench.report.content.curves import (
     MOST_POINTS,
     Training,
+    add_training_totals,
     average_curves,
     held_out_curve,
     learning_curve,
@@ -177,7 +178,11 @@ def build(
         not_chosen = tuple(column.name for column in every if column.name in lacking)
         row = _row(label, line, environments, played[earlier], not_chosen)
         is_control = label in named_controls or pairs.is_control(first.spec.algorithm)
-        rows.append(replace(row, earlier_tasks=earlier, control=is_control))
+        row_scores = tuple(
+            add_training_totals(score, line[score.environment], training or {})
+            for score in row.scores
+        )
+        rows.append(replace(row, scores=row_scores, earlier_tasks=earlier, control=is_control))
     rows = ranking.mark_too_few(shorten_rows(rows))
     shared = ranking.shared_environments(rows, environments)
     curves = (
@@ -382,6 +387,7 @@ def _environment(name: str, short: str, cells: Sequence[CellResult]) -> Environm
         stand_in=None if edition is None else scores.portable(edition.note),
         arguments=settings_text(without_engine_arguments(task_arguments(cells[0].spec))),
         fixed_seed=bool(cells[0].spec.env_kwargs.get("fixed_seed")),
+        label=_sample(cells).column_label,
     )
 
 

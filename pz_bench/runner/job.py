@@ -52,6 +52,7 @@ class Job:
     what its release got wrong in its game. ``rehearsal`` is what ``plan --rehearse`` found.
     ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
     ``other_versions`` say how the stored cell differs from one that would begin today.
+    ``row_label`` is the matrix's name for its row.
     ``seal`` is what planning got from ``read_seal``; it changes if another command ends the cell.
     """
 
@@ -82,6 +83,7 @@ class Job:
     other_defaults: str = ""
     other_versions: str = ""
     seal: str | None = field(default=None, compare=False)
+    row_label: str = ""
 
     @property
     def title(self) -> str:

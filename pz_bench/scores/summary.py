@@ -85,6 +85,8 @@ class Score:
     ``doubts`` why the value may not measure the model.
     ``training_usd`` is the part of ``usd`` that was billed while the seeds trained.
     ``agent_changed`` says that the agent changed while it was scored, in some seed.
+    ``training_episodes`` and ``training_tokens`` (sampled) are those of a training, as means over
+    seeds. They are None if not recorded, and in a further evaluation of another cell's weights.
     """
 
     environment: str
@@ -137,6 +139,8 @@ class Score:
     doubts: tuple[str, ...] = ()
     training_usd: float | None = None
     agent_changed: bool = False
+    training_episodes: float | None = None
+    training_tokens: float | None = None
 
 
 def score(

@@ -56,14 +56,21 @@ def add_answer(
         filled = FIGURE.sub(fill, answer)
     except ConfigError as error:
         return replace(board, answer_problem=str(error))
+    filled = " ".join([filled, *dict.fromkeys(figures.stand_ins)])
     return replace(board, answer=filled, answer_columns=tuple(dict.fromkeys(figures.columns)))
 
 
 class _Figures:
-    """Writes the figures of one answer; ``columns`` are those that it has used."""
+    """Writes the figures of one answer.
+
+    Attributes:
+        columns: those that it has used.
+        stand_ins: a sentence for each figure that names a benchmark and is of its stand-in.
+    """
 
     def __init__(self, board: Leaderboard, lines: Mapping[str, Line], verdicts: int) -> None:
         self.columns: list[str] = []
+        self.stand_ins: list[str] = []
         self._board, self._lines, self._verdicts = board, lines, verdicts
         self._cells = cells_by_row(lines)
         self._listed = Listed((*board.rank_comparisons, *board.comparisons, *board.against_random))
@@ -127,7 +134,12 @@ class _Figures:
 
     def _find_columns(self, place: str, rows: Sequence[Row]) -> list[Environment]:
         every = self._board.columns
-        named = [column for column in every if place in (column.short, column.name)][:1]
+        named = [column for column in every if place in (column.short, column.name)]
+        named += [column for column in every if place == column.label]
+        played = [c for c in named if all(c.name in finished(row) for row in rows)]
+        named = (played or named)[:1]
+        if named and named[0].stand_in and place not in (named[0].short, named[0].name):
+            self.stand_ins.append(f"{place}: {named[0].stand_in}")
         parts = (part for part in self._board.parts if part.title == place)
         if not named and (part := next(parts, None)):
             named = [column for column in every if column.name in part.columns]

@@ -41,7 +41,8 @@ class Environment:
     ``arguments`` are those of the environment, as text. ``fixed_seed``: a Jericho game has the
     same luck in every episode, as in the published scores. ``returns`` is set where the column
     shows the mean return; its scores are then shares of this range. ``max_points`` is set where it
-    shows a game's points.
+    shows a game's points. ``label`` is the matrix's name for the column. The heading, ``short``,
+    adds the name of a stand-in to it.
     """
 
     name: str
@@ -61,10 +62,11 @@ class Environment:
     fixed_seed: bool = False
     returns: ReturnRange | None = None
     max_points: float | None = None
+    label: str = ""
 
     def is_named(self, pattern: str) -> bool:
-        """Return whether ``pattern`` is the column's heading or name, or a glob over these."""
-        names = (self.short, self.name)
+        """Return whether ``pattern`` is the column's heading, label or name, or a glob over one."""
+        names = (self.short, self.name, self.label or self.short)
         return pattern in names or any(fnmatch.fnmatchcase(name, pattern) for name in names)
 
 
@@ -368,13 +370,18 @@ class PartRow:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One of the tables that the matrix asks for, with its rows ranked on its columns alone."""
+    """One of the tables that the matrix asks for, with its rows ranked on its columns alone.
+
+    ``column_notes`` are by the columns' names. ``training``: it shows what each training took.
+    """
 
     title: str
     note: str
     columns: tuple[str, ...]
     shared: tuple[str, ...]
     rows: tuple[PartRow, ...]
+    column_notes: tuple[tuple[str, str], ...] = ()
+    training: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -571,6 +578,15 @@ class Leaderboard:
     def short_names(self) -> Mapping[str, str]:
         """What the tables call each environment, by its name."""
         return {environment.name: environment.short for environment in self.columns}
+
+    @property
+    def column_keys(self) -> Mapping[str, str]:
+        """What the CSV and data frames call each environment: its label, unless two share that."""
+        labels = [column.label for column in self.environments if column.label]
+        return {
+            column.name: column.label if labels.count(column.label) == 1 else column.short
+            for column in self.environments
+        }
 
     @property
     def row_names(self) -> Mapping[str, str]:

@@ -102,6 +102,26 @@ def learning_curve(
     return replace(curve, model=model, start=start, evaluation_start=untrained)
 
 
+def add_training_totals(
+    score: Score, cells: Sequence[CellResult], training: Mapping[str, Training]
+) -> Score:
+    """Return the score with the episodes and the sampled tokens of its scored seeds' training."""
+    seeds = [
+        count_episodes(cell.spec.algorithm, _settings(cell), steps)
+        for cell in cells
+        if cell.episodes and (steps := training.get(cell.id))
+    ]
+    if not seeds:
+        return score
+    episodes = np.mean([seed[-1][PLAYED] for seed in seeds])
+    tokens = np.mean([sum(line.get("sampled_tokens", math.nan) for line in seed) for seed in seeds])
+    return replace(
+        score,
+        training_episodes=None if np.isnan(episodes) else rounded(float(episodes)),
+        training_tokens=None if np.isnan(tokens) else rounded(float(tokens)),
+    )
+
+
 def running_curve(spec: CellSpec, steps: Training) -> Curve | None:
     """Return the curve of one cell that may still be training."""
     cells = [CellResult(spec)]

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import quote
 
-from pz_bench.report.content.board import MEAN, MOST_COLUMNS, Environment, Leaderboard, Row
+from pz_bench.report.content.board import MEAN, MOST_COLUMNS, Environment, Leaderboard, Part, Row
 from pz_bench.report.content.cell_warnings import NO_UPDATE
 from pz_bench.report.content.cells import (
     TRAINED_ON,
@@ -28,6 +28,10 @@ from pz_bench.texttable import ABSENT, Bar, Cell, Header, Table, count, label, p
 HIGHEST = "highest published"
 
 _PUBLISHED = Cell("published", 2e6, "Published by others, under other conditions", "reference")
+_TRAINING_NOTE = (
+    "Under a score are the episodes (ep) and the sampled tokens (tok) of its training, for one "
+    "seed. A prior samples none when it scores commands."
+)
 _MOST_TURNED_ROWS = 8
 _MOST_LINES = 20
 """Environments in a first table that has a line for each."""
@@ -72,11 +76,23 @@ def headline_columns(board: Leaderboard) -> Sequence[Environment]:
 def first_tables(board: Leaderboard) -> list[Section]:
     """Return the tables that open a page: the matrix's `tables`, or one without a title."""
     sections = [
-        Section(f"table-{number}", part.title, first_table(board.select(part)), part.note)
+        Section(
+            f"table-{number}", part.title, first_table(board.select(part), part), part_note(part)
+        )
         for number, part in enumerate(board.parts, start=1)
     ]
     sections = [*standing_sections(board), *sections]
     return sections or [Section("table", "", first_table(board))]
+
+
+def part_note(part: Part) -> str:
+    """Return the note under one of the matrix's tables on a page."""
+    return f"{part.note} {_TRAINING_NOTE}".strip() if part.training else part.note
+
+
+def list_column_notes(board: Leaderboard, part: Part) -> list[str]:
+    """Return each column's note behind its heading, for formats whose columns are too narrow."""
+    return [f"{board.short_names[name]}: {note}" for name, note in part.column_notes]
 
 
 def standing_sections(board: Leaderboard) -> list[Section]:
@@ -87,14 +103,16 @@ def standing_sections(board: Leaderboard) -> list[Section]:
     ]
 
 
-def first_table(board: Leaderboard) -> Table:
+def first_table(board: Leaderboard, part: Part | None = None) -> Table:
     """Return the table that opens a page; a wide one has a line for each environment."""
     columns = headline_columns(board)
-    table = headline(board, columns)
+    table = headline(board, columns, part)
     return turn(table) if len(columns) > MOST_COLUMNS else table
 
 
-def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -> Table:
+def headline(
+    board: Leaderboard, columns: Sequence[Environment] | None = None, part: Part | None = None
+) -> Table:
     """Return each row's rank, name, macro mean and scores.
 
     There is a macro mean where all ranked rows share several environments. A row that has none of
@@ -103,14 +121,16 @@ def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -
     Args:
         board: what to show.
         columns: the environments to show; ``headline_columns`` by default.
+        part: the matrix's table, which may add columns' notes and the trainings' sizes.
     """
     columns = headline_columns(board) if columns is None else columns
     overall_head, overall = _overall(board)
+    footers = dict(part.column_notes if part else ())
     heads = [
         Header("Rank", "On the environments that rows share", "rank"),
         Header(name_heading(board.rows)),
         *overall_head,
-        *(_head(board, column) for column in columns),
+        *(replace(_head(board, column), footer=footers.get(column.name, "")) for column in columns),
     ]
 
     def is_shown(row: Row) -> bool:
@@ -118,13 +138,19 @@ def headline(board: Leaderboard, columns: Sequence[Environment] | None = None) -
             return any(_has_value(row, column) for column in columns)
         return any(row.score(column.name) or column.name in row.unselected for column in columns)
 
+    def make_cell(row: Row, column: Environment) -> Cell:
+        cell, score = headline_cell(board, row, column), row.score(column.name)
+        if part and part.training and score:
+            return replace(cell, training=_describe_training(score))
+        return cell
+
     ranks = {row.label: row.rank for row in board.rows if is_shown(row) and row.rank is not None}
     lines = (
         (
             _rank(row, ranks),
             replace(row_label(row), text=row.name),
             *cells,
-            *(headline_cell(board, row, column) for column in columns),
+            *(make_cell(row, column) for column in columns),
         )
         for row, cells in zip(board.rows, overall, strict=True)
         if is_shown(row)
@@ -231,6 +257,16 @@ def headline_cell(board: Leaderboard, row: Row, column: Environment) -> Cell:
     return replace(cell, note=", ".join(filter(None, notes)), link=episodes)
 
 
+def _describe_training(score: Score) -> str:
+    """Return ``320 ep, 240k tok``, without what is zero or unknown."""
+    sizes = []
+    if score.training_episodes:
+        sizes.append(f"{score.training_episodes:,.0f} ep")
+    if tokens := score.training_tokens:
+        sizes.append(f"{tokens / 1000:,.0f}k tok" if tokens >= 10_000 else f"{tokens:,.0f} tok")
+    return ", ".join(sizes)
+
+
 def _only_returns_differ(board: Leaderboard, column: Environment, score: Score) -> bool:
     """Return whether, in a user's game, another row has the same score and another return."""
     others = (other for _, other in board.results(column) if other.value == score.value)
@@ -241,7 +277,10 @@ def turn(table: Table) -> Table:
     """Return the first table with a line an environment and a column a row."""
     heads = (Header("Environment"), *(Header(row[1].text, row[1].title) for row in table.rows))
     lines = (
-        (replace(label(head.text), note=head.note), *(row[column] for row in table.rows))
+        (
+            replace(label(head.text), note=". ".join(filter(None, (head.note, head.footer)))),
+            *(row[column] for row in table.rows),
+        )
         for column, head in enumerate(table.headers)
         if column != 1
     )

@@ -171,7 +171,7 @@ def short_name(cell: CellResult, only_one: bool) -> str:
     It names the test split where there are two, and a stand-in by its own name.
     """
     if cell.column_label:
-        return cell.column_label
+        return _label_with_stand_in(cell)
     row, edition = catalog.find(cell.spec.env), stand_in(cell)
     arguments = task_arguments(cell.spec)
     split = ""
@@ -197,6 +197,16 @@ def short_name(cell: CellResult, only_one: bool) -> str:
     name = name.removeprefix("pz_agents.data:")  # the environment of `--data FILE`
     extra = "" if only_one else settings_text(without_engine_arguments(arguments))
     return " ".join(filter(None, (name, split, f"({extra})" if extra else "")))
+
+
+def _label_with_stand_in(cell: CellResult) -> str:
+    """Return a column's label, and the name of what was played in place of pz's benchmark."""
+    label, edition = cell.column_label, stand_in(cell)
+    if edition is None or not cell.spec.env.startswith("pz/"):
+        return label
+    if edition.name.casefold() in label.casefold():
+        return label
+    return edition.name if edition.name.startswith(label) else f"{label} ({edition.name})"
 
 
 def task_arguments(spec: CellSpec) -> dict[str, Any]:

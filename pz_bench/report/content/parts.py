@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fnmatch
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
@@ -57,7 +58,7 @@ def _list_unknown(
 ) -> Iterator[str]:
     if board.unselected:  # only a part of the matrix has run
         return
-    named = [("tables", name) for table in tables for name in table.columns]
+    named = [("tables", name) for table in tables for name in (*table.columns, *table.column_notes)]
     named += [("published", name) for row in published for name in row.scores]
     for key, name in dict.fromkeys(named):
         if key == "tables" and ("*" in name or _find_columns(board.columns, name)):
@@ -99,4 +100,14 @@ def _rank_part(board: Leaderboard, lines: Mapping[str, Line], table: TableLayout
         tuple(names),
         tuple(column.name for column in shared),
         tuple(PartRow(*(getattr(row, name) for name in PartRow.__match_args__)) for row in ranked),
+        tuple((column.name, note) for column in columns if (note := _find_note(column, table))),
+        table.training,
     )
+
+
+def _find_note(column: Environment, table: TableLayout) -> str:
+    """Return the note under a column. In place of its benchmark's, a stand-in says what it is."""
+    for heading, note in table.column_notes.items():
+        if heading == column.short or fnmatch.fnmatchcase(column.short, heading):
+            return " ".join(note.split())
+    return (column.stand_in or "") if any(map(column.is_named, table.column_notes)) else ""

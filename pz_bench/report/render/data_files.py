@@ -60,7 +60,7 @@ def as_csv(board: Leaderboard) -> str:
         lines.append(head | macro)
         for score in row.scores:
             line = asdict(score) | {"stand_in": stand_ins[score.environment]}
-            line["column"] = board.short_names[score.environment]
+            line["column"] = board.column_keys[score.environment]
             line["seeds"] = " ".join(map(str, score.seeds))
             line |= {name: "; ".join(line[name]) for name in ("changes", "doubts")}
             for name in ("pass_at", "truncated"):

@@ -11,9 +11,16 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 
 from pz_bench.report.content.board import MOST_COLUMNS, Leaderboard
-from pz_bench.report.content.headline import first_table, headline, standing_sections
+from pz_bench.report.content.headline import (
+    first_table,
+    headline,
+    list_column_notes,
+    part_note,
+    standing_sections,
+)
 from pz_bench.report.content.tables import paper_sections
 from pz_bench.report.prose import footnotes, protocol
 from pz_bench.report.prose.findings import opening, unequal_starts
@@ -119,8 +126,10 @@ def to_latex(board: Leaderboard, pictures: Collection[str] = ()) -> str:
         parts += _floats(section.table, board.title, notes, f"{board.suite}-{section.anchor}")
     for number, part in enumerate(board.parts, start=1):
         alone = board.select(part)
-        notes = [part.note, footnotes.legend(alone, alone.columns, for_paper=True)]
-        parts += _floats(first_table(alone), part.title, notes, f"{board.suite}-table-{number}")
+        notes = [*list_column_notes(board, part), part_note(part)]
+        notes.append(footnotes.legend(alone, alone.columns, for_paper=True))
+        table = first_table(alone, replace(part, column_notes=()))
+        parts += _floats(table, part.title, notes, f"{board.suite}-table-{number}")
     for start in range(0, len(board.columns), MOST_COLUMNS):
         columns = board.columns[start : start + MOST_COLUMNS]
         notes = [footnotes.legend(board, columns, for_paper=True)]
@@ -201,6 +210,7 @@ def _tabular(table: Table) -> Iterator[str]:
             yield r"\midrule"
         yield " & ".join(map(_cell, row)) + r" \\"
         yield from _notes([cell.note for cell in row])
+        yield from _notes([cell.training for cell in row])
     yield r"\bottomrule"
     yield r"\end{tabular}}"
 

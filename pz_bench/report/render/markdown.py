@@ -142,12 +142,15 @@ def pipe_table(table: Table) -> str:
     heads = [_with_note(escape(head.text), head.note) for head in table.headers]
     align = ["---:" if table.is_numeric(column) else "---" for column in range(len(heads))]
     rows = [list(map(_cell, row)) for row in table.rows]
+    if any(footers := [escape(head.footer) for head in table.headers]):
+        rows.append([f"<sub>{footer}</sub>" if footer else "" for footer in footers])
     return "\n".join(f"| {' | '.join(cells)} |" for cells in (heads, align, *rows))
 
 
 def _cell(cell: Cell) -> str:
     text = escape(cell.text)
-    return _with_note(f"**{text}**" if cell.strong else text, cell.note)
+    text = _with_note(f"**{text}**" if cell.strong else text, cell.note)
+    return _with_note(text, cell.training)
 
 
 def _with_note(text: str, note: str) -> str:

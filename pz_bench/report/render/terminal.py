@@ -13,7 +13,13 @@ from rich.text import Text
 from pz_bench.protocol.schema import OVERALL
 from pz_bench.report.content import replication, tables
 from pz_bench.report.content.board import Environment, Leaderboard
-from pz_bench.report.content.headline import headline, headline_columns, standing_sections, turn
+from pz_bench.report.content.headline import (
+    headline,
+    headline_columns,
+    list_column_notes,
+    standing_sections,
+    turn,
+)
 from pz_bench.report.prose import findings, footnotes
 from pz_bench.report.prose.standings import DOLLARS
 from pz_bench.texttable import (
@@ -88,6 +94,7 @@ def _first_tables(board: Leaderboard) -> Iterator[RenderableType]:
     for part in board.parts:
         alone = board.select(part)
         yield _Headline(alone, alone.columns)
+        yield from (Text(printable(note), style="dim") for note in list_column_notes(board, part))
         yield Text(printable(part.note) + "\n" * bool(part.note), style="dim")
 
 

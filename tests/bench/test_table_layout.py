@@ -1,0 +1,85 @@
+"""A matrix's tables: stand-ins under a label, notes of columns, and the sizes of trainings."""
+
+import csv
+import io
+from dataclasses import replace
+
+import pytest
+from rich.console import Console
+
+from pz_bench import report
+from pz_bench.commands.cell_grid import draw_grid
+from pz_bench.layout import TableLayout
+from pz_bench.matrix import load_matrix
+from pz_bench.matrix.selection import Selection
+from pz_bench.report.render.html import to_html
+from pz_bench.report.render.latex import to_latex
+from pz_bench.report.render.markdown import to_markdown
+
+LINE = "pz/NumberLine-v0"
+HEADING = "ALFWorld (Generated households)"
+TABLE = TableLayout(title="T", columns=["ALFWorld"], column_notes={"ALFWorld": "Seen games"})
+
+
+def to_terminal(board):
+    console = Console(file=io.StringIO(), width=200)
+    console.print(report.render_terminal(board))
+    return console.file.getvalue()
+
+
+@pytest.fixture
+def generated(make_cell):
+    return replace(make_cell("a.py:A", "pz/ALFWorld-v0", [1, 0]), column_label="ALFWorld")
+
+
+@pytest.fixture
+def real(make_cell):
+    cell = make_cell("b.py:B", "pz/ALFWorld-v0", [1, 1])
+    data = {"games_valid_seen.tar.xz": "ab"}
+    return replace(cell, column_label="ALFWorld", identity={"data": data})
+
+
+@pytest.mark.parametrize(
+    "render", [to_markdown, to_latex, to_terminal, pytest.param(to_html, marks=pytest.mark.slow)]
+)
+def test_stand_in_is_named_and_lacks_its_benchmarks_note(render, generated, real):
+    assert "Seen games" in render(report.build([real], "s", tables=[TABLE]))
+    page = render(report.build([generated], "s", tables=[TABLE]))
+    assert HEADING in page
+    assert "Seen games" not in page
+
+
+def test_label_selects_the_benchmark_and_its_stand_in(generated, real):
+    answer = "{b.py:B @ ALFWorld} and {a.py:A @ ALFWorld}."
+    board = report.build([generated, real], "s", tables=[TABLE], answer=answer)
+    assert [board.column_keys[name] for name in board.parts[0].columns] == ["ALFWorld", HEADING]
+    assert board.answer.startswith("100.0 and 50.0. ALFWorld: Households that pz generates")
+
+
+def test_csv_keeps_the_label_of_a_stand_in(generated):
+    *_, line = csv.DictReader(io.StringIO(report.as_csv(report.build([generated], "s"))))
+    assert line["column"] == "ALFWorld"
+    assert "pz generates" in line["stand_in"]
+
+
+def test_training_totals_are_means_over_seeds(make_cell):
+    grpo = [make_cell("grpo", LINE, [1, 0], model="tiny", seed=seed) for seed in (0, 1)]
+    unizero = make_cell("unizero", LINE, [1, 0])
+    steps = [{"step": n, "reward": 0, "episodes": 10, "sampled_tokens": 6000} for n in (1, 2, 3)]
+    totals = [{"step": n, "reward": 0, "episodes": 7 * n} for n in (1, 2)]
+    training = {grpo[0].id: steps, grpo[1].id: steps[:1], unizero.id: totals}
+    table = TableLayout(title="T", columns=[LINE], training=True)
+    board = report.build([*grpo, unizero], "s", training=training, tables=[table])
+    scores = [row.scores[0] for row in board.rows]
+    assert {(s.training_episodes, s.training_tokens) for s in scores} == {(20, 12000), (14, None)}
+    for render in (to_markdown, to_latex):
+        assert "20 ep, 12k tok" in render(board)
+
+
+def test_terminal_grid_has_a_line_for_each_label(tmp_path):
+    players = {"random": LINE, "expert": "pz/Countdown-v0"}
+    rows = [{"label": "mine", "algorithms": [a], "environments": [e]} for a, e in players.items()]
+    selection = Selection(load_matrix({"rows": rows}))
+    jobs = selection.plan_jobs(tmp_path, selection.cells, False, ())
+    _, line = draw_grid(jobs, {}, 100, 40)
+    assert line.plain.split() == ["mine", "0/1", "0/1"]
