@@ -58,7 +58,7 @@ def changes(which: str) -> str:
     """Return the `newest` or the `earlier` changes for stored cells, as a table."""
     from pz_bench.cell.changes import CHANGES
 
-    head = "| Cells before | What was wrong, or what pz does now | What becomes of them |"
+    head = "| Cells before | What was wrong | What becomes of them |"
     lines = ["", head, "|---|---|---|"]
     newest, *earlier = dict.fromkeys(change.release for change in reversed(CHANGES))
     for release in {"newest": [newest], "earlier": earlier}[which]:

@@ -47,7 +47,7 @@ def test_a_cell_that_lacks_a_correction_is_measured_again_and_names_it(tmp_path)
     (job,) = runner.plan(tmp_path, [spec])
     changes.explain_changes(tmp_path, [job])
     assert job.state == "owed"
-    assert "GraphGPO now adds" in job.changed
+    assert "GraphGPO did not add" in job.changed
 
 
 def test_the_table_is_in_order_and_each_row_has_the_test_that_its_effect_needs():
