@@ -204,7 +204,7 @@ def plan(
     from pz_agents.llm_rl.rehearsal_report import check_rehearsals
     from pz_bench import store
     from pz_bench.cell.outputs import restore_notes
-    from pz_bench.commands import api_notes, notes
+    from pz_bench.commands import api_notes, data_notes, notes
     from pz_bench.matrix.protocols import fetch_prompts
     from pz_bench.matrix.selection import read_options
     from pz_bench.runner import plan_table
@@ -224,6 +224,7 @@ def plan(
     warn(selection.list_unused(specs))
     warn(api_notes.list_prices(chosen, [*specs, *others]))
     cells = selection.plan_jobs(runs, specs, retry_failed, fresh or ())
+    warn(data_notes.list_missing_data(selection, cells))
     found = Node.of(Machine.parse(gpus)) if gpus else find_node(cells)
     node = found if found.devices else Node.of(USUAL)
     if rehearse := rehearse or tokenizer is not None:

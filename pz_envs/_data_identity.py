@@ -8,16 +8,11 @@ is known by its bytes. Nothing is downloaded here.
 
 from __future__ import annotations
 
-import contextlib
-import hashlib
 from collections.abc import Mapping
-from pathlib import Path
 
 from pz_envs.catalog import find, find_family
-from pz_envs.datasets import cache_dir, files_of, hash_content
-from pz_envs.errors import DataError, InfraError
-from pz_envs.families import EnvRow, Kwargs, TaskHashes, TaskSet
-from pz_envs.files import write_atomic
+from pz_envs.datasets import _hash_files, _holds_tasks, files_of
+from pz_envs.families import EnvRow, Kwargs, TaskSet
 
 
 def identify_data(env_id: str, kwargs: Kwargs | None = None) -> dict[str, str]:
@@ -66,15 +61,15 @@ def replace_copies(
     return hashes
 
 
-def holds_tasks(
-    task_set: TaskSet, files: Mapping[str, Path], *, with_solutions: bool = False
-) -> bool:
-    """Return whether files hold exactly the tasks of a published set. Broken files do not."""
-    try:
-        hashes = _hash_tasks(task_set, files)
-    except DataError:
-        return False
-    return hashes == task_set.hashes if with_solutions else hashes.tasks == task_set.hashes.tasks
+def has_other_tasks(env_id: str, kwargs: Kwargs) -> bool:
+    """Return whether files in the place of a published set are played, and hold other tasks."""
+    task_sets = find_family(find(env_id).family)._task_sets
+    played = identify_data(env_id, kwargs) if task_sets else {}
+    return any(
+        task_set.find_files().keys() & played.keys()
+        for task_set in task_sets
+        if not task_set.reference.items() <= played.items()
+    )
 
 
 def _find_copy(
@@ -90,24 +85,6 @@ def _find_copy(
     if not files or not files.keys() <= hashes.keys():
         return {}
     copy = _hash_files(files)
-    is_played = copy.items() <= hashes.items()
-    return copy if is_played and holds_tasks(task_set, files, with_solutions=with_solutions) else {}
-
-
-def _hash_files(files: Mapping[str, Path | str]) -> dict[str, str]:
-    return {
-        name: file if isinstance(file, str) else hash_content(file) for name, file in files.items()
-    }
-
-
-def _hash_tasks(task_set: TaskSet, files: Mapping[str, Path]) -> TaskHashes:
-    """Return the hashes of the tasks in files. Reading them takes seconds, so this is cached."""
-    version = repr((task_set.hashes.tasks, sorted(_hash_files(files).items())))
-    name = f"hashes/{hashlib.sha256(version.encode()).hexdigest()}.tasks"
-    with contextlib.suppress(OSError, InfraError, ValueError):
-        tasks, solutions = (cache_dir() / name).read_text("ascii").split(" ")
-        return TaskHashes(tasks, solutions)
-    hashes = task_set.hash_tasks(files)
-    with contextlib.suppress(OSError, InfraError):
-        write_atomic(cache_dir() / name, " ".join(hashes))
-    return hashes
+    if not copy.items() <= hashes.items():
+        return {}
+    return copy if _holds_tasks(task_set, files, with_solutions=with_solutions) else {}

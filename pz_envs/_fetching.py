@@ -18,7 +18,7 @@ from concurrent.futures import Future
 from pz_envs import datasets
 from pz_envs.catalog import engine_module, find, find_family, missing
 from pz_envs.errors import DataError, InfraError
-from pz_envs.families import DataFile, Dataset, EnvRow, Kwargs
+from pz_envs.families import DataFile, Dataset, Download, EnvRow, Kwargs
 from pz_envs.files import locked, write_atomic
 
 _FIRST_USE_TIMEOUT_S = 5.0
@@ -42,27 +42,47 @@ def fetch_if_free(env_id: str, kwargs: Kwargs | None = None) -> bool:
         ConfigError: no such environment.
         DataError: ``PZ_DATA`` names a folder that does not exist.
     """
-    row = find(env_id)
-    if missing(row) is None:
+    row, kwargs = find(env_id), kwargs or {}
+    if missing_for(row, kwargs) is None:
         return True
-    download = _free_download(row, kwargs or {})
+    download = _free_download(row, kwargs)
     if download is not None:
         with contextlib.suppress(DataError):
             download()
-    return missing(row) is None
+    return missing_for(row, kwargs) is None
 
 
-def comes_at_first_use(row: EnvRow) -> bool:
+def find_download(row: EnvRow, kwargs: Kwargs) -> Download | None:
+    """Return the download that an environment lacks with these arguments, if any."""
+    choose = find_family(row.family)._missing_download
+    return choose({**row.kwargs, **row.eval_kwargs, **kwargs}) if choose else None
+
+
+def missing_for(row: EnvRow, kwargs: Kwargs) -> str | None:
+    """Return what ``missing`` does, also for the data that only these arguments need."""
+    download = find_download(row, kwargs)
+    if download is None or not download.is_required:
+        return missing(row)
+    if not has_engine(row) or download == find_download(row, {}):
+        return missing(row)
+    return f"The data set {download.name} is not here. Get it: pz-envs data get {download.name}"
+
+
+def has_engine(row: EnvRow) -> bool:
+    """Return whether the package that plays an environment is installed."""
+    module = engine_module(row)
+    return module is None or importlib.util.find_spec(module) is not None
+
+
+def comes_at_first_use(row: EnvRow, kwargs: Kwargs | None = None) -> bool:
     """Return whether making an environment would try to download its files; downloads nothing."""
-    return not datasets.is_offline() and _free_download(row, {}) is not None
+    return not datasets.is_offline() and _free_download(row, kwargs or {}) is not None
 
 
 def _free_download(row: EnvRow, kwargs: Kwargs) -> Callable[[], None] | None:
     """Return what downloads a row's free files; None if there are none or no engine for them."""
-    module, choose = engine_module(row), find_family(row.family)._free_download
-    if choose is None or (module is not None and importlib.util.find_spec(module) is None):
-        return None
-    return choose({**row.kwargs, **kwargs})
+    choose = find_family(row.family)._free_download
+    return choose({**row.kwargs, **kwargs}) if choose and has_engine(row) else None
 
 
 def fetch_at_first_use(dataset: Dataset, remark: str) -> bool:
@@ -97,7 +117,7 @@ def fetch_at_first_use(dataset: Dataset, remark: str) -> bool:
             folder = datasets.download_root() / dataset.folder
             try:
                 for file in absent:
-                    write_atomic(folder / file.name, _fetch_in_time(file))
+                    write_atomic(folder / file.name, _fetch_in_time(dataset, file))
             except DataError as error:
                 os.ftruncate(descriptor, 0)
                 os.write(descriptor, f"{time.time_ns()} {error}".encode("utf-8", "replace"))
@@ -114,13 +134,16 @@ def fetch_at_first_use(dataset: Dataset, remark: str) -> bool:
     return True
 
 
-def _fetch_in_time(file: DataFile) -> bytes:
+def _fetch_in_time(dataset: Dataset, file: DataFile) -> bytes:
     """Return a file's checked content. A thread fetches it, as a name lookup has no timeout."""
+    from pz_envs._downloading import at_mirror, fetch_once  # urllib is slow to import
+
+    file = at_mirror(dataset, file)
     content: Future[bytes] = Future()
 
     def run() -> None:
         try:
-            content.set_result(datasets._fetch(file, _FIRST_USE_TIMEOUT_S))
+            content.set_result(fetch_once(file, _FIRST_USE_TIMEOUT_S))
         except Exception as error:  # raised by `result`
             content.set_exception(error)
 

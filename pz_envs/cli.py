@@ -305,29 +305,51 @@ def data_list() -> None:
         print(f"{'':<12} licence: {dataset.licence}")
 
 
-@data_app.command("get", epilog=_examples("data get alfworld", "data get jericho/detective.z5"))
+@data_app.command(
+    "get", epilog=_examples("data get alfworld webshop", "data get jericho/detective.z5")
+)
 def data_get(
-    name: Annotated[str, typer.Argument(help="A data set, or dataset/file for one file.")],
+    names: Annotated[list[str], typer.Argument(help="Data sets, or dataset/file for one file.")],
 ) -> None:
-    """Download a data set and print its folder.
+    """Download data sets and print their folders.
 
-    The sha256 of every file is checked.
+    Every file is checked. A download that breaks off is retried and resumed. PZ_MIRROR=URL names
+    a mirror: a server with a copy of the download folder.
     """
-    from pz_envs.datasets import dataset_for, get
+    from pz_envs.datasets import dataset_for
+    from pz_envs.errors import DataError
 
-    print(f"licence: {dataset_for(name)[0].licence}", file=sys.stderr)
+    licences = {name: dataset_for(name)[0].licence for name in names}
+    failures = []
+    for name, licence in licences.items():
+        print(f"{name}: licence: {licence}", file=sys.stderr)
+        try:
+            print(_get_with_progress(name))
+        except DataError as error:
+            failures.append(str(error))
+    if failures:
+        raise DataError("\n".join(failures))
 
-    def show(done: int, total: int, file: str) -> None:
+
+def _get_with_progress(name: str) -> Path:
+    """Download a data set, with a line for each file and for each tenth of a large one."""
+    from pz_envs.datasets import get
+
+    shown = 0
+
+    def show_file(done: int, total: int, file: str) -> None:
+        nonlocal shown
+        shown = 0
         print(f"[{done}/{total}] {file}".rstrip(), file=sys.stderr)
-
-    shown = -1
 
     def show_bytes(done: int, size: int) -> None:
         nonlocal shown
-        if size >= 100e6 and shown != (shown := 20 * done // size):
+        step = done // min(max(size // 10, 2_000_000), 200_000_000)
+        if step != shown:
+            shown = step
             print(f"  {done / 1e6:,.0f} of {size / 1e6:,.0f} MB", file=sys.stderr)
 
-    print(get(name, on_progress=show, on_bytes=show_bytes))
+    return get(name, on_progress=show_file, on_bytes=show_bytes)
 
 
 @data_app.command("path", epilog=_examples("data path"))

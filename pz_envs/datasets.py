@@ -24,13 +24,13 @@ from pathlib import Path
 from typing import Any
 
 from pz_envs.errors import ConfigError, DataError, InfraError, did_you_mean
-from pz_envs.families import DataFile, Dataset, TaskHashes
-from pz_envs.files import sha256_file, write_atomic
+from pz_envs.families import DataFile, Dataset, TaskHashes, TaskSet
+from pz_envs.files import locked, sha256_file, write_atomic
 
 _LARGE = 16 << 20
 _SETTLED_SECONDS = 1.0
-_TIMEOUT_S = 30.0
-_MOST_DOWNLOAD_BYTES = 512 << 20
+_GZIP_MAGIC = b"\x1f\x8b"
+_OFFLINE = "PZ_OFFLINE is set; allow downloads: unset PZ_OFFLINE"
 
 
 def cache_dir() -> Path:
@@ -144,12 +144,13 @@ def get(
 ) -> Path:
     """Download what is not here yet, check it, and return the folder that holds the first file.
 
-    A file that is already found with the right content is not fetched again.
+    A file that is already found with the right content is not fetched again. A download that breaks
+    off is retried and resumed. ``PZ_MIRROR`` names a mirror that replaces every address.
 
     Args:
         name: of a data set, or ``dataset/file`` for one file.
         on_progress: called with (files done, files in all, name of the next file).
-        on_bytes: called with (bytes here, bytes in all) while a large file comes.
+        on_bytes: called with (bytes here, bytes in all) while a file comes.
 
     Raises:
         ConfigError: no such data set.
@@ -158,49 +159,95 @@ def get(
     """
     dataset, files = dataset_for(name)
     folder = cache_dir() / "data" / dataset.folder
-    for number, file in enumerate(files):
+    current = files[0]
+
+    def on_file(file: DataFile) -> None:
+        nonlocal current
+        current = file
         if on_progress is not None:
-            on_progress(number, len(files), file.name)
-        if is_present(dataset, file):
-            continue
-        try:
-            if file.size is None:
-                write_atomic(folder / file.name, _fetch(file, _TIMEOUT_S))
-            else:
-                _stream(file, folder / file.name, on_bytes or (lambda done, size: None))
-        except DataError as error:
-            raise DataError(
-                f"{error}. {_describe_part(folder / file.name)}. With a network, run: pz-envs data "
-                f"get {dataset.name}   Without one, put the file at {folder / file.name}, or set "
-                f"PZ_DATA to a folder that holds {dataset.folder}/{file.name}"
-            ) from error
-        except OSError as error:
-            raise InfraError(
-                f"cannot write {folder / file.name} ({error.strerror}). Free space there, or name "
-                "another cache: export PZ_CACHE=/some/folder"
-            ) from error
+            on_progress(files.index(file), len(files), file.name)
+
+    try:
+        _get_files(dataset, files, folder, on_file, on_bytes or (lambda done, size: None))
+    except DataError as error:
+        target = folder / current.name
+        raise DataError(
+            f"{error}. {_describe_part(target)}.\n"
+            f"Try again: pz-envs data get {name}   (PZ_MIRROR=URL names a mirror)\n"
+            f"Or put the file at {target}, or set PZ_DATA to a folder that holds "
+            f"{dataset.folder}/{current.name}"
+        ) from error
+    except OSError as error:
+        raise InfraError(
+            f"cannot write {folder / current.name} ({error.strerror}). Free space there, or name "
+            "another cache: export PZ_CACHE=/some/folder"
+        ) from error
     if on_progress is not None:
         on_progress(len(files), len(files), "")
     first = find_file(dataset.folder, files[0].name)
     return folder if first is None else first.parent
 
 
-def is_present(dataset: Dataset, file: DataFile) -> bool:
-    """Return whether ``file`` is found with exactly the recorded content."""
-    import gzip
+def _get_files(
+    dataset: Dataset,
+    files: tuple[DataFile, ...],
+    folder: Path,
+    on_file: Callable[[DataFile], None],
+    on_bytes: Callable[[int, int], None],
+) -> None:
+    """Download the absent ones of ``files``; of several processes, one does and the others wait."""
+    from pz_envs._downloading import download_copy, download_file, find_mirror
 
+    lock = cache_dir() / f"{dataset.name}.download.lock"
+    task_set = _find_task_set(dataset)
+    for file in files:
+        if is_present(dataset, file):
+            on_file(file)
+            continue
+        with locked(lock):
+            if is_present(dataset, file):
+                continue
+            if task_set and files == dataset.files and not is_offline() and find_mirror():
+                is_copy = functools.partial(_holds_tasks, task_set)
+                download_copy(dataset, folder, is_copy, on_file, on_bytes)
+                return
+            on_file(file)
+            if is_offline():
+                raise DataError(f"could not download {file.name} from {file.url} ({_OFFLINE})")
+            download_file(dataset, file, folder, on_bytes)
+
+
+def _find_task_set(dataset: Dataset) -> TaskSet | None:
+    """Return the tasks of a data set that may be repacked, else None."""
+    from pz_envs.catalog import families
+
+    hashes = {file.name: file.sha256 for file in dataset.files}
+    task_sets = (task_set for family in families().values() for task_set in family._task_sets)
+    return next((task_set for task_set in task_sets if task_set.download == hashes), None)
+
+
+def is_present(dataset: Dataset, file: DataFile) -> bool:
+    """Return whether ``file`` is found with the recorded content, or repacked with its tasks."""
     path = find_file(dataset.folder, file.name)
     if path is None:
         return False
+    if _has_content(path, file):
+        return True
+    task_set = _find_task_set(dataset)
+    if task_set is None:
+        return False
+    return _holds_tasks(task_set, find_files(dataset.folder, task_set.download))
+
+
+def _has_content(path: Path, file: DataFile) -> bool:
     if file.size is not None:
         return path.stat().st_size == file.size and hash_file(path) == file.sha256
     if file.convert is None:
         return sha256_file(path) == file.sha256
     try:
-        content = gzip.decompress(path.read_bytes())
-    except (OSError, EOFError):
+        return _hash_text({file.name: path}).tasks == file.sha256
+    except DataError:
         return False
-    return hashlib.sha256(content).hexdigest() == file.sha256
 
 
 def hash_content(path: Path) -> str:
@@ -222,6 +269,36 @@ def hash_file(path: Path, algorithm: str = "sha256") -> str:
     return _hash_of_version(real, algorithm, version)
 
 
+def _holds_tasks(
+    task_set: TaskSet, files: Mapping[str, Path], *, with_solutions: bool = False
+) -> bool:
+    """Return whether files hold exactly the tasks of a published set. Broken files do not."""
+    try:
+        hashes = _hash_tasks(task_set, files)
+    except DataError:
+        return False
+    return hashes == task_set.hashes if with_solutions else hashes.tasks == task_set.hashes.tasks
+
+
+def _hash_files(files: Mapping[str, Path | str]) -> dict[str, str]:
+    return {
+        name: file if isinstance(file, str) else hash_content(file) for name, file in files.items()
+    }
+
+
+def _hash_tasks(task_set: TaskSet, files: Mapping[str, Path]) -> TaskHashes:
+    """Return the hashes of the tasks in files. Reading them takes seconds, so this is cached."""
+    version = repr((task_set.hashes.tasks, sorted(_hash_files(files).items())))
+    name = f"hashes/{hashlib.sha256(version.encode()).hexdigest()}.tasks"
+    with contextlib.suppress(OSError, InfraError, ValueError):
+        tasks, solutions = (cache_dir() / name).read_text("ascii").split(" ")
+        return TaskHashes(tasks, solutions)
+    hashes = task_set.hash_tasks(files)
+    with contextlib.suppress(OSError, InfraError):
+        write_atomic(cache_dir() / name, " ".join(hashes))
+    return hashes
+
+
 def _hash_text(files: Mapping[str, Path]) -> TaskHashes:
     """Return the hash of the text in files, plain or ``.gz``; raises DataError for a broken one."""
     import gzip
@@ -231,7 +308,7 @@ def _hash_text(files: Mapping[str, Path]) -> TaskHashes:
     for path in files.values():
         try:
             content = path.read_bytes()
-            digest.update(gzip.decompress(content) if path.suffix == ".gz" else content)
+            digest.update(gzip.decompress(content) if content[:2] == _GZIP_MAGIC else content)
         except (OSError, EOFError, zlib.error) as error:
             raise DataError(f"{path} cannot be read ({error})") from error
     return TaskHashes(digest.hexdigest())
@@ -259,58 +336,11 @@ def is_offline() -> bool:
     return os.environ.get("PZ_OFFLINE", "").strip().lower() not in ("", "0", "false", "no", "off")
 
 
-def _fetch(file: DataFile, timeout_s: float) -> bytes:
-    """Return what to write: the file as its source has it, or its text, compressed."""
-    import gzip
-
-    content = _download(file, timeout_s)
-    if file.convert is not None:
-        content = file.convert(content)
-    digest = hashlib.sha256(content).hexdigest()
-    if digest != file.sha256:
-        raise DataError(
-            f"{file.url} gave other bytes than recorded for {file.name}: sha256 {digest}, expected "
-            f"{file.sha256}"
-        )
-    return content if file.convert is None else gzip.compress(content, mtime=0)
-
-
-def _stream(file: DataFile, target: Path, on_bytes: Callable[[int, int], None]) -> None:
-    from pz_envs.streaming import stream_file
-
-    if is_offline():
-        raise DataError(
-            f"could not download {file.name} (PZ_OFFLINE is set; allow downloads: unset PZ_OFFLINE)"
-        )
-    stream_file(file, target, _TIMEOUT_S, on_bytes)
-
-
 def _describe_part(target: Path) -> str:
     from pz_envs.streaming import count_received
 
     kept = count_received(target)
     return f"The next try goes on after {kept:,} bytes" if kept else "Nothing was written"
-
-
-def _download(file: DataFile, timeout_s: float) -> bytes:
-    import http.client
-    import urllib.request
-
-    failed = f"could not download {file.name} from {file.url}"
-    if is_offline():
-        raise DataError(f"{failed} (PZ_OFFLINE is set; allow downloads: unset PZ_OFFLINE)")
-    content = bytearray()
-    try:
-        with urllib.request.urlopen(file.url, timeout=timeout_s) as response:
-            while block := response.read(1 << 20):
-                content += block
-                if len(content) > _MOST_DOWNLOAD_BYTES:
-                    raise DataError(f"{failed} (it is over {_MOST_DOWNLOAD_BYTES:,} bytes)")
-            if getattr(response, "length", None):  # announced bytes that did not come
-                raise DataError(f"{failed} (the connection ended after {len(content):,} bytes)")
-    except (http.client.HTTPException, OSError) as error:
-        raise DataError(f"{failed} ({getattr(error, 'reason', None) or error})") from error
-    return bytes(content)
 
 
 def _cache_path() -> Path:

@@ -65,8 +65,8 @@ class DataFile(NamedTuple):
     """One file: its name below the data set's folder, the sha256 it must have, its source.
 
     ``convert`` turns what the source gives into text that is kept compressed (``.gz``); the sha256
-    is then that of the text. A file with a ``size``, in bytes, is streamed to disk and may be
-    large; its ``mirrors`` are tried after ``url``.
+    is then that of the text. A file with a ``size``, in bytes, may be large. Its ``mirrors`` are
+    tried after ``url``.
     """
 
     name: str
@@ -110,6 +110,13 @@ class TaskSet:
     hashes: TaskHashes
     find_files: Callable[[], Mapping[str, Path]]
     hash_tasks: Callable[[Mapping[str, Path]], TaskHashes]
+
+
+class Download(NamedTuple):
+    """A name for ``pz-envs data get``. Unless it ``is_required``, a stand-in plays without it."""
+
+    name: str
+    is_required: bool = True
 
 
 class _Edition(NamedTuple):
@@ -206,3 +213,7 @@ class Family:
     stop_command: str | None = None
     lists_commands: bool = True
     _task_sets: tuple[TaskSet, ...] = ()
+    # Returns the download that these arguments need; None if it is here or there is none.
+    _missing_download: Callable[[Kwargs], Download | None] | None = None
+    # Arguments that only choose among files, so that the files' hashes stand for them in an id.
+    _file_arguments: tuple[str, ...] = ()

@@ -10,7 +10,7 @@ from typing import Any
 from pz_bench.cell.contents import texts_in
 from pz_bench.cell.spec import Spec
 from pz_envs._data_identity import reads_no_data, replace_copies
-from pz_envs.catalog import find
+from pz_envs.catalog import find, find_family
 from pz_envs.errors import PzError
 
 _INPUT = "data."
@@ -21,6 +21,15 @@ _NAME = re.compile(r"(train (?:(\S+-v\d+) )?)?(.*)", re.DOTALL)
 def uses_expert(spec: Spec) -> bool:
     """Return whether the environment's expert plays in a cell, is imitated, or advises retries."""
     return spec.algorithm in ("expert", "sft") or "expert" in texts_in(dict(spec.train))
+
+
+def drop_file_arguments(env: str, env_kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the arguments without those that the hashes of the played files stand for."""
+    dropped: tuple[str, ...] = ()
+    if env.startswith("pz/"):
+        with contextlib.suppress(PzError):
+            dropped = find_family(find(env).family)._file_arguments
+    return {name: value for name, value in env_kwargs.items() if name not in dropped}
 
 
 def normalize_data(

@@ -17,6 +17,7 @@ from pz_agents.models import change_folder
 from pz_agents.training.configure.presets import CPU, is_debug_mode, layers
 from pz_bench.cell.changes import find_change
 from pz_bench.cell.contents import map_texts, texts_in
+from pz_bench.cell.data import drop_file_arguments
 from pz_bench.cell.ids import Identity, flatten_settings
 from pz_bench.cell.places import map_paths, paths_in
 from pz_bench.cell.programs import PROGRAM_FILES
@@ -51,7 +52,10 @@ def write_out(spec: Spec, parts: Identity) -> dict[str, Any]:
         return map_paths(text, lambda path: path if path in unhashed else os.path.basename(path))
 
     model = spec.model and change_folder(spec.model, os.path.basename)
-    return {**map_texts(spec.model_dump(mode="json"), shorten), "model": model}
+    values = spec.model_dump(mode="json")
+    for tasks in filter(None, (values, values.get("trained_on"))):
+        tasks["env_kwargs"] = drop_file_arguments(tasks["env"], tasks["env_kwargs"])
+    return {**map_texts(values, shorten), "model": model}
 
 
 def list_given(spec: Spec, parts: Identity) -> dict[str, Any]:

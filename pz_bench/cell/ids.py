@@ -38,7 +38,7 @@ from pz_bench.cell.contents import (
     map_texts,
     texts_in,
 )
-from pz_bench.cell.data import uses_expert
+from pz_bench.cell.data import drop_file_arguments, uses_expert
 from pz_bench.cell.programs import PROGRAM_FILES, command_content, command_of, hash_inputs
 from pz_bench.cell.spec import Spec, mark_own_algorithm
 from pz_bench.cell.training import (
@@ -92,7 +92,7 @@ def identity(spec: Spec) -> dict[str, Any]:
         settings["algorithm"] = "run"
     settings["env"] = find(spec.env).name
     settings["model"] = spec.model and change_folder(spec.model, lambda folder: "")
-    settings["env_kwargs"] = data_contents(spec.env, settings["env_kwargs"])
+    settings["env_kwargs"] = _hash_arguments(spec.env, settings["env_kwargs"])
     settings["agent_kwargs"] = map_arguments(spec, settings["agent_kwargs"], content)
     if spec.sft:
         settings |= {
@@ -132,12 +132,16 @@ def map_arguments(spec: Spec, value: Any, change: Callable[[str], str]) -> Any:
     return map_texts(value, lambda text: text if is_written(player, text) else change(text))
 
 
+def _hash_arguments(env: str, env_kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    return drop_file_arguments(env, data_contents(env, env_kwargs))
+
+
 def _training(spec: Spec) -> tuple[dict[str, Any], list[str]]:
     """Return what of the training settings can change a weight, and the environments it plays."""
     training = training_settings(spec)
     settings = training.identity()
     drop_new_defaults(settings, training)
-    env_kwargs = data_contents(spec.env, settings.pop("env_kwargs"))
+    env_kwargs = _hash_arguments(spec.env, settings.pop("env_kwargs"))
     read = {key: value for key, value in settings.items() if key not in decided_settings(spec)}
     played = {spec.env, *({row.id for row in rows()} & set(texts_in(read)))}
     hashed = map_settings(spec, read, functools.partial(content, player=spec.player))

@@ -14,6 +14,7 @@ from pz_bench import runner, store
 from pz_bench.cell import CellSpec
 from pz_bench.cell.outputs import restore_notes
 from pz_bench.commands import api_notes, notes, status
+from pz_bench.commands.data_notes import list_missing_data
 from pz_bench.commands.options import GPU_PRICE, OUT
 from pz_bench.matrix import Matrix
 from pz_bench.matrix.protocols import fetch_prompts
@@ -59,6 +60,7 @@ def measure_selection(
     warn(selection.list_unused(specs))
     warn(api_notes.list_prices(matrix, [*specs, *others]))
     cells = selection.plan_jobs(runs, specs, retry_failed, fresh)
+    warn(list_missing_data(selection, cells))
     # Limits are those of the whole matrix, whichever part of it runs.
     limited = matrix.limits.model_dump(exclude_none=True)
     counted = [*cells, *runner.plan(runs, others if limited else ())]

@@ -2,7 +2,7 @@
 # initial models come with pz; `--model M` puts your own in their place. Settings are those of the
 # preset `recommended`, and budgets those of the preset `grid`. This tries every cell briefly:
 #   pz-bench run --matrix grid --set train.steps=1 --set max_turns=4 --seeds 0 -n 2
-# It needs Zork I, ALFWorld's games, WebShop's 1,000 products (pz-envs data get), and ScienceWorld.
+# It needs jericho, ScienceWorld with Java, and: pz-envs data get zork_mit alfworld webshop
 name: grid
 title: Seven methods in six environments
 question: Which method learns what, from the same small model?
@@ -47,7 +47,7 @@ rows:
       label: "{algorithm}"
       column_label: Zork I
       environments: [pz/Zork1-v0]
-      env_kwargs: {admissible_mode: fast, fixed_seed: true}
+      env_kwargs: {admissible_mode: fast, fixed_seed: true, release: 119}
       episodes: 4
       max_turns: 100
     algorithms: [unizero, priorzero, priorzero-ppo]

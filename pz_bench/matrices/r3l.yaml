@@ -40,7 +40,8 @@ adjust:
   - model: "Qwen/*"
     env: pz/DAPOMath-v0
     tests:
-      - environments: [pz/AIME24-v0, pz/AMC23-v0, pz/GSM8K-v0, pz/MATH500-v0, pz/Minerva-v0]
+      - environments: [pz/AIME24-v0, pz/AMC23-v0, pz/GSM8K-v0, pz/MATH500-v0, pz/Minerva-v0,
+                       pz/AIME25-v0, pz/OlympiadBench-v0]
         env_kwargs: {tries: 3, reply_format: tags}
   - model: tiny
     seeds: [0, 1, 2]

@@ -50,6 +50,7 @@ from pz_bench.matrix.trained_runs import has_no_language_model, run_values
 from pz_bench.protocol.schema import TEMPLATED, Protocol
 from pz_bench.runner.node import model_of
 from pz_envs import catalog, datasets
+from pz_envs._fetching import missing_for
 from pz_envs._inspection import find_turn_limit
 from pz_envs.errors import ConfigError, did_you_mean
 
@@ -462,9 +463,10 @@ def _write_out_computed(spec: CellSpec) -> CellSpec:
 @functools.cache
 def _count_tasks(env_id: str, env_kwargs: str) -> int:
     """Return the number of tasks; 1 where the environment cannot be made here and is not run."""
-    if catalog.missing(catalog.find(env_id)) is not None:
+    kwargs = json.loads(env_kwargs) or {}
+    if missing_for(catalog.find(env_id), kwargs) is not None:
         return 1
-    return catalog.count_tasks(env_id, **(json.loads(env_kwargs) or {}))
+    return catalog.count_tasks(env_id, **kwargs)
 
 
 def _models(algorithm: str, models: Sequence[str], where: str) -> Sequence[str | None]:

@@ -25,6 +25,12 @@ def matrix_names() -> tuple[str, ...]:
     return tuple(sorted(path.stem for path in BUILT_IN.glob("*.yaml")))
 
 
+def find_published_store(name: str) -> Path | None:
+    """Return the packed results of a built-in matrix, if they come with pz."""
+    archive = BUILT_IN / f"{name}.tar.xz"
+    return archive if name in matrix_names() and archive.is_file() else None
+
+
 def load_matrix(source: str | Mapping[str, Any], overrides: Overrides = ()) -> Matrix:
     """Read a matrix by built-in name or file path, then apply ``--set`` overrides.
 

@@ -20,8 +20,9 @@ from pz_bench.runner.job import Job
 from pz_bench.runner.lookup import Lookup, examine
 from pz_bench.runner.node import need_of
 from pz_bench.runner.refusals import explain_refusal
+from pz_envs._fetching import missing_for
 from pz_envs._version import VERSION
-from pz_envs.catalog import find, missing
+from pz_envs.catalog import find
 from pz_envs.errors import ConfigError, did_you_mean
 
 
@@ -43,7 +44,8 @@ def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -
     for job in jobs:
         if job.state != "owed":
             continue
-        names = (job.spec.algorithm, job.spec.env, job.spec.model)
+        tasks = job.spec.model_dump_json(include={"env", "env_kwargs"})
+        names = (job.spec.algorithm, tasks, job.spec.model)
         if names not in reasons:
             reasons[names] = unavailable(job.spec)
         if (why := reasons[names] or _refused(job.spec)) is not None:
@@ -179,7 +181,7 @@ def unavailable(spec: CellSpec) -> tuple[str, str | None] | None:
     row = find(spec.env)
     if spec.algorithm == "expert" and row.expert is False:
         return f"No expert is known for {row.id}.", None
-    sentence = missing(row)
+    sentence = missing_for(row, spec.env_kwargs)
     if sentence is None:
         return None if spec.model is None else _absent_model(spec.model)
     reason, _, command = sentence.rpartition(": ")

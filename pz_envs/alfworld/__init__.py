@@ -7,13 +7,32 @@ from typing import get_args
 
 from pz_envs.alfworld.editions import GENERATED_EDITION, RELEASED_GAMES
 from pz_envs.datasets import named_file
-from pz_envs.families import Dataset, EnvRow, Family, Kwargs, Prompt, TaskHashes, TaskSet, _Edition
+from pz_envs.families import (
+    Dataset,
+    Download,
+    EnvRow,
+    Family,
+    Kwargs,
+    Prompt,
+    TaskHashes,
+    TaskSet,
+    _Edition,
+)
 
 
 def _missing(row: EnvRow) -> str | None:
     from pz_envs.alfworld.games import missing_games
 
     return missing_games(row.kwargs["split"])
+
+
+def _missing_download(kwargs: Kwargs) -> Download | None:
+    from pz_envs.alfworld.games import Split, published
+
+    split = kwargs["split"]
+    if kwargs.get("source") is not None or split not in get_args(Split) or published(split):
+        return None
+    return Download("alfworld", is_required=any(map(published, get_args(Split))))
 
 
 def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
@@ -92,6 +111,7 @@ FAMILY = Family(
     ),
     missing=_missing,
     files=_played_files,
+    _missing_download=_missing_download,
     _edition=_edition,
     _task_sets=(_GAMES,),
 )

@@ -6,6 +6,7 @@ RELEASED_GAMES = DataFile(
     "json_2.1.3_tw-pddl.zip",
     "5df77ea759f2211a4106082839ddbbb790f1ba4e7d097ed732cf453f72aa36cf",
     "https://github.com/alfworld/alfworld/releases/download/0.4.2/json_2.1.3_tw-pddl.zip",
+    size=36_507_267,
 )
 
 GENERATED_EDITION = _Edition(

@@ -8,12 +8,27 @@ from pathlib import Path
 from pz_envs.countdown.files import FILES
 from pz_envs.datasets import _hash_text, find_files, named_file
 from pz_envs.errors import PzError
-from pz_envs.families import DataFile, Dataset, EnvRow, Family, Kwargs, Prompt, TaskHashes, TaskSet
+from pz_envs.families import (
+    DataFile,
+    Dataset,
+    Download,
+    EnvRow,
+    Family,
+    Kwargs,
+    Prompt,
+    TaskHashes,
+    TaskSet,
+)
 
 _SOURCE = (
     "https://raw.githubusercontent.com/liumy2010/UFT/"
     "ad3c8ec7d258d4e4cf3f359dd75925d0f127a520/data/countdown/"
 )
+
+
+def _missing_download(kwargs: Kwargs) -> Download | None:
+    name = FILES.get(kwargs["split"]) if kwargs.get("source") == "tasks" else None
+    return Download("countdown") if name and name not in _played_files(kwargs) else None
 
 
 def _played_files(kwargs: Kwargs) -> Mapping[str, Path | str]:
@@ -87,6 +102,7 @@ FAMILY = Family(
     ),
     prompt=Prompt(reminder=""),
     files=_played_files,
+    _missing_download=_missing_download,
     _task_sets=tuple(
         TaskSet(
             reference={file.name: _GZIP_HASHES[file.name]},

@@ -8,8 +8,8 @@ from functools import partial
 from pathlib import Path
 
 from pz_envs.datasets import find_story, hash_file, named_file
-from pz_envs.families import EnvRow, Family, Kwargs, Prompt, _Edition
-from pz_envs.jericho._stories import MIT_EDITION, fetch_story
+from pz_envs.families import Download, EnvRow, Family, Kwargs, Prompt, _Edition
+from pz_envs.jericho._stories import MIT_EDITION, fetch_story, list_accepted
 from pz_envs.jericho.games import (
     GAMES,
     MIT_ZORK1,
@@ -28,10 +28,22 @@ def _missing(row: EnvRow) -> str | None:
     return None if any(map(find_story, game.accepted)) else how_to_get(game)
 
 
+def _missing_download(kwargs: Kwargs) -> Download | None:
+    game = find_game(kwargs["game"])
+    accepted = list_accepted(game, kwargs.get("release"))
+    if kwargs.get("story") is not None or any(map(find_story, accepted)):
+        return None
+    if MIT_ZORK1_MD5 in accepted:
+        return Download(MIT_ZORK1.name)
+    has_source = any(file.name == game.file for file in STORIES.files)
+    return Download(f"{STORIES.name}/{game.file}") if has_source else None
+
+
 def _played_files(kwargs: Kwargs) -> Mapping[str, Path | str]:
     """Return the game's story, by its md5 whether it is here or not, and one that is named."""
     game = find_game(kwargs["game"])
-    mit = game.name == "zork1" and find_story(game.md5) is None
+    *preferred, last = list_accepted(game, kwargs.get("release"))
+    mit = last == MIT_ZORK1_MD5 and not any(map(find_story, preferred))
     files: dict[str, Path | str] = {"story": MIT_ZORK1.files[0].sha256 if mit else game.md5}
     for path in named_file(kwargs.get("story")).values():
         files["given story"] = path
@@ -49,8 +61,9 @@ def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None
 
 def _free_download(kwargs: Kwargs) -> Callable[[], None] | None:
     game = find_game(kwargs["game"])
-    is_free = MIT_ZORK1_MD5 in game.accepted and kwargs.get("story") is None
-    return partial(fetch_story, game) if is_free else None
+    release = kwargs.get("release")
+    is_free = MIT_ZORK1_MD5 in list_accepted(game, release) and kwargs.get("story") is None
+    return partial(fetch_story, game, release) if is_free else None
 
 
 FAMILY = Family(
@@ -83,8 +96,10 @@ FAMILY = Family(
     ),
     missing=_missing,
     files=_played_files,
+    _missing_download=_missing_download,
     _edition=_edition,
     _free_download=_free_download,
+    _file_arguments=("release",),
     has_rooms=True,
     stop_command="quit",
 )

@@ -15,7 +15,24 @@ MIT_EDITION = _Edition(
 )
 
 
-def find_story_and_engine(game: Game, story: Path | str | None) -> tuple[Path, str]:
+def list_accepted(game: Game, release: int | None) -> tuple[str, ...]:
+    """Return the md5 of each story that may be played, the preferred one first.
+
+    Raises:
+        ConfigError: the game has no such release.
+    """
+    if release is None:
+        return game.accepted
+    releases = {"88": game.md5, "119": MIT_ZORK1_MD5} if MIT_ZORK1_MD5 in game.accepted else {}
+    if str(release) not in releases:
+        allowed = ", ".join((*releases, "None"))
+        raise ConfigError(f"release is {release!r}; allowed for {game.title}: {allowed}")
+    return (releases[str(release)],)
+
+
+def find_story_and_engine(
+    game: Game, story: Path | str | None, release: int | None = None
+) -> tuple[Path, str]:
     """Return what ``find_or_fetch_story`` does, once the package jericho is found too.
 
     Raises:
@@ -26,19 +43,32 @@ def find_story_and_engine(game: Game, story: Path | str | None) -> tuple[Path, s
         require("jericho", "pz-envs[jericho]")
     except ConfigError as no_engine:
         try:
-            find_or_fetch_story(game, story)
+            find_or_fetch_story(game, story, release)
         except DataError as no_story:
             raise DataError(f"{no_story}\n{no_engine}") from None
         raise no_engine from None
-    return find_or_fetch_story(game, story)
+    return find_or_fetch_story(game, story, release)
 
 
-def find_or_fetch_story(game: Game, story: Path | str | None = None) -> tuple[Path, str]:
+def find_or_fetch_story(
+    game: Game, story: Path | str | None = None, release: int | None = None
+) -> tuple[Path, str]:
     """Return path and md5 of a game's story as ``find_story`` does, after ``fetch_story``.
 
     Raises:
+        ConfigError: there is no such release, or a story is named too.
         DataError: the file is not here and cannot be fetched, or as ``find_story``.
     """
+    if release is not None:
+        if story is not None:
+            raise ConfigError("story and release both choose the story file; leave one out")
+        fetch_story(game, release)
+        story = datasets.find_story(list_accepted(game, release)[0])
+        if story is None:
+            raise DataError(
+                f"Release {release} of {game.title} is not here. "
+                f"Get it: pz-envs data get jericho/{game.file}"
+            )
     if story is not None:
         return find_story(game, story)
     fetch_story(game)
@@ -50,13 +80,14 @@ def find_or_fetch_story(game: Game, story: Path | str | None = None) -> tuple[Pa
     return path, md5
 
 
-def fetch_story(game: Game) -> None:
+def fetch_story(game: Game, release: int | None = None) -> None:
     """Download a game's story if none is here and a freely licensed one exists.
 
     Raises:
         DataError: the download failed, or pz is offline.
     """
-    if MIT_ZORK1_MD5 not in game.accepted or any(map(datasets.find_story, game.accepted)):
+    accepted = list_accepted(game, release)
+    if MIT_ZORK1_MD5 not in accepted or any(map(datasets.find_story, accepted)):
         return
     # Imported here: both import the catalog, which imports this package.
     from pz_envs._editions import mark_as_told
@@ -69,8 +100,9 @@ def fetch_story(game: Game) -> None:
         (file,) = games.MIT_ZORK1.files
         path = datasets.download_root() / games.MIT_ZORK1.folder / file.name
         cause = str(error).replace(str(file.url), "the address below")
+        title = game.title if release is None else f"release {release} of {game.title}"
         raise DataError(
-            f"No story file for {game.title} is here: {cause}\n"
+            f"No story file for {title} is here: {cause}\n"
             f"Download: {file.url}  (or try again: pz-envs data get {games.MIT_ZORK1.name})\n"
             f"Save as:  {path}"
         ) from None

@@ -142,6 +142,7 @@ class JerichoEnv(InterpreterEnv):
     Args:
         game: its short name, such as ``"zork1"`` (``games.GAMES``).
         story: path of the story file; None searches the data folders.
+        release: 88 or 119, for Zork I only. None plays release 88 if it is here, else 119.
         admissible_commands: list in info the commands that would change something; costs from
             milliseconds to seconds a step.
         admissible_mode: ``"exact"``, ``"fast"``, ``"wide"``, ``"quick"`` or ``"survey"``. Exact
@@ -171,6 +172,7 @@ class JerichoEnv(InterpreterEnv):
         game: str,
         *,
         story: Path | str | None = None,
+        release: int | None = None,
         admissible_commands: bool = False,
         admissible_mode: Literal["fast", "exact", "quick", "survey", "wide"] = "exact",
         fixed_seed: bool = False,
@@ -186,7 +188,7 @@ class JerichoEnv(InterpreterEnv):
                 f"admissible_mode is {admissible_mode!r}; allowed: {', '.join(modes)}"
             )
         self.game = find_game(game)
-        path, md5 = find_story_and_engine(self.game, story)
+        path, md5 = find_story_and_engine(self.game, story, release)
         super().__init__(
             VerbatimEngine if verbatim else Engine,
             {

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from pz_envs.datasets import find_file, find_files, named_file
 from pz_envs.errors import PzError
-from pz_envs.families import DataFile, Dataset, EnvRow, Family, Kwargs, Prompt
+from pz_envs.families import DataFile, Dataset, Download, EnvRow, Family, Kwargs, Prompt
 
 _GITHUB = "https://raw.githubusercontent.com"
 _HARNESS = f"{_GITHUB}/Zhuofeng-Li/math-evaluation-harness"
@@ -30,6 +30,10 @@ gsm8k_train.jsonl 17f347dc51477c50d4efb83959dbb7c56297aba886e5544ee2aaed30248134
     {_GSM8K}/grade_school_math/data/train.jsonl
 dapo_math_17k.parquet 246ae23df97c9eae8126cb4da780e9a0a31d10110e16eed144bcecbf2132d535
     {_SVS}/data/dapo_math_17k.parquet
+aime25.jsonl 5ee6e9fb9b8c0408c8e3591709b6927063abf73ed238c029167a7eff7376cca0
+    {_HARNESS_A}/aime25/test.jsonl
+olympiadbench.jsonl bb8c1e38a16ea9eacb77530315a674d883f267fbff79183effc53681b4fcc416
+    {_HARNESS_A}/olympiadbench/test.jsonl
 """.split()  # name, sha256, source
 
 _GENERATED = EnvRow(
@@ -60,8 +64,18 @@ def _missing(row: EnvRow) -> str | None:
     chosen = SETS[row.kwargs["dataset"]]
     for names in chosen.files.values():
         if not any(find_file("math", name) for name in names):
-            return advice(chosen, names)
+            return advice(names)
     return None
+
+
+def _missing_download(kwargs: Kwargs) -> Download | None:
+    from pz_envs.mathqa.sets import SETS
+
+    chosen = SETS.get(kwargs.get("dataset", "generated"))
+    if chosen is None or kwargs.get("path") is not None:
+        return None
+    names = chosen.files.get(kwargs["split"])
+    return Download("math") if names and not find_files("math", names) else None
 
 
 def _played_files(kwargs: Kwargs) -> Mapping[str, Path | str]:
@@ -107,9 +121,10 @@ FAMILY = Family(
     datasets=(
         Dataset(
             "math",
-            "DAPO-Math-17k, AIME24, AMC23, MATH-500, GSM8K, Minerva",
+            "DAPO-Math-17k, AIME24, AIME25, AMC23, MATH-500, GSM8K, Minerva, OlympiadBench",
             "math",
-            "DAPO Apache-2.0; GSM8K and MATH MIT; AIME and AMC texts (c) MAA; Minerva not stated",
+            "DAPO Apache-2.0; GSM8K, MATH and OlympiadBench MIT; AIME and AMC texts (c) MAA; "
+            "Minerva not stated",
             tuple(map(DataFile, _FILES[::3], _FILES[1::3], _FILES[2::3])),
         ),
     ),
@@ -118,4 +133,5 @@ FAMILY = Family(
     ),
     missing=_missing,
     files=_played_files,
+    _missing_download=_missing_download,
 )

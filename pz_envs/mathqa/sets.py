@@ -56,13 +56,12 @@ class Problem(NamedTuple):
 class ProblemSet(NamedTuple):
     """A published set: per split the names its file may have in the data folder ``math``.
 
-    ``free`` says that ``pz-envs data get math`` brings it. ``split_here`` marks a set published in
-    one piece, of which 300 problems, chosen by a hash of their text, are the test split.
+    ``split_here`` marks a set published in one piece, of which 300 problems, chosen by a hash of
+    their text, are the test split.
     """
 
     title: str
     files: Mapping[str, tuple[str, ...]]
-    free: bool = True
     split_here: bool = False
 
 
@@ -89,12 +88,12 @@ SETS: Mapping[str, ProblemSet] = {
         split_here=True,
     ),
     "aime24": ProblemSet("AIME 2024", {"test": _names("aime24")}),
-    "aime25": ProblemSet("AIME 2025", {"test": _names("aime25")}, free=False),
+    "aime25": ProblemSet("AIME 2025", {"test": _names("aime25")}),
     "amc23": ProblemSet("AMC 12 2023", {"test": _names("amc23")}),
     "math500": ProblemSet("MATH-500", {"test": _names("math500")}),
     "gsm8k": ProblemSet("GSM8K", {"train": _names("gsm8k_train"), "test": _names("gsm8k_test")}),
     "minerva_math": ProblemSet("Minerva (OCWCourses)", {"test": _names("minerva_math")}),
-    "olympiadbench": ProblemSet("OlympiadBench", {"test": _names("olympiadbench")}, free=False),
+    "olympiadbench": ProblemSet("OlympiadBench", {"test": _names("olympiadbench")}),
 }
 """Every published set, by name."""
 
@@ -124,7 +123,7 @@ def load_set(name: str, split: str | None) -> tuple[Problem, ...]:
     paths = (find_file("math", file) for file in chosen.files[split])
     path = next((path for path in paths if path is not None), None)
     if path is None:
-        raise DataError(advice(chosen, chosen.files[split]))
+        raise DataError(advice(chosen.files[split]))
     prefix = f"math/{name}" + (
         f"/{split}" if len(chosen.files) > 1 and not chosen.split_here else ""
     )
@@ -243,12 +242,7 @@ def _side_of(problems: tuple[Problem, ...], split: str) -> tuple[Problem, ...]:
     return tuple(problem for problem in problems if (problem.text in test) == (split == "test"))
 
 
-def advice(chosen: ProblemSet, names: tuple[str, ...]) -> str:
+def advice(names: tuple[str, ...]) -> str:
     """Return a sentence on what is missing and how to get it."""
     where = f"set PZ_DATA to a folder that holds {' or '.join(f'math/{name}' for name in names)}"
-    if chosen.free:
-        return f"{names[0]} is not here. Get it: pz-envs data get math   or {where}"
-    return (
-        f"{chosen.title} is not here, and pz knows no source with a checked copy. Put your own "
-        f"file there: {where}, or give path='...'"
-    )
+    return f"{names[0]} is not here. Get it: pz-envs data get math   or {where}"

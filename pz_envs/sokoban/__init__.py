@@ -5,7 +5,17 @@ from functools import partial
 from pathlib import Path
 
 from pz_envs.datasets import _hash_text, named_file
-from pz_envs.families import DataFile, Dataset, EnvRow, Family, Kwargs, Prompt, TaskHashes, TaskSet
+from pz_envs.families import (
+    DataFile,
+    Dataset,
+    Download,
+    EnvRow,
+    Family,
+    Kwargs,
+    Prompt,
+    TaskHashes,
+    TaskSet,
+)
 
 _SOURCE = (
     "https://raw.githubusercontent.com/google-deepmind/boxoban-levels/"
@@ -35,6 +45,13 @@ hard/003.txt ed472bfcdcc06bb1c9a8ceeb2a6611842b182c019c04e95a4851fcdf70170e25
     2af1ee6bcd92e5fbd206c0dd4cb787a65beff8f556cfdae30be8b88fcf717e99
 """
 _LEVEL_HASHES = _LEVEL_TABLE.split()
+
+
+def _missing_download(kwargs: Kwargs) -> Download | None:
+    difficulty = kwargs.get("difficulty", "unfiltered")
+    name = "hard/000" if difficulty == "hard" else f"{difficulty}/{kwargs['split']}/000"
+    is_published = kwargs.get("source") == "boxoban" and f"{name}.txt" in _LEVEL_HASHES
+    return Download("boxoban") if is_published and not _find_levels(name) else None
 
 
 def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
@@ -102,6 +119,7 @@ FAMILY = Family(
         history=8,
     ),
     files=_played_files,
+    _missing_download=_missing_download,
     _task_sets=tuple(
         map(_describe_levels, _LEVEL_HASHES[::3], _LEVEL_HASHES[1::3], _LEVEL_HASHES[2::3])
     ),

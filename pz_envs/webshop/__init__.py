@@ -4,12 +4,23 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from pz_envs.datasets import named_file
-from pz_envs.families import EnvRow, Family, Kwargs, Prompt, TaskHashes, TaskSet, _Edition
+from pz_envs.families import Download, EnvRow, Family, Kwargs, Prompt, TaskHashes, TaskSet, _Edition
 from pz_envs.webshop.downloads import FULL_SHOP, SMALL_SHOP
 
 _NOT_FULL = "not WebShop's full shop of 1.18 million products. Published figures do not apply."
 _REMEDY = "Get the full shop: pz-envs data get webshop-full, then set source=products_full"
 _BUILT_IN_SHOP = _Edition("Built-in shop", f"A shop that pz generates, {_NOT_FULL}", _REMEDY)
+
+
+def _missing_download(kwargs: Kwargs) -> Download | None:
+    from pz_envs.webshop.sources import _CLEANED_FILES, FULL, PUBLISHED
+
+    dataset = {PUBLISHED: SMALL_SHOP, FULL: FULL_SHOP}.get(str(kwargs.get("source")))
+    if dataset is None:
+        return None
+    here = _played_files(kwargs).keys()
+    is_here = here >= set(_CLEANED_FILES) or here >= {file.name for file in dataset.files}
+    return None if is_here else Download(dataset.name)
 
 
 def _played_files(kwargs: Kwargs) -> Mapping[str, Path]:
@@ -92,6 +103,7 @@ FAMILY = Family(
         separator="\n",
     ),
     files=_played_files,
+    _missing_download=_missing_download,
     _edition=_edition,
     _task_sets=(_PRODUCTS,),
 )

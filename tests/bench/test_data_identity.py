@@ -1,6 +1,5 @@
 """Published data is known by its tasks, in ids, in the store and in paired tests."""
 
-import dataclasses
 import gzip
 import json
 import zipfile
@@ -10,7 +9,8 @@ import pytest
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, identity
 from pz_bench.cell.data import normalize_data
-from pz_envs import _data_identity
+from pz_bench.cli import main
+from pz_envs import ConfigError, DataError, datasets, make_env
 from pz_envs._data_identity import identify_data
 from pz_envs.catalog import families, find_family
 from pz_envs.datasets import hash_content
@@ -35,12 +35,11 @@ def games(tmp_path, monkeypatch):
     """Make three games the published ones, and return their task set."""
     for name in ("PZ_DATA", "PZ_CACHE", "ALFWORLD_DATA"):
         monkeypatch.setenv(name, str(tmp_path))
-    family = find_family("alfworld")
-    (real,) = family._task_sets
-    small = dataclasses.replace(real, hashes=real.hash_tasks({ZIP: write_zip(tmp_path)}))
-    family = dataclasses.replace(family, _task_sets=(small,))
-    monkeypatch.setattr(_data_identity, "find_family", lambda name: family)
-    return small
+    (task_set,) = find_family("alfworld")._task_sets
+    real = task_set.hashes
+    object.__setattr__(task_set, "hashes", task_set.hash_tasks({ZIP: write_zip(tmp_path)}))
+    yield task_set
+    object.__setattr__(task_set, "hashes", real)
 
 
 def store_cell(runs, spec, data):
@@ -109,3 +108,60 @@ def test_countdown_is_the_same_in_another_gzip(tmp_path, monkeypatch):
         (tmp_path / "countdown" / name).write_bytes(gzip.compress(text, 1))
     monkeypatch.setenv("PZ_DATA", str(tmp_path))
     assert identify_data("pz/Countdown-v0", tasks) == before
+
+
+def test_mirror_may_repack_but_not_change_the_games(games, tmp_path, monkeypatch):
+    monkeypatch.delenv("PZ_DATA")
+    monkeypatch.delenv("PZ_OFFLINE")
+    monkeypatch.setenv("PZ_MIRROR", tmp_path.as_uri())
+    write_zip(tmp_path, grammar="old")
+    with pytest.raises(DataError, match="neither the sha256 nor the tasks"):
+        datasets.get("alfworld")
+    assert identify_data(ALFWORLD) == {}
+    archive = write_zip(tmp_path)
+    datasets.get("alfworld")
+    archive.unlink()
+    datasets.get("alfworld")
+    assert identify_data(ALFWORLD) == games.reference
+
+
+def test_plan_names_all_missing_data_in_one_command(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    for name in ("PZ_CACHE", "ALFWORLD_DATA"):
+        monkeypatch.setenv(name, str(tmp_path))
+    sources = [
+        (ALFWORLD, None),
+        ("pz/WebShop-v0", "products_1000"),
+        ("pz/Countdown-v0", "generated"),
+        ("pz/Countdown-v0", "tasks"),
+        ("pz/Sokoban-v0", "boxoban"),
+    ]
+    rows = [
+        {"algorithms": ["random"], "environments": [env], "env_kwargs": {"source": source}}
+        for env, source in sources
+    ]
+    (tmp_path / "m.json").write_text(json.dumps({"rows": rows}))
+    assert main(["plan", "--matrix", "m.json", "--json"]) == 0
+    printed = capsys.readouterr()
+    assert "pz-envs data get alfworld webshop countdown boxoban\n" in printed.err
+    states = [cell["state"] for cell in json.loads(printed.out)["cells"]]
+    assert states == ["owed", "not_run", "owed", "not_run", "not_run"]
+
+
+def test_zork_release_is_in_the_id_by_its_story(tmp_path, monkeypatch):
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path))
+    default, free, old = (
+        CellSpec(algorithm="random", env="pz/Zork1-v0", env_kwargs=kwargs).id
+        for kwargs in ({}, {"release": 119}, {"release": 88})
+    )
+    assert default == free != old
+    with pytest.raises(ConfigError, match=r"allowed for Zork I.*88, 119"):
+        identify_data("pz/Zork1-v0", {"release": 5})
+
+
+@pytest.mark.data
+@pytest.mark.parametrize(("release", "task"), [(88, "zork1"), (119, "zork1-r119")])
+def test_zork_release_chooses_the_story(release, task):
+    pytest.importorskip("jericho")
+    with make_env("pz/Zork1-v0", release=release) as env:
+        assert env.reset(seed=0)[1]["task_id"].endswith(task)

@@ -248,6 +248,6 @@ def test_all_episodes_are_one_for_each_task_of_a_finite_set(tmp_path):
 
 
 def test_all_episodes_of_what_is_not_here_stop_no_plan(tmp_path, monkeypatch):
-    monkeypatch.setattr(catalog, "missing", lambda row: "It is not here.")
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path))
     aime = SMALL.replace("pz/Countdown-v0", "pz/AIME25-v0").replace("numbers: [3]", "tries: 1")
     assert cells(tmp_path, aime, "episodes=all")

@@ -14,8 +14,10 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from pz_envs import ConfigError, DataError, InfraError, datasets
+from pz_envs.cli import app
 from pz_envs.countdown.puzzles import jsonl_from_parquet
 from pz_envs.datasets import all_datasets
 from pz_envs.families import DataFile, Dataset
@@ -199,4 +201,23 @@ def test_the_real_files_are_the_recorded_ones(name: str) -> None:
     dataset = all_datasets()[name]
     if datasets.find_file(dataset.folder, dataset.files[0].name) is None:
         pytest.skip(f"data set {name} is not here")
-    assert [file.name for file in dataset.files if not datasets.is_present(dataset, file)] == []
+    here = [file for file in dataset.files if datasets.find_file(dataset.folder, file.name)]
+    assert [file.name for file in here if not datasets.is_present(dataset, file)] == []
+
+
+def test_data_get_goes_on_after_a_failure(server):
+    result = CliRunner().invoke(app, ["data", "get", "toy/bad.z3", "toy/good.z3"])
+    assert result.exit_code == 1
+    assert datasets.find_file("toy", "good.z3")
+
+
+def test_download_folder_is_a_mirror(server, home, monkeypatch):
+    names = ("toy/good.z3", "toy/rows.jsonl.gz")
+    for name in names:
+        datasets.get(name)
+    mirror = datasets.download_root().rename(home / "mirror")
+    monkeypatch.setenv("PZ_MIRROR", mirror.as_uri())
+    for name in names:
+        datasets.get(name)
+        assert (datasets.download_root() / name).read_bytes() == (mirror / name).read_bytes()
+    assert server == ["/good", "/rows"]

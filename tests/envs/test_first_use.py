@@ -95,8 +95,8 @@ def test_the_story_is_fetched_once_and_one_line_says_so(server, caplog):
 @pytest.mark.parametrize(
     ("mode", "reason"),
     [
-        ("cut", "ended after 50 bytes"),
-        ("other", "other bytes than recorded"),
+        ("cut", "ended after 50 of"),
+        ("other", "other bytes came"),
         ("absent", "Not Found"),
         ("hangs up", "closed connection"),
         ("silent", "took more than"),
@@ -118,7 +118,7 @@ def test_a_broken_download_leaves_nothing_and_the_next_one_works(server, monkeyp
 
 
 def test_a_download_without_an_end_is_refused(server, monkeypatch):
-    monkeypatch.setattr(datasets, "_MOST_DOWNLOAD_BYTES", 100)
+    monkeypatch.setattr("pz_envs.streaming.MAX_UNSIZED_BYTES", 100)
     with pytest.raises(DataError, match="over 100 bytes"):
         datasets.get("zork_mit")
 
@@ -215,7 +215,7 @@ def archive(server, monkeypatch):
     server.content = buffer.getvalue()
     (dataset,) = pz_envs.families()["alfworld"].datasets
     sha256 = hashlib.sha256(server.content).hexdigest()
-    file = dataset.files[0]._replace(url=server.url, sha256=sha256)
+    file = dataset.files[0]._replace(url=server.url, sha256=sha256, size=None)
     served = {"alfworld": dataset._replace(files=(file,))}
     monkeypatch.setattr(datasets, "all_datasets", lambda: served)
     assert edition_of("pz/ALFWorld-v0").name == "Generated households"

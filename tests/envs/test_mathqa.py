@@ -588,9 +588,8 @@ def test_bytes_that_are_no_file_of_the_kind_are_named(tmp_path: Path, name: str)
 def test_a_missing_file_names_the_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PZ_CACHE", str(tmp_path))
     monkeypatch.setenv("PZ_DATA", str(tmp_path))
-    for name, chosen in SETS.items():
-        advice = "pz-envs data get math" if chosen.free else "your own"
-        with pytest.raises(DataError, match=advice):
+    for name in SETS:
+        with pytest.raises(DataError, match="pz-envs data get math"):
             load_set(name, None)
     with pytest.raises(DataError, match=r"nowhere\.jsonl"):
         load_path(str(tmp_path / "nowhere.jsonl"))

@@ -39,6 +39,8 @@ def hub(tmp_path, monkeypatch):
             start = int(self.headers.get("Range", "bytes=0-")[6:-1])
             state.asked.append((self.path, start))
             fault = state.faults.get(FIRST if self.path.startswith(FIRST) else SECOND)
+            if fault == "busy" and len(state.asked) < 3:
+                return self.send_error(503)
             if fault == "gone":
                 return self.send_error(404)
             start *= fault != "no ranges"
@@ -47,13 +49,14 @@ def hub(tmp_path, monkeypatch):
             self.send_response(206 if start else 200)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
-            return self.wfile.write(body[:100] if fault == "cut" else body)
+            return self.wfile.write(body[: {"cut": 100 - start, "flaky": 5000}.get(fault)])
 
         def log_message(self, *_):
             pass
 
     for name in ("PZ_DATA", "PZ_OFFLINE"):
         monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr("pz_envs._downloading.RETRY_WAITS_S", (0, 0))
     monkeypatch.setenv("PZ_CACHE", str(tmp_path))
     monkeypatch.setattr(datasets, "all_datasets", lambda: served)
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
@@ -105,3 +108,20 @@ def test_other_bytes_are_refused_and_offline_nothing_is_asked(hub, monkeypatch):
     with pytest.raises(DataError, match="PZ_OFFLINE"):
         datasets.get("webshop")
     assert hub.asked == []
+
+
+@pytest.mark.parametrize("fault", ["busy", "flaky"])
+def test_download_is_retried(hub, fault):
+    hub.faults = {FIRST: fault, SECOND: "gone"}
+    assert (datasets.get("webshop") / "items_shuffle_1000.json").read_bytes() == hub.items
+    assert [start for _, start in hub.asked[:3]] == (
+        [0] * 3 if fault == "busy" else [0, 5000, 10000]
+    )
+
+
+def test_damaged_part_is_downloaded_again(hub):
+    hub.faults[SECOND] = "gone"
+    folder = datasets.download_root() / "webshop"
+    folder.mkdir(parents=True)
+    (folder / ".items_shuffle_1000.json.part").write_bytes(b"noise")
+    assert (datasets.get("webshop") / "items_shuffle_1000.json").read_bytes() == hub.items
