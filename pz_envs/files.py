@@ -15,9 +15,10 @@ import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pz_envs.errors import InfraError
+from pz_envs.platforms import read_boot_id
 
 if TYPE_CHECKING:
     import sqlite3
@@ -123,7 +124,8 @@ def take_lock(file: Path, what: Path, does: str, *, wait_seconds: float = 0.0) -
     try:
         while not _flock(file, descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB):
             if time.monotonic() >= give_up + (0.0 if is_taken(file) else _READER_SECONDS):
-                holder = os.read(descriptor, 200).decode(errors="replace") or "an unknown process"
+                holder = os.read(descriptor, 200).decode(errors="replace").partition("\n")[0]
+                holder = holder or "an unknown process"
                 raise Locked(
                     f"{what} is open in {holder}; stop that one first, or use another place"
                 )
@@ -132,7 +134,10 @@ def take_lock(file: Path, what: Path, does: str, *, wait_seconds: float = 0.0) -
         os.close(descriptor)
         raise
     os.ftruncate(descriptor, 0)
-    os.write(descriptor, f"process {os.getpid()} on {os.uname().nodename} {does}".encode())
+    host = os.uname().nodename
+    # The first line is for people, and the others for `find_other_host`.
+    lines = f"process {os.getpid()} on {host} {does}\n{host}\n{read_boot_id()}"
+    os.write(descriptor, lines.encode())
     return descriptor
 
 
@@ -148,6 +153,21 @@ def is_taken(file: Path) -> bool:
         return False
     finally:
         os.close(descriptor)
+
+
+class Host(NamedTuple):
+    """Where a lock is held. Containers on one machine have different names."""
+
+    name: str
+    is_this_machine: bool
+
+
+def find_other_host(file: Path) -> Host | None:
+    """Return the host that holds the lock ``file``; None if it is this one, or not known."""
+    lines = file.read_text("utf-8", "replace").split("\n") if is_taken(file) else []
+    if len(lines) < 3 or lines[1] == os.uname().nodename:
+        return None
+    return Host(lines[1], lines[2] == read_boot_id())
 
 
 def _open(file: Path) -> int:

@@ -138,3 +138,12 @@ def _exit_beyond(limit: int) -> None:
         time.sleep(_MEMORY_POLL_SECONDS)
     os.write(2, f"MemoryError: the process took more than {limit // 2**20} MiB\n".encode())
     os._exit(1)
+
+
+def read_boot_id() -> str:
+    """Return an id that all containers of one running Linux share; empty on other systems."""
+    try:
+        with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
+            return file.read().strip()
+    except OSError:
+        return ""

@@ -31,7 +31,7 @@ from pz_agents.models._token_masks import read_masks, write_masks
 from pz_agents.types import Ids, LogProbs, Sample, Step, Trajectory, shared_length
 from pz_envs._formats import NewerFormatError
 from pz_envs.errors import DataError, InfraError
-from pz_envs.files import fsync_folder, locked, take_lock, use_write_ahead_log
+from pz_envs.files import find_other_host, fsync_folder, locked, take_lock, use_write_ahead_log
 from pz_envs.seeding import derive_seed
 
 Policy = Literal["fifo", "latest", "uniform", "priority"]
@@ -80,7 +80,7 @@ class ExperienceStore:
             another process do the other. ``"both"`` keeps everyone else out.
 
     Raises:
-        InfraError: another process has the store open in this role.
+        InfraError: another process has the store open in this role, or on another machine.
         DataError: the file is damaged (it is then moved to ``*.corrupt-<time>``, and opening again
             begins with an empty store) or was written by another version.
     """
@@ -92,9 +92,10 @@ class ExperienceStore:
         self._role = role
         self._locks: list[int] = []
         try:
-            self._locks.extend(_lock(self.path, name, role) for name in _names(role))
             # One process at a time creates or checks the file.
             with locked(self.path.with_name(f"{self.path.name}.lock")):
+                self._locks.extend(_lock(self.path, name, role) for name in _names(role))
+                _check_host(self.path, role)
                 self._db = _open(self.path, role)
         except BaseException:
             self._unlock()
@@ -372,11 +373,29 @@ def check_free(path: Path, role: Role) -> None:
     """Say whether the store could be opened as ``role`` now; nothing is made or changed.
 
     Raises:
-        InfraError: another process has the store open in this role.
+        InfraError: another process has the store open in this role, or on another machine.
     """
     for name in _names(role):
         if _lock_file(path, name).exists():
             os.close(_lock(path, name, role))
+    _check_host(path, role)
+
+
+def _check_host(path: Path, role: Role) -> None:
+    """Raise InfraError if the other role has the store open on another machine."""
+    for name in set(_names("both")) - set(_names(role)):
+        holder = find_other_host(_lock_file(path, name))
+        if holder is None:
+            continue
+        problem = (
+            f"{path} is open on the host {holder.name}, and SQLite cannot share it over a network"
+        )
+        if not holder.is_this_machine:
+            raise InfraError(
+                f"{problem}. Start both commands on {holder.name}. For several nodes, use one "
+                "command on a Ray cluster"
+            )
+        _logger.warning("%s. That host seems to be a container on this machine", problem)
 
 
 def _names(role: Role) -> tuple[str, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import os
@@ -18,8 +19,25 @@ _WAIT_S = 5.0
 """Seconds to wait for another process that writes to the cache."""
 
 
+def _find_host_file() -> Path:
+    """Return this host's file: SQLite's WAL breaks if two hosts share one in a home folder.
+
+    The first host keeps the plain name, under which earlier releases have stored their lists.
+    """
+    folder, host = cache_dir() / "jericho", os.uname().nodename
+    owner = folder / "commands.host"
+    with contextlib.suppress(OSError):  # it has an owner, or cannot be written
+        folder.mkdir(parents=True, exist_ok=True)
+        with open(owner, "xb") as file:
+            file.write(os.fsencode(host))
+    with contextlib.suppress(OSError):
+        if owner.read_bytes() != os.fsencode(host):
+            return folder / f"commands-{host}.sqlite"
+    return folder / "commands.sqlite"
+
+
 class CommandCache:
-    """Lists on disk, shared by every process, with the recent ones in memory; for one thread.
+    """Lists on disk, shared by a host's processes, with recent ones in memory; for one thread.
 
     One sqlite file in WAL mode: readers never wait, a writer killed in the middle leaves the last
     complete list, and lists are JSON. A file that is not a sound database is renamed aside and a
@@ -28,12 +46,12 @@ class CommandCache:
     is sqlite's ``user_version``.
 
     Args:
-        path: the sqlite file; by default ``jericho/commands.sqlite`` in pz's cache folder.
+        path: the sqlite file; by default this host's, under ``jericho/`` in pz's cache folder.
         in_memory: how many lists are also kept in memory, the least recently used leave first.
     """
 
     def __init__(self, path: Path | str | None = None, *, in_memory: int = 20_000) -> None:
-        self.path = Path(path) if path is not None else cache_dir() / "jericho/commands.sqlite"
+        self.path = Path(path) if path is not None else _find_host_file()
         self._limit = in_memory
         self._recent: OrderedDict[bytes, tuple[str, ...]] = OrderedDict()
         self._connection: sqlite3.Connection | None = None

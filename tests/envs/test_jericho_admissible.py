@@ -2,12 +2,14 @@ import ctypes
 import hashlib
 import logging
 import multiprocessing
+import os
 import random
 import sqlite3
 import subprocess
 import sys
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -413,3 +415,12 @@ def test_two_different_refusals_rule_nothing_out():
     for _ in range(2):
         refusals.refuse(("ghost",), "You can't see any such thing.")
     assert refusals.filter([("ghost",), ("lamp",)]) == [("lamp",)]
+
+
+def test_cache_has_a_file_for_each_host(tmp_path, monkeypatch):
+    def name_on(host):
+        monkeypatch.setattr(os, "uname", lambda: SimpleNamespace(nodename=host))
+        return CommandCache().path.stem
+
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path))
+    assert list(map(name_on, "aba")) == ["commands", "commands-b", "commands"]

@@ -8,6 +8,7 @@ import sys
 import time
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -501,3 +502,14 @@ def test_kill_9_in_the_middle_loses_nothing_that_was_committed(path):
         assert counts["leased"] == 0
         assert not acked & set(left.group_ids)
         assert counts["consumed"] - len(acked) in range(0, 2 * (session + 1) + 1)
+
+
+def test_second_machine_is_refused_and_a_container_is_not(tmp_path, monkeypatch):
+    path, host = tmp_path / "experience.db", os.uname().nodename
+    with ExperienceStore(path, "explorer"):
+        monkeypatch.setattr(os, "uname", lambda: SimpleNamespace(nodename="second"))
+        ExperienceStore(path, "trainer").close()
+        monkeypatch.setattr("pz_envs.files.read_boot_id", lambda: "another machine")
+        with pytest.raises(InfraError, match=f"both commands on {host}"):
+            ExperienceStore(path, "trainer")
+    ExperienceStore(path, "trainer").close()
