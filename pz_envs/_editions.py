@@ -76,6 +76,11 @@ def mark_as_told(edition: Edition) -> None:
     _told.add(edition)
 
 
+def forget_told() -> None:
+    """Let ``warn_once`` warn of every edition again."""
+    _told.clear()
+
+
 def _names_one_of(argument: str, files: Mapping[str, object]) -> bool:
     """Return whether an argument is the path of one of the played files."""
     real_path = os.path.realpath(os.path.expanduser(argument))

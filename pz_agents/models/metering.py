@@ -8,7 +8,9 @@ import logging
 import os
 import pkgutil
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from pathlib import Path
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -20,6 +22,8 @@ METER_VARIABLE = "PZ_METER"
 
 _alive: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
 """The spec of each API model that ``load_model`` has made."""
+
+_RECENT_SECONDS = 300.0
 
 _logger = logging.getLogger(__name__)
 
@@ -79,6 +83,13 @@ class Meter:
     def admit(self) -> None:
         """Return when a request may be sent. It is called before every try."""
 
+    def was_answered(self) -> bool:
+        """Return whether the model has lately answered the same payer in another process."""
+        return False
+
+    def note_rate_limit(self, seconds: float) -> None:
+        """Take note that a request waits so long for a rate limit."""
+
     def usd(self, spending: Spending) -> float | None:
         """Return what ``spending`` costs in dollars; None if the model has no price."""
         return None
@@ -87,6 +98,14 @@ class Meter:
         """Count what a try has taken."""
         with self._lock:
             self.total = sum_spending((self.total, spending))
+
+
+def is_recent(bill: Path) -> bool:
+    """Return whether the file ``bill`` was written in the last few minutes."""
+    try:
+        return time.time() - bill.stat().st_mtime < _RECENT_SECONDS
+    except FileNotFoundError:
+        return False
 
 
 def attach_inherited_meter(model: Any, spec: str) -> None:

@@ -17,11 +17,12 @@ import numpy as np
 from pz_agents.models.chat.message import ToolCall
 from pz_agents.models.metering import Answered, Meter, Spending
 from pz_agents.models.protocol import Completion, GenerateRequest, Usage
+from pz_agents.models.transport import NEUTRAL_OPTIONS
 
 T = TypeVar("T")
 Replies = dict[str, list[Any]]
 
-TRANSPORT_OPTIONS = {"context", "timeout", "retries", "concurrency", "key_env"}
+TRANSPORT_OPTIONS = {*NEUTRAL_OPTIONS, "context"}
 """Options of an API model that need not name a file of its replies."""
 
 _FRESH_SINCE = "_PZ_FRESH_SINCE"

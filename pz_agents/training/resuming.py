@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from pz_agents._legacy.stored_runs import guess_origins, upgrade_run
 from pz_agents.algorithms import short_name
 from pz_agents.config import accepted_names, parse_settings
+from pz_agents.models.transport import is_equivalent
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_versioned_json, write_json
 from pz_agents.training.configure.origins import (
@@ -65,7 +66,8 @@ class _Change(NamedTuple):
 
     def is_free(self, settings: RunSettings) -> bool:
         """Return whether a run may go on with this change, since no weight depends on it."""
-        return self.path[0] in settings.free or self.path in _ALSO_FREE
+        is_same_model = is_equivalent(self.old, self.new)
+        return is_same_model or self.path[0] in settings.free or self.path in _ALSO_FREE
 
 
 def write_settings(folder: Path, settings: RunSettings) -> None:

@@ -26,7 +26,13 @@ import pydantic
 
 from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import LimitReachedError
-from pz_agents.models.metering import METER_VARIABLE, Spending, pass_on_meter, sum_spending
+from pz_agents.models.metering import (
+    METER_VARIABLE,
+    Spending,
+    is_recent,
+    pass_on_meter,
+    sum_spending,
+)
 from pz_agents.models.prices import Price, override_prices, price_of, sum_usd, without_address
 from pz_agents.models.reply_log import TRANSPORT_OPTIONS, LoggingMeter, Replies, read_replies
 from pz_agents.training._run_files import read_json
@@ -142,6 +148,11 @@ class RunMeter(LoggingMeter):
     def usd(self, spending: Spending) -> float | None:
         """Return what ``spending`` costs in dollars; None if the model has no price."""
         return None if self._price is None else self._price.usd(spending)
+
+    def was_answered(self) -> bool:
+        """Return whether any process of the run has lately got an answer of this model."""
+        spending = read_bill(self._folder).models.get(self._model, Spending())
+        return spending.requests > 0 and is_recent(self._folder / SPENDING)
 
     def _find_stop(self) -> str | None:
         limit = self._terms.max_usd

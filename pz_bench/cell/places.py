@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Callable
 from functools import partial
 
+from pz_agents.models.transport import drop_transport
 from pz_agents.sdk._external import command_prefix
 from pz_agents.sdk.object_names import is_stored_object
 from pz_bench.cell import CellSpec
@@ -42,7 +43,18 @@ def _words(program: str) -> list[str]:
 
 def move_paths(spec: CellSpec, change: Callable[[str], str]) -> CellSpec:
     """Return ``spec`` with ``change`` applied to every absolute path in it."""
-    move = partial(map_texts, change=partial(map_paths, change=change))
+    return change_texts(spec, partial(map_paths, change=change))
+
+
+def plain_slot(spec: CellSpec) -> tuple[str, ...]:
+    """Return a cell's slot without the transport options of its API models."""
+    slot = spec.slot
+    return change_texts(spec, drop_transport).slot if "openai:" in "".join(slot) else slot
+
+
+def change_texts(spec: CellSpec, change: Callable[[str], str]) -> CellSpec:
+    """Return ``spec`` with ``change`` applied to every text that may name a file or a model."""
+    move = partial(map_texts, change=change)
     values = {name: move(getattr(spec, name)) for name in (*_NAMING, "train", "sft")}
     if spec.trained_on is not None:
         values["trained_on"] = spec.trained_on.model_copy(update=move(dict(spec.trained_on)))

@@ -30,7 +30,7 @@ from rich.text import Text
 
 from pz_bench import store
 from pz_bench.cell.changes import task_set
-from pz_bench.store.progress import phase_seconds_left
+from pz_bench.store.progress import RATE_LIMITED, phase_seconds_left
 from pz_bench.texttable import Fitted
 from pz_envs._formats import NewerFormatError
 from pz_envs._terminal import printable
@@ -101,6 +101,7 @@ class CellStatus:
     mark: str = ""
     task_score: float | None = None
     task_success: float | None = None
+    rate_limited: bool = False
 
 
 def list_cells(runs: Path, suite: str | None = None) -> list[Entry]:
@@ -253,6 +254,8 @@ def describe_phase(job: Job) -> str:
     """Return how far a running cell is, and how long its phase will last."""
     done, total = job.progress.get("done"), job.progress.get("total")
     text = f"{job.progress['phase']} {done}/{total}" if job.progress else "starting"
+    if job.progress.get(RATE_LIMITED):
+        return f"{text}, waits for a rate limit"
     left = _duration(phase_seconds_left(job.progress))
     return f"{text}, {left} left" if left else text
 
@@ -329,7 +332,7 @@ def _texts(cell: CellStatus) -> tuple[str, ...]:
         store._state_name(cell.state),
         printable(f"{cell.title} [{cell.mark}]" if cell.mark else cell.title),
         f"{cell.phase} {cell.done}/{cell.total}".strip(),
-        _duration(cell.seconds_left),
+        "rate limit" if cell.rate_limited else _duration(cell.seconds_left),
         "" if cell.task_score is None else f"{100 * cell.task_score:.1f}",
         "" if cell.task_success is None else f"{100 * cell.task_success:.1f}",
         ", ".join(f"{k} {v:.3g}" for k, v in metrics.items() if isinstance(v, int | float)),
@@ -372,6 +375,7 @@ def read_status(runs: Path, entry: Entry) -> CellStatus:
         mark=_OLD_TASKS if task_set(known) else mark,
         task_score=played.task_score if played.rated else None,
         task_success=played.task_success if played.rated else None,
+        rate_limited=RATE_LIMITED in progress,
     )
 
 

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from pz_agents.models.transport import drop_transport
 from pz_bench import store
 from pz_bench.cell import CellSpec, identity, short_model
 from pz_bench.cell.changes import Effect, find_change, list_changes, task_set
@@ -28,7 +29,8 @@ from pz_envs.families import short_name
 
 def table_key(spec: CellSpec) -> tuple[str, str, str, int]:
     """Return who plays what with which seed, without any folder or setting."""
-    return spec.player, short_model(spec.model or ""), short_name(spec.env), spec.seed
+    model = short_model(drop_transport(spec.model or ""))
+    return spec.player, model, short_name(spec.env), spec.seed
 
 
 def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = ()) -> None:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from pz_agents.models.prices import price_of
+from pz_agents.models.transport import drop_transport
 from pz_bench import store
 from pz_bench.cell import CellSpec, canonical
 from pz_bench.cell.changes import task_set
@@ -95,8 +96,11 @@ def _label(cell: store.SuiteCell, labels: Labels) -> store.SuiteCell:
 
 def _price(cell: store.SuiteCell, matrix: Matrix, before: store.SuiteCell) -> store.SuiteCell:
     """Return the cell with the matrix's prices of its API models, else with those that it had."""
-    known = dict(before.other_prices)
-    others = ((m, price_of(m, matrix.prices) or known.get(m)) for m in other_api_models(cell.spec))
+    known = {drop_transport(model): price for model, price in before.other_prices}
+    others = (
+        (m, price_of(m, matrix.prices) or known.get(drop_transport(m)))
+        for m in other_api_models(cell.spec)
+    )
     cell = replace(cell, other_prices=tuple(others))
     if not (cell.spec.model or "").startswith("openai:"):
         return cell

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from pz_agents.models.metering import Spending
 from pz_agents.models.prices import Price, price_of
+from pz_agents.models.transport import drop_transport
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.training.spending import read_bill
 from pz_bench import store
@@ -54,7 +55,7 @@ def bill_others(
     folder: Path, spec: CellSpec, prices: Mapping[str, Price]
 ) -> list[tuple[Spending, Price | None]]:
     """Return what each of ``other_api_models`` has billed for a cell, with its price."""
-    billed = {model: read_spending(folder, model) for model in other_api_models(spec)}
+    billed = {drop_transport(m): read_spending(folder, m) for m in other_api_models(spec)}
     return [(spending, price_of(model, prices)) for model, spending in billed.items() if spending]
 
 

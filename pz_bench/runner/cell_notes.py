@@ -20,7 +20,9 @@ from pz_bench import store
 from pz_bench.cell import CellSpec
 from pz_bench.runner.observed_play import Samplings, read_observed
 from pz_bench.store.own_files import is_scored_on_training_data
+from pz_envs._editions import forget_told
 from pz_envs._inspection import find_inner_metric
+from pz_envs._records.splits import warn_once
 from pz_envs.datasets import files_below, hash_file
 from pz_envs.errors import DataError
 
@@ -50,6 +52,12 @@ def collect_warnings() -> Iterator[list[str]]:
     finally:
         for logger in loggers:
             logger.removeHandler(handler)
+
+
+def reset_warnings() -> None:
+    """Let the next cell of this process get the warnings that a process gives only once."""
+    forget_told()
+    warn_once.cache_clear()
 
 
 def store_findings(folder: Path, warnings: Sequence[str], watched: Samplings | None = None) -> None:

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any
 from pz_agents.errors import AgentError, ModelError
 from pz_agents.methods import LEARN
 from pz_agents.models import find_recipe_model, merge_adapter
-from pz_agents.models.metering import list_api_models
+from pz_agents.models.transport import prefer_transport
 from pz_agents.rollout.episode import has_open_slots
 from pz_agents.sdk.changes import describe_change, watch_changes
 from pz_agents.training import checkpoint
@@ -42,9 +42,16 @@ from pz_bench.cell.data import normalize_inputs
 from pz_bench.cell.given import PARENTS, list_inputs
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
 from pz_bench.protocol.schema import TEMPLATED
-from pz_bench.runner.cell_notes import collect_warnings, store_change, store_findings, storing_play
+from pz_bench.runner.allowance import api_models
+from pz_bench.runner.cell_notes import (
+    collect_warnings,
+    reset_warnings,
+    store_change,
+    store_findings,
+    storing_play,
+)
 from pz_bench.runner.lookup import compare_with_today, examine
-from pz_bench.runner.metering import meter_cell, meter_training, other_api_models, renew_replies
+from pz_bench.runner.metering import meter_cell, meter_training, renew_replies
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
 from pz_bench.runner.play_settings import (
@@ -53,6 +60,8 @@ from pz_bench.runner.play_settings import (
     env_kwargs_of,
 )
 from pz_bench.runner.protocol_env import make_cell_env
+from pz_bench.store.progress import clear_progress
+from pz_bench.store.sharing import claim_cell
 from pz_envs.errors import ConfigError, DataError, PzError
 from pz_envs.files import Locked, write_atomic
 from pz_envs.imports import collect_rarely
@@ -134,13 +143,12 @@ def measure(folder: Path) -> int:
                     _seal(folder, "partial", None, began)
                     return TRAINED
                 with collect_warnings() as warnings:
-                    agent, model = _player(spec, folder)
-                    loaded = list_api_models()
+                    with prefer_transport(api_models(spec) if spec.is_trained else ()):
+                        agent, model = _player(spec, folder)
                     _store_play(spec, agent, folder)
-                    others = {m: loaded[m] for m in other_api_models(spec) if m in loaded}
                     is_users = ":" in spec.algorithm and not spec.is_trained
                     with (
-                        meter_cell(folder, model if spec.model else None, others),
+                        meter_cell(folder, spec, model),
                         watch_sampling(agent, model, is_users=is_users) as watched,
                         storing_play(folder, watched),
                     ):
@@ -157,7 +165,8 @@ def measure(folder: Path) -> int:
             store_change(folder, describe_change(agent))
             return DONE
     finally:
-        (folder / store.PROGRESS).unlink(missing_ok=True)
+        if not store.is_held(folder):  # else the report is another process's
+            clear_progress(folder)
 
 
 def _check_unchanged(cell: store.CellResult) -> list[str]:
@@ -281,7 +290,8 @@ def finish(folder: Path) -> bool:
         raise ConfigError(f"{name} has no checkpoint yet. Start it first: pz-bench run")
     write_atomic(folder / store.TRAIN / checkpoint.FINISH, "")
     if cell.status == "failed" and not running:
-        store.reopen_cell(folder)
+        with claim_cell(folder):
+            store.reopen_cell(folder)
     return running
 
 
@@ -430,6 +440,7 @@ def _take_next_cell(connection: Any) -> tuple[str, bool]:
         for stream in (sys.stdout, sys.stderr):
             stream.flush()
             os.dup2(log.fileno(), stream.fileno())
+    reset_warnings()
     gc.collect()  # the last cell's model
     if not gc.get_freeze_count():
         gc.freeze()  # what is left is mostly modules, which each later collection would walk

@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pz_agents.models.transport import drop_transport, is_equivalent
 from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import read_settings
 from pz_bench import store
@@ -33,6 +34,7 @@ from pz_bench.cell.given import (
 from pz_bench.cell.ids import Identity
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner.play_settings import agent_kwargs_of
+from pz_bench.store.sharing import read_claim_seconds
 from pz_bench.store.spending import read_spending
 from pz_envs._formats import NewerFormatError
 from pz_envs._version import VERSION
@@ -94,8 +96,8 @@ class Lookup:
             is_edited = "built_in" in given and cell.release == VERSION
             # The turn limit that a user's game sets is no default of pz.
             is_edited |= not spec.env.startswith("pz/") and cell.spec.max_turns != spec.max_turns
-            is_given = cell.given == given and not is_edited
-            is_same = is_given or write_out(cell.spec, cell.identity) == written
+            is_given = is_equivalent(cell.given, given) and not is_edited
+            is_same = is_given or is_equivalent(write_out(cell.spec, cell.identity), written)
             is_same &= cell.given.get(DEBUG_MODE) == given.get(DEBUG_MODE)
             return is_same and not self._lacks_correction(cell, parts)
 
@@ -131,6 +133,8 @@ class Lookup:
         folder = self._folder(cell)
         if cell.status == "done" or store.has_trained(folder) or read_spending(folder):
             return True
+        if read_claim_seconds(folder) is not None:
+            return True
         has_episode = any(episode.status != "failed" for episode in store.read_episodes(folder))
         return has_episode or checkpoint.last_step(folder / store.TRAIN) > 0
 
@@ -144,7 +148,7 @@ def _place(spec: CellSpec, inputs: Mapping[str, Any]) -> str:
 def _has_settings(cell: store.CellResult, parts: Identity) -> bool:
     """Return whether a cell has the settings in ``parts``, however the user spelled them."""
     old, new = ([each.get("spec"), each.get("corrections")] for each in (cell.identity, parts))
-    return canonical(old) == canonical(new)
+    return canonical(drop_transport(old)) == canonical(drop_transport(new))
 
 
 def compare_with_today(cell: store.CellResult, parts: Identity) -> Found:

@@ -20,16 +20,19 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.errors import LimitReachedError, ModelError
-from pz_agents.models.metering import Spending
+from pz_agents.models.metering import Spending, is_recent, list_api_models
 from pz_agents.models.prices import Price, price_of
 from pz_agents.models.protocol import Completion
 from pz_agents.models.reply_log import LoggingMeter, ignore_replies_before
+from pz_agents.models.transport import drop_transport
 from pz_agents.training.spending import RunMeter, check_priced, meter_run
-from pz_bench.runner.allowance import other_api_models as other_api_models
-from pz_bench.runner.allowance import read_allowance, revoke_allowance
+from pz_bench.cell import CellSpec
+from pz_bench.runner.allowance import api_models, other_api_models, read_allowance, revoke_allowance
 from pz_bench.store import TRAIN, read_cell
+from pz_bench.store.progress import mark_rate_limit
 from pz_bench.store.sharing import Ledger
-from pz_bench.store.spending import read_spending, write_spending
+from pz_bench.store.spending import SPENDING_FILES, read_spending, write_spending
+from pz_envs.errors import DataError
 from pz_envs.files import write_atomic
 
 REPLIES = "replies.jsonl"
@@ -87,6 +90,14 @@ class CellMeter(LoggingMeter):
             write_spending(self._folder, self.total, self._other_model)
             self._ledger.add(self._folder.name)
 
+    def was_answered(self) -> bool:
+        """Return whether the model has lately answered any cell of the store."""
+        return _was_answered(self._folder, self._other_model)
+
+    def note_rate_limit(self, seconds: float) -> None:
+        """Show in the cell's progress that a request waits."""
+        mark_rate_limit(self._folder, seconds)
+
     def close(self) -> None:
         """Refuse further requests, and wait for the open ones."""
         self.is_stopped = True
@@ -102,7 +113,7 @@ class TrainingMeter(RunMeter):
 
     def __init__(self, run: Mapping[str, Any], spec: str) -> None:
         super().__init__(run, spec)
-        self._cell = self._folder.parent
+        self._cell, self._spec = self._folder.parent, spec
         self._ledger, self._allowance = Ledger(self._cell.parent), read_allowance(self._cell)
         if self._allowance is not None and "usd" in self._allowance.limits:
             check_priced(spec, self._terms.prices)
@@ -112,9 +123,29 @@ class TrainingMeter(RunMeter):
         super().add(spending)
         self._ledger.add(self._cell.name)
 
+    def was_answered(self) -> bool:
+        """Return whether the model has lately answered this training, or a cell of the store."""
+        return super().was_answered() or _was_answered(self._cell, self._spec)
+
+    def note_rate_limit(self, seconds: float) -> None:
+        """Show in the cell's progress that a request waits."""
+        mark_rate_limit(self._cell, seconds)
+
     def _find_stop(self) -> str | None:
         with self._lock:
             return None if self._allowance is None else self._allowance.find_stop()
+
+
+def _was_answered(folder: Path, other_model: str) -> bool:
+    """Return whether a cell was lately billed that has this model of the cell in ``folder``."""
+    for cell_id in Ledger(folder.parent).read_latest():
+        sibling = folder.parent / cell_id
+        with contextlib.suppress(DataError):  # `--fresh` may have deleted it
+            if any(map(is_recent, sibling.glob(SPENDING_FILES))):
+                model = drop_transport(other_model or read_cell(folder).spec.model)
+                if model in drop_transport(api_models(read_cell(sibling).spec)):
+                    return True
+    return False
 
 
 @contextlib.contextmanager
@@ -143,13 +174,17 @@ def renew_replies(folder: Path) -> contextlib.AbstractContextManager[None]:
 
 
 @contextlib.contextmanager
-def meter_cell(folder: Path, model: Any, others: Mapping[str, Any]) -> Iterator[None]:
-    """Meter the cell's model and its program's ``others``, by their specs, if they are APIs."""
-    meters = []
-    for spec, metered in {"": model, **others}.items():
-        if hasattr(metered, "meter"):
-            metered.meter = CellMeter(folder, spec)
-            meters.append(metered.meter)
+def meter_cell(folder: Path, spec: CellSpec, model: Any) -> Iterator[None]:
+    """Meter the cell's ``model`` and its other models that are loaded, if they are APIs."""
+    others = drop_transport(other_api_models(spec))
+    names = {other: drop_transport(name) for name, other in list_api_models().items()}
+    names = {other: name for other, name in names.items() if name in others}
+    if spec.model and hasattr(model, "meter"):
+        names[model] = ""
+    by_name = {name: CellMeter(folder, name) for name in set(names.values())}
+    for metered, name in names.items():
+        metered.meter = by_name[name]
+    meters = list(by_name.values())
     if not meters:
         yield
         return

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from pz_bench.runner.estimates import estimate
 from pz_bench.runner.job import Job
-from pz_bench.store.progress import phase_seconds_left
+from pz_bench.store.progress import RATE_LIMITED, phase_seconds_left
 
 _START_SECONDS = 2.0
 """What even the smallest cell takes. It is also the estimate of a cell whose speed is unknown."""
@@ -24,10 +24,12 @@ class TimeLeft:
         self._most_running = 1
 
     def __call__(self, jobs: Sequence[Job]) -> float | None:
-        """Return the seconds; None until a job has a speed, and when none is left."""
+        """Return the seconds; None until a job has a speed, under a rate limit, and at the end."""
         running = [job for job in jobs if job.state == "running"]
         pending = [job for job in jobs if job.state == "owed" and not job.reason]
         self._most_running = max(self._most_running, len(running))
+        if any(RATE_LIMITED in job.progress for job in running):
+            return None
         known = {job.id: 0.0 for job in jobs if job.state == "done"}
         for job in running:
             if (seconds := phase_seconds_left(job.progress)) is not None:

@@ -13,6 +13,7 @@ from typing import Any, Literal
 
 from pz_agents.config import parse_settings
 from pz_agents.models.metering import Spending
+from pz_agents.models.transport import is_equivalent
 from pz_bench._legacy.cell_files import upgrade_cell
 from pz_bench.cell import CellSpec, cell_id, code_version
 from pz_bench.cell.given import list_given, list_inputs
@@ -31,6 +32,7 @@ from pz_bench.store.files import (
     cell_folders,
     parse_versioned,
 )
+from pz_bench.store.progress import RATE_LIMITED, is_rate_limited
 from pz_envs._version import PACKAGES, VERSION
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import is_taken, sha256_file, take_lock, write_atomic
@@ -171,7 +173,7 @@ def create_cell(runs: Path, spec: CellSpec, identity: Mapping[str, Any]) -> Path
         )
         write_cell(folder, replace(cell, given=given, inputs=list_inputs(spec, identity)))
     elif (cell := read_cell(folder)).spec != spec:
-        if cell.given == given:
+        if is_equivalent(cell.given, given):
             train = {**cell.spec.train, **{name: spec.train[name] for name in given["train"]}}
             limits = {name: value for name, value in cell.spec if name in spec._filled.limits}
             spec = spec.model_copy(update=limits | {"train": train})
@@ -238,7 +240,9 @@ def read_progress(folder: Path) -> Mapping[str, Any]:
         values = json.loads((folder / PROGRESS).read_bytes())
     except (OSError, ValueError):
         return {}
-    return values if isinstance(values, dict) else {}
+    if not isinstance(values, dict):
+        return {}
+    return {**values, RATE_LIMITED: True} if is_rate_limited(folder) else values
 
 
 def begin_cell(folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""``RUNS/.shared/``: the locks and the ledger by which several commands use one store.
+"""``RUNS/suites/.shared/``: the locks and the ledger by which several commands use one store.
 
 A command claims a cell before it changes the cell's folder, and keeps the claim until the cell's
 process has ended. That process has a lock of its own, ``hold_cell``: it may be on another node.
@@ -21,8 +21,9 @@ from pz_bench.store.cells import hold_cell, is_held
 from pz_bench.store.suites import suite_path
 from pz_envs.files import NoLocksError, is_taken, locked, take_lock
 
-SHARED = ".shared"
+SHARED = "suites/.shared"
 
+_LATEST_BYTES = 2**16
 _ORPHAN_SECONDS = 3.0
 """How long a cell's process may outlive a command that was killed."""
 
@@ -95,6 +96,11 @@ class Ledger:
         with contextlib.suppress(FileNotFoundError), open(self._path, "ab", buffering=0) as file:
             file.write(f"\n{cell_id}\n".encode())  # it must not join a line that a crash tore
 
+    def read_latest(self) -> set[str]:
+        """Return the ids of the last few thousand entries."""
+        self.offset = max(self.offset - _LATEST_BYTES, 0)
+        return self.read_changed()
+
     def read_changed(self) -> set[str]:
         """Return the ids that were added since the last call."""
         try:
@@ -104,4 +110,4 @@ class Ledger:
         except FileNotFoundError:
             return set()
         self.offset += len(lines) + len(newline)
-        return set(lines.decode("ascii", "replace").split())
+        return {line.decode() for line in lines.split() if line.isalnum()}

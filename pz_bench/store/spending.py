@@ -1,7 +1,8 @@
 """``spending.json``: all that an API model has billed for a cell, for unfinished episodes too.
 
 The file is a list of the counts of ``Spending``. Formats before 5 have only the first two, and
-format 5 has five. A program's other models, such as a judge, have ``spending-HASH.json`` each.
+format 5 has five. A program's other models, such as a judge, have ``spending-HASH.json`` each. The
+hash is of the spec without its transport options; before format 8 it was of the whole spec.
 """
 
 from __future__ import annotations
@@ -10,7 +11,10 @@ import hashlib
 import json
 from pathlib import Path
 
-from pz_agents.models.metering import Spending
+from pz_agents.models.metering import Spending, sum_spending
+from pz_agents.models.transport import drop_transport
+from pz_bench.cell.contents import texts_in
+from pz_bench.store.files import CELL
 
 SPENDING = "spending.json"
 SPENDING_FILES = "spending*.json"
@@ -23,8 +27,28 @@ def _file_name(other_model: str) -> str:
 
 def read_spending(folder: Path, other_model: str = "") -> Spending | None:
     """Return what a cell has spent; None if it has used no API model, or the file is broken."""
+    model = drop_transport(other_model)
+    spending = _read_counts(folder / _file_name(model))
+    if spending or not model:
+        return spending
+    old_files = {folder / _file_name(spec) for spec in (other_model, *_list_specs(folder, model))}
+    parts = list(filter(None, map(_read_counts, old_files)))
+    return sum_spending(parts) if parts else None
+
+
+def _list_specs(folder: Path, model: str) -> list[str]:
+    """Return the specs with which a stored cell names ``model``."""
     try:
-        counts = json.loads((folder / _file_name(other_model)).read_bytes())
+        texts = set(texts_in(json.loads((folder / CELL).read_bytes())))
+    except (OSError, ValueError, RecursionError):
+        return []
+    texts |= {text.rpartition(" ")[0] for text in texts}  # in the identity, a hash follows
+    return [text for text in texts if drop_transport(text) == model]
+
+
+def _read_counts(path: Path) -> Spending | None:
+    try:
+        counts = json.loads(path.read_bytes())
     except (OSError, ValueError, RecursionError):
         return None
     if not isinstance(counts, list) or not all(type(n) is int and 0 <= n < 2**63 for n in counts):
@@ -34,6 +58,7 @@ def read_spending(folder: Path, other_model: str = "") -> Spending | None:
 
 def write_spending(folder: Path, spending: Spending, other_model: str = "") -> None:
     """Replace the file at once. It is written after every request, so it is not synced."""
-    temporary = folder / f".{_file_name(other_model)}"
+    name = _file_name(drop_transport(other_model))
+    temporary = folder / f".{name}"
     temporary.write_text(json.dumps(spending), "ascii")
-    temporary.replace(folder / _file_name(other_model))
+    temporary.replace(folder / name)

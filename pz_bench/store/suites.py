@@ -10,9 +10,10 @@ from typing import Any
 from pz_agents.config import parse_settings
 from pz_agents.models.metering import Spending, sum_spending
 from pz_agents.models.prices import Price, sum_usd, without_address
+from pz_agents.models.transport import drop_transport
 from pz_agents.training.spending import read_bill
 from pz_bench.cell import CellSpec
-from pz_bench.cell.places import is_replaced_by, with_paths_of
+from pz_bench.cell.places import is_replaced_by, plain_slot, with_paths_of
 from pz_bench.claims import Claim
 from pz_bench.layout import PublishedRow, TableLayout
 from pz_bench.protocol.schema import Reference
@@ -185,7 +186,7 @@ def merge_suite(old: Suite | None, new: Suite, *, part: bool = False) -> Suite:
         return new
     slots: dict[tuple[str, ...], list[CellSpec]] = {}
     for cell in new.cells:
-        slots.setdefault(cell.spec.slot, []).append(cell.spec)
+        slots.setdefault(plain_slot(cell.spec), []).append(cell.spec)
     # With another split of GPUs, or after a move of its files, the same cell has another slot.
     ids = {(cell.id, cell.spec.player) for cell in new.cells}
     by_hand = all(cell.added for cell in new.cells)
@@ -194,7 +195,9 @@ def merge_suite(old: Suite | None, new: Suite, *, part: bool = False) -> Suite:
         cell
         for cell in old.cells
         if (cell.id, cell.spec.player) not in ids
-        and not any(is_replaced_by(cell.spec, spec) for spec in slots.get(cell.spec.slot, ()))
+        and not any(
+            is_replaced_by(cell.spec, spec) for spec in slots.get(plain_slot(cell.spec), ())
+        )
     )
     kept = [cell for cell in others if joins or cell.added]
     cells = (*kept, *new.cells) if joins else (*new.cells, *kept)
@@ -239,8 +242,8 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
 
 
 def _list_evaluation_costs(folder: Path, cell: SuiteCell) -> list[tuple[Spending, Price | None]]:
-    prices = (("", cell.price), *cell.other_prices)
-    return [(spent, price) for model, price in prices if (spent := read_spending(folder, model))]
+    prices = {"": cell.price} | {drop_transport(model): p for model, p in cell.other_prices}
+    return [(spent, prices[model]) for model in prices if (spent := read_spending(folder, model))]
 
 
 def _list_training_costs(folder: Path, cell: SuiteCell) -> list[tuple[Spending, Price | None]]:

@@ -53,7 +53,7 @@ def test_the_fuller_cell_is_kept(two):
     (folder / store.EPISODES).write_bytes(lines[0])
     assert folder.name in merge(one, other).replaced
     assert store.read_cell(folder).status == "done"
-    assert [path.name for path in one.glob(".*")] == [".shared"]
+    assert not list(one.glob(".*"))
 
 
 def test_two_that_are_done_and_differ_are_reported_and_ours_stays(two, capsys):

@@ -310,3 +310,11 @@ def test_cells_without_a_model_share_a_process_unless_one_crashes_or_hangs(tmp_p
     assert failures == [0, 0, 0, 0, 1, 0]
     cell_process.measure(store.create_cell(alone := tmp_path / "alone", specs[1], jobs[1].parts))
     assert played(alone)[0] in played(runs)
+
+
+@pytest.mark.slow
+def test_each_cell_of_a_shared_process_stores_its_stand_in(tmp_path):
+    values = {"algorithm": "random", "env": "pz/WebShop-v0", "episodes": 1, "max_turns": 1}
+    specs = [CellSpec(**values, seed=seed) for seed in (0, 1)]
+    runner.run_jobs(tmp_path, runner.plan(tmp_path, specs), workers=1)
+    assert ["Stand-in" in str(cell.warnings) for cell in store.load(tmp_path)] == [True, True]

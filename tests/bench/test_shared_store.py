@@ -21,13 +21,14 @@ from pz_bench import runner, store
 from pz_bench.cell import CellSpec
 from pz_bench.cli import main
 from pz_bench.matrix import suites
-from pz_bench.runner import cell_process, limits
+from pz_bench.runner import limits
 from pz_bench.runner.allowance import Allowance, read_allowance
 from pz_bench.runner.estimates import estimate
 from pz_bench.runner.metering import CellMeter
 from pz_bench.store.merge import merge
 from pz_bench.store.sharing import SHARED, Ledger, claim_cell, read_claim_seconds
 from pz_envs.files import Locked, NoLocksError, is_taken
+from tests.support.cells import InProcess
 from tests.support.strict_server import StrictServer
 
 RUNS, GAME = Path("runs"), "pz/NumberLine-v0"
@@ -41,17 +42,6 @@ sys.exit(cli.main(sys.argv[1:]))"""
 @pytest.fixture(autouse=True)
 def in_tmp_path(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-
-
-class InProcess:
-    def __init__(self, folder, job):
-        self.code = cell_process.measure(folder)
-
-    def poll(self):
-        return self.code
-
-    def kill(self):
-        pass
 
 
 def plan(seeds=1, runs=RUNS, **values):
@@ -133,7 +123,7 @@ def test_suite_and_tables_are_written_under_the_suites_lock(monkeypatch):
 def test_allowance_follows_the_bills_of_its_own_matrix():
     jobs = plan(3, algorithm="zeroshot", model="openai:m@http://127.0.0.1:9/v1")
     own, sibling, unrelated = (store.create_cell(RUNS, job.spec, job.parts) for job in jobs)
-    (RUNS / SHARED).mkdir()
+    (RUNS / SHARED).mkdir(parents=True)
     dollar, prices = Spending(0, 1), {"m": Price(read=0, write=1e6)}
     CellMeter(sibling).add(dollar)
     Allowance.of_jobs(RUNS, jobs[:2], {"usd": 2}, {"usd": 2}, prices).grant(own)

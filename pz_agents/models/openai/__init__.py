@@ -83,6 +83,7 @@ from pz_agents.models.protocol import (
 )
 from pz_agents.models.records import Record, note_record
 from pz_agents.models.stop_texts import has_answer
+from pz_agents.models.transport import choose_transport
 from pz_agents.types import Ids, LogProbs
 
 _NO_LOG_PROBS = np.empty(0, np.float32)
@@ -149,7 +150,7 @@ def openai_model(spec: str, *, device: str | None = None) -> OpenAIModel:
         ModelError: the spec cannot be read.
         ConfigError: the package ``openai`` is not installed.
     """
-    return OpenAIModel(*parse_spec(spec))
+    return OpenAIModel(*parse_spec(choose_transport(spec)))
 
 
 def parse_spec(spec: str) -> tuple[str, str, ServerSettings]:

@@ -3,6 +3,7 @@
 A failure that may pass is repeated, and a rate limit is waited for; neither changes any request.
 After a wrong request, an adaptable field is sent in another way. That becomes one of the ``Habits``
 only once the changed request is answered. Every try passes the meter and the request's record.
+A refusal that would end the run is tested first: see ``access.py``.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import Any
 
 from pz_agents.errors import Failure, ModelError, NoAccessError, RefusedError
 from pz_agents.models.metering import Answered, Meter, Spending
+from pz_agents.models.openai.access import Access, write_probe
 from pz_agents.models.openai.cut_prompts import CutWatch
 from pz_agents.models.openai.refusals import (
     Habits,
@@ -43,6 +45,10 @@ USUAL_KEY = "OPENAI_API_KEY"
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 0.5, 8.0
 _LONGEST_WAIT = 600.0
 """Seconds that a request waits between its tries, all together."""
+_QUOTA_SECONDS = 75.0
+"""How long a 429 for spent credit is repeated. Some vendors word a limit per minute like that."""
+_ACCESS_SECONDS = 1.5
+"""How long other refusals of a key that has been answered are repeated: twice."""
 _LEAST_TIMEOUT, _USUAL_TIMEOUT, _LONGEST_TIMEOUT = 120.0, 600.0, 3600.0
 _SECONDS_PER_TOKEN = 0.125
 _MOST_LISTINGS, _MOST_PAGES = 3, 50
@@ -101,7 +107,7 @@ class Connection:
         )
         self._habits = Habits(left_out=left_out)
         self._told: set[str] = set()
-        self._cuts = CutWatch()
+        self._cuts, self._access = CutWatch(), Access()
         self._lock = threading.Lock()
         self._card: Mapping[str, Any] | None = None
         self._listings, self._may_list = 0, True
@@ -171,14 +177,23 @@ class Connection:
         while True:
             habits = lessons[-1][0]
             sent = {**habits.apply(fixed, adaptable), "model": self._name}
-            answer, status, refusal = self._try(route, translate(sent), meter, record, tries)
+            body = translate(sent)
+            with self._access.count_open():
+                answer, status, refusal = self._try(route, body, meter, record, tries)
             if refusal is None:
                 self._keep(lessons, is_guess=is_guess)
                 return Answered(answer, sent)
             kind = classify(status, refusal)
             if kind == "out_of_tokens":  # the server has taken the fields
                 self._keep(lessons, is_guess=is_guess)
-            if (pause := tries.pause(kind, status, refusal)) is not None:
+            pause = tries.pause(kind, status, refusal)
+            if (kind, status) == ("no_access", 403) and self._probe(route, body, meter, record):
+                kind = "withheld"
+            elif kind == "no_access":
+                pause = self._pause_for_access(status, meter, tries)
+            if pause is not None:
+                if status == 429 and pause:
+                    meter.note_rate_limit(pause)
                 time.sleep(pause)
                 continue
             guess = classify_persistent(status, refusal) if kind == "passing" else None
@@ -198,6 +213,25 @@ class Connection:
             # A limit of rate that outlasts the longest wait would fail every episode.
             record.refusal = kind = "no_access" if (kind, status) == ("passing", 429) else kind
             raise _as_error(kind, self._describe_refusal(kind, status, refusal), status, refusal)
+
+    def _probe(self, route: str, body: Mapping[str, Any], meter: Meter, record: Record) -> bool:
+        """Return whether the server takes the key with a harmless prompt in place of the body's."""
+        if self._access.is_lost:
+            return False
+        probe = Record(self._name)
+        _, status, refusal = self._try(route, write_probe(body), meter, probe, _Tries(retries=1))
+        if probe.usd:
+            record.usd = round((record.usd or 0.0) + probe.usd, 9)
+        kind = refusal and classify(status, refusal)
+        return self._access.answers > 0 if kind == "passing" else kind != "no_access"
+
+    def _pause_for_access(self, status: int, meter: Meter, tries: _Tries) -> float | None:
+        """Return the seconds after which to repeat a refusal of the key; None: it is final."""
+        access, pause = self._access, None
+        if not access.is_lost and (access.wait_for_answer() or meter.was_answered()):
+            pause = tries.pause_for_access(status, access.answers)
+        access.is_lost = pause is None
+        return pause
 
     def _try(
         self, route: str, body: Mapping[str, Any], meter: Meter, record: Record, tries: _Tries
@@ -228,6 +262,7 @@ class Connection:
         if failure := _failure_in(answer):
             return None, *failure
         self._may_list = True
+        self._access.add_answer()
         self._record_answer(record, body, answer, usage)
         return answer, 200, None
 
@@ -276,6 +311,8 @@ class Connection:
             hint = "Add ?api=responses or ?reasoning_effort=none to the model"
         elif "v1/responses" in refusal.text:
             hint = "The option ?api=responses or ?api=chat of the model chooses the API"
+        elif kind == "withheld":
+            hint = "A content filter seems to refuse this prompt"
         elif kind == "no_access" and status != 404:
             hint = f"Look at the account of the key in {self._key_env}"
         return (
@@ -354,6 +391,8 @@ class _Tries:
 
     timeouts: the failures in which the server has got the request, and may bill it.
     doubts: the refusals as too long that named no length.
+    denied: the seconds waited for access since the connection's last answer.
+    answers: the connection's answers by then.
     """
 
     retries: int
@@ -362,6 +401,20 @@ class _Tries:
     doubts: int = 0
     limits: int = 0
     waited: float = 0.0
+    denied: float = 0.0
+    answers: int = 0
+
+    def pause_for_access(self, status: int, answers: int) -> float | None:
+        """Return the pause after a refusal of the key, which has had ``answers`` so far."""
+        if status == 429 and answers > self.answers:  # the credit is not spent
+            self.denied, self.answers = 0.0, answers
+        patience = _QUOTA_SECONDS if status == 429 else _ACCESS_SECONDS
+        if self.denied >= patience or self.waited >= _LONGEST_WAIT:
+            return None
+        pause = min(self.denied + _SHORTEST_PAUSE, _LONGEST_PAUSE)
+        self.denied += pause
+        self.waited += pause
+        return pause
 
     def pause(self, kind: Kind, status: int, refusal: Refusal) -> float | None:
         """Return the seconds after which to ask again just so; None: it would not help."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 
+from pz_agents.models.transport import is_equivalent
 from pz_bench import scores
 from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.given import join_differences, list_differences, list_libraries
@@ -60,7 +61,7 @@ def _list_other_defaults(cell: CellResult, seeds: Sequence[CellResult]) -> Itera
     first = next((other for other in seeds if other.episodes), cell)
     if cell.episodes and not any(other.other_defaults for other in seeds):
         old, new = (each.identity.get("spec", {}).get("train", {}) for each in (first, cell))
-        if old != new:
+        if not is_equivalent(old, new):
             differences = join_differences(list_differences(old, new))
             yield f"{OTHER_DEFAULTS} than seed {first.spec.seed}: {differences}"
 

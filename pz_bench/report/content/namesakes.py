@@ -16,14 +16,16 @@ from pathlib import PurePath
 from typing import Any
 
 from pz_agents.models.files.folders import folder_label
+from pz_agents.models.transport import drop_transport
 from pz_agents.sdk.object_names import is_stored_object
 from pz_bench.cell.contents import texts_in
-from pz_bench.cell.places import move_paths, paths_in
+from pz_bench.cell.places import change_texts, move_paths, paths_in, plain_slot
 from pz_bench.store import CellResult
 
 
 def tell_apart(cells: Sequence[CellResult]) -> list[CellResult]:
     """Return the cells with one path for each file, and with ``folders`` for namesakes."""
+    cells = _unify_models(cells)
     contents: dict[str, set[str]] = {}
     listed = Counter(cell.id for cell in cells)
     for cell in cells:
@@ -50,6 +52,26 @@ def tell_apart(cells: Sequence[CellResult]) -> list[CellResult]:
     if len(first) < len(chosen):
         cells = [replace(c, spec=move_paths(c.spec, lambda p: chosen.get(p, p))) for c in cells]
     return [replace(cell, folders=folders | dict(cell.folders)) for cell in cells]
+
+
+def _unify_models(cells: Sequence[CellResult]) -> Sequence[CellResult]:
+    """Return the cells with one spec for each API model, whatever its transport options were.
+
+    Where earlier releases measured a cell once for each of its specs, the rows stay apart.
+    """
+    served = [cell for cell in cells if "openai:" in "".join(cell.spec.slot)]
+    listed = [cell.spec for cell in served if cell.id]
+    if not served or len(set(map(plain_slot, listed))) < len({spec.slot for spec in listed}):
+        return cells
+    texts = sorted({text for cell in served for text in texts_in(cell.spec.model_dump())})
+    chosen = {drop_transport(text): text for text in texts}
+    if len(chosen) == len(texts):
+        return cells
+
+    def unify(text: str) -> str:
+        return chosen.get(drop_transport(text), text)
+
+    return [replace(cell, spec=change_texts(cell.spec, unify)) for cell in cells]
 
 
 def with_folders(cell: CellResult, name: str, text: str | None) -> str:

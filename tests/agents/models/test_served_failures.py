@@ -1,10 +1,15 @@
 """Answers of real servers that are no plain reply, and the defaults that vLLM fills in."""
 
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from pz_agents.errors import ModelError, NoAccessError
 from pz_agents.models import GenerateRequest, load_model
 from tests.support.strict_server import Refused, StrictServer, error
+
+NO_QUOTA = Refused(error("check your billing", code="insufficient_quota"), 429)
 
 
 def ask(model, turns=1, **options):
@@ -109,3 +114,59 @@ def test_a_thought_without_a_reply_is_no_answer_unless_thinking_is_off(spec, tex
     assert server.seen[0].get("chat_template_kwargs") == (
         {"enable_thinking": False} if spec else None
     )
+
+
+@pytest.mark.parametrize("refusal", [NO_QUOTA, *(Refused(error("no"), s) for s in (401, 402, 404))])
+def test_refusal_of_an_answered_key_is_repeated(refusal, pauses):
+    lasts = 60 if refusal is NO_QUOTA else 1
+    with StrictServer(
+        lambda _: refusal if server.seen[1:] and sum(pauses) < lasts else None
+    ) as server:
+        model = load_model(server.spec)
+        assert ask(model).text == ask(model).text == "look"
+
+
+@pytest.mark.parametrize("refusal", [NO_QUOTA, *(Refused(error("no"), s) for s in (401, 403))])
+def test_lasting_refusal_ends_the_run_and_is_tested_once(refusal, pauses):
+    with StrictServer(lambda _: refusal if server.seen[1:] else None) as server:
+        ask(model := load_model(server.spec))
+        with pytest.raises(NoAccessError):
+            ask(model)
+        tries = len(server.seen)
+        with pytest.raises(NoAccessError):
+            ask(model)
+    assert len(server.seen) == tries + 1
+    assert sum(pauses) < 90
+
+
+def test_first_refusal_waits_for_open_requests(pauses):
+    is_open, is_refused = threading.Event(), threading.Event()
+
+    def refuse(body):
+        if not is_open.is_set():
+            is_open.set()
+            is_refused.wait(60)
+            threading.Event().wait(0.05)  # the refusal arrives first
+        elif not is_refused.is_set():
+            is_refused.set()
+            return NO_QUOTA
+
+    with StrictServer(refuse) as server, ThreadPoolExecutor() as pool:
+        first = pool.submit(ask, model := load_model(server.spec))
+        is_open.wait(60)
+        assert ask(model).text == first.result().text
+
+
+def test_403_for_some_prompts_fails_only_those(pauses):
+    def refuse(body):
+        return Refused({"error": "SAFETY_CHECK"}, 403) if len(body["messages"]) == 3 else None
+
+    with StrictServer(refuse) as server:
+        model = load_model(server.spec)
+        for _ in range(3):
+            with pytest.raises(ModelError, match="SAFETY_CHECK") as caught:
+                ask(model, turns=2)
+            assert caught.value.failure == "filtered"
+        assert ask(model).text == "look"
+    assert [body["max_tokens"] for body in server.seen] == [64, 16] * 3 + [64]
+    assert model.meter.total.requests == 4

@@ -1,0 +1,63 @@
+"""Tests a refusal that reads as if the key, the model or the credit were missing.
+
+Vendors use the same statuses and words for a rate limit and for a content filter. So it is what the
+server does next that decides whether a run ends.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from pz_agents.models.openai.responses import TOKEN_LIMITS
+
+_PROBE, _PROBE_TOKENS = "Say OK.", 16
+_CONTENT_FIELDS = ("instructions", "tools", "tool_choice", "parallel_tool_calls")
+_OPEN_REQUESTS_SECONDS = 60.0
+
+
+class Access:
+    """Whether a server answers one key; for several threads.
+
+    Attributes:
+        answers: the number of answered requests.
+        is_lost: a refusal has outlasted its test, and nothing was answered since.
+    """
+
+    def __init__(self) -> None:
+        self.answers, self.is_lost = 0, False
+        self._open = 0
+        self._changed = threading.Condition()
+
+    @contextlib.contextmanager
+    def count_open(self) -> Iterator[None]:
+        """Count a request as open while the block lasts."""
+        with self._changed:
+            self._open += 1
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._open -= 1
+                self._changed.notify_all()
+
+    def add_answer(self) -> None:
+        """Count an answered request."""
+        with self._changed:
+            self.answers, self.is_lost = self.answers + 1, False
+
+    def wait_for_answer(self) -> bool:
+        """Return whether any request is answered. Open ones count: a refusal comes sooner."""
+        with self._changed:
+            self._changed.wait_for(lambda: self.answers or not self._open, _OPEN_REQUESTS_SECONDS)
+            return self.answers > 0
+
+
+def write_probe(body: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a short request with the fields of ``body``, and a prompt that no filter refuses."""
+    chat = [{"role": "user", "content": _PROBE}]
+    changes: dict[str, Any] = {"messages": chat, "input": chat, "prompt": _PROBE}
+    changes |= dict.fromkeys(TOKEN_LIMITS, _PROBE_TOKENS)
+    return {name: changes.get(name, body[name]) for name in body if name not in _CONTENT_FIELDS}
