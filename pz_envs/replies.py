@@ -8,7 +8,8 @@ What is thought is dropped first: from ``<think>`` to the next ``</think>``, eve
 ``</think>`` that no ``<think>`` opened (chat templates open it in the prompt), and everything
 after a ``<think>`` that is never closed. ``[THINK]`` and the analysis channel of gpt-oss are
 thoughts too. In what is left the last complete tag is the command, of nested tags the innermost.
-Tags are matched in any case and take no attributes.
+Tags are matched in any case and take no attributes. A tag around an ellipsis only echoes the format
+that the prompt asks for, and is passed over.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from pz_envs._thoughts import drop_thoughts
 
 _MARKUP = re.compile(r"[<\[◁\\]|```")
 _TAGS = {tag: re.compile(rf"<(/?){tag}\s{{0,8}}>", re.IGNORECASE) for tag in ("action", "answer")}
+_ELLIPSES = ("...", "\u2026")
+_ECHO = "it repeats the format in place of a command"
 _BRACES = re.compile(r"\\\\|\\boxed\s{0,8}\{|\\[{}]|[{}]")
 
 
@@ -54,8 +57,9 @@ def parse_reply(text: str, tag: str, reply_format: Literal["auto", "tags"] = "au
         return Reply(command) if command else Reply(None, "it is empty")
     visible, open_thought = drop_thoughts(text)
     contents, problem = _tagged(visible, tag)
-    if contents is None and problem is None and tag == "answer":
-        contents, problem = _boxed(visible)
+    if contents is None and problem in (None, _ECHO) and tag == "answer":
+        contents, box_problem = _boxed(visible)
+        problem = problem or box_problem
     elif contents is not None and tag == "answer":
         contents = _boxed(contents)[0] or contents
     if contents is not None:
@@ -90,22 +94,25 @@ def _tagged(text: str, tag: str) -> tuple[str | None, str | None]:
     contents: str | None = None
     opened: int | None = None
     complete = 0
-    nested = False
+    nested = echoed = False
     for match in pattern.finditer(text):
         if not match[1]:
             nested = nested or opened is not None
             opened = match.end()
         elif opened is not None:
-            contents = text[opened : match.start()]
-            opened = None
-            complete += 1
+            inner, opened = text[opened : match.start()], None
+            if inner.strip() in _ELLIPSES:
+                echoed = True
+            else:
+                contents = inner
+                complete += 1
     if opened is not None:
         return contents, f"<{tag}> is never closed"
     if nested:
         return contents, f"<{tag}> tags are nested; the innermost was used"
     if complete > 1:
         return contents, f"it has {complete} <{tag}> tags; the last was used"
-    return contents, None
+    return contents, _ECHO if echoed else None
 
 
 def _boxed(text: str) -> tuple[str | None, str | None]:
