@@ -5,10 +5,12 @@ and ends turns with). The same words in a message are encoded as the text that t
 depends on its messages alone: the template's clock stands still, and where the template knows no
 system role, or leaves the system message out, its text joins the next user message. Tags such as
 ``<think>`` and ``<answer>`` are no marks, even as special tokens: messages and replies keep them.
+A template that would take a part of such a tag for a switch does not see the tags in a prompt.
 """
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -49,20 +51,24 @@ _THOUGHT_MARKS = frozenset({*CHANNEL_MARKS, *THOUGHT_TAGS, *THOUGHT_TAGS.values(
 _CHANNEL_MARK = re.compile("|".join(map(re.escape, CHANNEL_MARKS)))
 # `encode_special_tokens` cannot replace this: a Unigram tokenizer still finds `</s>` in text.
 _GUARD = "\ue0f0"  # of Unicode's private use; stands in every mark that a message has written
+_HIDDEN_TAG = re.compile(r"pzTag((?:[0-9a-f]{2})+)Z")
+_PROBE = "Write <think>a</think>,\n\nthen <action>b</action> or <answer>c</answer>."
+
+_logger = logging.getLogger(__name__)
 
 
 @contextmanager
 def without_progress_bars() -> Iterator[None]:
     """Keep transformers from drawing over the caller's terminal."""
-    from transformers.utils import logging
+    from transformers.utils import logging as hf_logging
 
-    shown = logging.is_progress_bar_enabled()
-    logging.disable_progress_bar()
+    shown = hf_logging.is_progress_bar_enabled()
+    hf_logging.disable_progress_bar()
     try:
         yield
     finally:
         if shown:
-            logging.enable_progress_bar()
+            hf_logging.enable_progress_bar()
 
 
 class ChatTokenizer:
@@ -272,6 +278,7 @@ class ChatTemplate:
         self._values = {**tokenizer.special_tokens_map, "documents": None, **self.arguments}
         self._anchor_ids = lru_cache(_REMEMBERED)(self.encode)
         self._has_system = True
+        self._hides_tags = False
         self._marks = re.compile("(?!)")
         system: Message = {"role": "system", "content": _WORD}
         question: Message = {"role": "user", "content": "?"}
@@ -285,6 +292,25 @@ class ChatTemplate:
         self._marks = re.compile("|".join(map(re.escape, marks)) or "(?!)")
         if self.arguments:
             check_arguments(self.arguments, self.variables, name)
+        self._hides_tags = not self._keeps_text()
+        if self._hides_tags and not self._keeps_text():
+            _logger.warning(
+                "the chat template in %s changes the text of messages. To replace it, name the "
+                "model as MODEL?chat_template=FILE.jinja",
+                name,
+            )
+
+    def _keeps_text(self) -> bool:
+        """Return whether a text with reply tags is shown as it is, and changes nothing else."""
+
+        def write(text: str) -> str:
+            messages = [{"role": role, "content": text} for role in ("system", "user")]
+            return self.write_guarded(messages, prompt=True)
+
+        try:
+            return write(_PROBE) == write(_WORD).replace(_WORD, _PROBE)
+        except ModelError:
+            return False
 
     @cached_property
     def variables(self) -> frozenset[str]:
@@ -334,6 +360,8 @@ class ChatTemplate:
 
         # A tokenizer may have a second template for chats with tools.
         source = self._tokenizer.get_chat_template(tools=tools) if tools else self._source
+        if self._hides_tags:
+            messages = [_hide_tags(message) for message in messages]
         try:
             text: str = _compile(source).render(
                 self._values,
@@ -350,7 +378,7 @@ class ChatTemplate:
                 f"{', '.join(shown)}: {str(error).rstrip('.')}. Send them in the order and form "
                 "that it asks for"
             ) from error
-        return text
+        return _restore_tags(text) if self._hides_tags else text
 
     def guard(self, text: str) -> str:
         """Return ``text`` so that ``encode`` takes the marks in it for text."""
@@ -416,6 +444,19 @@ class ChatTemplate:
         strict.no_truncation()
         strict.no_padding()
         return strict
+
+
+def _hide_tags(message: ChatMessage) -> ChatMessage:
+    """Return ``message`` with its tags as plain words. A reply's tags are for the template."""
+    content = message.get("content")
+    if message["role"] == "assistant" or not isinstance(content, str):
+        return message
+    hidden = _REPLY_TAG.sub(lambda tag: f"pzTag{tag[0].encode().hex()}Z", content)
+    return {**message, "content": hidden}
+
+
+def _restore_tags(text: str) -> str:
+    return _HIDDEN_TAG.sub(lambda word: bytes.fromhex(word[1]).decode(errors="replace"), text)
 
 
 def _renamed(mark: str) -> str:
