@@ -96,7 +96,7 @@ class Grader:
         if (own := action.sample) is None:
             return action
         conversation, last = self._episodes[turn.episode.key]
-        sample = self._translate(turn, own, conversation)
+        sample = self._translate(turn, own, action.text, conversation)
         kept = shared_length(last.pop().prompt_ids, sample.prompt_ids) if last else 0
         last.append(sample)
         note: dict[str, Any] = {"kept": kept, "prompt": sample.prompt_ids[kept:].tolist()}
@@ -105,8 +105,10 @@ class Grader:
             note["commands"] = self._commands.at(turn) if own.allowed else ()
         return replace(action, notes={**action.notes, _TRANSLATION: note})
 
-    def _translate(self, turn: Turn, sample: Sample, conversation: Conversation) -> Sample:
-        """Return the student's ``sample`` with the teacher's prompt, and in its tokens."""
+    def _translate(
+        self, turn: Turn, sample: Sample, text: str, conversation: Conversation
+    ) -> Sample:
+        """Return the student's ``sample`` of ``text``, with the teacher's prompt and tokens."""
         if not self._shares_tokens and (sample.choices or sample.allowed):
             choices = tuple(map(self._translate_command, sample.choices or self._commands.at(turn)))
             ids = np.array(self._translate_command(tuple(sample.token_ids.tolist())), np.int32)
@@ -119,7 +121,9 @@ class Grader:
             sample = replace(sample, token_ids=ids)
         longest = max(map(len, sample.choices), default=len(sample.token_ids))
         prompt = conversation.prompt_ids(turn, longest)
-        conversation.add_reply(Completion(sample.token_ids, sample.log_probs, "", sample.finish, 0))
+        conversation.add_reply(
+            Completion(sample.token_ids, sample.log_probs, text, sample.finish, 0)
+        )
         return replace(sample, prompt_ids=prompt)
 
     def _write_command(self, ids: tuple[int, ...]) -> tuple[int, ...]:

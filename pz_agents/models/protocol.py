@@ -307,6 +307,12 @@ class ChatModel:
         self.closing_ids = chat.closing_ids
         self.keeps_end: bool = getattr(chat, "keeps_end", True)
 
+    @property
+    def _has_thinking(self) -> bool:
+        """Whether the model is known to have a thinking mode of its own, be it on or off."""
+        replies = getattr(self.chat, "replies", None)
+        return replies is not None and replies.has_thinking
+
     def encode(self, text: str, *, marks: bool = False) -> Ids:
         """Return the ids of text, no special tokens added; see ``LanguageModel``."""
         return self.chat.encode(text, marks=marks)

@@ -99,7 +99,7 @@ class OwnPrompt:
         return ids
 
     def _new_conversation(self) -> Conversation:
-        usual = min(512 if self.template.system else 48, self._model.max_context // 4)
+        usual = self.template.reply_limit(self._model.max_context)
         return Conversation(self._model, self.template, self.record.max_new_tokens or usual)
 
 

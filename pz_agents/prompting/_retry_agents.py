@@ -187,4 +187,6 @@ def _reply_of(step: Step) -> Completion:
     if sample is None:
         none = np.empty(0, np.int32)
         return Completion(none, np.empty(0, np.float32), step.action, "stop", 0)
-    return Completion(sample.token_ids, sample.log_probs, "", sample.finish, sample.version)
+    return Completion(
+        sample.token_ids, sample.log_probs, step.action, sample.finish, sample.version
+    )

@@ -35,6 +35,7 @@ from pz_agents.models.protocol import (
     training_sample,
 )
 from pz_agents.prompting._command_choices import CommandChoices
+from pz_agents.prompting._command_forms import replace_examples
 from pz_agents.prompting._reply_grammar import MIN_REPLY_TOKENS, reply_grammar
 from pz_agents.prompting.conversation import (
     Conversation,
@@ -87,7 +88,7 @@ class ZeroShot:
         model: the policy.
         temperature: 0 is greedy.
         max_new_tokens: length of a reply; None takes 48 for templates without a system message,
-            512 for those that ask for thought, a quarter of the context at most.
+            4,096 for ``native`` and 512 for the others, a quarter of the context at most.
         template: a name, a ``Template``, or None for the one that fits the model.
         history: most past turns in a prompt, over the template's own; -1 is all of them.
         top_p: 1 is off; anything else makes the samples unfit for training.
@@ -137,8 +138,7 @@ class ZeroShot:
         if history is not None:
             template = replace(template, history=None if history == -1 else history)
         if max_new_tokens is None:
-            wanted = 512 if template.system else 48
-            max_new_tokens = min(wanted, model.max_context // 4)
+            max_new_tokens = template.reply_limit(model.max_context)
         if max_new_tokens < 1:
             raise ConfigError(f"max_new_tokens={max_new_tokens}: allowed are 1 and above")
         self.model = model
@@ -660,7 +660,8 @@ def examples_text(
         told = replace(for_family(template, example.family), reminder="")
         lines = [f"Example {number}"]
         if example.instruction != instruction:
-            lines.append(f"Rules: {example.instruction}")
+            rules = replace_examples(example.instruction) if template.forms else example.instruction
+            lines.append(f"Rules: {rules}")
         for turn in example.turns:
             reply = write_reply(told, turn.command, example.tag, turn.commands)
             lines.append(user_text(told, turn.observation, turn.commands))

@@ -1,9 +1,10 @@
-"""Prompt templates, and one episode's conversation as token ids that only grow at their end.
+"""Prompt templates, and one episode's conversation as token ids.
 
 The template ``chat`` is for instruction-tuned models: rules and reply format in a system message,
 then one user message a turn, in the words of the family's ``Prompt``. ``coached`` adds an example
-reply, and names the format after an invalid action. ``brief`` is for models that learn a game by
-examples: the instruction once, then observations, with bare commands as replies.
+reply, and names the format after an invalid action. ``native`` is for pretrained chat models: it
+leaves thinking to the model, and shows no example and no old list. ``brief`` is for models that
+learn a game by examples: the instruction once, then observations, with bare commands as replies.
 ``compact`` is for ``tiny``: the observation, the commands by number, nothing else, and each turn on
 its own; a model that small cannot copy a command, but it can choose one. A template never sees a
 score, a walkthrough or anything else the player may not.
@@ -11,19 +12,28 @@ score, a walkthrough or anything else the player may not.
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
+from typing import NamedTuple
 
 import numpy as np
 
 from pz_agents.errors import ContextError, ModelError
 from pz_agents.models.protocol import Completion, LanguageModel, Message, past_reply
+from pz_agents.prompting._command_forms import (
+    MAX_LIST_CHARS,
+    count_chars,
+    replace_examples,
+    summarize_commands,
+)
 from pz_agents.prompting._example_replies import write_example
 from pz_agents.types import Ids, Turn
 from pz_envs._legacy.added_fields import added_from
+from pz_envs._thoughts import drop_thoughts
 from pz_envs.catalog import families
 from pz_envs.errors import ConfigError, did_you_mean
 from pz_envs.families import Prompt
@@ -38,10 +48,27 @@ _CORRECTION = """
 Your last reply was not a valid {tag}. Write exactly one {tag} that the rules allow here, between \
 <{tag}> and </{tag}>."""
 
+# Chosen with SmolLM3-3B, which leaves the tags out when it is shown `<action>...</action>`.
+_NATIVE_COMMAND = "Give exactly one command a turn, inside <{tag}></{tag}> tags, and nothing else."
+_NATIVE_REMINDER = """
+
+What is your next command? Write only that command, inside <{tag}></{tag}> tags."""
+_NATIVE_ANSWER = """\
+Reason briefly. Then give exactly one answer, inside <answer></answer> tags, and nothing after \
+it."""
+
 _WITH_EXAMPLE = "{system_with_example}"
+_WITHOUT_THINK = "{system_without_think}"
+
+_NO_ANSWER = "(no answer)"
+"""Stands for a past reply of thought alone: some APIs and chat templates refuse an empty one."""
+
+NATIVE = "native"
+
+_logger = logging.getLogger(__name__)
 
 
-@added_from("correction")
+@added_from("correction", "forms")
 @dataclass(frozen=True, slots=True)
 class Template:
     """How a turn becomes a message.
@@ -54,11 +81,15 @@ class Template:
     by_family: the family's ``Prompt`` says all of the above, ``{system}`` being its system message
         and ``{rules}`` that without the reply's format; the reminder where the template has none,
         and ``history`` where that is -1. ``{system_with_example}`` ends with an example reply.
+        ``{system_without_think}`` names no think tags, and neither does its reminder.
     bare: replies are commands alone, without a tag.
     numbered: list commands as ``1 north``; a reply that is a number then means that command.
     history: most past turns that a prompt shows; None is the whole conversation.
     observation_chars, commands_chars: most characters of each; None is no limit.
     correction: put behind the observation that follows an invalid action, with ``{tag}``.
+    forms: show the forms of commands in place of a huge list, and of the examples in pz's rules.
+    trims_past: past turns lose their lists and their thoughts.
+    max_new_tokens: the usual limit of a reply; None is 512, or 48 without a system message.
     """
 
     name: str
@@ -74,11 +105,18 @@ class Template:
     observation_chars: int | None = None
     commands_chars: int | None = None
     correction: str = ""
+    forms: bool = False
+    trims_past: bool = False
+    max_new_tokens: int | None = None
 
     @property
     def lists_commands(self) -> bool:
         """Whether a prompt or a reply can depend on the admissible commands."""
         return self.by_family or self.numbered or bool(self.commands)
+
+    def reply_limit(self, context: int) -> int:
+        """Return the default token limit of a reply: at most a quarter of ``context``."""
+        return min(self.max_new_tokens or (512 if self.system else 48), context // 4)
 
 
 TEMPLATES: Mapping[str, Template] = {
@@ -88,6 +126,15 @@ TEMPLATES: Mapping[str, Template] = {
         Template("brief", system="{instruction}", commands="", bare=True),
         Template("compact", numbered=True, history=0, observation_chars=120, commands_chars=120),
         Template("coached", _WITH_EXAMPLE, by_family=True, history=-1, correction=_CORRECTION),
+        Template(
+            NATIVE,
+            _WITHOUT_THINK,
+            by_family=True,
+            history=-1,
+            forms=True,
+            trims_past=True,
+            max_new_tokens=4096,
+        ),
     )
 }
 """Every built-in template, by name."""
@@ -107,10 +154,11 @@ def find_template(name: str) -> Template:
     return TEMPLATES[name]
 
 
-def for_family(template: Template, family: str | None) -> Template:
+def for_family(template: Template, family: str | None, tag: str = "action") -> Template:
     """Return ``template`` in the words of a family's prompt; as it is unless it is ``by_family``.
 
     What has been added to the system message, such as guidance for a second attempt, stays.
+    ``tag`` is that of the game's replies.
     """
     if not template.by_family:
         return template
@@ -119,14 +167,18 @@ def for_family(template: Template, family: str | None) -> Template:
     rules = "\n\n".join(filter(None, ("{instruction}", prompt.advice)))
     texts = {"{rules}": rules, "{system}": f"{rules}\n\n{_THINK_THEN_ACT}"}
     texts[_WITH_EXAMPLE] = f"{texts['{system}']}\n\n{write_example(family)}"
+    texts[_WITHOUT_THINK] = f"{rules}\n\n{_NATIVE_ANSWER if tag == 'answer' else _NATIVE_COMMAND}"
     name = next(filter(template.system.startswith, texts), "{system}")
+    reminder = prompt.reminder
+    if name == _WITHOUT_THINK and (known is None or "<think>" in reminder):
+        reminder = "" if tag == "answer" else _NATIVE_REMINDER.format(tag=tag)
     return replace(
         template,
         system=template.system.replace(name, texts[name], 1),
         user=prompt.user,
         commands=prompt.commands,
         separator=prompt.separator,
-        reminder=template.reminder or prompt.reminder,
+        reminder=template.reminder or reminder,
         history=prompt.history if template.history == -1 else template.history,
         by_family=False,
     )
@@ -134,7 +186,9 @@ def for_family(template: Template, family: str | None) -> Template:
 
 def system_text(template: Template, instruction: str, tag: str) -> str:
     """Return the system message, or an empty string where the template has none."""
-    template = for_family(template, None)
+    template = for_family(template, None, tag)
+    if template.forms:
+        instruction = replace_examples(instruction)
     return template.system.format(instruction=instruction, tag=tag).strip()
 
 
@@ -175,6 +229,8 @@ def shown_commands(template: Template, commands: Sequence[str]) -> list[str]:
     """Return the commands as a message lists them: from the first on, as long as they fit."""
     if template.numbered:
         commands = [f"{number} {command}" for number, command in enumerate(commands, start=1)]
+    elif template.forms:
+        commands = summarize_commands(commands)
     left = template.commands_chars
     if left is None:
         return list(commands)
@@ -206,9 +262,10 @@ def write_reply(template: Template, reply: str, tag: str, commands: Sequence[str
     That is the opposite of ``spell_command``; thoughts have no part in it.
     """
     command = reply if reply in (commands or ()) else parse_reply(reply, tag).command or reply
-    listed = list(commands or ())[: len(shown_commands(template, commands or ()))]
-    if template.numbered and command in listed:
-        command = str(listed.index(command) + 1)
+    if template.numbered and commands:
+        listed = list(commands)[: len(shown_commands(template, commands))]
+        if command in listed:
+            command = str(listed.index(command) + 1)
     return command if template.bare else f"<{tag}>{command}</{tag}>"
 
 
@@ -216,6 +273,24 @@ def write_command(template: Template, command: str, tag: str, commands: Sequence
     """Return the reply that plays ``command``, which may have several lines."""
     reply = f"<{tag}>{command}</{tag}>" if "\n" in command else command
     return write_reply(template, reply, tag, commands)
+
+
+@cache
+def _suggest_native(problem: str) -> None:
+    """Warn of a problem that the template ``native`` does not have, once in a process."""
+    _logger.warning(
+        "%s. Take the template `native`: --set template=native for pz-agents, "
+        "agent_kwargs.template=native for pz-bench, language.template=native for a prior",
+        problem,
+    )
+
+
+class _PastTurn(NamedTuple):
+    """A message, the ids of its reply with their end, and the reply's text."""
+
+    message: str
+    reply_ids: Ids
+    reply: str
 
 
 class Conversation:
@@ -227,6 +302,9 @@ class Conversation:
     the newest half of the past turns that were allowed (fewer until it fits), the newest
     observation. A trajectory then has several training rows, and past replies in a fresh prompt are
     context only. A message that does not fit even alone loses its middle, which the prompt says.
+
+    If the template ``trims_past``, each prompt is rendered anew from text. A turn after a list or a
+    thought then begins a new training row, with exactly the prompt that its reply was sampled from.
 
     Args:
         model: renders messages; its ``max_context`` is never exceeded.
@@ -248,10 +326,10 @@ class Conversation:
                 f"{model.name}'s context of {model.max_context}. Allowed: at most "
                 f"{model.max_context - 16}"
             )
-        # The messages and replies, ends included, that the current ids hold.
-        self._past: list[tuple[str, Ids]] = []
+        self._past: list[_PastTurn] = []  # those that the current ids hold
         self._ids: Ids = np.empty(0, np.int32)
         self._user = ""
+        self._user_without_list: str | None = None  # where later prompts show that instead
         self._unanswered: Turn | None = None
         self._guidance = ""
         self._before_guidance = 0  # how many of the past turns
@@ -272,14 +350,22 @@ class Conversation:
         if turn is self._unanswered and len(self._ids) <= self._room:
             return self._ids
         self.left_out, self._unanswered = 0, None
-        template = for_family(self._template, _family(turn))
+        template = for_family(self._template, _family(turn), reply_tag(turn))
         observation = turn.observation
         if template.correction and not turn.info.get("valid", True):
             observation = observation.rstrip() + template.correction.format(tag=reply_tag(turn))
-        self._user = user_text(template, observation, turn.info.get("admissible_commands"))
+        commands = turn.info.get("admissible_commands")
+        self._user, self._user_without_list = user_text(template, observation, commands), None
+        if template.trims_past and commands:
+            self._user_without_list = user_text(replace(template, reminder=""), observation, None)
+        if self._template.by_family:
+            self._warn_of_template(template, commands or ())
         history = template.history
         if self._past and (history is None or len(self._past) <= history):
-            grown = np.concatenate([self._ids, self._after(self._user, len(self._past))])
+            if template.trims_past:
+                grown = self._join(_write_system(template, turn), self._past, self._user)
+            else:
+                grown = np.concatenate([self._ids, self._after(self._user, len(self._past))])
             if len(grown) <= self._room:
                 self._ids, self._unanswered = grown, turn
                 return grown
@@ -295,13 +381,28 @@ class Conversation:
             reply = reply[:-1]
         reply = past_reply(self._model, reply)
         self._ids = np.concatenate([self._ids, reply])
-        self._past.append((self._user, reply))
+        message = self._user_without_list or self._user
+        self._past.append(_PastTurn(message, reply, completion.text))
         self._unanswered = None
+
+    def _warn_of_template(self, template: Template, commands: Sequence[str]) -> None:
+        """Warn before a prompt with huge lists, or with think tags for a model that has its own."""
+        if not template.forms and count_chars(shown_commands(template, commands)) > MAX_LIST_CHARS:
+            _suggest_native(
+                f"a list of commands has over {MAX_LIST_CHARS:,} characters, and the template "
+                f"`{template.name}` sends it again in every later prompt"
+            )
+        if "<think>" in template.system and getattr(self._model, "_has_thinking", False):
+            _suggest_native(
+                f"{self._model.name} has its own thinking, and the think tags in the template "
+                f"`{template.name}` can switch it on or derail its replies"
+            )
 
     def _guide(self, guidance: str) -> None:
         """Put ``guidance`` before the next turn, as a system message of its own.
 
-        In a prompt that shows no turn before that one, it ends the first system message.
+        In a prompt that shows no turn before that one, it ends the first system message. Otherwise,
+        if the template ``trims_past``, it begins that turn's message.
         """
         self._guidance, self._before_guidance = guidance, len(self._past)
 
@@ -324,8 +425,7 @@ class Conversation:
         return render([{"role": "user", "content": f"{self._guidance}\n\n{user}"}])
 
     def _afresh(self, turn: Turn, template: Template) -> Ids:
-        instruction = str(turn.info.get("instruction", ""))
-        system = system_text(template, instruction, reply_tag(turn))
+        system = _write_system(template, turn)
         history = template.history
         allowed = len(self._past) if history is None else min(len(self._past), history)
         count = (allowed + 1) // 2
@@ -339,14 +439,23 @@ class Conversation:
                 return self._cut_middle(system)
             count //= 2
 
-    def _join(self, system: str, past: list[tuple[str, Ids]], user: str) -> Ids:
-        texts = [*(message for message, _ in past), user]
+    def _join(self, system: str, past: list[_PastTurn], user: str) -> Ids:
+        texts = [*(turn.message for turn in past), user]
         if self._guidance and self._before_guidance <= 0:
             system = f"{system}\n\n{self._guidance}".strip()
         messages: list[Message] = [{"role": "system", "content": system}] if system else []
-        parts = [self._model.render([*messages, {"role": "user", "content": texts[0]}])]
-        for count, (_, reply) in enumerate(past, start=1):
-            parts += [reply, self._after(texts[count], count)]
+        messages.append({"role": "user", "content": texts[0]})
+        if self._template.trims_past:
+            if self._guidance and 0 < self._before_guidance < len(texts):
+                texts[self._before_guidance] = f"{self._guidance}\n\n{texts[self._before_guidance]}"
+            for turn, text in zip(past, texts[1:], strict=True):
+                answer = drop_thoughts(turn.reply).text.strip() or _NO_ANSWER
+                messages.append({"role": "assistant", "content": answer})
+                messages.append({"role": "user", "content": text})
+            return self._model.render(messages)
+        parts = [self._model.render(messages)]
+        for count, turn in enumerate(past, start=1):
+            parts += [turn.reply_ids, self._after(texts[count], count)]
         return np.concatenate(parts)
 
     def _cut_middle(self, system: str) -> Ids:
@@ -377,6 +486,10 @@ class Conversation:
 def reply_tag(turn: Turn) -> str:
     """Return the tag that the episode's environment reads replies from."""
     return turn.episode.env.reply_tag if turn.episode.env is not None else "action"
+
+
+def _write_system(template: Template, turn: Turn) -> str:
+    return system_text(template, str(turn.info.get("instruction", "")), reply_tag(turn))
 
 
 def _family(turn: Turn) -> str | None:

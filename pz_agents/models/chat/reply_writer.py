@@ -118,6 +118,11 @@ class ReplyWriter:
         text = self.write_after_prompt({"role": "assistant", "content": _ANSWER})
         return text.partition(_ANSWER)[0]
 
+    @cached_property
+    def has_thinking(self) -> bool:
+        """Whether the template has a thinking mode of its own, be it on or off."""
+        return self._thinks or bool(self._template.variables & _SWITCHES)
+
     def write_after_prompt(self, reply: ChatMessage) -> str:
         """Return what follows the generation prompt in a ``reply`` that has no thought."""
         _, text, follows_prompt = self.write([_QUESTION], self.prepare(reply))
