@@ -24,7 +24,7 @@ from pz_agents.algorithms.targets import (
     TokenTarget,
     VocabularyTarget,
 )
-from pz_agents.models import KINDS, load_model, model_folder, parse_name
+from pz_agents.models import KINDS, check_model, load_model, parse_name
 from pz_agents.models._choices import Choices, whole_policy
 from pz_agents.models._scoring import score_batch
 from pz_agents.models.chat.template_arguments import split_arguments
@@ -71,9 +71,10 @@ def load_tokens(spec: str) -> LanguageModel:
         context = settings.context
     if spec.partition(":")[0] in KINDS:
         return load_model(spec)
-    folder = model_folder(spec)
+    folder = check_model(spec)
     chat = read_tokenizer(folder, split_arguments(spec)[1])
-    longest = context_of(AutoConfig.from_pretrained(base_folder(folder)), chat.tokenizer)
+    config = AutoConfig.from_pretrained(base_folder(folder, weights=False))
+    longest = context_of(config, chat.tokenizer)
     tokens: Any = ChatModel(spec, chat)
     tokens.max_context = min(longest, context or longest)
     model: LanguageModel = tokens
