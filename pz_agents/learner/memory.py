@@ -106,7 +106,7 @@ class Shape:
     width: of the hidden states. inner: of the feed-forward layers. queries, keys: the widths of all
     query heads and of all key heads. context: most tokens of a row. tied: the head's weights are
     the embeddings. counted: the parameters in its files; 0: they follow from the sizes.
-    heads: the number of query heads; 0: not known.
+    heads: the number of query heads; 0: not known. stored_bytes: of a weight in its files.
     """
 
     layers: int
@@ -119,6 +119,7 @@ class Shape:
     tied: bool
     counted: int = 0
     heads: int = 0
+    stored_bytes: int = 2
 
     @property
     def embedding(self) -> int:
@@ -203,8 +204,11 @@ def _count_by_index(folder: Path, config: Mapping[str, Any]) -> int:
     if not index.is_file() or "quantization_config" in config:
         return 0
     size = json.loads(index.read_text("utf-8")).get("metadata", {}).get("total_size", 0)
-    dtype = config.get("dtype") or config.get("torch_dtype") or "float32"
-    return int(size) // (4 if dtype == "float32" else 2)
+    return int(size) // _stored_bytes(config)
+
+
+def _stored_bytes(config: Mapping[str, Any]) -> int:
+    return 2 if (config.get("dtype") or config.get("torch_dtype")) in ("bfloat16", "float16") else 4
 
 
 def _read_shape(folder: Path) -> Shape:
@@ -234,6 +238,7 @@ def _read_shape(folder: Path) -> Shape:
         tied=bool(config.get("tie_word_embeddings", True)),
         counted=counted,
         heads=heads,
+        stored_bytes=_stored_bytes(config),
     )
 
 
@@ -516,7 +521,8 @@ class _Run:
         processes = 1 + settings.workers + settings.engines + self.ranks * settings.sharded
         players = settings.engines or settings.workers
         if self.load.is_frozen:
-            models = max(players, 1) * (packed + 4 * shape.embedding if packed else weights)
+            played = shape.stored_bytes * shape.parameters
+            models = max(players, 1) * (packed + 4 * shape.embedding if packed else played)
         else:
             models = players * (weights + packed) or packed
         return processes * LIBRARY_BYTES + models

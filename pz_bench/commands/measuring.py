@@ -21,6 +21,7 @@ from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
 from pz_bench.matrix.suites import update_suite
 from pz_bench.runner.allowance import UNITS, Allowance
+from pz_bench.runner.downloads import fetch_models, refuse_jobs
 from pz_bench.runner.job import Job
 from pz_bench.runner.limits import find_left, gate
 from pz_bench.runner.node import Node, find_node, fit_jobs
@@ -66,6 +67,8 @@ def measure_selection(
     counted = [*cells, *runner.plan(runs, others if limited else ())]
     with _open_node(ray, gpus, runner.first_owed(cells, None)) as (node, cores, launch):
         fit_jobs(cells, node.machine)
+        wanted = [job.spec for job in runner.first_owed(cells, limit)]
+        refuse_jobs(cells, fetch_models(wanted, weights=True))
         owed = runner.first_owed(cells, limit)
         on_cpu = not node.devices and any(cell.need.gpus for cell in owed)
         may_not = gate(runs, counted, matrix.limits, matrix.prices, gpu_price, on_cpu=on_cpu)

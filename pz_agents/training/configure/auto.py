@@ -7,6 +7,7 @@ names an environment. What the user set, or the starting model was trained with,
 
 from __future__ import annotations
 
+import functools
 import math
 import statistics
 from collections.abc import Callable, Mapping, Sequence
@@ -15,7 +16,7 @@ from typing import Any, NamedTuple
 
 from pz_agents.algorithms import imitates
 from pz_agents.errors import ModelError
-from pz_agents.models import find_recipe_model
+from pz_agents.models import find_recipe_model, model_folder
 from pz_agents.policy_records.play import spell_setting
 from pz_agents.prompting.conversation import Template, find_template, write_reply
 from pz_agents.runtime._gpus import find_cards
@@ -148,19 +149,26 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
 
 def _look_at_model(name: str) -> _Model:
     """Return a model's size and tokenizer; estimates for one that is not here, or not built yet."""
-    from pz_agents.data.checks import load_reader
-
     parameters, is_recipe = count_parameters(name), find_recipe_model(name) is not None
     if not is_recipe:
         try:
-            chat, context, template = load_reader(name)
+            files = model_folder(name, weights=False).resolve().glob("*.json")
+            stamp = frozenset((file, file.stat().st_mtime_ns) for file in files)
+            return _read_model(name, parameters or _WRITES_COMMANDS, stamp)
         except ModelError:  # the run's own check says how to get it
             parameters = parameters or _WRITES_COMMANDS
-        else:
-            size = parameters or _WRITES_COMMANDS
-            return _Model(size, context, template, lambda text: len(chat.encode(text)))
     template = find_template("brief" if is_recipe else "chat")
     return _Model(parameters, 2048, template, lambda text: len(text.split()) + len(text) // 8)
+
+
+@functools.lru_cache(maxsize=4)
+def _read_model(name: str, parameters: float, stamp: object) -> _Model:
+    """Load a tokenizer once for all cells of a matrix; ``stamp`` changes with its files."""
+    from pz_agents.data.checks import load_reader
+
+    chat, context, template = load_reader(name)
+    count = functools.cache(lambda text: len(chat.encode(text)))
+    return _Model(parameters, context, template, count)
 
 
 class _Length(NamedTuple):

@@ -44,6 +44,9 @@ _ADAPTER_FROM = 3e8
 
 _ADAPTER_RANK = 16
 
+_SHORT_RUN = 100
+"""Steps below which such a model gets LoRA as a policy too, and so a far higher rate."""
+
 _TEXT_ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 
 
@@ -245,7 +248,16 @@ def _fit_policy(
     sources = [_read_case(case, "", given) for case in cases]
     if is_tuned:
         sources.append(_explain(f"{model} in this game", {**_table()["rl"], **start.rl}))
+    elif _is_short_run(given) and count_parameters(model) >= _ADAPTER_FROM:
+        sources.append(_explain("a short run of a large model", {"lora_rank": _ADAPTER_RANK}))
     return Recommendation(sources, needs_rules=not is_tuned)
+
+
+def _is_short_run(given: Mapping[str, Any]) -> bool:
+    """Return whether RL has few steps, and nothing says which weights learn or how fast."""
+    is_decided = not given.keys().isdisjoint({"learning_rate", "trained_layers"})
+    is_short = int(given.get("steps", _SHORT_RUN)) < _SHORT_RUN
+    return is_short and not is_decided and not imitates(str(given.get("algorithm", "grpo")))
 
 
 def _is_plain_rl(given: Mapping[str, Any]) -> bool:
