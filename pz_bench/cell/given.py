@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from pz_agents.models import change_folder
+from pz_agents.models.transport import drop_transport
 from pz_agents.training.configure.presets import CPU, is_debug_mode, layers
 from pz_bench.cell.changes import find_change
 from pz_bench.cell.contents import map_texts, texts_in
@@ -106,7 +107,7 @@ def list_libraries(spec: Spec, parts: Identity) -> dict[str, str]:
 
 def list_differences(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
     """Return a phrase for each difference between two identities, or between parts of them."""
-    before, now = dict(flatten_settings(old)), dict(flatten_settings(new))
+    before, now = (dict(flatten_settings(drop_transport(parts))) for parts in (old, new))
     keys = (key for key in sorted(before.keys() | now.keys()) if before.get(key) != now.get(key))
     return [_describe(key, before.get(key), now.get(key)) for key in keys]
 

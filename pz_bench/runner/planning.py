@@ -11,11 +11,13 @@ from pz_agents._user_code import is_library_file
 from pz_agents.errors import ModelError
 from pz_agents.methods import list_spellings
 from pz_agents.models import is_hub_id, model_folder
+from pz_agents.models.transport import is_equivalent
 from pz_bench import store
 from pz_bench.cell import CellSpec, cell_id, code_version, identity, mark_own_algorithm
 from pz_bench.cell.changes import CHANGES, Effect, list_changes
 from pz_bench.cell.contents import locate
 from pz_bench.cell.given import PARENTS
+from pz_bench.runner.allowance import api_models
 from pz_bench.runner.job import Job
 from pz_bench.runner.lookup import Lookup, examine
 from pz_bench.runner.node import need_of
@@ -74,13 +76,22 @@ def _job(runs: Path, lookup: Lookup, spec: CellSpec, retry_failed: bool) -> Job:
             job.measured_seconds = cell.seconds if cell.status == "done" else 0.0
             if cell.status == "done":
                 _note_changes(job, folder, cell)
-            if retry_failed and (
+            has_new_options = _has_new_transport(cell.spec, spec)
+            if (retry_failed or has_new_options) and (
                 cell.status == "failed"
                 or any(episode.status == "failed" for episode in store.read_episodes(folder))
             ):
                 job.state, job.reason = "owed", None
                 job.changed = "--retry-failed plays the failed episodes again"
+                if not retry_failed:
+                    job.changed = "the model has new options, so failed episodes are played again"
     return job
+
+
+def _has_new_transport(stored: CellSpec, spec: CellSpec) -> bool:
+    """Return whether an API model has other options now, which may mend what has failed."""
+    old, new = api_models(stored), api_models(spec)
+    return old != new and is_equivalent(old, new)
 
 
 def read_seal(cell: store.CellResult) -> str:
@@ -160,6 +171,8 @@ def _give_new_ids(jobs: Sequence[Job]) -> None:
             parts["spec"][key] = renamed.get(parent, parent)
         if list_ancestors(job.parts) <= renamed.keys():
             job.other_defaults = ""
+        if parts != job.parts and is_equivalent(parts, job.parts):
+            parts = dict(job.parts)  # else the earlier options would still find the old result
         renamed[job.id] = cell_id(parts)
         job.id, job.parts, job.other_versions = cell_id(parts), parts, ""
 
