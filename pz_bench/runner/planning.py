@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from pz_agents._user_code import is_library_file
-from pz_agents.errors import ModelError
 from pz_agents.methods import list_spellings
-from pz_agents.models import is_hub_id, model_folder
 from pz_agents.models.transport import is_equivalent
 from pz_bench import store
 from pz_bench.cell import CellSpec, cell_id, code_version, identity, mark_own_algorithm
@@ -18,6 +15,7 @@ from pz_bench.cell.changes import CHANGES, Effect, list_changes
 from pz_bench.cell.contents import locate
 from pz_bench.cell.given import PARENTS
 from pz_bench.runner.allowance import api_models
+from pz_bench.runner.downloads import fetch_models, find_lack, refuse_jobs
 from pz_bench.runner.job import Job
 from pz_bench.runner.lookup import Lookup, examine
 from pz_bench.runner.node import need_of
@@ -41,6 +39,7 @@ def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -
         DataError: a file of the store is broken.
     """
     reasons: dict[tuple[str, str, str | None], tuple[str, str | None] | None] = {}
+    lacks = fetch_models(specs, weights=False)  # an id has the revision that this fixes
     lookup = Lookup(runs)
     jobs = [_job(runs, lookup, spec, retry_failed) for spec in specs]
     for job in jobs:
@@ -52,6 +51,7 @@ def plan(runs: Path, specs: Sequence[CellSpec], *, retry_failed: bool = False) -
             reasons[names] = unavailable(job.spec)
         if (why := reasons[names] or _refused(job.spec)) is not None:
             job.state, (job.reason, job.command) = "not_run", why
+    refuse_jobs(jobs, lacks)
     return jobs
 
 
@@ -196,20 +196,8 @@ def unavailable(spec: CellSpec) -> tuple[str, str | None] | None:
         return f"No expert is known for {row.id}.", None
     sentence = missing_for(row, spec.env_kwargs)
     if sentence is None:
-        return None if spec.model is None else _absent_model(spec.model)
+        return None if spec.model is None else find_lack(spec.model, weights=False)
     reason, _, command = sentence.rpartition(": ")
     if not command.startswith(("pz-envs ", "pip ")):
         return sentence, None
     return reason.rpartition(". ")[0] + ".", command
-
-
-@functools.cache
-def _absent_model(model: str) -> tuple[str, str | None] | None:
-    if not is_hub_id(model):
-        return None
-    try:
-        model_folder(model)
-    except ModelError as error:
-        reason, _, command = str(error).rpartition(" Get it: ")
-        return reason, command
-    return None

@@ -17,6 +17,9 @@ from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.models import fetch_model, load_model, model_folder, model_identity, tiny_folder
 from pz_agents.models.files import gguf
 from pz_agents.training.configure.loading import build_settings
+from pz_bench import runner
+from pz_bench.cell import CellSpec
+from pz_bench.runner.downloads import fetch_models
 
 NAME, WEIGHTS = "org/tiny", "model.safetensors"
 TINY = {path.name: path.read_bytes() for path in tiny_folder().iterdir()}
@@ -126,6 +129,25 @@ def test_smollm2_is_planned_without_weights(hub, monkeypatch):
     assert "brief" in (model_folder("smollm2", weights=False) / "config.json").read_text()
     assert model_identity("smollm2") == gguf.SMOLLM2_IDENTITY
     assert WEIGHTS not in hub.sent
+
+
+@pytest.mark.slow
+def test_cell_ids_survive_the_download(hub, tmp_path):
+    hub.publish("org/teacher", TINY)
+    teacher = {"options": {"teacher_model": "org/teacher"}}
+    specs = [
+        CellSpec(algorithm="zeroshot", env=GAME, model=NAME),
+        CellSpec(algorithm="distill", env=GAME, model="tiny", train=teacher),
+        CellSpec(algorithm="priorzero", env=GAME, train={"language": {"model": "org/tinny"}}),
+    ]
+    before = runner.plan(tmp_path, specs)
+    assert [job.state for job in before] == ["owed", "owed", "not_run"]
+    assert WEIGHTS not in hub.sent
+    hub.publish(NAME, TINY | {WEIGHTS: b"newer"})
+    assert list(fetch_models(specs, weights=True)) == ["org/tinny"]
+    assert hub.sent.count(WEIGHTS) == 2
+    assert [job.id for job in runner.plan(tmp_path, specs)] == [job.id for job in before]
+    assert (model_folder(NAME) / WEIGHTS).read_bytes() == TINY[WEIGHTS]
 
 
 @pytest.mark.slow
