@@ -28,6 +28,7 @@ from pz_bench.commands.options import examples
 from pz_bench.commands.printing import open_console, print_json, say, warn
 
 if TYPE_CHECKING:
+    from pz_bench.matrix.selection import Selection
     from pz_bench.runner.job import Job
 
 OK, FAILED, USAGE, INCOMPLETE, INTERRUPTED, TERMINATED = 0, 1, 2, 3, 130, 143
@@ -92,12 +93,7 @@ def run(
     suite: options.SuiteOption = None,
     runs: options.RunsOption = options.RUNS,
     out: options.OutOption = None,
-    jobs: Annotated[
-        int | None,
-        typer.Option(
-            "--jobs", "-j", metavar="N", min=1, help="Most cells at once; default: cores."
-        ),
-    ] = None,
+    jobs: options.JobsOption = None,
     ray: Annotated[
         str | None,
         typer.Option(
@@ -200,20 +196,39 @@ def plan(
     Nothing is started. A machine without GPUs plans for 8x80. With --rehearse the prompts'
     tokens are measured, and exit status 2 means that a problem was found.
     """
+    from pz_bench.matrix.selection import read_options
+
+    selection = read_options(
+        matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
+        seeds=seeds, overrides=set_, suite=suite, prices=price,
+    )  # fmt: skip
+    _print_plan(
+        selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json, gpus=gpus,
+        gpu_price=gpu_price, rehearse=rehearse, tokenizer=tokenizer,
+    )  # fmt: skip
+
+
+def _print_plan(
+    selection: Selection,
+    runs: Path,
+    *,
+    retry_failed: bool,
+    fresh: Sequence[str] | None,
+    as_json: bool,
+    gpus: str | None = None,
+    gpu_price: float = options.GPU_PRICE,
+    rehearse: bool = False,
+    tokenizer: str | None = None,
+) -> None:
     from pz_agents.learner.memory import Machine
     from pz_agents.llm_rl.rehearsal_report import check_rehearsals
     from pz_bench import store
     from pz_bench.cell.outputs import restore_notes
     from pz_bench.commands import api_notes, data_notes, notes
     from pz_bench.matrix.protocols import fetch_prompts
-    from pz_bench.matrix.selection import read_options
     from pz_bench.runner import plan_table
     from pz_bench.runner.node import USUAL, Node, find_node, fit_jobs
 
-    selection = read_options(
-        matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
-        seeds=seeds, overrides=set_, suite=suite, prices=price,
-    )  # fmt: skip
     chosen = selection.matrix
     store._refuse_newer_files(runs)
     restore_notes(runs)
@@ -248,6 +263,97 @@ def plan(
         if rehearse:
             say(describe_jobs(cells))
     check_rehearsals([cell.rehearsal for cell in cells if cell.rehearsal])
+
+
+@app.command(
+    epilog=examples(
+        "add ./my_agent.py",
+        "add runs/my-run --label mine",
+        "add --model openai:NAME@URL -e ALFWorld --price 'openai:*=0.4,1.6' --max-usd 5",
+    )
+)
+def add(
+    agent: Annotated[
+        str | None, typer.Argument(help="An agent, an algorithm, or a trained run's folder.")
+    ] = None,
+    model: Annotated[
+        str | None,
+        typer.Option("--model", metavar="MODEL", help="The agent's model; alone, it is prompted."),
+    ] = None,
+    table: Annotated[
+        str, typer.Option(metavar="NAME|FILE", help="The table: grid, or a file of `pack`.")
+    ] = "grid",
+    label: Annotated[str | None, typer.Option(metavar="NAME", help="The row's name.")] = None,
+    env: Annotated[
+        list[str] | None,
+        typer.Option("--env", "-e", metavar="COLUMN", help="A heading or an id. Several: a,b."),
+    ] = None,
+    seeds: options.SeedsOption = None,
+    set_: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--set", metavar="KEY=VALUE", help="Change the player: agent_kwargs.temperature=0."
+        ),
+    ] = None,
+    only_plan: Annotated[
+        bool, typer.Option("--plan", help="Estimate tokens and dollars; measure nothing.")
+    ] = False,
+    runs: options.RunsOption = options.PUBLISHED_RUNS,
+    out: Annotated[
+        Path | None,
+        typer.Option(metavar="FOLDER", help="Folder for the table. Default: RUNS/leaderboards."),
+    ] = None,
+    jobs: options.JobsOption = None,
+    retry_failed: options.RetryOption = False,
+    fresh: options.FreshOption = None,
+    max_usd: options.MaxUsdOption = None,
+    price: options.PriceOption = None,
+    as_json: options.JsonOption = False,
+    details: options.DetailsOption = False,
+) -> None:
+    """Add your row to a published table, with paired tests.
+
+    Only your row is measured, on the table's tasks and seeds. Columns whose data or engine is
+    missing are left out and named; the same command adds them later.
+    """
+    from dataclasses import asdict
+
+    from pz_bench.commands import adding, notes
+    from pz_bench.commands.measuring import measure_selection
+    from pz_bench.matrix.published_table import keep_other_rows, open_table
+    from pz_bench.texttable import fit_table
+
+    agent, model = adding.read_player(agent, model)
+    suite = open_table(table, runs, replaces=runs == options.PUBLISHED_RUNS)
+    row = adding.choose_row(
+        runs, suite, agent, model, warn, name=label, envs=env or (), seeds=seeds,
+        overrides=set_ or (), prices=price, max_usd=max_usd,
+    )  # fmt: skip
+    if only_plan:
+        _print_plan(row.selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json)
+        return
+    out, console = out or runs / options.OUT, open_console(err=as_json)
+    with keep_other_rows(runs, suite.name, row.label, row.specs):
+        cells = measure_selection(
+            row.selection, runs, console, warn, workers=jobs, retry_failed=retry_failed,
+            fresh=fresh or (),
+        )  # fmt: skip
+    problems, written = _publish(runs, [suite.name], out, show=not as_json, details=details)
+    lines = [] if problems else adding.compare_row(runs, suite.name, row.label)
+    if lines:
+        written.append(str(adding.write_tests(out, suite.name, lines)))
+    if as_json:
+        listed = [{"id": cell.id, "title": cell.title, "state": cell.state} for cell in cells]
+        result = {"row": row.label, "cells": listed, "comparisons": list(map(asdict, lines))}
+        print_json(result | {"suite": suite.name, "written": written, "problems": problems})
+    elif lines:
+        shown = adding.make_table(lines if details else adding.select_lines(lines))
+        console.print(fit_table(f"Paired tests of A: {row.label}   (percent)", shown, always=7))
+        say(f"against every row: {written[-1]}")
+    warn([*notes.list_stale(cells), *notes.list_problems(runs, cells), *row.lacks])
+    if not as_json:
+        say(f"next: {notes.suggest_next(runs, cells)}")
+    raise typer.Exit(FAILED if problems else _exit_code(cells))
 
 
 @app.command(epilog=examples("finish 3f2a"))

@@ -15,7 +15,7 @@ from pathlib import Path
 import numpy as np
 
 from pz_bench import scores
-from pz_bench.commands.sides import find_side
+from pz_bench.commands.sides import Side, find_side
 from pz_bench.report.content.names import column_namer, group_cells, short_name
 from pz_bench.scores.instances import find_env_row
 from pz_bench.scores.returns import scale_returns
@@ -54,9 +54,18 @@ def compare(runs: Path, left: str, right: str, suite: str | None = None) -> Comp
         ConfigError: a name means no row or several, or the sides share no instance.
         DataError: a file of the store is broken.
     """
-    (left_label, left_cells), (right_label, right_cells) = (
-        find_side(runs, name, suite) for name in (left, right)
-    )
+    compared = compare_sides(find_side(runs, left, suite), find_side(runs, right, suite))
+    if not compared.lines:
+        raise ConfigError(
+            f"`{compared.left}` and `{compared.right}` have played no instance in common; "
+            "see what there is: pz-bench status"
+        )
+    return compared
+
+
+def compare_sides(left: Side, right: Side) -> Compared:
+    """Compare two sides in each environment in which they share instances."""
+    (left_label, left_cells), (right_label, right_cells) = left, right
     column_of = column_namer([*left_cells, *right_cells])
     left_columns, right_columns = (
         group_cells(side, column_of) for side in (left_cells, right_cells)
@@ -82,11 +91,6 @@ def compare(runs: Path, left: str, right: str, suite: str | None = None) -> Comp
             )
             values = asdict(comparison) | {"left": ours, "right": theirs}
             lines.append(Line(**values, short=short, metric=metric))
-    if not lines:
-        raise ConfigError(
-            f"`{left_label}` and `{right_label}` have played no instance in common; "
-            "see what there is: pz-bench status"
-        )
     not_shared = tuple(sorted(columns.keys() - {line.environment for line in lines}))
     return Compared(left_label, right_label, tuple(scores.correct(lines)), not_shared)
 

@@ -9,6 +9,7 @@ import typer
 
 RUNS = Path("runs")
 OUT = Path("leaderboards")
+PUBLISHED_RUNS = RUNS / "published"
 GPU_PRICE = 2.5
 
 MatrixOption = Annotated[
@@ -91,6 +92,10 @@ OutOption = Annotated[
         help="Folder for the leaderboards. Default: leaderboards, or RUNS/leaderboards where a "
         "published table of the same name would be overwritten.",
     ),
+]
+JobsOption = Annotated[
+    int | None,
+    typer.Option("--jobs", "-j", metavar="N", min=1, help="Most cells at once; default: cores."),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 DetailsOption = Annotated[

@@ -1,0 +1,202 @@
+"""``pz-bench add``: chooses the cells of a new row, and tests it against the published rows."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from pz_agents.sdk.loading import is_run
+from pz_bench import runner, scores, store
+from pz_bench.cell import CellSpec, check_algorithm, is_guided, uses_model
+from pz_bench.commands import compare
+from pz_bench.commands.data_notes import Lack, describe_lacks, find_lack
+from pz_bench.commands.sides import Side
+from pz_bench.matrix import published_table
+from pz_bench.matrix.expansion import locate_agent
+from pz_bench.matrix.published_table import Column
+from pz_bench.matrix.selection import Selection, _split_names, read_options
+from pz_bench.matrix.trained_runs import move_runs
+from pz_bench.report.content.names import choose_fullest, label_rows, model_name
+from pz_bench.report.render.markdown import escape, pipe_table
+from pz_bench.scores.eligibility import MAX_FAILURES, count_failures, is_open
+from pz_bench.texttable import Header, Table, label, share
+from pz_envs._fetching import fetch_if_free
+from pz_envs.errors import ConfigError, DataError
+from pz_envs.files import write_atomic
+
+_MAX_STEM = 60
+_PLAYER_KEYS = ("agent_kwargs", "train", "sft", "max_tokens", "limits")
+
+
+@dataclass(frozen=True, slots=True)
+class NewRow:
+    """A row to add.
+
+    Attributes:
+        label: its name in the table.
+        selection: the cells to measure now.
+        specs: its cells in these columns, and in those that earlier commands have added.
+        lacks: the lines on the selected columns that cannot be measured here.
+    """
+
+    label: str
+    selection: Selection
+    specs: Sequence[CellSpec]
+    lacks: Sequence[str]
+
+
+def read_player(agent: str | None, model: str | None) -> tuple[str, str | None]:
+    """Return the agent and the model that the command line means.
+
+    Raises:
+        ConfigError: neither is named, there is no such agent, or it takes no model.
+    """
+    if agent and agent.startswith("openai:") and model is None:
+        agent, model = None, agent
+    if not (agent or model):
+        raise ConfigError(
+            "say what to add: an agent (./my_agent.py), a trained run's folder, or "
+            "--model openai:NAME@URL"
+        )
+    agents, models = move_runs([agent or scores.STARTING_POINT], [model] if model else [])
+    agent = locate_agent(agents[0])
+    check_algorithm(agent)
+    takes_model = not is_run(agent) and (uses_model(agent) or is_guided(agent))
+    if agents[1:] or (models and not takes_model):
+        raise ConfigError(f"`{agents[0]}` cannot play with the model {model}; leave --model out")
+    return agent, models[0] if models else None
+
+
+def choose_row(
+    runs: Path,
+    suite: store.Suite,
+    agent: str,
+    model: str | None,
+    warn: Callable[[Iterable[str]], None],
+    *,
+    name: str | None,
+    envs: Sequence[str],
+    seeds: str | None,
+    overrides: Sequence[str],
+    prices: Sequence[str] | None,
+    max_usd: float | None,
+) -> NewRow:
+    """Return the new row in the columns that can be measured here, and warn of the others.
+
+    Raises:
+        ConfigError: an option is wrong, or the table has this row already.
+        DataError: no selected column can be measured here.
+    """
+    for override in overrides:
+        if not override.strip().startswith(_PLAYER_KEYS):
+            raise ConfigError(
+                f"--set {override}: the table decides the tasks. Allowed: {', '.join(_PLAYER_KEYS)}"
+            )
+
+    def select(columns: Sequence[Column], row_label: str = "") -> Selection:
+        rows = [published_table.make_row(c, agent, model) | {"label": row_label} for c in columns]
+        selection = read_options(
+            matrix={"name": suite.name, "title": suite.title, "rows": rows}, agents=None, envs=None,
+            data=None, episodes=None, models=None, seeds=seeds, overrides=overrides, suite=None,
+            prices=prices, max_usd=max_usd,
+        )  # fmt: skip
+        return replace(selection, by_hand=True)
+
+    columns = published_table.list_columns(runs, suite)
+    headings = {column.heading for column in columns}
+    patterns = envs if headings.issuperset(envs) else _split_names(envs)
+    selected = published_table.select_columns(columns, patterns, agent)
+    lacks = {column.heading: _find_lack(column) for column in selected}
+    lines = list(describe_lacks(lacks, is_published=True))
+    warn(lines)
+    if all(lacks.values()):
+        raise DataError("no selected column can be measured here as published")
+    published = {cell.id for cell in suite.cells}
+    chosen = []
+    for column in (column for column in selected if lacks[column.heading] is None):
+        jobs = runner.plan(runs, select([column]).cells)
+        if any(job.id in published for job in jobs if job.spec.algorithm == agent):
+            warn([f"{column.heading}: left out, since the table has this player already"])
+        else:
+            chosen.append(column)
+    if not chosen:
+        raise ConfigError(
+            "the table has this row already. To measure it anew: "
+            f"pz-bench run --matrix {suite.name} -a {agent}"
+        )
+    name = (name or "").strip() or _name_row(select(chosen).cells[-1], model)
+    if any(cell.row_label == name for cell in suite.cells):
+        raise ConfigError(f"the table has a row `{name}` already; name yours with --label")
+    earlier = {c.spec.env for c in store.read_suite(runs, suite.name).cells if c.row_label == name}
+    played = [c for c in columns if c in chosen or c.spec.env in earlier]
+    return NewRow(
+        name, select(chosen, name), select(played).cells, lines if any(lacks.values()) else ()
+    )
+
+
+def _find_lack(column: Column) -> Lack | None:
+    spec = column.spec
+    if fetch_if_free(spec.env, spec.env_kwargs) and column.has_same_data():
+        return None
+    other = Lack("The table was measured on other data or another release than is here.")
+    return find_lack(spec) or other
+
+
+def _name_row(spec: CellSpec, model: str | None) -> str:
+    player = spec.player.rpartition(".py:")[2]
+    if model is None:
+        return player
+    short = model_name(spec._named_model) or model
+    return short if spec.algorithm == scores.STARTING_POINT else f"{player} · {short}"
+
+
+def compare_row(runs: Path, suite: str, name: str) -> list[compare.Line]:
+    """Return the row against each other row in each column, with one Holm correction over all.
+
+    Cells that are unfinished or have too many failed episodes are not compared.
+    """
+    cells = [
+        cell
+        for cell in choose_fullest(store.load_suite(runs, suite))[0]
+        if not (is_open(cell) or cell.superseded)
+        if count_failures(cell.episodes) <= MAX_FAILURES * len(cell.episodes)
+    ]
+    own = Side(name, [cell for cell in cells if cell.row_label == name])
+    others = label_rows([cell for cell in cells if cell.row_label != name])
+    lines = [line for other in others for line in compare.compare_sides(own, Side(*other)).lines]
+    return scores.correct(sorted(lines, key=lambda line: (line.short, -line.right)))
+
+
+def select_lines(lines: Sequence[compare.Line]) -> list[compare.Line]:
+    """Return the comparisons with each column's best row, the untrained model and random play."""
+    best = {line.short: line for line in reversed(lines) if line.against != "expert"}
+    baselines = (scores.STARTING_POINT, "random")
+    return [
+        line for line in lines if line is best.get(line.short) or line.against.startswith(baselines)
+    ]
+
+
+def make_table(lines: Sequence[compare.Line]) -> Table:
+    """Return the comparisons as a table, in percent."""
+    headers = ("Column", "Row B", "A", "B", "A − B", "95 % interval", "p (Holm)", "Tasks", "Seeds")
+    rows = []
+    for line in lines:
+        difference, interval, _, p_holm, *_, tasks, seeds = scores.comparison_cells(line)
+        sides = (label(line.short), label(line.against), share(line.left), share(line.right))
+        rows.append((*sides, difference, interval, p_holm, tasks, seeds))
+    return Table(tuple(map(Header, headers)), tuple(rows))
+
+
+def write_tests(out: Path, suite: str, lines: Sequence[compare.Line]) -> Path:
+    """Write a row's comparisons as Markdown beside the table, and return the file."""
+    name = lines[0].row
+    stem = re.sub(r"\W+", "-", name)[:_MAX_STEM]
+    path = out / f"{suite}-paired-{stem}.md"
+    note = (
+        f"A is {escape(name)}. Scores are in percent, and differences are paired by task. "
+        f"p is corrected by Holm's method over all {len(lines)} lines."
+    )
+    write_atomic(path, f"# Paired tests\n\n{note}\n\n{pipe_table(make_table(lines))}\n")
+    return path

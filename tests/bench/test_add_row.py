@@ -1,0 +1,115 @@
+"""`pz-bench add`, on a small table that is measured and packed here."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from pz_bench import store
+from pz_bench.cell import CellSpec
+from pz_bench.cli import main
+from pz_bench.matrix.loading import find_published_store
+from pz_bench.matrix.published_table import Column, make_row
+
+RUNS = Path("runs/published")
+MATRIX = """
+name: small
+tables: [{title: Small, columns: [Line, Cards], rows: [random]}]
+defaults: {episodes: 6, max_turns: 7}
+rows:
+  - {algorithms: [random], label: random, environments: [pz/NumberLine-v0], column_label: Line}
+  - {algorithms: [random], label: random, environments: [pz/Blackjack-v0], column_label: Cards}
+"""
+
+
+@pytest.fixture(scope="module")
+def archive(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("published")
+    (folder / "small.yaml").write_text(MATRIX)
+    runs = ["--runs", str(folder / "runs")]
+    assert main(["run", "--matrix", str(folder / "small.yaml"), "--out", str(folder), *runs]) == 0
+    assert main(["pack", str(folder / "small.tar.xz"), *runs]) == 0
+    return folder / "small.tar.xz"
+
+
+@pytest.fixture
+def add(archive, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("pz_bench.report.plots.files", lambda board: {})
+    write_agent("0")
+
+    def run(*words, code=0):
+        capsys.readouterr()
+        assert main(["add", *words, "--table", str(archive), "--json"]) == code
+        return capsys.readouterr()
+
+    return run
+
+
+def write_agent(index):
+    code = f"def mine(observation, info):\n    return info['admissible_commands'][{index}]\n"
+    Path("mine.py").write_text(code)
+
+
+def list_added():
+    cells = store.read_suite(RUNS, "small").cells
+    return sorted((cell.row_label, cell.column_label) for cell in cells if cell.added)
+
+
+@pytest.mark.slow
+def test_row_is_paired_and_completed_later(add, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(Column, "has_same_data", lambda column: column.heading == "Line")
+        printed = add("./mine.py")
+    assert "1 of 2 columns can be measured as published: Line" in printed.err
+    (line,) = json.loads(printed.out)["comparisons"]
+    assert (line["row"], line["against"], line["short"]) == ("mine", "random", "Line")
+    before = store.load(RUNS)
+    add("./mine.py", "-e", "cards")
+    (new,) = (cell for cell in store.load(RUNS) if cell not in before)
+    assert (len(new.episodes), new.spec.max_turns) == (6, 7)
+    assert list_added() == [("mine", "Cards"), ("mine", "Line")]
+    assert "mine" in (RUNS / "leaderboards/small.md").read_text().partition("<details>")[0]
+
+
+@pytest.mark.slow
+def test_edit_replaces_the_row_unless_relabelled(add):
+    add("./mine.py")
+    write_agent("-1")
+    add("./mine.py", "-e", "Line")
+    assert list_added() == [("mine", "Line")]
+    write_agent("1 - 2")
+    lines = json.loads(add("./mine.py", "-e", "Line", "--label", "v2").out)["comparisons"]
+    assert {line["against"] for line in lines} == {"mine", "random"}
+
+
+@pytest.mark.slow
+def test_wrong_options_measure_nothing(add):
+    for words, message in {
+        "": "say what to add",
+        "random": "has this row already",
+        "./mine.py --label random": "--label",
+        "./mine.py -e Lime": "Did you mean `Line`",
+        "./mine.py --set max_turns=50": "the table decides the tasks",
+        "./mine.py --model tiny": "leave --model out",
+    }.items():
+        assert message in add(*words.split(), code=2).err
+    assert len(json.loads(add("./mine.py", "--plan").out)["cells"]) == 2
+    assert len(store.cell_folders(RUNS)) == 2
+
+
+def test_row_inherits_only_what_fits_it():
+    shared = {"env": "pz/Countdown-v0", "model": "mini", "agent_kwargs": {"choose": True}}
+    start = CellSpec(algorithm="zeroshot", **shared)
+    trained = CellSpec(algorithm="r3l", train={"steps": 3, "options": {"retries": 1}}, **shared)
+    column = Column("Countdown", (store.CellResult(start), store.CellResult(trained)))
+    row = make_row(column, "dapo", None)
+    assert (row["models"], row["train"]) == (["mini"], {"steps": 3})
+    assert row["agent_kwargs"] == {"choose": True}
+    assert "agent_kwargs" not in make_row(column, "zeroshot", "openai:large")
+
+
+def test_grid_comes_with_pz():
+    assert find_published_store("grid").samefile(
+        Path(__file__).parents[2] / "leaderboards/grid.tar.xz"
+    )
