@@ -64,6 +64,8 @@ _SHOWN_FAILURES = 5
 _QUICK_SECONDS = 0.05
 _PATIENCE_SECONDS = 0.25
 _LONGEST_LINGER = 0.05
+_SLOW_AGENT_SECONDS = 1.0
+"""An agent that takes longer for a batch waits up to half that time for a full one."""
 _AT_ONCE_SECONDS = 0.002
 _HUNG_SECONDS = 600.0
 _SHORTEST_WAIT = 0.001
@@ -313,6 +315,10 @@ class _Rollout:
             return min(map(self._overdue_at, busy), default=self._now() + _HUNG_SECONDS)
         if self._agent_seconds is not None and self._agent_seconds < _AT_ONCE_SECONDS:
             return self._first_ready
+        if self._agent_seconds is not None and self._agent_seconds > _SLOW_AGENT_SECONDS:
+            # From the start of each step, so that a hanging environment is waited for only once.
+            patience = self._agent_seconds / 2
+            return max(min(live.asked + patience, self._overdue_at(live)) for live in busy)
         linger = self._first_ready + min((self._agent_seconds or 0.0) / 4, _LONGEST_LINGER)
         steady = [live for live in busy if self._paces[live.spec.env_id].steady]
         return max([linger, *(live.asked + _PATIENCE_SECONDS for live in steady)])

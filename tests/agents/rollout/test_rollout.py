@@ -378,9 +378,29 @@ def test_an_environment_is_replaced_when_the_next_episode_is_of_another_id():
     assert sorted(made) in (["a", "a", "b"], ["a", "a", "b", "b"])
 
 
+def test_slow_agent_gets_full_batches(clock):
+    batches = []
+
+    class Slow(Scripted):
+        def act(self, turns):
+            batches.append(len(turns))
+            clock.now += 60
+            return super().act(turns)
+
+    class Late(Corridor):
+        def step(self, action):
+            threading.Event().wait(0.3)
+            return super().step(action)
+
+    envs = iter([Corridor(length=2), Late(length=2)])
+    play(Slow(), 2, make_env=lambda env_id: next(envs))
+    assert batches == [2, 2]
+
+
 def test_without_a_limit_of_time_only_what_hangs_is_given_up(clock, monkeypatch):
     for name in ("_PATIENCE_SECONDS", "_LONGEST_LINGER"):  # this clock stands while the loop waits
         monkeypatch.setattr(loop, name, 0.0)
+    monkeypatch.setattr(loop, "_SLOW_AGENT_SECONDS", float("inf"))
     faults, hangs = Faults(hang=threading.Event()), threading.Event()
 
     def reply(turn):
