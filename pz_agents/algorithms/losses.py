@@ -131,13 +131,21 @@ def token_log_probs(
     """
     if allowed is not None:
         logits = _restrict(logits.float(), allowed)
-    log_softmax = torch.log_softmax(logits.float() / temperature, dim=-1)
+    scaled = logits.float() if temperature == 1 else logits.float() / temperature
+    log_softmax = torch.log_softmax(scaled, dim=-1)
     chosen = log_softmax.gather(-1, ids.long().unsqueeze(-1)).squeeze(-1)
     if entropy_gradient:
         # The gradient of ``entr`` is infinite where a probability is 0.
         return chosen, -(log_softmax.exp() * log_softmax).sum(-1)
-    entropy = torch.special.entr(log_softmax.detach().exp()).sum(-1)
-    return chosen, entropy
+    return chosen, _entropy(log_softmax.detach())
+
+
+def _entropy(log_probs: Tensor) -> Tensor:
+    """Return the entropies [...] of log-probs [..., V]; on a CPU, in blocks that fit its cache."""
+    rows = log_probs.reshape(-1, log_probs.shape[-1])
+    blocks = torch.split(rows, max(2**18 // rows.shape[1], 1)) if rows.is_cpu else (rows,)
+    entropies = [torch.special.entr(block.exp()).sum(-1) for block in blocks]
+    return torch.cat(entropies).view(log_probs.shape[:-1])
 
 
 def _restrict(logits: Tensor, allowed: Tensor) -> Tensor:

@@ -12,6 +12,7 @@ entries have one sign, as in the gradient of a softmax over a vocabulary: see ``
 
 Two neighbouring entries of a vector are kept in one int32, a pair. The right factor is kept in
 panels of 16 vectors, [panels, pairs, 16], which is the order in which the inner loop reads it.
+A CPU with matrix instructions keeps each panel as the tiles of ``amx``, with the same results.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from pz_agents.cpu import amx
 from pz_agents.cpu.kernel_cache import compile_kernel, numba
 from pz_envs.errors import require
 
@@ -38,6 +40,7 @@ _SHORTEST = 1e-15  # the squares of shorter vectors underflow
 _PANEL = 16
 _TILE = 4  # rows whose sums with a panel fit into the registers
 _BLOCK = 64  # rows that stay in the cache while all panels pass
+_PACKED = 128  # rows of a weight that stay in the cache while they are rounded and tiled
 _AHEAD = 512  # pairs that are fetched before they are needed
 
 
@@ -45,8 +48,7 @@ class IntegerLinear:
     """A linear layer without gradients, of ``weight`` [O, I] and ``bias`` [O], rounded once."""
 
     def __init__(self, weight: torch.Tensor, bias: torch.Tensor | None = None) -> None:
-        pairs, scales = _round_rows(to_array(weight), _PANEL)
-        self._panels = _transpose(pairs.reshape(-1, _PANEL, pairs.shape[1])), scales
+        self._panels = _, scales = _pack_rows(to_array(weight))
         self._outputs, self._inputs = weight.shape
         self.panel_count = len(scales) // _PANEL
         self._bias = np.zeros_like(scales)
@@ -64,9 +66,8 @@ class IntegerLinear:
         if rows.shape[1] != self._inputs:
             raise ValueError(f"rows of {rows.shape[1]} numbers; the layer takes {self._inputs}")
         (panels, scales), outputs = self._panels, slice(part.start * _PANEL, part.stop * _PANEL)
-        return _multiply_tiles(
-            *_round_rows(rows, 1), panels[part], scales[outputs], self._bias[outputs]
-        )
+        multiply = amx.multiply if amx.is_available() else _multiply_tiles
+        return multiply(*_round_rows(rows, 1), panels[part], scales[outputs], self._bias[outputs])
 
 
 class LinearWithGradient(torch.autograd.Function):
@@ -87,11 +88,11 @@ class LinearWithGradient(torch.autograd.Function):
         outputs, inputs = weight.shape
         of_rows = of_weight = None
         if context.needs_input_grad[0]:
-            of_rows = _multiply(_round_rows(errors, 1), _round_columns(to_array(weight)), inputs)
+            of_rows = _multiply(_round_rows(errors, 1), _pack_columns(to_array(weight)), inputs)
         if rows is not None:
             panels, scales = _round_columns(errors)
             columns = _transpose(panels).reshape(len(scales), -1)[:outputs], scales
-            of_weight = _multiply(columns, _round_columns(to_array(rows)), inputs)
+            of_weight = _multiply(columns, _pack_columns(to_array(rows)), inputs)
         return of_rows, of_weight, gradient.sum(0) if context.needs_input_grad[2] else None
 
 
@@ -119,7 +120,36 @@ def _multiply(
 ) -> torch.Tensor:
     """Return the products of the rows with the first ``count`` vectors of the panels."""
     bias = np.zeros_like(panels[1]) if bias is None else bias
-    return torch.from_numpy(_multiply_tiles(*rows, *panels, bias)[:, :count])
+    multiply = amx.multiply if amx.is_available() else _multiply_tiles
+    return torch.from_numpy(multiply(*rows, *panels, bias)[:, :count])
+
+
+def _pack_rows(matrix: Singles) -> Rounded:
+    """Return the rows as a right factor."""
+    if not amx.is_available():
+        return _round_panels(matrix)
+    tiles = amx.empty_tiles(-(-len(matrix) // _PANEL), (matrix.shape[1] + 1) // 2)
+    scales = np.empty(len(tiles) * _PANEL, np.float32)
+    for start in range(0, len(matrix), _PACKED):
+        part = slice(start, start + _PACKED)
+        panels, scales[part] = _round_panels(matrix[part])
+        amx.fill_tiles(panels, tiles[start // _PANEL :])
+    return tiles, scales
+
+
+def _pack_columns(matrix: Singles) -> Rounded:
+    """Return the columns as a right factor."""
+    panels, scales = _round_columns(matrix)
+    if not amx.is_available():
+        return panels, scales
+    tiles = amx.empty_tiles(*panels.shape[:2])
+    amx.fill_tiles(panels, tiles)
+    return tiles, scales
+
+
+def _round_panels(matrix: Singles) -> Rounded:
+    pairs, scales = _round_rows(matrix, _PANEL)
+    return _transpose(pairs.reshape(-1, _PANEL, pairs.shape[1])), scales
 
 
 @compile_kernel()

@@ -21,9 +21,9 @@ _registry = require("numba.core.registry", "pz-agents[search]")
 _extending = require("numba.extending", "pz-agents[search]")
 
 # These features are part of the key of numba's cache, so cached code always has the same width.
-_FEATURES = _registry.cpu_target.target_context.codegen().magic_tuple()[2]
+FEATURES = _registry.cpu_target.target_context.codegen().magic_tuple()[2]
 
-LANES = 32 if "+avx512f" in _FEATURES else 16
+LANES = 32 if "+avx512f" in FEATURES else 16
 """Numbers in a vector: two registers on x86."""
 
 _LEAST_EXPONENT = -60.0  # below it exp gives 0, so that no product is subnormal and slow

@@ -37,7 +37,7 @@ INTEGER_GAP = 0.25
 MOST_WEIGHTS = 2 * 10**9
 """Larger networks are left to transformers, because the sampler keeps a copy of the weights."""
 
-REJOINED_WIDTH = 896
+REJOINED_WIDTH = 512
 """From this width on, the learner keeps no copies of joined projections for the backward pass."""
 
 FAMILIES = {"llama": "Llama", "qwen2": "Qwen2", "qwen3": "Qwen3"}
