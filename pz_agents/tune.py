@@ -23,6 +23,7 @@ from typing import Any, Literal
 from pz_agents.algorithms import Algorithm, name_algorithm
 from pz_agents.config import set_nested
 from pz_agents.config.files import read_settings_value
+from pz_agents.runtime._interface import NodeCheck
 from pz_agents.runtime._tune import Draw, Trial, search
 from pz_agents.sdk.object_names import name_of
 from pz_agents.training._run_files import read_json, write_json
@@ -138,6 +139,7 @@ def tune(
         concurrent=concurrent,
         seed=seed,
         stopped_by=refused,
+        checks=_list_node_checks(base, searched),
     )
     if refused.exists():
         raise ConfigError(refused.read_text("utf-8"))
@@ -229,6 +231,26 @@ def check(base: Mapping[str, Any], searched: Mapping[str, Draw], metric: str) ->
                 raise ConfigError(
                     f"--metric {metric} is of evaluations, and `eval_episodes` is 0; set it too"
                 )
+
+
+def _list_node_checks(base: Mapping[str, Any], searched: Mapping[str, Draw]) -> list[NodeCheck]:
+    """Return what the trials need of a node: once for each game, model or file that is searched."""
+    from pz_agents.cluster.node_needs import RUN_NEEDS, list_games
+    from pz_agents.training.inputs import list_file_texts, list_models
+
+    first = {key: _tried(draw)[0] for key, draw in searched.items()}
+    changes = [{key: value} for key, draw in searched.items() for value in _tried(draw)]
+    checks = []
+    for change in changes or [{}]:
+        settings = trial_settings(base, first | change)
+        needs = {
+            "models": list_models(settings),
+            "games": [list(game) for game in list_games(settings)],
+            "texts": list_file_texts(settings),
+        }
+        if (node_check := NodeCheck(RUN_NEEDS, needs)) not in checks:
+            checks.append(node_check)
+    return checks
 
 
 def trial_settings(base: Mapping[str, Any], drawn: Mapping[str, Any]) -> Any:

@@ -1,8 +1,13 @@
-"""The release number that the three packages share."""
+"""The release number that the three packages share, and the hash of their sources."""
 
 from __future__ import annotations
 
+import hashlib
+import importlib.util
+from pathlib import Path
+
 from pz_envs._formats import FORMAT_VERSION
+from pz_envs.files import sha256_file
 
 VERSION = "0.8.0"
 PACKAGES = ("pz-envs", "pz-agents", "pz-bench")
@@ -11,3 +16,15 @@ PACKAGES = ("pz-envs", "pz-agents", "pz-bench")
 def version_line(program: str) -> str:
     """Return what ``program --version`` prints."""
     return f"{program} {VERSION} (writes format {FORMAT_VERSION})"
+
+
+def hash_packages(*packages: str) -> str:
+    """Return the hash of these packages' sources as they lie here: 16 hex digits."""
+    digest = hashlib.blake2b(digest_size=8)
+    for package in packages:
+        spec = importlib.util.find_spec(package)
+        for folder in (spec.submodule_search_locations if spec else None) or ():
+            for path in sorted(Path(folder).rglob("*.py")):
+                name = f"{package}/{path.relative_to(folder).as_posix()}"
+                digest.update(f"{name} {sha256_file(path)}\n".encode())
+    return digest.hexdigest()

@@ -143,6 +143,7 @@ _FORKING_FILES = {
     "docs/test_examples.py",
     "integration/test_fork_server.py",
     "integration/test_kill_and_resume.py",
+    "integration/test_two_nodes.py",
 }
 """Files whose tests start many processes that import torch; these come from ``fork_server``.
 
@@ -248,6 +249,7 @@ _LONG_FILES = (
     "agents/priorzero/test_priorzero_ppo_runs.py",
     "agents/test_agents_cli.py",
     "agents/cluster/test_pretend_card.py",
+    "integration/test_two_nodes.py",
 )
 """Files with long tests or costly fixtures; they are dealt to the workers in turn.
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -18,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.cluster.engine_pool import CHECK_SECONDS, POLL_SECONDS, Engines
+from pz_agents.cluster.node_needs import check_nodes, describe_data, list_games
 from pz_agents.cluster.placement import reserve_resources, resources_of, worker_count
 from pz_agents.cluster.registrations import name_registrations
 from pz_agents.cluster.weights import Sender, Weights
@@ -67,19 +69,23 @@ class Share:
 
 @dataclass(slots=True)
 class _Worker:
-    """A worker: the version of the weights it was sent, and the share that it plays."""
+    """A worker: the version of the weights it was sent, and the share that it plays.
+
+    On a cluster, ``arrival`` is answered when its replacement has found a node and started.
+    """
 
     handle: Handle
     sent: int | None = None
     share: Share | None = None
     call: Call | None = None
+    arrival: Call | None = None
 
 
 class Fleet:
     """Workers and engines of one run, on a runtime; ``close`` ends them, not the runtime.
 
     ``requested`` is the number of the last batch that was asked for. ``context`` is the engines',
-    as for ``engine_model``.
+    as for ``engine_model``. ``folder`` is the run's, which a cluster's nodes should share.
     """
 
     def __init__(
@@ -88,10 +94,12 @@ class Fleet:
         runtime: Runtime,
         *,
         context: int = 0,
+        folder: Path | None = None,
     ) -> None:
         self._settings = settings
         self.runtime = runtime
         reserve_resources(settings, runtime)
+        check_nodes(settings, runtime, folder, ("worker", "engine", "rank"))
         self.requested = 0
         self._queue: deque[Share] = deque()
         self._played: list[Share] = []
@@ -105,6 +113,8 @@ class Fleet:
         }
         if registered := name_registrations(settings):
             given["registered"] = registered
+        if data := describe_data(list_games(settings)):
+            given["data"] = {name: fact.value for name, fact in data.items()}
         resources = resources_of(settings, "worker", runtime)
         spawned = runtime.spawn(WORKER, worker_count(settings), resources, given)
         self._workers = [_Worker(handle) for handle in spawned]
@@ -259,6 +269,11 @@ class Fleet:
     def _assign(self) -> None:
         weights = self._weights
         for worker in self._workers:
+            if worker.arrival is not None and worker.arrival.done():
+                worker.arrival = None
+        # A cluster that has lost a node may have no room for a replacement. The others play on.
+        present = [worker for worker in self._workers if worker.arrival is None]
+        for worker in present or self._workers:
             if worker.share is not None or not self._queue or weights is None:
                 continue
             share = worker.share = self._queue.popleft()
@@ -310,3 +325,5 @@ class Fleet:
         self._restarts += 1
         self.runtime.restart(worker.handle)
         worker.sent = None
+        if self._settings.runtime.startswith("ray:"):
+            worker.arrival = self.runtime.busy(worker.handle, timeout=math.inf)

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from pz_agents._legacy.checkpoints import upgrade_updater_state
 from pz_agents.algorithms import imitates
 from pz_agents.cluster.fleet import Fleet, capacity
+from pz_agents.cluster.node_needs import check_nodes
 from pz_agents.cluster.placement import reserve_resources
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.mixture import ORDERED, run_mixture
@@ -193,7 +194,8 @@ class LanguageModelTrainer(Trainer):
             return {}
         runtime = open_runtime(settings.runtime, logs=folder / "logs")
         stack.callback(runtime.close)
-        return {"fleet": Fleet(settings, runtime, context=shortened_context(settings))}
+        context = shortened_context(settings)
+        return {"fleet": Fleet(settings, runtime, context=context, folder=folder)}
 
     @staticmethod
     def may_restart(settings: Any, **parts: Any) -> bool:
@@ -506,6 +508,7 @@ def _team(settings: TrainSettings, fleet: Fleet | None, folder: Path) -> Iterato
             runtime = open_runtime(settings.runtime, logs=folder / "logs")
             stack.callback(runtime.close)
             reserve_resources(settings, runtime, plays=False)
+            check_nodes(settings, runtime, folder, ("rank",))
         else:
             runtime = fleet.runtime
         yield stack.enter_context(contextlib.closing(Team(settings, runtime, folder)))

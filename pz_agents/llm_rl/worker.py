@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pz_agents.cluster.fleet import HELD_OUT
+from pz_agents.cluster.node_needs import check_data
 from pz_agents.cluster.placement import worker_count
 from pz_agents.cluster.registrations import register_games
 from pz_agents.cluster.worker import Worker
@@ -23,9 +24,12 @@ class RolloutWorker(Worker):
         engines: list[str],
         number: int,
         registered: Sequence[str] = (),
+        data: Mapping[str, str] | None = None,
     ) -> None:
         register_games(registered)
         chosen = TrainSettings(**settings)
+        if data:
+            check_data(chosen, data)
         super().__init__(
             chosen.model, chosen.threads, engines, number, workers=worker_count(chosen)
         )

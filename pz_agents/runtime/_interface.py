@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import gc
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, Protocol
 
@@ -49,6 +50,15 @@ class Event:
 
     handle: Handle
     reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class NodeCheck:
+    """What processes with ``resources`` need of a node: ``factory(**kwargs)`` is a ``Needs``."""
+
+    factory: str
+    kwargs: Mapping[str, Any]
+    resources: Resources = field(default_factory=Resources)
 
 
 class Call(Protocol):
@@ -140,6 +150,19 @@ class Runtime(Protocol):
         Raises:
             ConfigError: there is no room for them.
         """
+
+    def check_nodes(
+        self, checks: Sequence[NodeCheck], folder: Path | None, *, needs_folder: bool = False
+    ) -> None:
+        """Compare a cluster's nodes with this machine; without a cluster, do nothing.
+
+        A node that joins later is checked before the first answer from it is returned. One that
+        does not share ``folder`` causes a warning, or with ``needs_folder`` the error.
+
+        Raises:
+            ConfigError: some differ. The message names each of them, and the fix.
+        """
+        return None
 
     def free_gpus(self, wanted: float) -> float:
         """Return how many of the GPUs in ``total`` nobody holds.

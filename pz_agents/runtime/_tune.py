@@ -9,7 +9,7 @@ import os
 import re
 import signal
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from pkgutil import resolve_name
@@ -17,8 +17,10 @@ from types import FrameType
 from typing import Any
 
 from pz_agents.interrupt import Terminated
+from pz_agents.runtime._interface import NodeCheck
+from pz_agents.runtime._ray_nodes import follow_driver
 from pz_agents.runtime._ray_start import INSTALL
-from pz_agents.runtime.ray import _END_SECONDS, _RETRY_SECONDS, RayRuntime, find_modules
+from pz_agents.runtime.ray import _END_SECONDS, _RETRY_SECONDS, RayRuntime
 from pz_envs.errors import InfraError, require
 from pz_envs.process import module_path
 
@@ -54,15 +56,17 @@ def search(
     concurrent: int,
     seed: int,
     stopped_by: Path,
+    checks: Sequence[NodeCheck] = (),
 ) -> list[Trial]:
     """Run trials with Ray Tune, or go on with those in its ``folder``, for ``pz_agents.tune``.
 
     ``trial`` is the import path of what runs one trial, given ``fixed``, the drawn values, the
     trial's name and a function that takes its figures. ``samples`` trials are run for each point of
     a grid. When the file ``stopped_by`` is there the search ends, to be gone on with later.
+    A cluster's nodes must first pass ``checks``.
 
     Raises:
-        ConfigError: Ray Tune is not installed.
+        ConfigError: Ray Tune is not installed, or a node differs from this machine.
         InfraError: the cluster was lost.
     """
     os.environ.setdefault("TUNE_DISABLE_AUTO_CALLBACK_LOGGERS", "1")
@@ -70,6 +74,7 @@ def search(
     opened = RayRuntime(runtime.partition(":")[2] or "local")
     try:
         tune = require("ray.tune", INSTALL)
+        opened.check_nodes(checks, folder.parent, needs_folder=True)
         if tune.Tuner.can_restore(str(folder)):
             tuner = tune.Tuner.restore(
                 str(folder), _run_trial, resume_unfinished=True, restart_errored=True
@@ -163,7 +168,7 @@ def _watch(check_head: Callable[[], None], stop_file: Path) -> Iterator[None]:
 def _run_trial(config: Mapping[str, Any]) -> None:
     """What Ray Tune calls in a process of its own."""
     tune = require("ray.tune", INSTALL)
-    find_modules(config["path"])
+    follow_driver(config["path"], config["fixed"].get("started_in", "."), None)
     name = tune.get_context().get_trial_id()
     run = resolve_name(config["trial"])
     run(config["fixed"], config["drawn"], name, lambda figures: tune.report(dict(figures)))

@@ -20,11 +20,10 @@ import logging
 import os
 import signal
 import socket
-import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -34,22 +33,23 @@ from pz_agents.runtime._interface import (
     CALL_SECONDS,
     Event,
     Handle,
+    NodeCheck,
     Resources,
     Runtime,
     Served,
 )
 from pz_agents.runtime._logs import log_path, name_log, redirect_output
+from pz_agents.runtime._ray_nodes import NodeChecker, describe_driver, follow_driver, name_node
 from pz_agents.runtime._ray_start import INSTALL, import_local_ray, start_local_ray
+from pz_agents.runtime._variables import build_runtime_env
 from pz_envs.errors import ConfigError, InfraError, LostError, require
-from pz_envs.process import module_path, result_of
+from pz_envs.process import result_of
 from pz_envs.process_child import outcome
 
 _FREE_SECONDS = 30.0
 _LOOK_SECONDS = 2.0
 _PLACE_SECONDS = 120.0
 _RELEASE_SECONDS = 10.0
-_PASSED_ON = ("PZ_METER",)
-"""Variables that an actor needs, and that a cluster does not inherit from the driver."""
 
 _CUDA = "CUDA_VISIBLE_DEVICES"
 _PATIENCE = "RAY_gcs_rpc_server_reconnect_timeout_s"
@@ -93,12 +93,9 @@ class Actor:
         has_gpus: bool = True,
         variables: dict[str, str] | None = None,
     ) -> None:
-        os.environ.update(variables or {})
+        follow_driver(path, folder, variables)
         if not has_gpus:
             os.environ[_CUDA] = ""  # newer versions of Ray leave all GPUs visible
-        find_modules(path)
-        with contextlib.suppress(OSError):
-            os.chdir(folder)
         self._served = Served(factory, kwargs, log if log and redirect_output(log) else "")
 
     def call(self, method: str, *args: Any) -> list[Any]:
@@ -131,13 +128,21 @@ class Seat:
 
 
 class _LiveActor:
-    """An actor and what it was started with."""
+    """An actor and what it was started with.
 
-    def __init__(self, start: Callable[[], Any]) -> None:
+    With ``needs_check``, ``node`` refers to the id of its node, until that node has passed.
+    """
+
+    def __init__(self, start: Callable[[], Any], needs_check: bool) -> None:
         self.start = start
         self.actor = start()
         self.life = self.actor.stay.options(concurrency_group="stay").remote()
         self.wanted = True
+        self.node = None
+        if needs_check:
+            # Ray sends a lambda's code along, so this also works with another version of pz.
+            context = require("ray", INSTALL).get_runtime_context
+            self.node = self.actor.__ray_call__.remote(lambda actor: context().get_node_id())
 
 
 @dataclass(slots=True)
@@ -173,6 +178,7 @@ class RayCall:
                 f"{self.handle.name} did not answer `{self.method}` within {self.timeout:g} s "
                 f"and was killed{self.runtime.name_log(self.handle)}"
             ) from None
+        self.runtime.check_node_of(self.handle)
         return result_of(reply, f"{call} failed")
 
 
@@ -209,6 +215,7 @@ class RayRuntime(Runtime):
         self._actors: dict[Handle, _LiveActor] = {}
         self._numbers = itertools.count()
         self._places: Any = None
+        self._checker: NodeChecker | None = None
         self._cuda_before: list[str | None] = []
         # In groups of their own are the methods that must answer while a call is served.
         self._actor_class = self.ray.remote(
@@ -235,15 +242,41 @@ class RayRuntime(Runtime):
             scheduling_strategy=strategy,
         )
         setting = {
-            "path": module_path(),
-            "folder": os.getcwd(),
+            **describe_driver(),
             "log": str(log_path(self._logs, name) or ""),
             "has_gpus": resources.gpus > 0,
-            "variables": {name: os.environ[name] for name in _PASSED_ON if name in os.environ},
         }
         handle = Handle(name, f"ray:{self._space}/{name}")
-        self._actors[handle] = _LiveActor(lambda: options.remote(**served, **setting))
+        self._start(handle, lambda: options.remote(**served, **setting))
         return handle
+
+    def _start(self, handle: Handle, start: Callable[[], Any]) -> None:
+        self._actors[handle] = _LiveActor(start, needs_check=self._checker is not None)
+
+    def check_nodes(
+        self, checks: Sequence[NodeCheck], folder: Path | None, *, needs_folder: bool = False
+    ) -> None:
+        """Check the nodes that are there now, and keep the checks for those that join."""
+        if self._head is None and len(self.ray.nodes()) == 1:
+            return  # a Ray that this process has started
+        self._checker = NodeChecker(self.wait, checks, folder, needs_folder)
+        self._checker.check()
+
+    def check_node_of(self, handle: Handle) -> None:
+        """Check the node of an actor that has answered, unless it has passed before.
+
+        Raises:
+            ConfigError: it differs from this machine.
+            LostError: it has died.
+        """
+        actor = self._actors.get(handle)
+        if self._checker is None or actor is None or actor.node is None:
+            return
+        node_id = _get(self.ray, actor.node, CALL_SECONDS, f"the start of {handle.name}")
+        self._checker.check(node_id)
+        if node_id not in self._checker.passed:
+            raise LostError(f"the node of {handle.name} died before it was checked")
+        actor.node = None
 
     def name_log(self, handle: Handle) -> str:
         """Return the line that names an actor's log in a message; empty without logs."""
@@ -288,7 +321,7 @@ class RayRuntime(Runtime):
         until = time.monotonic() + _FREE_SECONDS
         while True:
             try:
-                self._actors[handle] = _LiveActor(self._actors[handle].start)
+                self._start(handle, self._actors[handle].start)
                 return
             except ValueError:  # Ray forgets a dead actor's name a little later
                 if time.monotonic() > until:
@@ -324,6 +357,8 @@ class RayRuntime(Runtime):
 
     def reserve(self, count: int, resources: Resources, own_gpus: float) -> None:
         """Hold a placement group."""
+        if resources.gpus:
+            self._require_own_gpu()
         amounts = {"CPU": resources.cpus, "GPU": resources.gpus, **resources.custom}
         bundles = [{name: amount for name, amount in amounts.items() if amount}] * count
         # Every node has a resource of its own name.
@@ -341,6 +376,16 @@ class RayRuntime(Runtime):
             (seat,) = self.spawn("pz_agents.runtime.ray:Seat", 1, asked)
             self._cuda_before = [os.environ.get(_CUDA)]
             restrict_gpus(self.call(seat, "devices").result())
+
+    def _require_own_gpu(self) -> None:
+        """Raise ConfigError if only other machines have GPUs; Ray would wait in silence."""
+        nodes = [node for node in self.ray.nodes() if node["Alive"] and "GPU" in node["Resources"]]
+        if nodes and self.host() not in (node["NodeManagerAddress"] for node in nodes):
+            raise ConfigError(
+                "the run's main process shares the first learner's GPU, and Ray has no GPU on this "
+                f"machine ({self.host()}). Start the same command on a node with GPUs: "
+                f"{', '.join(map(name_node, nodes))}"
+            )
 
     def free_gpus(self, wanted: float) -> float:
         """Return how many GPUs no actor and no placement group holds."""
@@ -406,12 +451,6 @@ class RayRemote:
         return result_of(reply, f"{call} failed")
 
 
-def find_modules(path: list[str]) -> None:
-    """Look for modules in ``path`` too; Ray puts the driver's folder before Python's library."""
-    sys.path += [entry for entry in path if entry not in sys.path]
-    sys.path[:] = module_path()
-
-
 def _get(ray: Any, ref: Any, timeout: float, call: str) -> Any:
     """Return what is under ``ref``; Ray raises TimeoutError where it is late."""
     try:
@@ -423,15 +462,19 @@ def _get(ray: Any, ref: Any, timeout: float, call: str) -> Any:
 def _init(ray: Any, address: str, cpus: int | None) -> None:
     if address != "local":
         noted = require("ray._private.utils", INSTALL).read_ray_address()
-        check_cluster(_as_ray_says(ray, find_cluster(address, noted)))
+        address = find_cluster(address, noted)  # with `auto`, Ray joins any that runs here
+        check_cluster(_as_ray_says(ray, address))
     at_sigterm = signal.getsignal(signal.SIGTERM)
     try:
         if address == "local":
             start_local_ray(num_cpus=cpus)
         else:
-            # Without an address Ray takes the one we have found; with `auto` any that runs here.
-            named = None if address == "auto" else address
-            ray.init(address=named, log_to_driver=False, logging_level="ERROR")
+            ray.init(
+                address=address,
+                runtime_env=build_runtime_env(),
+                log_to_driver=False,
+                logging_level="ERROR",
+            )
     except (ConnectionError, ValueError, RuntimeError) as error:
         state = "started" if address == "local" else f"joined at {address}"
         raise ConfigError(
@@ -477,11 +520,11 @@ def find_cluster(address: str, started: str | None) -> str:
     cluster, source = address, f"`ray:{address}`"
     if address == "auto":
         cluster, source = os.environ.get("RAY_ADDRESS", ""), "RAY_ADDRESS"
-        if not cluster:
+        if cluster in ("", "auto"):
             cluster, source = started or "", "what `ray start` noted on this machine"
         if not cluster:
             raise ConfigError(
-                "`ray:auto` finds no cluster: RAY_ADDRESS is not set, and `ray start` was not "
+                "`ray:auto` finds no cluster: RAY_ADDRESS names none, and `ray start` was not "
                 f"called on this machine. {_ADVICE}"
             )
     host, port = _parts(cluster)

@@ -11,7 +11,7 @@ import contextlib
 import importlib.util
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -46,10 +46,7 @@ class Inputs:
     """The inputs that a run's settings name, hashed as they are when this is made."""
 
     def __init__(self, settings: Any) -> None:
-        self._inputs: dict[str, _Input] = {}
-        for setting, text in _texts(settings):
-            with contextlib.suppress(PzError, OSError):  # whatever uses the input reports it
-                self._inputs.update(_hash_setting(setting, text))
+        self._inputs = hash_texts(_texts(settings))
 
     def write(self, checkpoint: Path) -> None:
         """Write the hashes into a checkpoint's folder.
@@ -71,6 +68,20 @@ class Inputs:
             for key, item in self._inputs.items()
             if before.get(key, item.digest) != item.digest
         )
+
+
+def hash_texts(texts: Iterable[tuple[str, str]]) -> dict[str, _Input]:
+    """Return the inputs that pairs of a setting and its text name, by their keys."""
+    inputs: dict[str, _Input] = {}
+    for setting, text in texts:
+        with contextlib.suppress(PzError, OSError):  # whatever uses the input reports it
+            inputs.update(_hash_setting(setting, text))
+    return inputs
+
+
+def list_file_texts(settings: Any) -> list[tuple[str, str]]:
+    """Return each setting that may name code or data, with its text; models are left out."""
+    return [(setting, text) for setting, text in _texts(settings) if not _names_model(setting)]
 
 
 def read_input_hashes(checkpoint: Path) -> dict[str, str]:

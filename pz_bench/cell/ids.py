@@ -12,7 +12,6 @@ import contextlib
 import functools
 import hashlib
 import importlib.metadata
-import importlib.util
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib.metadata import EntryPoint
@@ -47,10 +46,9 @@ from pz_bench.cell.training import (
     training_settings,
 )
 from pz_envs._data_identity import replace_copies
-from pz_envs._version import PACKAGES
+from pz_envs._version import PACKAGES, hash_packages
 from pz_envs.catalog import engine_module, find, rows
 from pz_envs.datasets import hash_content
-from pz_envs.files import sha256_file
 from pz_envs.seeding import evaluation_seed
 
 Identity = Mapping[str, Any]
@@ -156,14 +154,7 @@ def code_version() -> str:
 
     It is recorded with a cell and is no part of its id: most changes of code change no number.
     """
-    digest = hashlib.blake2b(digest_size=8)
-    for package in ("pz_envs", "pz_agents", "pz_bench"):
-        spec = importlib.util.find_spec(package)
-        for folder in (spec.submodule_search_locations if spec else None) or ():
-            for path in sorted(Path(folder).rglob("*.py")):
-                name = f"{package}/{path.relative_to(folder).as_posix()}"
-                digest.update(f"{name} {sha256_file(path)}\n".encode())
-    return digest.hexdigest()
+    return hash_packages("pz_envs", "pz_agents", "pz_bench")
 
 
 def _data(spec: Spec, envs: Sequence[str]) -> dict[str, str]:

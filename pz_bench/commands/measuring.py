@@ -9,7 +9,7 @@ from pathlib import Path
 from rich.console import Console
 
 from pz_agents.learner.memory import Machine
-from pz_agents.runtime import open_runtime, ray_runtime
+from pz_agents.runtime import Runtime, open_runtime, ray_runtime
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
 from pz_bench.cell.outputs import restore_notes
@@ -25,6 +25,7 @@ from pz_bench.runner.downloads import fetch_models, refuse_jobs
 from pz_bench.runner.job import Job
 from pz_bench.runner.limits import find_left, gate
 from pz_bench.runner.node import Node, find_node, fit_jobs
+from pz_bench.runner.node_needs import check_nodes
 from pz_bench.store.sharing import hold_suite
 from pz_envs._terminal import printable
 from pz_envs.platforms import count_cores
@@ -65,7 +66,7 @@ def measure_selection(
     # Limits are those of the whole matrix, whichever part of it runs.
     limited = matrix.limits.model_dump(exclude_none=True)
     counted = [*cells, *runner.plan(runs, others if limited else ())]
-    with _open_node(ray, gpus, runner.first_owed(cells, None)) as (node, cores, launch):
+    with _open_node(ray, gpus, runner.first_owed(cells, None)) as (node, cores, runtime):
         fit_jobs(cells, node.machine)
         wanted = [job.spec for job in runner.first_owed(cells, limit)]
         refuse_jobs(cells, fetch_models(wanted, weights=True))
@@ -74,6 +75,8 @@ def measure_selection(
         may_not = gate(runs, counted, matrix.limits, matrix.prices, gpu_price, on_cpu=on_cpu)
         warn(notes.list_warnings(cells))
         warn(notes.list_reused_programs(cells))
+        if runtime is not None:
+            check_nodes(runtime, runs, owed)
         with _list_in_suite(runs, selection, cells, others):
             if owed:
                 allowance = _allow(runs, matrix, owed, counted, 0.0 if on_cpu else gpu_price)
@@ -83,7 +86,7 @@ def measure_selection(
                         owed,
                         workers=workers or cores,
                         view=_join_views(view, page),
-                        launch=launch,
+                        launch=None if runtime is None else runner.launch_on(runtime),
                         may_not=may_not,
                         node=node,
                         allowance=allowance,
@@ -155,8 +158,8 @@ def default_out(runs: Path, suite: str) -> Path:
 @contextlib.contextmanager
 def _open_node(
     ray: str | None, gpus: str | None, owed: Sequence[Job]
-) -> Iterator[tuple[Node, int, runner.Launch | None]]:
-    """Yield where cells run, its cores, and what starts cells where that is not this machine."""
+) -> Iterator[tuple[Node, int, Runtime | None]]:
+    """Yield where cells run, its cores, and the runtime if they run on Ray."""
     described = Machine.parse(gpus) if gpus else None
     if ray is None or not owed:
         yield find_node(owed, described), count_cores(), None
@@ -167,4 +170,4 @@ def _open_node(
         described = described or Machine(most)
         machine = Machine(min(described.gpus, most), described.gpu_bytes)
         cores = max(int(total.cpus), 1)
-        yield Node.of(machine, int(total.gpus)), cores, runner.launch_on(runtime)
+        yield Node.of(machine, int(total.gpus)), cores, runtime

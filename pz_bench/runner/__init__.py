@@ -9,9 +9,9 @@ A cell's folder is changed only under a claim (``store/sharing.py``). A cell tha
 has claimed is left to it, and looked at once more at the end.
 
 On a Ray cluster each cell has an actor with its own resources, which starts the same process in the
-cell's folder: locks, logs, progress and resumption are the same. Folder, data and cache must be
-where every node sees them. Ray keeps a cell waiting until a node has room for it. An actor that is
-lost with its node counts as a crash.
+cell's folder: locks, logs, progress and resumption are the same. Its node must first pass the
+check in ``node_needs.py``. Ray keeps a cell waiting until a node has room for it. A cell that is
+lost with its node starts again, and never fails for that.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ from pz_bench.runner.planning import renew as renew
 from pz_bench.runner.planning import unavailable as unavailable
 from pz_bench.store.sharing import Ledger, claim_cell, hold_starts
 from pz_envs.files import Locked
+from pz_envs.process import Child
 
 ATTEMPTS = 2
 _GRACE_SECONDS = 30.0
@@ -57,7 +58,8 @@ _POLL_SECONDS = 0.1
 _SHORTEST_POLL_SECONDS = 0.01
 _LIMITS_SECONDS = 1.0
 _LOG_LINES = 15
-_LOST = -9
+_LOST = -1000  # no process ends with this code
+_MAX_LOSSES = 5
 _LOCKED_REASON = "another process is measuring it"
 _WAIT_SECONDS = 0.5
 _FOREVER = 1e9
@@ -139,11 +141,18 @@ class _CellHost:
         number: of the actor, always 0.
         folder: of the cell.
         cwd: the runner's folder: agents may be named by a path from there.
-        environment: variables that must be as the runner has them.
+        environment: variables beside the actor's own.
     """
 
     def __init__(self, number: int, folder: str, cwd: str, environment: Mapping[str, str]) -> None:
-        self._process = start_cell(Path(folder), cwd=cwd, environment=environment)
+        self._folder, self._cwd, self._environment = Path(folder), cwd, environment
+
+    @functools.cached_property
+    def _process(self) -> Child:
+        return start_cell(self._folder, cwd=self._cwd, environment=self._environment)
+
+    def arrive(self) -> None:
+        """Answer without starting the cell, so that the runtime can check a new node first."""
 
     def wait(self) -> int | None:
         """Wait a little; returns the exit code, or None while the process runs."""
@@ -159,14 +168,12 @@ class _RemoteProcess:
 
     def __init__(self, runtime: Runtime, folder: Path, job: Job) -> None:
         self._runtime = runtime
-        variables = {name: value for name, value in os.environ.items() if name.startswith("PZ_")}
-        if not job.devices:  # else the cluster names them
-            variables |= visible_gpus(job)
+        variables = {} if job.devices else visible_gpus(job)  # the cluster names the devices
         resources = Resources(cpus=1.0, gpus=float(len(job.devices)))
         arguments = {"folder": str(folder.resolve()), "cwd": os.getcwd(), "environment": variables}
         host = "pz_bench.runner:_CellHost"
         (self._handle,) = runtime.spawn(host, 1, resources, arguments)
-        self._waiting = runtime.call(self._handle, "wait", timeout=_FOREVER)
+        self._waiting = runtime.call(self._handle, "arrive", timeout=_FOREVER)
         self._started = False
         self._code: int | None = None
 
@@ -174,19 +181,19 @@ class _RemoteProcess:
         """Return the exit code, or None while the process runs or waits for room."""
         if self._code is not None or not self._waiting.done():
             return self._code
-        self._started = True
         try:
             self._code = self._waiting.result()
         except LostError:
             self._code = _LOST
         else:
             if self._code is None:
+                self._started = True
                 self._waiting = self._runtime.call(self._handle, "wait", timeout=_FOREVER)
         return self._code
 
     def terminate(self) -> None:
         """Ask the process to save its state; one that waits for room ends at once."""
-        if self._started or self._waiting.done():
+        if self._started:
             self._runtime.call(self._handle, "terminate", timeout=_FOREVER)
         else:
             self.kill()
@@ -450,6 +457,9 @@ class _Pool:
         with child.claim:
             child.process.kill()
             child.job.trains = child.job.spec.trains and not store.has_trained(child.folder)
+            child.job.losses += code == _LOST
+            if child.job.losses >= _MAX_LOSSES and not child.ended_for:
+                child.ended_for = f"its actor or its node was lost {_MAX_LOSSES} times"
             if child.ended_for is not None and code not in (DONE, FAILED):
                 child.job.state, child.job.reason = "owed", child.ended_for
                 self.view(self.board, child.job)
@@ -469,6 +479,9 @@ class _Pool:
             _end_job(job, cell)
         elif code == TRAINED and store.has_trained(folder):
             job.state, job.attempts = "owed", 0
+            return
+        elif code == _LOST:
+            job.state, job.attempts = "owed", job.attempts - 1
             return
         elif job.attempts < ATTEMPTS:
             job.state = "owed"

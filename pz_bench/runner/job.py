@@ -84,6 +84,8 @@ class Job:
     other_versions: str = ""
     seal: str | None = field(default=None, compare=False)
     row_label: str = ""
+    losses: int = 0
+    """How often its actor on a cluster has died."""
 
     @property
     def title(self) -> str:

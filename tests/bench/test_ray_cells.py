@@ -9,10 +9,11 @@ import subprocess
 import sys
 import time
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 
-from pz_agents.runtime import open_runtime, ray_runtime
+from pz_agents.runtime import LostError, open_runtime, ray_runtime
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
 from pz_bench.runner import launch_on
@@ -132,6 +133,15 @@ def test_the_command_is_interrupted_on_ray_and_goes_on_without_it(tmp_path, agen
     done = {each.episode for each in before}
     assert [each for each in result.episodes if each.episode in done] == list(before)
     assert len(result.episodes) == 60
+
+
+def test_cell_whose_nodes_keep_dying_stays_pending(tmp_path, agent):
+    runtime = mock.Mock()
+    runtime.spawn.return_value = ["actor"]
+    runtime.call.return_value.result.side_effect = LostError("the node died")
+    (job,) = run(tmp_path / "runs", [spec(agent)], launch_on(runtime))
+    assert (job.state, job.reason) == ("owed", "its actor or its node was lost 5 times")
+    assert [job.state for job in runner.plan(tmp_path / "runs", [spec(agent)])] == ["owed"]
 
 
 def test_the_option_names_a_runtime():
