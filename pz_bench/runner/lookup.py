@@ -34,7 +34,6 @@ from pz_bench.cell.given import (
 from pz_bench.cell.ids import Identity
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner.play_settings import agent_kwargs_of
-from pz_bench.store.sharing import read_claim_seconds
 from pz_bench.store.spending import read_spending
 from pz_envs._formats import NewerFormatError
 from pz_envs._version import VERSION
@@ -106,7 +105,7 @@ class Lookup:
             key=lambda c: (c.status == "done", _has_settings(c, parts), c.created, c.release),
             reverse=True,
         )
-        alike = [cell for cell in alike if self._has_work(cell)]
+        alike = [c for c in alike if is_equivalent(c.identity, parts) or self._has_work(c)]
         files = inputs.get(PROGRAM_FILES)
         may_begin = not any(PROGRAM_FILES in cell.inputs for cell in alike)
         for cell in alike:
@@ -132,8 +131,6 @@ class Lookup:
         """Return whether to begin the cell anew would lose time or money."""
         folder = self._folder(cell)
         if cell.status == "done" or store.has_trained(folder) or read_spending(folder):
-            return True
-        if read_claim_seconds(folder) is not None:
             return True
         has_episode = any(episode.status != "failed" for episode in store.read_episodes(folder))
         return has_episode or checkpoint.last_step(folder / store.TRAIN) > 0
