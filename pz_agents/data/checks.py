@@ -18,7 +18,13 @@ from pz_agents.models._teaching import UnteachableChatError, teach_chat
 from pz_agents.models.chat.tokenizer import ChatTokenizer
 from pz_agents.models.protocol import Message
 from pz_agents.models.weights.loading import base_folder, load_tokenizer
-from pz_agents.prompting.conversation import Template, find_template, system_text, user_text
+from pz_agents.prompting.conversation import (
+    Template,
+    find_template,
+    for_family,
+    system_text,
+    user_text,
+)
 from pz_envs._records.splits import MIN_QUESTIONS, describe_too_small
 from pz_envs.errors import DataError
 
@@ -35,8 +41,9 @@ class Reader(NamedTuple):
 
     def prompt(self, question: Question) -> list[Message]:
         """Return the messages with which an agent asks a question."""
-        system = system_text(self.template, question.system or INSTRUCTION, "answer")
-        user: Message = {"role": "user", "content": user_text(self.template, question.text, None)}
+        template = for_family(self.template, None, "answer")
+        system = system_text(template, question.system or INSTRUCTION, "answer")
+        user: Message = {"role": "user", "content": user_text(template, question.text, None)}
         return [{"role": "system", "content": system}, user] if system else [user]
 
     def fits(self, question: Question, reply_tokens: int) -> bool:

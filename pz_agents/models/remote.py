@@ -273,6 +273,7 @@ class ModelHost:
         names = ("name", "max_context", "end_of_turn_id", "closing_ids", "template")
         about = {name: getattr(self.model, name) for name in names}
         about["keeps_end"] = getattr(self.model, "keeps_end", True)
+        about["has_thinking"] = getattr(self.model, "_has_thinking", False)
         about["can_choose"] = getattr(self.model, "can_choose", False)
         about["can_constrain"] = can_constrain(self.model)
         about["report_form"] = getattr(self.model, "report_form", "json")
@@ -447,6 +448,7 @@ class RemoteModel:
         self.template = str(about["template"])
         self.vocabulary = int(about["vocabulary"])
         self.keeps_end = bool(about.get("keeps_end", True))
+        self._has_thinking = bool(about.get("has_thinking", False))
         self.can_choose = bool(about.get("can_choose", False))
         self.can_constrain = bool(about.get("can_constrain", False))
         self.report_form = str(about.get("report_form", "json"))

@@ -12,6 +12,7 @@ from typing import Any
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.errors import ModelError
 from pz_agents.models.protocol import LanguageModel, Message, encode_after
+from pz_agents.prompting._command_forms import replace_examples, summarize_commands
 from pz_agents.types import Ids
 
 LABEL = "Action:"
@@ -80,6 +81,12 @@ def drop_reply_format(moment: PriorInput) -> str:
         return "" if _ABOUT_FORMAT.match(sentence) else sentence
 
     return "".join(map(trim, _SENTENCE_END.split(moment.instruction))).strip()
+
+
+def show_forms(moment: PriorInput) -> PriorInput:
+    """Return ``moment`` with the forms of commands in place of examples and of a huge list."""
+    instruction = replace_examples(moment.instruction)
+    return replace(moment, instruction=instruction, commands=summarize_commands(moment.commands))
 
 
 def recent_turns(moment: PriorInput, most: int, jump: int) -> PriorInput:

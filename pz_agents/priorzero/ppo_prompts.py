@@ -26,7 +26,7 @@ from pz_agents.models.protocol import (
     LanguageModel,
     encode_after,
 )
-from pz_agents.priorzero._prompts import drop_reply_format, fit_transcript, shorten
+from pz_agents.priorzero._prompts import drop_reply_format, fit_transcript, shorten, show_forms
 from pz_agents.priorzero.prior import (
     LanguagePrior,
     LanguageSettings,
@@ -118,6 +118,8 @@ class AnswerPrior(LanguagePrior):
             moment = self._shown(moment)
         if self.numbered:
             moment = replace(moment, history=moment.history[-_COMPACT_HISTORY:])
+        elif self.settings.is_native:
+            moment = show_forms(moment)
         for part in shorten(moment, _COMPACT_CHARS if self.numbered else None):
             written = self._text(part)
             text = written.removeprefix(_BOS)

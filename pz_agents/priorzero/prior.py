@@ -43,7 +43,7 @@ from pz_agents.models.protocol import (
 from pz_agents.policy_records.play import BARE_TEMPLATE
 from pz_agents.priorzero._prompts import LABEL as LABEL
 from pz_agents.priorzero._prompts import REASONING as REASONING
-from pz_agents.priorzero._prompts import fit_transcript, recent_turns, transcript_lines
+from pz_agents.priorzero._prompts import fit_transcript, recent_turns, show_forms, transcript_lines
 from pz_agents.priorzero._prompts import messages_of as messages_of
 from pz_agents.priorzero._prompts import prompt_ids as prompt_ids
 from pz_agents.priorzero._prompts import shorten as shorten
@@ -335,9 +335,11 @@ class LanguagePrior:
 
     @property
     def _reply_limit(self) -> int:
-        """The limit of a reply. A server's context is known only now, and half of it stays free."""
+        """The limit of a reply. Where pz may have raised it, half of the context stays free."""
         most = self.settings.max_new_tokens
-        return min(most, self.model.max_context // 2) if self._served_model else most
+        if self._served_model or self.settings.is_native:
+            return min(most, self.model.max_context // 2)
+        return most
 
     @property
     def _served_model(self) -> ServedModel | None:
@@ -445,6 +447,8 @@ class LanguagePrior:
 
     def _prompt(self, moment: PriorInput, room: int, **form: Any) -> Ids:
         shown = self._shown(moment if self.settings.list_commands else replace(moment, commands=()))
+        if self.settings.is_native:
+            shown = show_forms(shown)
         return prompt_ids(self.model, shown, room=room, reasoning=self.settings.reasoning, **form)
 
     def _shown(self, moment: PriorInput) -> PriorInput:

@@ -11,6 +11,7 @@ from pz_agents._legacy.run_settings import merge_reasoning_into_kind
 from pz_agents.config import Settings
 from pz_agents.priorzero.own_prompt import reads_transcripts
 from pz_agents.priorzero.served import is_chat_only
+from pz_agents.prompting.conversation import NATIVE
 
 AUTO, LEARNED, RANDOM_WEIGHTS = "auto", "learned", "learned-random"
 """The kinds that are no ``LanguagePrior``; see ``short_look.py`` and ``learned_prior.py``."""
@@ -21,8 +22,8 @@ SCORING = ("score", "reason", "transcript", "own")
 RANKING = ("generate", "rank")
 """The kinds that read a ranked list."""
 
-_SERVED_REPLY = 4096
-"""Tokens for the ranked list of a served model, which may reason at length before it."""
+_LONG_REPLY = 4096
+"""Tokens for a list or a proposal of a model that may reason at length before it."""
 
 
 class LanguageSettings(Settings):
@@ -45,7 +46,8 @@ class LanguageSettings(Settings):
     """Most past turns that the prompt shows; fewer where they do not fit."""
     max_new_tokens: int = Field(default=256, ge=1)
     """Most tokens of a ranked list or of a line of reasoning. At this default, a server that cannot
-    score gets up to 4,096, unless `kind` names ``generate`` or ``rank``."""
+    score gets up to 4,096, unless `kind` names ``generate`` or ``rank``. With `template` ``native``,
+    so do the kinds ``generate``, ``rank`` and ``own`` of any model."""
     top: int = Field(default=5, ge=1)
     """Length of the ranked list that the kinds ``generate`` and ``rank`` ask for."""
     tries: int = Field(default=3, ge=1)
@@ -69,7 +71,13 @@ class LanguageSettings(Settings):
     """Keep a served model's replies in pz's cache, and reuse them in every run that sends the same
     request. None: only with the kind ``rank``."""
     template: str | None = None
-    """The prompt template of the kind ``own``, such as `brief`; None: the model's own."""
+    """The prompt template of the kind ``own``, such as `brief`; None: the model's own. With
+    `native`, the other kinds too show forms in place of example commands and of a huge list."""
+
+    @property
+    def is_native(self) -> bool:
+        """Whether the model is asked as the template ``native`` asks a pretrained chat model."""
+        return self.template == NATIVE
 
     @property
     def reasoning(self) -> bool:
@@ -87,21 +95,24 @@ class LanguageSettings(Settings):
         return self.kind in (LEARNED, RANDOM_WEIGHTS)
 
     def as_asked(self) -> LanguageSettings:
-        """Return these settings with what kind ``own``, or a chat API, decides for the model."""
+        """Return these settings with what kind ``own``, ``native`` or a chat API decides."""
         if self.kind in SCORING and is_chat_only(self.model):
             return self.as_ranking()
         if self.kind != "own":
-            return self
+            return self._with_long_replies() if self.is_native and self.ranks else self
         asked = {"reduction": "sum", "history": sys.maxsize, "history_jump": 1}
         if reads_transcripts(self.model):
             asked |= {"kind": "transcript", "history": 2}
-        return self.model_copy(update=asked)
+        settings = self._with_long_replies() if self.is_native else self
+        return settings.model_copy(update=asked)
 
     def as_ranking(self) -> LanguageSettings:
         """Return the settings for a server that cannot score."""
+        return self._with_long_replies().model_copy(update={"kind": "rank"})
+
+    def _with_long_replies(self) -> LanguageSettings:
         is_default = self.max_new_tokens == type(self).model_fields["max_new_tokens"].default
-        tokens = _SERVED_REPLY if is_default else self.max_new_tokens
-        return self.model_copy(update={"kind": "rank", "max_new_tokens": tokens})
+        return self.model_copy(update={"max_new_tokens": _LONG_REPLY}) if is_default else self
 
     @model_validator(mode="before")
     @classmethod

@@ -291,7 +291,7 @@ class PolicySettings(WeightSettings):
     loss does not depend on it."""
 
     max_new_tokens: int = pydantic.Field(default=256, ge=1)
-    """Token limit of a reply."""
+    """Token limit of a reply. The template `native` raises this default."""
 
     reward_function: str = ""
     """A reward function, `module:name` or `file.py:name`. It gets `prompts`, `completions`,
@@ -484,8 +484,8 @@ class TrainSettings(FleetSettings, RankSettings, PolicySettings, RunSettings):
     the command is free."""
 
     template: str | None = None
-    """The prompt template: `chat`, `coached` (with an example reply), `brief` or `compact`; None:
-    the one that fits the model."""
+    """The prompt template: `native` (best for pretrained chat models), `chat`, `coached` (with an
+    example reply), `brief` or `compact`; None: a bundled model's own, and else `chat`."""
 
     concurrency: int = pydantic.Field(default=256, ge=1)
     """Episodes alive at once."""

@@ -223,6 +223,11 @@ class OpenAIModel(ChatModel):
         self.meter = Meter()
 
     @property
+    def _has_thinking(self) -> bool:
+        """A server's chat template is hidden, but a user who sets its switch knows of one."""
+        return self._settings.enable_thinking is not None or super()._has_thinking
+
+    @property
     def max_context(self) -> int:
         """Most tokens of prompt and completion together, by what the server has told so far."""
         return self._context.estimate(getattr(self._fitting, "trial", None)).ids
