@@ -60,6 +60,8 @@ class _Stored(Protocol):
     def findings(self) -> Sequence[str]: ...
     @property
     def warnings(self) -> Sequence[str]: ...
+    @property
+    def play(self) -> Mapping[str, Any]: ...
 
 
 class Change(NamedTuple):
@@ -250,6 +252,31 @@ def _has_users_learner(cell: _Stored) -> bool:
     return is_learner and agent != "own-examples"
 
 
+def _was_told_think_tags(cell: _Stored) -> bool:
+    return cell.play.get("template") in ("chat", "coached")
+
+
+def _may_have_echoed(cell: _Stored) -> bool:
+    """Return whether a model saw the reminder, replied freely, and had invalid actions."""
+    is_free = _was_told_think_tags(cell) and not cell.play.get("choose")
+    return is_free and any(episode.invalid for episode in cell.episodes)
+
+
+def _had_think_switch(cell: _Stored) -> bool:
+    """Return whether think tags went to a local model whose chat template reads `/think`."""
+    language = cell.identity.get("spec", {}).get("train", {}).get("language") or {}
+    model = str(language.get("model") or cell.spec.model).removeprefix("vllm:")
+    if not (_was_told_think_tags(cell) or language.get("kind") == "own"):
+        return False
+    if find_recipe_model(model) or ".gguf" in model:  # finding its folder would build it
+        return False
+    with suppress(ModelError, OSError):  # it is served, or no longer here
+        folder = find_folder(model, weights=False, download=False)
+        files = (folder / name for name in ("chat_template.jinja", "tokenizer_config.json"))
+        return any(re.search(rb"['\"]/think", f.read_bytes()) for f in files if f.is_file())
+    return False
+
+
 MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
 
 # Add rows at the end: ids hold the names in this order.
@@ -341,5 +368,11 @@ CHANGES = (
     Change("learner-mode", "0.8.0", MARK,
            "a learning agent's torch networks, if it has any, were scored in training mode",
            stored=_has_users_learner),
+    Change("think-switch", "0.8.0", MARK,
+           "the model's chat template took a tag in pz's prompt for its thinking switch",
+           stored=_had_think_switch),
+    Change("echoed-format", "0.8.0", MARK,
+           "a reply that repeated the prompt's format, if any did, was played as `...`",
+           stored=_may_have_echoed),
 )
 # fmt: on

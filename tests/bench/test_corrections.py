@@ -4,6 +4,7 @@ import itertools
 import linecache
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from stored_samples import store_config
@@ -234,4 +235,22 @@ def test_a_cell_that_stop_texts_may_have_silenced_is_marked(release, score, is_m
 def test_a_cell_that_read_rooms_from_a_story_is_marked(file, names, make_cell):
     parts = {"spec": {"train": {"read_room": True}}, "data": {file: "0"}}
     cell = replace(make_cell("unizero", "pz/Zork1-v0", [1]), identity=parts, release="0.6.0")
+    assert [change.name for change in list_changes(cell, Effect.MARK)] == names
+
+
+@pytest.mark.parametrize(
+    ("source", "template", "invalid", "names"),
+    [
+        ("'/think' in text", "chat", 0, ["think-switch"]),
+        ("'</think>' in text", "chat", 1, ["echoed-format"]),
+        ("'/think' in text", "brief", 1, []),
+    ],
+)
+def test_misread_tags_mark_a_cell(source, template, invalid, names, make_cell, tmp_path):
+    cell = make_cell("zeroshot", "pz/NumberLine-v0", [1], model=API)
+    (tmp_path / "config.json").write_text("{}")
+    (tmp_path / "chat_template.jinja").write_text(source)
+    spec = cell.spec.model_copy(update={"model": str(tmp_path)})
+    episodes = [SimpleNamespace(invalid=invalid)]
+    cell = replace(cell, spec=spec, episodes=episodes, play={"template": template}, release="0.7.0")
     assert [change.name for change in list_changes(cell, Effect.MARK)] == names
