@@ -46,8 +46,8 @@ class LanguageSettings(Settings):
     """Most past turns that the prompt shows; fewer where they do not fit."""
     max_new_tokens: int = Field(default=256, ge=1)
     """Most tokens of a ranked list or of a line of reasoning. At this default, a server that cannot
-    score gets up to 4,096, unless `kind` names ``generate`` or ``rank``. With `template` ``native``,
-    so do the kinds ``generate``, ``rank`` and ``own`` of any model."""
+    score gets up to 4,096, unless `kind` names ``generate`` or ``rank``. With `template`
+    ``native``, so do the kinds ``generate``, ``rank`` and ``own`` of any model."""
     top: int = Field(default=5, ge=1)
     """Length of the ranked list that the kinds ``generate`` and ``rank`` ask for."""
     tries: int = Field(default=3, ge=1)

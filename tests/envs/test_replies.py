@@ -150,3 +150,17 @@ def test_a_megabyte_is_read_in_linear_time(piece: str) -> None:
     started = time.thread_time()
     parse_reply(text, "answer")
     assert time.thread_time() - started < 5
+
+
+@pytest.mark.parametrize(
+    ("text", "tag", "command"),
+    [
+        ("Reply with <think>...</think> and then <action>...</action>.", "action", None),
+        ("<action>north</action>\nEnd with <action> \u2026 </action>", "action", "north"),
+        ("\\boxed{4}, or <answer>...</answer>", "answer", "4"),
+    ],
+)
+def test_echo_of_the_format_is_no_command(text, tag, command):
+    reply = parse_reply(text, tag)
+    assert reply.command == command
+    assert "repeats the format" in reply.problem

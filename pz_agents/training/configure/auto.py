@@ -17,11 +17,14 @@ from typing import Any, NamedTuple
 from pz_agents.algorithms import imitates
 from pz_agents.errors import ModelError
 from pz_agents.models import find_recipe_model, model_folder
-from pz_agents.policy_records.play import spell_setting
-from pz_agents.prompting.conversation import Template, find_template, write_reply
+from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
+from pz_agents.models.chat.reply_writer import read_prompt_end
+from pz_agents.policy_records.play import PlayRecord, read_play_record, spell_setting
+from pz_agents.prompting.conversation import NATIVE, Template, find_template, write_reply
 from pz_agents.runtime._gpus import find_cards
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
 from pz_agents.training.configure.env_probe import Probe, probe_environment
+from pz_agents.training.configure.presets import names_recommended
 from pz_agents.training.settings import TrainSettings
 
 SMALL_MODEL = 5e7
@@ -38,6 +41,9 @@ _UNEVEN_LENGTHS = 0.6
 
 _UNEVEN_PIECES = 0.5
 """The standard deviation of the commands' tokens per word from which it is too."""
+
+_PLAIN_REPLY = 512
+"""Tokens of a reply under `native`, for a model that does not think first."""
 
 _FEWEST_TURNS = 10
 _USUAL_TURNS = 30
@@ -68,6 +74,7 @@ class _Model:
     context: int
     template: Template
     count: Callable[[str], int]
+    thinks: bool = False
 
 
 def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> dict[str, Any]:
@@ -102,10 +109,8 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
     has_lists = any(commands for probe in probes for commands in probe.lists)
     writes = is_chat and model.parameters >= _WRITES_COMMANDS
     restricts = bool(settings.choose) if "choose" in fixed else has_lists and not writes
-    # A restricted reply has no thought, so a prompt that asks for one only costs tokens.
-    template = find_template(
-        settle("template", "brief" if is_chat and restricts else None) or model.template.name
-    )
+    name = _choose_template(settings, restricts=restricts) if is_chat else None
+    template = find_template(settle("template", name) or model.template.name)
     lists = [listed for probe in probes for listed in _measure_lists(probe, model, template)]
     settle("choose", restricts and _way_of_choosing(lists, has_engines=settings.engines > 0))
     card = (
@@ -113,7 +118,9 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
         if model.parameters >= SMALL_MODEL
         else 0
     )
-    if template.by_family and not restricts:
+    if template.name == NATIVE and not restricts:
+        tokens = choose_native_limit(settings.model)
+    elif template.by_family and not restricts:
         tokens = 512 if card else 256
     else:
         said = [write_reply(template, text, p.tag, ()) for p in probes for text in p.replies]
@@ -147,6 +154,33 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
     return chosen | {"auto_chosen": tuple(chosen)}
 
 
+def _choose_template(settings: TrainSettings, *, restricts: bool) -> str | None:
+    """Return the template of a chat model; None is `chat`."""
+    if restricts:  # such a reply has no thought, so a prompt that asks for one only costs tokens
+        return "brief"
+    # Rows are imitated bare, and a user's reward may look for the think tags that `chat` asks for.
+    has_format = settings.reward_function or (settings.datasets and imitates(settings.algorithm))
+    if names_recommended(settings.preset) and not has_format and suits_native(settings.model):
+        return NATIVE
+    return None
+
+
+def suits_native(model: str) -> bool:
+    """Return whether ``model`` is a chat model that pz has not trained on a prompt."""
+    if model.startswith("openai:"):
+        return True
+    if model in (*PRETRAINED, *TAUGHT_PRIORS) or read_play_record(model) != PlayRecord():
+        return False
+    return _look_at_model(model).template.by_family
+
+
+def choose_native_limit(name: str) -> int:
+    """Return the token limit of a reply in training under `native`; memory is planned by it."""
+    model = _look_at_model(name)
+    limit = find_template(NATIVE).reply_limit(model.context)
+    return limit if model.thinks else min(limit, _PLAIN_REPLY)
+
+
 def _look_at_model(name: str) -> _Model:
     """Return a model's size and tokenizer; estimates for one that is not here, or not built yet."""
     parameters, is_recipe = count_parameters(name), find_recipe_model(name) is not None
@@ -168,7 +202,8 @@ def _read_model(name: str, parameters: float, stamp: object) -> _Model:
 
     chat, context, template = load_reader(name)
     count = functools.cache(lambda text: len(chat.encode(text)))
-    return _Model(parameters, context, template, count)
+    thinks = chat.replies.has_thinking and not read_prompt_end(chat.replies.prompt).closed
+    return _Model(parameters, context, template, count, thinks)
 
 
 class _Length(NamedTuple):

@@ -18,9 +18,10 @@ from pz_agents.config import has_place, merge_settings, parse_settings, set_nest
 from pz_agents.methods import LEARN, METHODS, method_name, select_trainer
 from pz_agents.models import merge_adapter
 from pz_agents.policy_records.play import PlayRecord, join_command, read_play_record
+from pz_agents.prompting.conversation import NATIVE
 from pz_agents.sdk.object_names import name_of
 from pz_agents.training.configure.advised_command import advise_command
-from pz_agents.training.configure.auto import choose_automatically
+from pz_agents.training.configure.auto import choose_automatically, choose_native_limit
 from pz_agents.training.configure.inheritance import PLAY_RECORD, inherit_play, warn_of_other_play
 from pz_agents.training.configure.origins import (
     DEFAULT,
@@ -186,6 +187,9 @@ def _fit_to_model(
         limits = [(origins["max_turns"], share["max_turns"]) for share in choices.pop("envs", ())]
         sources = [Source(origins[name], {name: value}) for name, value in choices.items()]
         settings = _limit_environments(merge(played, *sources), limits)
+    if settings.template == NATIVE and settings.origin_of("max_new_tokens") == DEFAULT:
+        path, limit = ("max_new_tokens",), choose_native_limit(settings.model)
+        settings = change_values(settings, {path: limit}, {path: DERIVED})
     if "max_turns" in given:
         return settings
     return _limit_environments(settings, _find_own_limits(settings, record))

@@ -21,7 +21,7 @@ from pz_agents.models import check_model
 from pz_agents.models._specs import PRETRAINED, SPECIALISTS, TAUGHT_PRIORS
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.runtime._gpus import find_cards
-from pz_agents.training.configure.auto import REASONS, SMALL_MODEL, choose_turn_limit
+from pz_agents.training.configure.auto import REASONS, SMALL_MODEL, choose_turn_limit, suits_native
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
 from pz_agents.training.configure.env_probe import GameTraits, probe_environment, probe_traits
 from pz_agents.training.configure.origins import Origin, Source
@@ -118,6 +118,8 @@ def recommend(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool) ->
         turns = max(choose_turn_limit(probe_environment(*game)) for game in games)
         sources.append(_explain(REASONS["max_turns"], {"max_turns": turns}))
 
+    if model and trainer and suits_native(model):
+        sources.append(_read_case("chat_prior", trainer, given))
     if model and trainer in _GUIDED_MCTS and not has_size:
         sources += _fit_prior(model, trainer, given, is_fixed=is_fixed)
         if start.is_new and not is_fixed and model in (*PRETRAINED, *TAUGHT_PRIORS):
