@@ -193,8 +193,8 @@ def plan(
     """Estimate what `run` would measure and what it would cost.
 
     It takes the options of `run` and lists cells, tokens, hours, dollars, GPUs, memory and disk.
-    Nothing is started. A machine without GPUs plans for 8x80. With --rehearse the prompts'
-    tokens are measured, and exit status 2 means that a problem was found.
+    No cell is started, and no weights are downloaded. A machine without GPUs plans for 8x80.
+    With --rehearse, exit status 2 means that a problem was found.
     """
     from pz_bench.matrix.selection import read_options
 
@@ -228,6 +228,7 @@ def _print_plan(
     from pz_bench.matrix.protocols import fetch_prompts
     from pz_bench.runner import plan_table
     from pz_bench.runner.node import USUAL, Node, find_node, fit_jobs
+    from pz_bench.runner.prompt_sizes import measure_prompts
 
     chosen = selection.matrix
     store._refuse_newer_files(runs)
@@ -246,17 +247,18 @@ def _print_plan(
         from pz_bench.runner.rehearsal import describe_jobs, rehearse_jobs
 
         rehearse_jobs(cells, node.machine, tokenizer, lambda env: warn([f"rehearsing {env}"]))
+    measure_prompts(cells)
     fit_jobs(cells, node.machine)
     lines = plan_table.lines(cells, node, chosen.prices)
     if as_json:
         print_json(plan_table.as_data(lines, gpu_price))
     else:
-        say(plan_table.to_text(lines, gpu_price, node, runs))
         if not found.devices and any(cell.need.gpus for cell in cells):
             say(
                 f"this machine has no GPU, so the estimates are for {USUAL}. Here those cells run "
                 "on the CPU and take far longer: run one seed, and the plan has its time"
             )
+        say(plan_table.to_text(lines, gpu_price, node, runs))
         warn(notes.list_warnings(cells))
         warn(notes.list_stale(cells))
         warn(notes.list_problems(runs, cells))

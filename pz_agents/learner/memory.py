@@ -29,6 +29,7 @@ from pz_agents.models import find_hub_weights, find_recipe_model, is_hub_id, mod
 from pz_agents.models._choices import CANNOT_CHOOSE
 from pz_agents.models._scoring import LOGITS
 from pz_agents.models.files.folders import has_weights
+from pz_agents.prompting.conversation import TEMPLATES
 from pz_agents.runtime._gpus import find_cards
 from pz_agents.training.configure.presets import layers, merge_presets
 from pz_agents.training.settings import (
@@ -349,7 +350,9 @@ class _Run:
 
     def episode(self, turns: int) -> int:
         """Return the tokens of an episode of ``turns`` whose replies are as long as they may be."""
-        tokens = self.prompts.total(turns) + turns * self.settings.max_new_tokens
+        template = TEMPLATES.get(self.settings.template or "")
+        replies = 1 if template and template.trims_past else turns
+        tokens = self.prompts.total(turns) + replies * self.settings.max_new_tokens
         return min(tokens, self.shape.context)
 
     def row(self, turns: int) -> int:

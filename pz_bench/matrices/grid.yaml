@@ -133,11 +133,10 @@ rows:
       - &equal
         label: grpo, 320 episodes
         algorithms: [grpo]
-        train: &episodes {steps: 16, groups_per_step: 5, group_size: 4}
+        train: {steps: 16, groups_per_step: 5, group_size: 4}
       - *shop
   - <<: [*equal, *countdown]
   - <<: [*equal, *math]
-    train: {<<: *episodes, learning_rate: 2.0e-4}  # the preset's is for batches of 128 episodes
   - {<<: *zork, algorithms: [go-explore], label: go-explore, train: *explore}
 # This rule scores commands, which a chat API cannot do.
 exclude: [{algorithm: hand-rule, model: "openai:*"}]
@@ -150,10 +149,19 @@ adjust:
     label: priorzero
     train: {wm_llm_ratio: 1.0}
     players: *parts
-  # A model decodes alike before and after training. The glob names the rows that do not search.
+  # The preset's rate for this model is for batches of 128 episodes.
+  - {row_label: "grpo, 320*", model: mini-math, train: {learning_rate: 2.0e-4}}
+  # A model decodes alike before and after training.
+  - {algorithm: zeroshot, plays_like: grpo}
+  - {algorithm: hand-rule, plays_like: grpo}
+  - &served {algorithm: zeroshot, model: "openai:*", agent_kwargs: {template: native}}
+  - {<<: *served, model: "vllm:*"}
+  # The bundled models have their own ways. The glob names the rows that do not search.
+  - {model: mini, plays_like: ""}
   - &whole
     algorithm: "[gorz]*"
     model: mini
+    plays_like: ""
     agent_kwargs: {choose: whole, temperature: 0.0, max_new_tokens: 16}
   - {<<: *whole, model: mini-science}
   - {<<: *whole, env: pz/Zork1-v0, agent_kwargs: {choose: true, max_new_tokens: 32}}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fnmatch
 import functools
+import inspect
 import itertools
 import json
 import math
@@ -13,7 +14,8 @@ from typing import Any
 from pz_agents.algorithms import ALGORITHMS, is_algorithm, load_algorithm
 from pz_agents.config import parse_settings
 from pz_agents.methods import LEARN, has_prior
-from pz_agents.sdk.loading import complete_name
+from pz_agents.models import KINDS
+from pz_agents.sdk.loading import complete_name, load_object
 from pz_agents.training.configure.presets import (
     merge_settings,
     names_auto,
@@ -49,6 +51,7 @@ from pz_bench.matrix.schema import (
 from pz_bench.matrix.trained_runs import has_no_language_model, run_values
 from pz_bench.protocol.schema import TEMPLATED, Protocol
 from pz_bench.runner.node import model_of
+from pz_bench.runner.play_settings import agent_kwargs_of
 from pz_envs import catalog, datasets
 from pz_envs._fetching import missing_for
 from pz_envs._inspection import find_turn_limit
@@ -264,7 +267,9 @@ def _expand_row(
         is_own = not is_trained(algorithm) and is_algorithm(algorithm)
         trained = is_own or is_trained(algorithm)
         for env, model in itertools.product(environments, models):
-            adjust = [part for part in matrix.adjust if covers(part, algorithm, env, model)]
+            adjust = [
+                part for part in adjustments_of(matrix, row) if covers(part, algorithm, env, model)
+            ]
             values: dict[str, Any] = {"seeds": matrix.seeds}
             presets = write_out_presets(row.presets, algorithm, env)
             levels = (matrix.defaults, row, *map(_place_label, adjust))
@@ -277,7 +282,15 @@ def _expand_row(
             if uses_model(algorithm):
                 values["model"] = model
             values |= run_values(algorithm)
+            peer = values.pop("plays_like", "")
             if not trained:
+                if (
+                    peer
+                    and model
+                    and not run_values(algorithm)
+                    and model.partition(":")[0] not in KINDS
+                ):
+                    values["agent_kwargs"] = _play_like(peer, matrix, row, values, where)
                 values.pop("train", None)
             if not (trained and uses_model(algorithm)):
                 values.pop("sft", None)
@@ -306,6 +319,27 @@ def _expand_row(
                 if trained:
                     training_settings(spec)  # what is wrong in them is found before anything runs
                     yield from _evaluations(located(spec), labels, where, **further)
+
+
+def adjustments_of(matrix: Matrix, row: Row) -> list[Adjust]:
+    """Return the entries of `adjust` whose `row_label` matches the row's label."""
+    return [part for part in matrix.adjust if fnmatch.fnmatchcase(row.label, part.row_label)]
+
+
+def _play_like(
+    peer: str, matrix: Matrix, row: Row, values: Mapping[str, Any], where: str
+) -> dict[str, Any]:
+    """Return an agent's arguments, over those with which the algorithm ``peer`` plays its cell."""
+    if not is_algorithm(peer):
+        raise ConfigError(
+            f"{where}: `plays_like` is `{peer}`, which trains no language model."
+            f"{did_you_mean(peer, ALGORITHMS)}"
+        )
+    cell = {"algorithms": (peer,), "environments": (values["env"],), "models": (values["model"],)}
+    trained, _ = next(_expand_row(matrix, row.model_copy(update=cell), where, ""))
+    takes = inspect.signature(load_object(values["algorithm"])).parameters
+    played = {name: value for name, value in agent_kwargs_of(trained).items() if name in takes}
+    return {**played, **values.get("agent_kwargs", {})}
 
 
 def _note_filled(

@@ -10,7 +10,13 @@ from pz_agents.config import parse_settings
 from pz_bench import store
 from pz_bench.anchors import find_sources
 from pz_bench.cell import CellSettings, CellSpec, located
-from pz_bench.matrix.expansion import _merge_levels, _place_label, count_episodes, find_files
+from pz_bench.matrix.expansion import (
+    _merge_levels,
+    _place_label,
+    adjustments_of,
+    count_episodes,
+    find_files,
+)
 from pz_bench.matrix.names import covers, covers_env, match_environments
 from pz_bench.matrix.presets import write_out_presets
 from pz_bench.matrix.schema import Matrix
@@ -137,7 +143,11 @@ def _list_games(matrix: Matrix) -> Iterator[Game]:
         for env in match_environments(row.environments, matrix.name):
             if any(covers_env(pattern, env) for pattern in excluded):
                 continue
-            adjust = (_place_label(p) for p in matrix.adjust if covers(p, algorithm, env, None))
+            adjust = (
+                _place_label(p)
+                for p in adjustments_of(matrix, row)
+                if covers(p, algorithm, env, None)
+            )
             presets = write_out_presets(row.presets, algorithm, env)
             values = _merge_levels(algorithm, presets, matrix.defaults, row, *adjust)
             if "max_turns" not in values:

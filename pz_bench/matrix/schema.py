@@ -77,6 +77,10 @@ class SeededSettings(CellSettings):
     column_label: str = ""
     """The heading of these cells' column."""
 
+    plays_like: str = ""
+    """An algorithm such as `grpo`. An untrained agent with a local model then takes the template,
+    `choose`, temperature and reply limit of a cell that trains by it. `agent_kwargs` win."""
+
 
 class Row(SeededSettings):
     """One product of lists, with settings for its cells."""
@@ -128,6 +132,9 @@ class Exclude(Settings):
 
 class Adjust(Exclude, SeededSettings):
     """Settings for those cells that every given glob matches; they win over the row's."""
+
+    row_label: str = "*"
+    """Glob over the `label` of matrix rows, as it is written there."""
 
 
 class Matrix(Settings):

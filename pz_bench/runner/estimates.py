@@ -22,12 +22,13 @@ from pz_agents.models._specs import PRETRAINED, SPECIALISTS
 from pz_agents.models.metering import Spending
 from pz_agents.models.prices import Price, price_of
 from pz_agents.priorzero.served import is_served
+from pz_agents.prompting.conversation import TEMPLATES
 from pz_agents.sdk.loading import BUILT_IN, load_object
 from pz_agents.training.settings import TrainSettings
 from pz_bench.cell import CellSpec, short_model, training_settings
 from pz_bench.cell.contents import texts_in
 from pz_bench.runner.cell_process import keeps_checkpoints
-from pz_bench.runner.job import Job, Need
+from pz_bench.runner.job import Job, Need, PromptSizes
 from pz_bench.runner.node import model_of, need_of, parameters
 from pz_bench.runner.protocol_tokens import estimate_tokens
 from pz_bench.runner.training_time import (
@@ -90,6 +91,7 @@ class Estimate:
     on one core. ``hours`` is wall clock, None where the speed of a server or of somebody's own
     agent is not known; ``measured`` says that it is the time a sister cell took.
     ``evaluation_hours`` are those of ``hours`` in which it has one GPU alone.
+    ``billed_prompt_tokens`` are evaluation's whole prompts, where they were measured.
     """
 
     prompt_tokens: float
@@ -101,6 +103,7 @@ class Estimate:
     hours: float | None
     measured: bool = False
     evaluation_hours: float = 0.0
+    billed_prompt_tokens: float = 0.0
 
     @property
     def gpu_hours(self) -> float:
@@ -113,6 +116,7 @@ def estimate(
     sister_seconds: float | None = None,
     need: Need | None = None,
     prompts: PromptTokens | None = None,
+    sizes: PromptSizes | None = None,
 ) -> Estimate:
     """Return what a cell will take.
 
@@ -120,18 +124,30 @@ def estimate(
         spec: of the cell.
         sister_seconds: a measured sister's wall clock.
         need: its GPUs; None: those that it takes of a node of eight.
-        prompts: the tokens that a rehearsal measured; None: the assumed ones.
+        prompts: the tokens that were measured; None: the assumed ones.
+        sizes: the whole prompts, if they were measured.
     """
     settings = training_settings(spec) if spec.is_trained else None
     need, model = need or need_of(spec), model_of(spec, settings)
     size = None if model is None or "openai:" in model else parameters(model)
     evaluated = _evaluated(spec, settings, prompts)
     reads, writes, learns = _trained(spec, settings, prompts)
+    rows = billed = 0.0
+    if sizes and sizes.are_whole:
+        turns = max(1.0, USED_TURNS * spec.max_turns)
+        billed = spec.episodes * turns * sizes.mean(turns)
+        if spec.model is None:
+            evaluated = billed, spec.episodes * turns * _prior_reply_tokens(settings)
+        elif spec.trains:
+            attempts = settings.steps * settings.groups_per_step * settings.group_size
+            rows = attempts * settings.max_turns * sizes.mean(settings.max_turns) + writes
+            learns = rows * settings.iterations
     hours, alone = None, 0.0
     if size is not None:
         alone = _hours(size, Need(players=need.players), *evaluated, 0.0)
         if spec.trains and need.gpus and isinstance(settings, TrainSettings):
-            hours = alone + estimate_training(size, settings, need, reads, writes).seconds / 3600
+            training = estimate_training(size, settings, need, reads, writes, rows)
+            hours = alone + training.seconds / 3600
         else:
             hours = alone + _hours(size, need, reads, writes, learns)
     if sister_seconds is not None:
@@ -142,7 +158,7 @@ def estimate(
     reads, writes = reads + evaluated[0], writes + evaluated[1]
     alone = min(alone, hours or 0.0) * need.players
     measured = sister_seconds is not None
-    return Estimate(reads, writes, learns, *evaluated, need.gpus, hours, measured, alone)
+    return Estimate(reads, writes, learns, *evaluated, need.gpus, hours, measured, alone, billed)
 
 
 def estimate_step(spec: CellSpec, need: Need, prompts: PromptTokens) -> float:
@@ -156,8 +172,13 @@ def estimate_step(spec: CellSpec, need: Need, prompts: PromptTokens) -> float:
 
 
 def find_prompt_tokens(job: Job) -> PromptTokens | None:
-    """Return the prompts' lengths that a rehearsal of ``job`` has measured, if there was one."""
-    return None if job.rehearsal is None else job.rehearsal.tokens
+    """Return the prompts' lengths that a rehearsal or the plan has measured, if one has."""
+    if job.rehearsal and job.rehearsal.tokens:
+        return job.rehearsal.tokens
+    if job.prompts and job.spec.model is None:  # a prior reads its whole prompt in every turn
+        mean = job.prompts.mean(USED_TURNS * job.spec.max_turns)
+        return PromptTokens(job.prompts.lengths[0], round(mean))
+    return job.prompts.added if job.prompts else None
 
 
 class Disk(NamedTuple):
@@ -190,9 +211,11 @@ def sister_key(spec: CellSpec) -> str:
     return spec.model_copy(update={"seed": 0}).model_dump_json()
 
 
-def assumptions(rehearsed: bool = False) -> str:
+def assumptions(rehearsed: bool = False, *, measured: bool = False) -> str:
     """Return, for people, what the figures rest on."""
     where = " where the rehearsal measured none" if rehearsed else ""
+    if measured and not rehearsed:
+        where = " where no prompt was measured"
     return (
         "These figures are arithmetic, not measurements, except hours marked *, which another seed "
         f"took. Assumed: all turns in training and {USED_TURNS:.0%} in evaluation, "
@@ -211,6 +234,8 @@ def _evaluated(spec: CellSpec, settings: Any, prompts: PromptTokens | None) -> t
     if tokens := estimate_tokens(spec):
         return spec.episodes * tokens.prompts, spec.episodes * tokens.replies
     longest = EVALUATED_REPLY if settings is None else settings.max_new_tokens
+    if settings is None and (template := TEMPLATES.get(str(spec.agent_kwargs.get("template")))):
+        longest = template.max_new_tokens or longest
     reply = float(spec.agent_kwargs.get("max_new_tokens", longest))
     return _play(spec.model, spec.episodes, max(1.0, USED_TURNS * spec.max_turns), reply, prompts)
 
@@ -220,6 +245,13 @@ def _count_samples(settings: Any) -> int:
     if not settings.samples_commands or settings.guide.ranks or settings.has_list(settings.env):
         return 0
     return int(settings.guide.proposals) + 1
+
+
+def _prior_reply_tokens(settings: Any) -> float:
+    """Return the tokens that a prior writes in a turn."""
+    guide = settings.language
+    replies = _count_samples(settings) or int(guide.reasoning or guide.ranks)
+    return float(replies * USED_REPLY * guide.max_new_tokens)
 
 
 def _trained(
@@ -238,8 +270,7 @@ def _trained(
         turns = _collected_turns(settings)
         reads = turns * (1 + min(guide.history, used / 2)) * _observation_tokens(str(guide.model))
         reads = turns * prompts.later if prompts else reads
-        replies = _count_samples(settings) or int(guide.reasoning or guide.ranks)
-        writes = turns * replies * USED_REPLY * guide.max_new_tokens
+        writes = turns * _prior_reply_tokens(settings)
         return reads, writes, (reads + writes) if settings.trains_language else 0.0
     from pz_agents.prompting.reflect_retry import RetryOptions  # with it come all agents
 
@@ -303,7 +334,9 @@ def _hours(size: float, need: Need, reads: float, writes: float, learns: float) 
     return (sampling / max(need.engines, 1) + learning / max(need.ranks, 1)) / 3600
 
 
-def estimate_prior_usd(spec: CellSpec, prices: Mapping[str, Price]) -> float:
+def estimate_prior_usd(
+    spec: CellSpec, prices: Mapping[str, Price], sizes: PromptSizes | None = None
+) -> float:
     """Return what a cell's served prior bills if every turn takes a request.
 
     Returns, kept replies and proposals save many of these, so no limit is held against it.
@@ -321,6 +354,8 @@ def estimate_prior_usd(spec: CellSpec, prices: Mapping[str, Price]) -> float:
         episodes = spec.episodes if settings.eval_episodes == "all" else settings.eval_episodes
         turns += _collected_turns(settings) + 2 * evaluations * episodes * used
     prompt = (2 + min(language.history, used / 2)) * OBSERVATION_TOKENS  # with the rules
+    if sizes:
+        prompt = sizes.mean(used)
     if requests := turns * (_count_samples(settings) or language.as_asked().ranks):
         return price.usd(
             Spending(round(requests * prompt), round(requests * language.max_new_tokens))

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
+import statistics
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
-from pz_agents.learner.memory import Plan
+from pz_agents.learner.memory import Plan, PromptTokens
 from pz_agents.llm_rl.rehearsal_report import Rehearsal
 from pz_bench.cell import CellSpec
 
@@ -37,6 +39,23 @@ class Need:
         return {"ranks": devices[: self.ranks], "engines": devices[first : first + self.engines]}
 
 
+class PromptSizes(NamedTuple):
+    """The measured prompts of a cell.
+
+    lengths: the tokens of each turn's prompt, where past replies are bare commands.
+    added: the tokens that a prefix cache does not have yet.
+    are_whole: real replies add nothing to ``lengths``, and each turn is a training row.
+    """
+
+    lengths: tuple[int, ...]
+    added: PromptTokens
+    are_whole: bool = True
+
+    def mean(self, turns: float) -> float:
+        """Return the mean length of the prompts in an episode of so many turns."""
+        return statistics.fmean(self.lengths[: math.ceil(turns)])
+
+
 @dataclass(slots=True)
 class Job:
     """One cell of a run and where it stands; the runner moves ``state`` along.
@@ -52,6 +71,7 @@ class Job:
     what its release got wrong in its game. ``rehearsal`` is what ``plan --rehearse`` found.
     ``changes`` names all rows of ``pz_bench.cell.changes`` that affect it. ``other_defaults`` and
     ``other_versions`` say how the stored cell differs from one that would begin today.
+    ``prompts`` are those that ``plan`` measured.
     ``row_label`` is the matrix's name for its row.
     ``seal`` is what planning got from ``read_seal``; it changes if another command ends the cell.
     """
@@ -86,6 +106,7 @@ class Job:
     row_label: str = ""
     losses: int = 0
     """How often its actor on a cluster has died."""
+    prompts: PromptSizes | None = None
 
     @property
     def title(self) -> str:

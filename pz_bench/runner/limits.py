@@ -73,7 +73,7 @@ def expected(spec: CellSpec, guess: Estimate, price: Price | None, gpu_price: fl
         turns, most = spec.max_turns, reads
     elif price is not None:
         # Turn k reads what the k turns before it added: the sum over k of an arithmetic row.
-        reads = (reads + writes) * (turns + 1) / 2
+        reads = guess.billed_prompt_tokens or (reads + writes) * (turns + 1) / 2
     reads = min(reads, most) if spec.model else 0.0
     usd = guess.gpu_hours * gpu_price
     if price is not None:

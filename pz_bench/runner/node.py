@@ -21,11 +21,13 @@ from pz_agents.learner.memory import (
     OBSERVATION_TOKENS,
     USED_REPLY,
     Machine,
+    PromptTokens,
     check_plan,
     plan_memory,
 )
-from pz_agents.models import find_recipe_model, model_folder
+from pz_agents.models import find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._specs import SPECIALISTS
+from pz_agents.training.configure.default_rate import count_parameters
 from pz_agents.training.settings import TrainSettings, count_ranks
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.runner.job import Job, Need
@@ -79,7 +81,7 @@ def _needs_gpu(model: str | None) -> bool:
 
 
 def parameters(model: str | None) -> float | None:
-    """Return how many parameters ``model`` has, from its weight files or its name.
+    """Return how many parameters ``model`` has, from its weight files, name or configuration.
 
     None without a model, and for one behind a server whose name does not say.
     """
@@ -96,7 +98,9 @@ def parameters(model: str | None) -> float | None:
         bytes_each = 4 if config.is_file() and "float32" in config.read_text("utf-8") else 2
         return sum(path.stat().st_size for path in weights) / bytes_each
     size = re.search(r"(\d+(?:\.\d+)?)\s*([bm])(?![a-z])", model.lower())
-    return float(size[1]) * (1e9 if size[2] == "b" else 1e6) if size else None
+    if size:
+        return float(size[1]) * (1e9 if size[2] == "b" else 1e6)
+    return (count_parameters(model) or None) if is_hub_id(model) else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +168,7 @@ def _check_memory(job: Job, machine: Machine) -> str | None:
     if not machine.gpu_bytes:
         return None
     try:
-        plan = plan_memory(settings, machine, job.rehearsal.most_tokens if job.rehearsal else None)
+        plan = plan_memory(settings, machine, _find_longest_prompts(job))
         if isinstance(settings, TrainSettings):  # the estimates of time know no other
             job.memory = plan
         check_plan(plan)
@@ -173,6 +177,14 @@ def _check_memory(job: Job, machine: Machine) -> str | None:
     except ConfigError as error:
         return str(error).replace("--set ", "--set train.")
     return None
+
+
+def _find_longest_prompts(job: Job) -> PromptTokens | None:
+    if job.rehearsal:
+        return job.rehearsal.most_tokens
+    if job.prompts and job.prompts.are_whole:
+        return PromptTokens(max(job.prompts.lengths), 0)
+    return job.prompts.added if job.prompts else None
 
 
 def expected_cost(spec: CellSpec) -> float:

@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents.learner.memory import size_text
-from pz_agents.models.prices import Price, price_of
+from pz_agents.models.prices import Price, price_of, without_address
 from pz_bench import store
+from pz_bench.runner.allowance import api_models
+from pz_bench.runner.downloads import list_models
 from pz_bench.runner.estimates import (
     Estimate,
     assumptions,
@@ -27,6 +29,7 @@ from pz_bench.runner.job import Job
 from pz_bench.runner.limits import expected
 from pz_bench.runner.node import Node, Schedule
 from pz_bench.runner.protocol_tokens import PROTOCOL_ASSUMPTIONS, estimate_tokens
+from pz_bench.runner.refusals import explain_refusal
 from pz_envs.catalog import find
 
 _MOST_LISTED = 20
@@ -44,13 +47,15 @@ class Booking(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One cell of the plan."""
+    """One cell of the plan. ``unpriced`` are its API models that have no price."""
 
     job: Job
     estimate: Estimate
     price: Price | None = None
     bookings: Sequence[Booking] = ()
     served_usd: float = 0.0
+    unpriced: Sequence[str] = ()
+    is_refused: bool = False
 
     def usd(self, gpu_price: float) -> float:
         """Return what the cell is estimated to cost, in dollars."""
@@ -63,7 +68,11 @@ def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[
     prompts = {job.id: find_prompt_tokens(job) for job in jobs}
     guesses = {
         job.id: estimate(
-            job.spec, known.get(sister_key(job.spec)), job.need, prompts.get(job.source or job.id)
+            job.spec,
+            known.get(sister_key(job.spec)),
+            job.need,
+            prompts.get(job.source or job.id),
+            job.prompts,
         )
         for job in jobs
     }
@@ -74,10 +83,19 @@ def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[
             guesses[job.id],
             price_of(job.spec.model, prices),
             bookings.get(job.id, ()),
-            estimate_prior_usd(job.spec, prices) + estimate_learning_usd(job.spec, prices),
+            estimate_prior_usd(job.spec, prices, job.prompts)
+            + estimate_learning_usd(job.spec, prices),
+            unpriced=_list_unpriced(job, prices),
+            is_refused=job.state == "not_run" and explain_refusal(job.spec) is not None,
         )
         for job in jobs
     ]
+
+
+def _list_unpriced(job: Job, prices: Mapping[str, Price]) -> list[str]:
+    models = (*api_models(job.spec), *list_models(job.spec))
+    served = (model for model in models if model.startswith("openai:"))
+    return sorted({without_address(model) for model in served if not price_of(model, prices)})
 
 
 def _book(
@@ -128,7 +146,7 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
                 line.job.id,
                 store._state_name(line.job.state),
                 f"{spec.episodes} x {spec.max_turns}",
-                _count_text(guess.prompt_tokens + guess.sampled_tokens),
+                "-" if line.is_refused else _count_text(guess.prompt_tokens + guess.sampled_tokens),
                 guess.gpus or "-",
                 _hours_text(guess),
                 line.job.title,
@@ -139,14 +157,18 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     owed = sum(line.job.state == "owed" for line in cells)
     sums = _sum_unfinished(found, gpu_price)
     further = f", with {sums['evaluations']} further evaluations" if sums["evaluations"] else ""
+    refused = sum(line.is_refused for line in cells)
+    possible = " and can run" if refused else ""
     rows.append(
         f"{owed} of {len(cells)} cells are pending; "
-        f"all {sums['cells']} that are not done{further}: "
+        f"all {sums['cells']} that are not done{possible}{further}: "
         f"at most {sums['turns']:,} turns of evaluation, "
         f"about {_count_text(sums['tokens'])} tokens, "
         f"{sums['gpu_hours']:,.0f} GPU hours, {sums['core_hours']:,.2f} core hours, "
-        f"${sums['usd']:,.2f}"
+        f"{_cost_text(sums['usd'], sums['unpriced'])}"
     )
+    if refused:
+        rows.append(f"{refused} cells cannot run on any machine; the reasons follow the table")
     if builds := sums["models_to_build"]:
         named = ", ".join(f"{name} ({hours * 60:.1f} min)" for name, hours in builds.items())
         rows.append(f"these hours include models that are built once from their recipes: {named}")
@@ -165,6 +187,11 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
             f"up to {max(guess.evaluation_hours for guess in spread):,.1f} hours a cell"
         )
     plans = [line.job.memory for line in cells if line.job.memory and line.job.fits]
+    if slow := [plan for plan in plans if not plan.settings.engines and not plan.settings.choose]:
+        rows.append(
+            f"{len(slow)} cells sample with transformers, and their hours assume vLLM's speed. "
+            "For vLLM, give their algorithms `train.engines` in the matrix's `adjust`"
+        )
     if short := [plan.longest_row for plan in plans if not plan.fits_every_row]:
         rows.append(
             f"in {len(short)} cells (!) the longest episodes do not fit a rank and are not learned "
@@ -173,7 +200,29 @@ def to_text(found: Sequence[Line], gpu_price: float, node: Node, runs: Path) -> 
     if any(estimate_tokens(line.job.spec) for line in cells):
         table = _sum_by_family(cells) if len(cells) > _MOST_LISTED else table
         return "\n".join([*table, PROTOCOL_ASSUMPTIONS, *rows])
-    return "\n".join([*rows, *table, assumptions(any(line.job.rehearsal for line in found))])
+    return "\n".join([*rows, *_describe_prompts(cells), _describe_assumptions(found), *table])
+
+
+def _cost_text(usd: float, unpriced: Sequence[str]) -> str:
+    if not unpriced:
+        return f"${usd:,.2f}"
+    known = f"at least ${usd:,.2f}, with " if usd >= 0.01 else ""
+    return f"{known}no price for {', '.join(unpriced)} (--price)"
+
+
+def _describe_prompts(cells: Sequence[Line]) -> list[str]:
+    """Return a line with each game's shortest and longest prompt, if any was measured."""
+    lengths: dict[str, list[int]] = {}
+    for job in (line.job for line in cells):
+        if job.prompts:
+            lengths.setdefault(find(job.spec.env).title, []).extend(job.prompts.lengths)
+    games = "; ".join(f"{env} {min(sizes):,} to {max(sizes):,}" for env, sizes in lengths.items())
+    return [f"tokens of a prompt, from the first turns of one episode: {games}"] if games else []
+
+
+def _describe_assumptions(plan: Sequence[Line]) -> str:
+    rehearsed = any(line.job.rehearsal for line in plan)
+    return assumptions(rehearsed, measured=any(line.job.prompts for line in plan))
 
 
 def _sum_by_family(cells: Sequence[Line]) -> list[str]:
@@ -241,6 +290,7 @@ def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
             "hours": line.estimate.hours,
             "measured": line.estimate.measured,
             "usd": round(line.usd(gpu_price), 6),
+            "unpriced": list(line.unpriced),
             "source": line.job.source or None,
             "fits": line.job.fits,
             **_roles(line),
@@ -253,12 +303,11 @@ def as_data(found: Sequence[Line], gpu_price: float) -> dict[str, Any]:
         for line in found
     ]
     left = _sum_unfinished(found, gpu_price)
-    rehearsed = any(line.job.rehearsal for line in found)
-    return {"cells": cells, "left": left, "assumptions": assumptions(rehearsed)}
+    return {"cells": cells, "left": left, "assumptions": _describe_assumptions(found)}
 
 
 def _sum_unfinished(plan: Sequence[Line], gpu_price: float) -> Mapping[str, Any]:
-    left = [line for line in plan if line.job.state != "done"]
+    left = [line for line in plan if line.job.state != "done" and not line.is_refused]
     guesses = [line.estimate for line in left]
     booked = [(booking, line.job) for line in left for booking in line.bookings]
     trainings = [(booking, disk_use(job)) for booking, job in booked if booking.trains]
@@ -284,6 +333,7 @@ def _sum_unfinished(plan: Sequence[Line], gpu_price: float) -> Mapping[str, Any]
         "core_hours": sum(on_cores) + sum(builds.values()),
         "models_to_build": builds,
         "usd": sum(line.usd(gpu_price) for line in left),
+        "unpriced": sorted({model for line in left for model in line.unpriced}),
     }
 
 

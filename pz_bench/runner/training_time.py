@@ -59,7 +59,12 @@ class TrainingTime(NamedTuple):
 
 
 def estimate_training(
-    parameters: float, settings: TrainSettings, need: Need, reads: float, writes: float
+    parameters: float,
+    settings: TrainSettings,
+    need: Need,
+    reads: float,
+    writes: float,
+    learns: float = 0.0,
 ) -> TrainingTime:
     """Return the time of all steps of a training.
 
@@ -69,9 +74,12 @@ def estimate_training(
         need: its learner ranks and engines.
         reads: tokens of observations in all its episodes.
         writes: tokens of replies in all its episodes.
+        learns: tokens of all training rows, where each turn is a row; 0 where an episode is one.
     """
     episodes = settings.steps * settings.groups_per_step * settings.group_size
-    forward = _forward_flops(parameters, (reads + writes) / episodes)
+    rows = episodes * settings.max_turns if learns else episodes
+    learns = learns or reads + writes
+    forward = _forward_flops(parameters, learns / rows)
     samplers, ranks = max(need.engines, 1), max(need.ranks, 1)
     weights = _WEIGHT_BYTES * parameters
     # Each turn waits for its longest reply.
@@ -80,7 +88,7 @@ def estimate_training(
     sampling += waiting * weights / MEMORY_BYTES_PER_SECOND
     if imitates(settings.algorithm) and not hasattr(algorithm_options(settings), "own_share"):
         sampling = 0.0  # only the expert plays
-    learning = forward * _count_passes(settings) * (reads + writes) / LEARN_FLOPS / ranks
+    learning = forward * _count_passes(settings) * learns / LEARN_FLOPS / ranks
     adapter = _adapter_parameters(parameters, adapter_rank(settings.lora_rank))
     if adapter or settings.weights == "files":
         one_move = (4 * adapter or weights) / FILE_BYTES_PER_SECOND

@@ -90,10 +90,8 @@ def has_weights(folder: Path) -> bool:
     indexes = list(folder.glob("*.index.json"))
     if not indexes:
         return any(any(folder.glob(name)) for name in ("*.safetensors", "*model*.bin"))
-    return any(
-        all((folder / name).is_file() for name in read_config(index).get("weight_map", {}).values())
-        for index in indexes
-    )
+    shards = (set(read_config(index).get("weight_map", {}).values()) for index in indexes)
+    return any(all((folder / name).is_file() for name in names) for names in shards)
 
 
 def is_run(folder: Path) -> bool:

@@ -24,7 +24,7 @@ from pz_agents.prompting.conversation import NATIVE, Template, find_template, wr
 from pz_agents.runtime._gpus import find_cards
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
 from pz_agents.training.configure.env_probe import Probe, probe_environment
-from pz_agents.training.configure.presets import names_recommended
+from pz_agents.training.configure.presets import names_recommended, preset_names
 from pz_agents.training.settings import TrainSettings
 
 SMALL_MODEL = 5e7
@@ -156,13 +156,16 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
 
 def _choose_template(settings: TrainSettings, *, restricts: bool) -> str | None:
     """Return the template of a chat model; None is `chat`."""
-    if restricts:  # such a reply has no thought, so a prompt that asks for one only costs tokens
-        return "brief"
     # Rows are imitated bare, and a user's reward may look for the think tags that `chat` asks for.
     has_format = settings.reward_function or (settings.datasets and imitates(settings.algorithm))
-    if names_recommended(settings.preset) and not has_format and suits_native(settings.model):
-        return NATIVE
-    return None
+    is_native = (
+        names_recommended(settings.preset) and not has_format and suits_native(settings.model)
+    )
+    # A restricted reply has no thought, so a prompt that asks for one only costs tokens. But `grid`
+    # compares the model with itself as a prior, so both need the same template.
+    if restricts and not (is_native and "grid" in preset_names(settings.preset or "")):
+        return "brief"
+    return NATIVE if is_native else None
 
 
 def suits_native(model: str) -> bool:

@@ -257,7 +257,8 @@ def _fit_policy(
 
 def _is_short_run(given: Mapping[str, Any]) -> bool:
     """Return whether RL has few steps, and nothing says which weights learn or how fast."""
-    is_decided = not given.keys().isdisjoint({"learning_rate", "trained_layers"})
+    named = given.keys() - set(given.get("auto_chosen", ()))  # a cell has the rules' choices too
+    is_decided = bool(named & {"learning_rate", "trained_layers"})
     is_short = int(given.get("steps", _SHORT_RUN)) < _SHORT_RUN
     return is_short and not is_decided and not imitates(str(given.get("algorithm", "grpo")))
 
