@@ -32,8 +32,13 @@ _TILE = _SIDE * _SIDE
 _STEP = 2 * _TILE
 _LINE = 64  # bytes of a cache line, and of a tile's row
 _LOW_BYTES = 0x00FF00FF
-_CACHED_PAIRS = 2**18
-"""Pairs of rows that stay in the second-level cache while all panels pass."""
+_BLOCK_ROWS, _BLOCK_PAIRS = 256, 1024
+"""The block of the rows that stays in the second-level cache while all panels pass."""
+
+_STREAMED = 2**20
+"""From so many outputs on, they bypass the cache, where they would evict the rows."""
+
+_ZEROS = np.zeros(_SIDE, np.int32)
 
 _CONFIGURATION = np.array([1] + [0] * 15 + [64, 0] * 8 + [0] * 16 + [16] * 8 + [0] * 8, np.uint8)
 """Palette 1, and eight tiles with 16 rows of 64 bytes."""
@@ -62,17 +67,17 @@ def _assembly(code: str) -> Any:
 
 
 _configure = _assembly("ldtilecfg ($0)")
-_release = _assembly("tilerelease")
+_release = _assembly("tilerelease; sfence")
 _prefetch = _assembly("prefetcht1 ($0)")
 _clear_sums = _assembly("tilezero %tmm0; tilezero %tmm1; tilezero %tmm2; tilezero %tmm3")
 # Operands: the rows' tiles, the panel's tiles, and the bytes of a tile's row.
 _add_step = _assembly("""
-    tileloaddt1 ($0,$2), %tmm4
+    tileloadd ($0,$2), %tmm4
     tileloadd ($1,$2), %tmm6
     tdpbssd %tmm6, %tmm4, %tmm0
     tileloadd 1024($1,$2), %tmm7
     tdpbsud %tmm7, %tmm4, %tmm1
-    tileloaddt1 1024($0,$2), %tmm5
+    tileloadd 1024($0,$2), %tmm5
     tdpbusd %tmm6, %tmm5, %tmm2
     tdpbuud %tmm7, %tmm5, %tmm3
 """)
@@ -82,19 +87,25 @@ _store_sums = _assembly("""
     tilestored %tmm2, 2048($0,$1)
     tilestored %tmm3, 3072($0,$1)
 """)
-# Operands: a row of the sums, its scale, the panel's scales, its bias, and the output.
-_write_row = _assembly("""
+# Operands: a row of the four sums, the sum of earlier blocks, and the output.
+_add_row = _assembly("""
     vpslld $$8, ($0), %zmm0
     vpaddd 1024($0), %zmm0, %zmm0
     vpaddd 2048($0), %zmm0, %zmm0
     vpslld $$8, %zmm0, %zmm0
     vpaddd 3072($0), %zmm0, %zmm0
-    vcvtdq2ps %zmm0, %zmm0
+    vpaddd ($1), %zmm0, %zmm0
+    vmovups %zmm0, ($2)
+""")
+# Operands: a row of integers, its scale, the panel's scales, its bias, and the output.
+_SCALE = """
+    vcvtdq2ps ($0), %zmm0
     vmulps ($1){1to16}, %zmm0, %zmm0
     vmulps ($2), %zmm0, %zmm0
     vaddps ($3), %zmm0, %zmm0
-    vmovups %zmm0, ($4)
-""")
+"""
+_write_row = _assembly(_SCALE + "vmovups %zmm0, ($4)")
+_stream_row = _assembly(_SCALE + "vmovntps %zmm0, ($4)")
 
 
 @numba.njit(inline="always")  # type: ignore[untyped-decorator]
@@ -103,12 +114,17 @@ def _at(array: Any, offset: int) -> np.int64:
 
 
 @compile_kernel()
-def empty_tiles(panels: int, pairs: int) -> Pairs:
-    """Return room for the tiles of so many panels; it begins at a cache line."""
-    size = -(-pairs // (2 * _SIDE)) * _STEP
-    room = np.empty(panels * size + _SIDE, np.int32)
+def _empty(height: int, width: int) -> Pairs:
+    """Return a matrix that begins at a cache line."""
+    room = np.empty(height * width + _SIDE, np.int32)
     start = -_at(room, 0) // 4 % _SIDE
-    return room[start : start + panels * size].reshape(panels, size)
+    return room[start : start + height * width].reshape(height, width)
+
+
+@compile_kernel()
+def empty_tiles(panels: int, pairs: int) -> Pairs:
+    """Return room for the tiles of so many panels."""
+    return _empty(panels, -(-pairs // (2 * _SIDE)) * _STEP)
 
 
 @compile_kernel()
@@ -136,36 +152,55 @@ def multiply(
     rows: Pairs, row_scales: Singles, tiles: Pairs, scales: Singles, bias: Singles
 ) -> Singles:
     """Return [M, 16 N] for rows [M, pairs] and the tiles of N panels."""
-    count, size, outputs = len(rows), tiles.shape[1], len(scales)
-    groups = max(min(_CACHED_PAIRS // max(size, 1), -(-count // _SIDE)), 1)  # of 16 rows
-    left, sums = empty_tiles(groups, rows.shape[1]), empty_tiles(2, 1)
-    lines = -(-2 * _SIDE // groups)  # that each step prefetches, so that the next panel is ready
-    out = np.empty((count, outputs), np.float32)
+    out = _empty(len(rows), len(scales))
     _configure((_at(_CONFIGURATION, 0),))
-    for block in range(0, count, groups * _SIDE):
-        end = min(block + groups * _SIDE, count)
-        for row in range(end - block):
-            _split_bytes(rows[block + row], _SIDE, left[row // _SIDE, row % _SIDE * _SIDE :])
-        for panel in range(len(tiles)):
-            column, right = panel * _SIDE, _at(tiles, panel * size)
-            factors = _at(scales, column), _at(bias, column)
-            ahead = right + 4 * size
-            for first in range(block, end, _SIDE):
-                last, start = min(first + _SIDE, end), _at(left, (first - block) // _SIDE * size)
-                for row in range(first, last):
-                    _prefetch((_at(out, row * outputs + column + _SIDE - 1),))
-                _clear_sums(())
-                for offset in range(0, 4 * size, 4 * _STEP):
-                    _add_step((start + offset, right + offset, _LINE))
-                    for _ in range(lines):
-                        _prefetch((ahead,))
-                        ahead += _LINE
-                _store_sums((_at(sums, 0), _LINE))
-                for row in range(first, last):
-                    source, target = (
-                        _at(sums, (row - first) * _SIDE),
-                        _at(out, row * outputs + column),
-                    )
-                    _write_row((source, _at(row_scales, row), factors[0], factors[1], target))
+    for first in range(0, len(rows), _BLOCK_ROWS):
+        last = first + _BLOCK_ROWS
+        factors = row_scales[first:last], scales, bias
+        for start in range(0, max(rows.shape[1], 1), _BLOCK_PAIRS):
+            _add_block(rows[first:last], start, tiles, factors, out[first:last])
     _release(())
-    return out
+    return out.view(np.float32)
+
+
+@compile_kernel()
+def _add_block(
+    rows: Pairs, start: int, tiles: Pairs, factors: tuple[Singles, Singles, Singles], out: Pairs
+) -> None:
+    """Add the products of the pairs from ``start`` on to ``out``; the last block scales them."""
+    (count, outputs), (row_scales, scales, bias) = out.shape, factors
+    end = min(start + _BLOCK_PAIRS, rows.shape[1])
+    left, sums = empty_tiles(-(-count // _SIDE), end - start), _empty(4, _TILE)
+    for row in range(count):
+        _split_bytes(rows[row][start:end], _SIDE, left[row // _SIDE, row % _SIDE * _SIDE :])
+    size, streams = left.shape[1], out.size >= _STREAMED and rows.shape[1] <= _BLOCK_PAIRS
+    lines = -(-2 * _SIDE // len(left))  # that each step prefetches of the next panel
+    for panel in range(len(tiles)):
+        column, right = panel * _SIDE, _at(tiles, panel * tiles.shape[1] + start * _SIDE)
+        scale, shift = _at(scales, column), _at(bias, column)
+        ahead = right + 4 * tiles.shape[1]
+        for first in range(0, count, _SIDE):
+            last = min(first + _SIDE, count)
+            if not streams:
+                for row in range(first, last):
+                    _prefetch((_at(out, row * outputs + column),))
+            _clear_sums(())
+            for offset in range(0, size, _STEP):
+                _add_step((_at(left, first // _SIDE * size + offset), right + 4 * offset, _LINE))
+                for _ in range(lines):
+                    _prefetch((ahead,))
+                    ahead += _LINE
+            _store_sums((_at(sums, 0), _LINE))
+            for row in range(first, last):
+                target = _at(out, row * outputs + column)
+                source = _at(sums, (row - first) * _SIDE)
+                earlier = target if start else _at(_ZEROS, 0)
+                if end < rows.shape[1]:
+                    _add_row((source, earlier, target))
+                    continue
+                _add_row((source, earlier, source))
+                operands = source, _at(row_scales, row), scale, shift, target
+                if streams:
+                    _stream_row(operands)
+                else:
+                    _write_row(operands)

@@ -9,7 +9,7 @@ from pz_agents.cpu.integer_products import LinearWithGradient
 
 @pytest.mark.skipif(not amx.is_available(), reason="this CPU has no AMX")
 @pytest.mark.parametrize(
-    ("count", "inputs", "outputs"), [(1, 1, 1), (17, 77, 275), (64, 576, 128), (70, 8195, 20)]
+    ("count", "inputs", "outputs"), [(1, 1, 1), (17, 77, 275), (64, 576, 128), (270, 4195, 20)]
 )
 def test_products_and_gradients_are_equal(count, inputs, outputs, monkeypatch):
     torch.manual_seed(0)
