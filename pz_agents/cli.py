@@ -224,12 +224,14 @@ def train(
     from pz_agents.commands.train_start import check_memory, choose_run
     from pz_agents.llm_rl.default_engine import add_default_engine
     from pz_agents.training.configure.remarks import explain_settings
+    from pz_envs._file_journal import record_files
     from pz_envs.errors import ConfigError
 
     if context.args:
         options = [option for parameter in context.command.params for option in parameter.opts]
         raise ConfigError(explain_unknown_word(context.args[0], algorithm, options))
     report = functools.partial(say, err=True)
+    context.with_resource(record_files())  # making the settings imports the user's code
     chosen, folder, resume = context.with_resource(choose_run(context.params, report))
     if mode is Mode.both:
         chosen = add_default_engine(chosen)

@@ -17,6 +17,7 @@ from pz_agents.llm_rl.modes import train_both
 from pz_agents.training.configure.loading import name_objects
 from pz_agents.training.steps import OnProgress
 from pz_agents.training.verdict import PolicyPath
+from pz_envs._file_journal import record_files
 
 _Path = str | os.PathLike[str]
 _Code = str | Callable[..., Any]
@@ -24,6 +25,7 @@ _Code = str | Callable[..., Any]
 _logger = logging.getLogger(__name__)
 
 
+@record_files()
 def train(
     *,
     algorithm: str | Algorithm | None = None,

@@ -28,6 +28,9 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
 
+JOURNAL_VARIABLE = "PZ_FILE_JOURNAL"
+"""Set while a process records the files that it reads; its children then do so too."""
+
 _FRAME = struct.Struct("<II")
 _BLOB = "$bytes"
 _MARK = b'{"$bytes":'
@@ -190,6 +193,8 @@ def main(descriptor: str, parent: str, scratch: str, function: str) -> None:
         sys.path[:] = start["path"]
         if start["light"]:
             _leave_out_registration()
+        elif JOURNAL_VARIABLE in os.environ:
+            resolve_name("pz_envs._file_journal:join_journal")()
         if start["memory_mb"]:
             from pz_envs.platforms import limit_memory
 

@@ -1,7 +1,8 @@
 """Time 50 cells of `random` with this checkout and with another, and compare their episodes.
 
 It times the whole command `pz-bench run` with one process at a time, and the cells alone: that is
-the same less the time of `pz-bench report`, which writes the tables.
+the same less the time of `pz-bench report`, which writes the tables. With `--own`, an agent in
+a file plays: each cell then has a process of its own, and records the files that it reads.
 
     git worktree add ../pz-0.6.0 94474ac
     python benchmarks/speed/small_cells.py ../pz-0.6.0
@@ -20,6 +21,11 @@ from pz_bench import store
 
 GAMES = ("NumberLine", "Countdown", "Sokoban", "FrozenLake", "Vault")
 SEEDS = 10
+PROJECT = {
+    "mine.py": "from words import WORD\n\ndef mine(observation, info):\n    return WORD\n",
+    "words.py": "WORD = open('word.txt').read()\n",
+    "word.txt": "up",
+}
 
 
 def time_command(checkout: Path, folder: str, words: str) -> tuple[float, float]:
@@ -32,11 +38,13 @@ def time_command(checkout: Path, folder: str, words: str) -> tuple[float, float]
     return clock, user + system
 
 
-def measure(checkout: Path) -> tuple[dict[str, float], dict[str, list[object]]]:
+def measure(checkout: Path, agent: str) -> tuple[dict[str, float], dict[str, list[object]]]:
     """Return a checkout's seconds by name, and each cell's turns."""
     games = ",".join(f"pz/{game}-v0" for game in GAMES)
-    words = f"run -a random -e {games} -n 5 -j 1 --seeds {','.join(map(str, range(SEEDS)))}"
+    words = f"run -a {agent} -e {games} -n 5 -j 1 --seeds {','.join(map(str, range(SEEDS)))}"
     with tempfile.TemporaryDirectory() as folder:
+        for name, text in PROJECT.items():
+            Path(folder, name).write_text(text, "utf-8")
         whole, tables = (time_command(checkout, folder, text) for text in (words, "report"))
         cells = store.load(Path(folder, "runs"))
     seconds = {}
@@ -49,8 +57,11 @@ def main() -> None:
     """Print both checkouts' times and their ratios."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("other", type=Path, help="a checkout of another release")
-    before, old = measure(parser.parse_args().other)
-    now, new = measure(Path(__file__).parents[2])
+    parser.add_argument("--own", action="store_true", help="play with an agent in a file")
+    options = parser.parse_args()
+    agent = "./mine.py" if options.own else "random"
+    before, old = measure(options.other, agent)
+    now, new = measure(Path(__file__).parents[2], agent)
     for name, seconds in now.items():
         ratio = seconds / before[name]
         print(f"{name}: {before[name]:.1f} s there, {seconds:.1f} s here, ratio {ratio:.2f}")

@@ -24,6 +24,8 @@ from multiprocessing import Pipe
 from pathlib import Path
 from typing import Any, NoReturn
 
+from pz_envs._file_journal import stop_journal
+
 _LASTING = (
     *("os.remove", "os.rename", "os.rmdir", "os.truncate", "os.link", "os.symlink", "os.chmod"),
     *("os.utime", "os.system", "os.fork", "os.exec", "os.spawn", "os.posix_spawn", "os.kill"),
@@ -82,6 +84,7 @@ def _has_writable_mapping() -> bool:
 
 
 def _isolate(result_descriptor: int) -> None:
+    stop_journal()
     gc.freeze()  # the parent's garbage has finalizers that delete files
     if torch := sys.modules.get("torch"):
         torch.set_num_threads(1)  # OpenMP would wait for the parent's threads

@@ -81,6 +81,17 @@ def source_files(place: str) -> list[Path]:
     return _users_files(*_files(place))
 
 
+def entry_file(place: str) -> Path | None:
+    """Return the file of ``path/file.py`` or of ``package.module``; None if there is none."""
+    path = Path(place).expanduser().resolve() if place.endswith(".py") else _module_file(place)
+    return path if path is not None and path.is_file() else None
+
+
+def imports_beside(file: Path) -> Iterator[Path]:
+    """Yield the files in the folder of ``file``, or below it, that its imports name."""
+    return _imported(file, file.parent)
+
+
 def file_names(values: Iterable[object]) -> list[str]:
     """Return the texts among ``values`` that look like the name of a file."""
     return [text for text in values if isinstance(text, str) and _FILE_NAME.fullmatch(text)]
@@ -96,12 +107,10 @@ def find_mentions(source: bytes, file_name: str) -> Mentions:
 
 def _files(place: str) -> tuple[Path, list[Path]]:
     """Return the folder that the code's names begin in, and its files in order."""
-    in_file = place.endswith(".py")
-    path = Path(place).expanduser().resolve() if in_file else _module_file(place)
-    if path is None or not path.is_file():
+    if (path := entry_file(place)) is None:
         return Path(), []
     root, files = path.parent, [path]
-    if not in_file:
+    if not place.endswith(".py"):
         top, *inner = place.split(".")
         root = path.parents[len(inner) + (path.name == "__init__.py")]
         if (root / top).is_dir() and not is_pz_module(top):

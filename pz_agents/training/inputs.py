@@ -2,7 +2,8 @@
 
 ``inputs.json`` in a checkpoint maps a setting's name to the hash of what the setting names. When a
 run goes on, every input that has changed is named in a warning. The run is not refused: correcting
-a reward function that raised is the usual way to go on.
+a reward function that raised is the usual way to go on. Under ``files`` it has the other files that
+the user's code has imported or read, and not written.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import contextlib
 import importlib.util
 import os
 import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -19,8 +21,10 @@ from pz_agents._user_code import is_library_file, is_pz_module
 from pz_agents.models import is_named, model_identity
 from pz_agents.sdk._external import command_prefix, command_words
 from pz_agents.sdk.command_files import reached_paths
-from pz_agents.sdk.sources import named_paths, source_hash
+from pz_agents.sdk.live_modules import is_users
+from pz_agents.sdk.sources import named_paths, source_files, source_hash
 from pz_agents.training._run_files import read_json, write_json
+from pz_envs._file_journal import hash_if_present, is_below, list_accesses
 from pz_envs.datasets import hash_content
 from pz_envs.errors import PzError
 
@@ -47,6 +51,10 @@ class Inputs:
 
     def __init__(self, settings: Any) -> None:
         self._inputs = hash_texts(_texts(settings))
+        places = [place for _, text in _texts(settings) if (place := _find_users_code(text))]
+        self._sources = {str(file) for place in places for file in source_files(place)}
+        # A script may have imported them before the run began.
+        self._modules = {file: hash_if_present(file) for file in _list_modules()} if places else {}
 
     def write(self, checkpoint: Path) -> None:
         """Write the hashes into a checkpoint's folder.
@@ -58,16 +66,36 @@ class Inputs:
             for key, item in self._inputs.items()
             if item.named_file is None or _hash_path(item.named_file) == item.digest
         }
-        write_json(checkpoint / INPUTS, {"hashes": hashes}, indent=1, sort_keys=True)
+        values = {"hashes": hashes}
+        if files := self._list_files(checkpoint):
+            values["files"] = files
+        write_json(checkpoint / INPUTS, values, indent=1, sort_keys=True)
+
+    def _list_files(self, checkpoint: Path) -> dict[str, str]:
+        """Return the hashes of the files that were read, beyond those that the settings name."""
+        accesses = list_accesses()
+        read = self._modules | {a.path: a.digest for a in reversed(accesses) if a.kind == "read"}
+        skipped = self._sources | {access.path for access in accesses if access.kind == "write"}
+        skipped |= {os.path.abspath(i.named_file or i.name) for i in self._inputs.values()}
+        run = os.path.abspath(checkpoint.parent.parent)
+        outputs = os.path.abspath(checkpoint.parent) if is_below(os.getcwd(), run) else run
+        return {
+            os.path.relpath(path) if is_below(path, os.getcwd()) else path: digest
+            for path, digest in read.items()
+            if digest and path not in skipped and not is_below(path, outputs)
+        }
 
     def describe_changes(self, checkpoint: Path) -> str:
         """Return which inputs differ from those of ``checkpoint``; empty if none does."""
         before = read_input_hashes(checkpoint)
-        return ", ".join(
+        changes = [
             f"{item.name} (`{key.partition(' ')[0]}`)"
             for key, item in self._inputs.items()
             if before.get(key, item.digest) != item.digest
-        )
+        ]
+        files = read_file_hashes(checkpoint)
+        changes += [name for name in files if hash_if_present(name) not in ("", files[name])]
+        return ", ".join(changes)
 
 
 def hash_texts(texts: Iterable[tuple[str, str]]) -> dict[str, _Input]:
@@ -82,6 +110,12 @@ def hash_texts(texts: Iterable[tuple[str, str]]) -> dict[str, _Input]:
 def list_file_texts(settings: Any) -> list[tuple[str, str]]:
     """Return each setting that may name code or data, with its text; models are left out."""
     return [(setting, text) for setting, text in _texts(settings) if not _names_model(setting)]
+
+
+def read_file_hashes(checkpoint: Path) -> dict[str, str]:
+    """Return the hashes of the other files that a run's code read, by path; none before 0.8.0."""
+    path = checkpoint / INPUTS
+    return dict(read_json(path).get("files", {})) if path.is_file() else {}
 
 
 def read_input_hashes(checkpoint: Path) -> dict[str, str]:
@@ -201,6 +235,18 @@ def _names_path(setting: str, text: str) -> bool:
     return setting.endswith(".path") or (
         "env_kwargs." in setting and bool(re.search(r"[./]", text) and re.search(r"\w", text))
     )
+
+
+def _find_users_code(text: str) -> str | None:
+    code = _CODE.fullmatch(text)
+    return _find_code(code[1]) if code else text if text.endswith(".py") else None
+
+
+def _list_modules() -> list[str]:
+    """Return the files of the user's modules that this process has imported, but for its script."""
+    script = sys.modules["__main__"]
+    modules = (item for item in list(sys.modules.values()) if item is not script and is_users(item))
+    return [os.path.abspath(str(module.__file__)) for module in modules]
 
 
 def _find_code(place: str) -> str | None:

@@ -61,6 +61,7 @@ from pz_agents.training.steps import Steps
 from pz_agents.training.trainer import Trainer
 from pz_agents.training.verdict import PolicyPath
 from pz_agents.training.verdict.judge import is_verdict_due
+from pz_envs._file_journal import record_files
 from pz_envs.errors import InfraError, PzError
 from pz_envs.files import take_lock
 
@@ -123,7 +124,7 @@ def train_with(
     With ``plays_ahead``, settings that allow stale episodes get a worker even if they name none.
     """
     checkpoint.check_formats(folder)
-    with meter_run(folder):
+    with meter_run(folder), record_files():
         return _train_metered(settings, folder, resume, on_progress, parts, plays_ahead)
 
 

@@ -18,20 +18,22 @@ an environment that does not come with pz, its code counts as well.
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pz_agents._user_code import is_pz_module
+from pz_agents._user_code import is_library_file, is_pz_module
 from pz_agents.algorithms import ALGORITHMS, TRAINERS
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import change_folder, is_hub_id, is_named, model_identity
 from pz_agents.sdk.loading import agent_names
-from pz_agents.sdk.sources import named_paths, source_hash
+from pz_agents.sdk.sources import entry_file, named_paths, source_hash
 from pz_bench.cell.outputs import note_output, note_path
 from pz_envs._records.splits import SPLIT_RULE
 from pz_envs.catalog import find, find_family
@@ -41,6 +43,9 @@ from pz_envs.families import EnvRow, Kwargs
 
 PZ_CODE = "pz"
 """Stands for the hash of an agent's code where that is pz's own, which is in no id."""
+
+ENTRY_FILES_ONLY = ContextVar("entry_files_only", default=False)
+"""While it is set, the hash of a user's code leaves out what that imports and names."""
 
 _MODEL = re.compile(r"(vllm|supervised|openai|recipe):.+|tiny")
 _CODE = re.compile(r"(.+\.py|[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)*):([A-Za-z_][\w.]*)")
@@ -92,7 +97,7 @@ def content(text: str, player: str = "") -> str:
     if _MODEL.fullmatch(text) or is_hub_id(text):
         return f"{change_folder(text, lambda folder: '')} {model_identity(text)}"
     code = _CODE.fullmatch(text)
-    source = source_hash(code[1], partial(is_written, player)) if code else None
+    source = _hash_code(code[1], player) if code else None
     return f"{source}:{code[2]}" if code and source else text
 
 
@@ -105,7 +110,7 @@ def hash_source(source: str, player: str | None, user: str) -> str:
     Raises:
         ConfigError: there is no such file or module.
     """
-    digest = source_hash(source, None if player is None else partial(is_written, player))
+    digest = _hash_code(source, player)
     if digest is None:
         kind = "file" if source.endswith(".py") else "module"
         raise ConfigError(
@@ -114,10 +119,23 @@ def hash_source(source: str, player: str | None, user: str) -> str:
     return digest
 
 
+def _hash_code(place: str, player: str | None) -> str | None:
+    file = entry_file(place) if ENTRY_FILES_ONLY.get() else None
+    if file is not None and not (is_library_file(str(file)) or is_pz_module(place)):
+        name = file.name if place.endswith(".py") else place
+        return hashlib.sha256(f"{name} {hash_content(file)}\n".encode()).hexdigest()
+    return source_hash(place, None if player is None else partial(is_written, player))
+
+
+def code_place(text: str) -> str:
+    """Return the file or the module in ``path/file.py:Name`` or ``module:Name``; else empty."""
+    code = _CODE.fullmatch(text)
+    return code[1] if code and not _MODEL.fullmatch(text) else ""
+
+
 def named_in_code(text: str) -> list[str]:
     """Return the paths in the code that ``text`` names; see ``named_paths``."""
-    code = _CODE.fullmatch(text)
-    return named_paths(code[1]) if code else []
+    return named_paths(place) if (place := code_place(text)) else []
 
 
 def is_pz_code(name: str) -> bool:

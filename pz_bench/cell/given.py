@@ -30,6 +30,9 @@ from pz_envs.errors import ConfigError
 PARENTS = ("sft", "trained_on")
 """The keys of an identity's ``spec`` that hold the id of a cell whose weights are used."""
 
+REVISION = "revision"
+"""The part of an identity that tells apart cells which differ only in the files that they read."""
+
 DEBUG_MODE = "debug_mode"
 """A key of ``given``: the environment variable of this name chose the training's preset."""
 
@@ -88,7 +91,7 @@ def list_inputs(spec: Spec, parts: Identity) -> dict[str, Any]:
     for key, text in flatten_settings(parts):
         if key.startswith("spec."):
             inputs[key] = " ".join(_HASH.findall(text))
-        elif not key.startswith(("versions.", "corrections")):
+        elif not key.startswith(("versions.", "corrections", REVISION)):
             inputs[key] = json.loads(text)
     return {key: value for key, value in inputs.items() if value}
 

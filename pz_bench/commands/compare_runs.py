@@ -23,7 +23,7 @@ from pz_agents.policy_records.trained_tasks import read_trained
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_versioned_json
 from pz_agents.training.configure.origins import ABSENT, DEFAULT, Origin, SettingPath, find_origin
-from pz_agents.training.inputs import read_input_hashes
+from pz_agents.training.inputs import read_file_hashes, read_input_hashes
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import StoredRun, compare_values, read_stored_run
 from pz_agents.training.verdict import VERDICT, Comparison, build_verdict
@@ -76,7 +76,10 @@ class Difference(NamedTuple):
 
 
 class ChangedInput(NamedTuple):
-    """A file that both runs name in one ``setting``, and whose content differs."""
+    """A file that both runs name in one ``setting``, and whose content differs.
+
+    The setting is empty for a file that the code of both runs has read.
+    """
 
     setting: str
     name: str
@@ -133,7 +136,7 @@ def compare_runs(left: Path, right: Path) -> ComparedRuns:
 
 def _list_changed_inputs(*runs: Run) -> Iterator[ChangedInput]:
     """Yield the inputs that differ between two runs' last checkpoints, under equal settings."""
-    saved = (checkpoint.steps_in(run.folder / "checkpoints") for run in runs)
+    saved = [checkpoint.steps_in(run.folder / "checkpoints") for run in runs]
     first, second = (read_input_hashes(steps[0]) if steps else {} for steps in saved)
     for key, digest in first.items():
         if second.get(key, digest) != digest:
@@ -141,6 +144,10 @@ def _list_changed_inputs(*runs: Run) -> Iterator[ChangedInput]:
             left, right = (_read_setting(run, setting) for run in runs)
             if left == right:
                 yield ChangedInput(setting, file or str(left or setting))
+    first, second = (read_file_hashes(steps[0]) if steps else {} for steps in saved)
+    for file, digest in first.items():
+        if second.get(file, digest) != digest:
+            yield ChangedInput("", file)
 
 
 def _read_setting(run: Run, name: str) -> Any:
@@ -174,7 +181,8 @@ def render(compared: ComparedRuns, *, details: bool) -> Iterator[str | Table]:
     if hidden := len(compared.settings) - len(shown):
         yield f"{hidden} more settings exist in only one of the runs. To list them: --details\n"
     for item in compared.inputs:
-        yield printable(f"{item.name} (`{item.setting}`) changed between the runs.")
+        source = f"`{item.setting}`" if item.setting else "read by your code"
+        yield printable(f"{item.name} ({source}) changed between the runs.")
     for panel in compared.panels:
         yield from describe_panel(panel)
     for verdict, points in compared.verdicts:

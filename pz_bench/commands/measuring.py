@@ -17,6 +17,7 @@ from pz_bench.commands import api_notes, notes, status
 from pz_bench.commands.data_notes import list_missing_data
 from pz_bench.commands.options import GPU_PRICE, OUT
 from pz_bench.matrix import Matrix
+from pz_bench.matrix.changes import list_file_warnings
 from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
 from pz_bench.matrix.suites import update_suite
@@ -26,6 +27,7 @@ from pz_bench.runner.job import Job
 from pz_bench.runner.limits import find_left, gate
 from pz_bench.runner.node import Node, find_node, fit_jobs
 from pz_bench.runner.node_needs import check_nodes
+from pz_bench.store.file_record import close_abandoned_records
 from pz_bench.store.sharing import hold_suite
 from pz_envs._terminal import printable
 from pz_envs.platforms import count_cores
@@ -54,6 +56,7 @@ def measure_selection(
     matrix = selection.matrix
     store._refuse_newer_files(runs)
     restore_notes(runs)
+    close_abandoned_records(runs)
     selection.fetch_data()
     warn(list(fetch_prompts(matrix)))
     warn(notes.list_left_out(selection, has_fetched=True))
@@ -95,6 +98,7 @@ def measure_selection(
     for line in (summary, *api_notes.describe_spending(runs, counted, matrix)):
         console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
     warn(api_notes.list_warnings(runs, owed))
+    warn(list_file_warnings(runs, cells, owed))
     return cells
 
 

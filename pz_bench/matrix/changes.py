@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterable, Sequence
+import shlex
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from pz_agents.models.transport import drop_transport
 from pz_bench import store
-from pz_bench.cell import CellSpec, identity, short_model
+from pz_bench.cell import CellSpec, short_model
 from pz_bench.cell.changes import Effect, find_change, list_changes, task_set
 from pz_bench.cell.given import (
     PARENTS,
+    REVISION,
     join_differences,
     list_differences,
     list_inputs,
@@ -21,7 +23,15 @@ from pz_bench.cell.given import (
 from pz_bench.cell.ids import Identity
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner import Job, unavailable
-from pz_bench.runner.lookup import compare_with_today, examine, read_cells
+from pz_bench.runner.lookup import (
+    as_outlined,
+    compare_with_today,
+    examine,
+    pair_with_today,
+    read_cells,
+)
+from pz_bench.store.file_changes import FileChanges
+from pz_bench.store.file_record import FILES, read_record
 from pz_envs._version import VERSION
 from pz_envs.errors import PzError
 from pz_envs.families import short_name
@@ -52,9 +62,10 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
     for cell in read_cells(runs, skipped={job.id for job in jobs}):
         if cell.status == "done":
             finished.setdefault(table_key(cell.spec), []).append(cell)
+    files = FileChanges(runs)
     for job in pending:
         candidates = [
-            (bool(task_set(cell)), cell.id not in listed, _list_causes(cell, job.parts))
+            (bool(task_set(cell)), cell.id not in listed, _list_causes(runs, files, cell, job))
             for cell in finished.get(table_key(job.spec), ())
             if cell.id in listed or cell.spec.slot[-1] == job.spec.slot[-1]
         ]
@@ -63,15 +74,42 @@ def explain_changes(runs: Path, jobs: Sequence[Job], listed: Collection[str] = (
             job.changed = join_differences(changes)
 
 
-def _list_causes(cell: store.CellResult, parts: Identity) -> list[str]:
-    """Return why a stored cell is not the one with the identity ``parts``."""
+def _list_causes(runs: Path, files: FileChanges, cell: store.CellResult, job: Job) -> list[str]:
+    """Return why a stored cell is not the one of ``job``."""
     if tasks := task_set(cell):
         sentence = find_change(tasks).sentence
         return [f"the stored result was {sentence}; it stays in the table, marked"]
+    parts: Identity = {name: part for name, part in job.parts.items() if name != REVISION}
+    changed = []
+    if job.outline and (record := read_record(store.cell_folder(runs, cell.id))):
+        changed = list(map(str, files.find(record, job.spec)))
+        cell, parts = as_outlined(cell, record, job.spec, job.outline), job.outline
+        if changed:  # they say which of the agent's files it is
+            parts = {**parts, "agent": cell.identity.get("agent")}
     versions = {**parts["versions"], **list_libraries(cell.spec, cell.identity)}
     phrases = list_differences(cell.identity, {**parts, "versions": versions})
     kind = "algorithm's" if cell.spec.own_algorithm else "agent's"
-    return [phrase.replace("agent's", kind) for phrase in phrases]
+    phrases = [phrase.replace("agent's", kind) for phrase in phrases]
+    return list(dict.fromkeys([*changed, *phrases]))
+
+
+def list_file_warnings(runs: Path, jobs: Sequence[Job], measured: Sequence[Job]) -> Iterator[str]:
+    """Yield a line for finished cells without a record, and one for files edited during a run."""
+    done = [job for job in jobs if job.state == "done" and job.outline]
+    if old := [job for job in done if not (store.cell_folder(runs, job.id) / FILES).exists()]:
+        yield (
+            f"{len(old)} finished cells have no record of their files, as before 0.8.0. "
+            "pz notices changes only in the files that their source names. After any other change, "
+            f"repeat the command with --fresh {shlex.quote(old[0].spec.player)}"
+        )
+    files, changes = FileChanges(runs), set[str]()
+    for job in done if measured else ():
+        changes.update(map(str, files.find(read_record(store.cell_folder(runs, job.id)), job.spec)))
+    if changes:
+        yield (
+            f"some scores are already out of date: {join_differences(sorted(changes))}. The same "
+            "command measures those cells again"
+        )
 
 
 def mark_cells(
@@ -87,7 +125,7 @@ def mark_cells(
     """
     planned = {job.id: job for job in jobs}
     unselected = {spec.model_dump_json() for spec in others}
-    marked, parents = [], {}
+    marked, parents, files = [], {}, FileChanges(runs)
     for listed in cells:
         listed = replace(listed, superseded=False, findings=(), other_defaults="")
         if job := planned.get(listed.id):
@@ -99,7 +137,7 @@ def mark_cells(
             in_matrix = listed.spec.model_dump_json() in unselected
             if not task_set(cell) and (in_matrix or cell.release != VERSION):
                 parents[cell.id] = {cell.identity["spec"].get(key) for key in PARENTS}
-                listed = _mark(runs, listed, cell, in_matrix=in_matrix)
+                listed = _mark(runs, files, listed, cell, in_matrix=in_matrix)
         marked.append(listed)
     superseded = {listed.id for listed in marked if listed.superseded}
     while later := {key for key, ids in parents.items() if ids & superseded} - superseded:
@@ -108,12 +146,17 @@ def mark_cells(
 
 
 def _mark(
-    runs: Path, listed: store.SuiteCell, cell: store.CellResult, *, in_matrix: bool
+    runs: Path,
+    files: FileChanges,
+    listed: store.SuiteCell,
+    cell: store.CellResult,
+    *,
+    in_matrix: bool,
 ) -> store.SuiteCell:
     """Mark a finished cell that is not selected; it is superseded if it would be measured again.
 
-    Data files do not count, since cells may come from other machines. Neither do the agent and the
-    model of a cell that the matrix does not have.
+    Data files and missing files do not count, since cells may come from other machines. Neither do
+    the agent and the model of a cell that the matrix does not have.
     """
     cell = examine(store.cell_folder(runs, cell.id), cell, listed.spec)[0]
     is_wrong = bool(list_changes(cell, Effect.UNRANK))
@@ -121,7 +164,10 @@ def _mark(
     with contextlib.suppress(PzError):  # what it names is not on this machine
         if unavailable(listed.spec):
             return listed
-        parts = identity(listed.spec)
+        record = read_record(store.cell_folder(runs, cell.id))
+        if in_matrix and any(change.now for change in files.find(record, listed.spec)):
+            return replace(listed, superseded=True)
+        cell, parts = pair_with_today(cell, record, listed.spec)
         inputs = list_inputs(listed.spec, parts)
         counted = ("spec.", *(("agent", "model") if in_matrix else ()))
         keys = {key for key in (*inputs, *cell.inputs) if key.startswith(counted)}

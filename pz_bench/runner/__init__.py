@@ -47,7 +47,9 @@ from pz_bench.runner.planning import list_ancestors, read_seal
 from pz_bench.runner.planning import plan as plan
 from pz_bench.runner.planning import renew as renew
 from pz_bench.runner.planning import unavailable as unavailable
+from pz_bench.store.file_record import close_record, create_record
 from pz_bench.store.sharing import Ledger, claim_cell, hold_starts
+from pz_envs.errors import PzError
 from pz_envs.files import Locked
 from pz_envs.process import Child
 
@@ -335,7 +337,8 @@ class _Pool:
             with contextlib.suppress(KeyboardInterrupt):
                 child.process.wait(max(child.patience_ends - time.monotonic(), 0.0))
             child.process.kill()
-            child.claim.close()
+            with child.claim, contextlib.suppress(OSError, PzError):  # the next run closes it
+                close_record(child.folder)
         self.children.clear()
 
     def _keep_limits(self) -> None:
@@ -435,6 +438,7 @@ class _Pool:
         if job.fresh:
             job.misplayed, job.changes = "", ()
         store.create_cell(self.runs, job.spec, job.parts)
+        create_record(folder, job.outline)
         if job.fresh and api_models(job.spec):
             mark_fresh(folder, self.started)
         job.fresh, job.stale, job.old_lists, job.outdated = False, False, False, ""
@@ -456,6 +460,8 @@ class _Pool:
         self.children.remove(child)
         with child.claim:
             child.process.kill()
+            if code != LOCKED:
+                close_record(child.folder)
             child.job.trains = child.job.spec.trains and not store.has_trained(child.folder)
             child.job.losses += code == _LOST
             if child.job.losses >= _MAX_LOSSES and not child.ended_for:

@@ -35,11 +35,12 @@ from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json
 from pz_agents.training.metrics import read_metrics
 from pz_bench import store
-from pz_bench.cell import CellSpec, identity, training_settings
+from pz_bench.cell import CellSpec, training_settings
 from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.contents import named_in_code, note_writes, texts_in
 from pz_bench.cell.data import normalize_inputs
-from pz_bench.cell.given import PARENTS, list_inputs
+from pz_bench.cell.given import PARENTS, join_differences, list_inputs
+from pz_bench.cell.outline import list_code
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
 from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.runner.allowance import api_models
@@ -50,7 +51,7 @@ from pz_bench.runner.cell_notes import (
     store_findings,
     storing_play,
 )
-from pz_bench.runner.lookup import compare_with_today, examine
+from pz_bench.runner.lookup import compare_with_today, examine, pair_with_today
 from pz_bench.runner.metering import meter_cell, meter_training, renew_replies
 from pz_bench.runner.node import CUDA, is_spread, model_of
 from pz_bench.runner.observed_play import watch_sampling
@@ -60,6 +61,8 @@ from pz_bench.runner.play_settings import (
     env_kwargs_of,
 )
 from pz_bench.runner.protocol_env import make_cell_env
+from pz_bench.store.file_changes import FileChanges
+from pz_bench.store.file_record import read_record, start_recording
 from pz_bench.store.progress import clear_progress
 from pz_bench.store.sharing import claim_cell
 from pz_envs.errors import ConfigError, DataError, PzError
@@ -127,13 +130,14 @@ def measure(folder: Path) -> int:
             renew_replies(folder),
         ):
             try:
-                remarks = _check_unchanged(cell)
-                began += _build_model(spec, progress)
-                _carry_changes(folder)
-                store.begin_cell(folder)
+                start_recording(folder, spec)
                 code = texts_in([spec.algorithm, spec.env, dict(spec.train)])
                 named = (path for text in code for path in named_in_code(text))
                 note_writes(spec.player, [*texts_in(dict(spec.agent_kwargs)), *named], folder)
+                remarks = _check_unchanged(folder, cell)
+                began += _build_model(spec, progress)
+                _carry_changes(folder)
+                store.begin_cell(folder)
                 trains = spec.trains and not store.has_trained(folder)
                 if trains:
                     _train(spec, folder, progress)
@@ -169,25 +173,41 @@ def measure(folder: Path) -> int:
             clear_progress(folder)
 
 
-def _check_unchanged(cell: store.CellResult) -> list[str]:
+def _check_unchanged(folder: Path, cell: store.CellResult) -> list[str]:
     """Return a warning if the cell goes on with other libraries than it began with.
 
     Raises:
         ConfigError: its inputs, or before its first start its settings, have changed.
     """
-    parts = identity(cell.spec)
+    record = read_record(folder, with_journal=False)
+    files = FileChanges(folder.parent).find(record, cell.spec)
+    cell, parts = pair_with_today(cell, record, cell.spec)
+    if record:  # a cell beside this one may be writing a database that an argument names
+        arguments = {"agent_kwargs": cell.identity["spec"]["agent_kwargs"]}
+        parts = {**parts, "spec": parts["spec"] | arguments}
     found, inputs = compare_with_today(cell, parts), list_inputs(cell.spec, parts)
     inputs, stored = (normalize_inputs(cell.spec, hashes) for hashes in (inputs, cell.inputs))
     # A cell beside this one may be writing the program's log.
     keys = {*inputs, *stored} - {PROGRAM_FILES, *(f"spec.{name}" for name in PARENTS)}
-    changed = {key.partition(".")[0] for key in keys if inputs.get(key) != stored.get(key)}
-    changed |= {"spec"} if found.other_defaults and not cell.code else set()
-    if changed:
+    changed = sorted(key for key in keys if inputs.get(key) != stored.get(key))
+    causes = [*map(str, files), *(_describe_input(cell.spec, key) for key in changed)]
+    if found.other_defaults and not (cell.code or causes):
+        causes = [found.other_defaults]
+    if changes := join_differences(list(dict.fromkeys(causes))):
         raise ConfigError(
-            f"{', '.join(sorted(changed))} of this cell changed since it was planned; run the same "
-            "command again, which measures it as a new cell"
+            f"this cell changed since it was planned: {changes}; run the same command again, "
+            "which measures it as a new cell"
         )
     return [f"it went on with other libraries: {text}" for text in [found.other_versions] if text]
+
+
+def _describe_input(spec: CellSpec, key: str) -> str:
+    """Return a phrase that names the file behind a changed key of ``inputs``."""
+    code = list_code(spec)
+    section, _, name = key.partition(".")
+    if key == "agent":
+        name = code.get("algorithm") or code.get("agent") or spec.player
+    return f"`{code.get(f'{name}.0') or name or section}` changed"
 
 
 def _carry_changes(folder: Path) -> None:

@@ -74,6 +74,7 @@ class Job:
     ``prompts`` are those that ``plan`` measured.
     ``row_label`` is the matrix's name for its row.
     ``seal`` is what planning got from ``read_seal``; it changes if another command ends the cell.
+    ``outline`` is that of a cell with a user's code (``pz_bench.cell.outline``).
     """
 
     spec: CellSpec
@@ -107,6 +108,7 @@ class Job:
     losses: int = 0
     """How often its actor on a cluster has died."""
     prompts: PromptSizes | None = None
+    outline: Mapping[str, Any] | None = field(default=None, compare=False)
 
     @property
     def title(self) -> str:

@@ -59,6 +59,7 @@ def _group_of(job: Job) -> str:
         texts -= {spec.model}
     is_plain = not any(":" in text for text in texts)
     is_own = spec.env.startswith("pz/") and job.parts["agent"] is None and is_plain
+    is_own &= job.outline is None
     is_local = not job.need.gpus and not spec.train.keys() & {"runtime", "workers"}
     if not (is_own and is_local):
         return job.source or job.id

@@ -2,12 +2,14 @@
 
 A stored cell is taken if its inputs are unchanged, no correction has made it wrong, and the user
 gave the same or its settings come to the same. Its defaults and its libraries may differ.
+A cell with a record of its files is compared by its outline and by that record.
 """
 
 from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 from collections.abc import Container, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -24,6 +26,7 @@ from pz_bench.cell.data import normalize_inputs
 from pz_bench.cell.given import (
     DEBUG_MODE,
     PARENTS,
+    REVISION,
     join_differences,
     list_differences,
     list_given,
@@ -32,8 +35,11 @@ from pz_bench.cell.given import (
     write_out,
 )
 from pz_bench.cell.ids import Identity
+from pz_bench.cell.outline import align_outputs, outline_of
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner.play_settings import agent_kwargs_of
+from pz_bench.store.file_changes import FileChanges
+from pz_bench.store.file_record import FILES, FileRecord, read_record
 from pz_bench.store.spending import read_spending
 from pz_envs._formats import NewerFormatError
 from pz_envs._version import VERSION
@@ -46,6 +52,7 @@ class Found(NamedTuple):
     parts: Identity
     other_defaults: str = ""
     other_versions: str = ""
+    outline: Identity | None = None
 
 
 class Lookup:
@@ -54,6 +61,7 @@ class Lookup:
     def __init__(self, runs: Path) -> None:
         self._runs = runs
         self._found: dict[str, Found] = {}
+        self._files = FileChanges(runs)
 
     def find(self, spec: CellSpec) -> Found:
         """Return the stored cell that ``spec`` means, else the one that it would begin.
@@ -67,12 +75,40 @@ class Lookup:
             specs = {"sft": spec.start, "trained_on": spec.source}
             parents = {name: self.find(specs[name]) for name in PARENTS if name in parts["spec"]}
             parts["spec"] |= {name: cell_id(parent.parts) for name, parent in parents.items()}
-            is_begun = (store.cell_folder(self._runs, cell_id(parts)) / store.CELL).exists()
-            cell = None if is_begun else self._choose(spec, parts)
-            found = Found(parts) if cell is None else compare_with_today(cell, parts)
+            if outline := outline_of(spec):
+                found = self._find_by_record(spec, parts, with_parents(outline, parts))
+            else:
+                found = self._find_by_inputs(spec, parts)
             marks = filter(None, (each.other_defaults for each in (found, *parents.values())))
             self._found[key] = found._replace(other_defaults=next(marks, ""))
         return self._found[key]
+
+    def _find_by_inputs(self, spec: CellSpec, parts: Identity) -> Found:
+        if (store.cell_folder(self._runs, cell_id(parts)) / store.CELL).exists():
+            return Found(parts)
+        cells = [cell for cell in self._list_alike(spec, parts) if not self._has_record(cell)]
+        cell = self._choose(spec, parts, cells)
+        return Found(parts) if cell is None else compare_with_today(cell, parts)
+
+    def _find_by_record(self, spec: CellSpec, parts: Identity, outline: Identity) -> Found:
+        place, unchanged = _place(spec, list_inputs(spec, outline)), []
+        recorded = {cell.id: cell for cell in self._recorded.get(_row_key(parts), ())}
+        for cell in recorded.values():
+            record = read_record(self._folder(cell))
+            outlined = as_outlined(cell, record, spec, outline)
+            if _place(spec, outlined.inputs) == place and not self._files.find(record, spec):
+                unchanged.append(outlined)
+        if best := self._choose(spec, outline, unchanged):
+            found = compare_with_today(best, outline)
+            return found._replace(parts=recorded[best.id].identity, outline=outline)
+        # A cell of an earlier release does not come back once it has been measured again.
+        alike = (cell.id for cell in self._list_alike(spec, parts) if _has_settings(cell, parts))
+        if recorded.keys().isdisjoint([cell_id(parts), *alike]):
+            return self._find_by_inputs(spec, parts)._replace(outline=outline)
+        while changes := self._files.find(read_record(self._runs / cell_id(parts)), spec):
+            hashes = sorted(change.now for change in changes)
+            parts = {**parts, REVISION: cell_id({"after": cell_id(parts), "files": hashes})}
+        return Found(parts, outline=outline)
 
     @functools.cached_property
     def _cells(self) -> dict[str, list[store.CellResult]]:
@@ -81,9 +117,24 @@ class Lookup:
             cells.setdefault(_place(cell.spec, cell.inputs), []).append(cell)
         return cells
 
-    def _choose(self, spec: CellSpec, parts: Identity) -> store.CellResult | None:
+    @functools.cached_property
+    def _recorded(self) -> dict[str, list[store.CellResult]]:
+        cells: dict[str, list[store.CellResult]] = {}
+        for cell in filter(self._has_record, itertools.chain(*self._cells.values())):
+            cells.setdefault(_row_key(cell.identity), []).append(cell)
+        return cells
+
+    def _has_record(self, cell: store.CellResult) -> bool:
+        return (self._folder(cell) / FILES).exists()
+
+    def _list_alike(self, spec: CellSpec, parts: Identity) -> list[store.CellResult]:
+        return self._cells.get(_place(spec, list_inputs(spec, parts)), []) if self._cells else []
+
+    def _choose(
+        self, spec: CellSpec, parts: Identity, cells: list[store.CellResult]
+    ) -> store.CellResult | None:
         """Return the best of the cells that fit: finished, with today's settings, the newest."""
-        if not self._cells:
+        if not cells:
             return None
         inputs = list_inputs(spec, parts)
         given, written = list_given(spec, parts), write_out(spec, parts)
@@ -101,7 +152,7 @@ class Lookup:
             return is_same and not self._lacks_correction(cell, parts)
 
         alike = sorted(
-            filter(fits, self._cells.get(_place(spec, inputs), ())),
+            filter(fits, cells),
             key=lambda c: (c.status == "done", _has_settings(c, parts), c.created, c.release),
             reverse=True,
         )
@@ -140,6 +191,35 @@ def _place(spec: CellSpec, inputs: Mapping[str, Any]) -> str:
     """Return a key that is the same for all cells that may stand for each other."""
     inputs = normalize_inputs(spec, inputs)
     return canonical([spec.seed, {key: inputs[key] for key in inputs if key != PROGRAM_FILES}])
+
+
+def _row_key(parts: Identity) -> str:
+    return canonical([parts["spec"].get(name) for name in ("algorithm", "env", "seed")])
+
+
+def with_parents(outline: Identity, parts: Identity) -> Identity:
+    """Return an outline with the ids of the cells whose weights the identity ``parts`` uses."""
+    parents = {name: parts["spec"][name] for name in PARENTS if name in parts["spec"]}
+    return {**outline, "spec": outline["spec"] | parents}
+
+
+def as_outlined(
+    cell: store.CellResult, record: FileRecord | None, spec: CellSpec, today: Identity
+) -> store.CellResult:
+    """Return a cell with its record's outline as its identity, to compare it with ``today``'s."""
+    if record is None:
+        return cell
+    outline = with_parents(align_outputs(record.outline, cell.spec, today, spec), cell.identity)
+    return replace(cell, identity=outline, inputs=list_inputs(cell.spec, outline))
+
+
+def pair_with_today(
+    cell: store.CellResult, record: FileRecord | None, spec: CellSpec
+) -> tuple[store.CellResult, Identity]:
+    """Return a stored cell and today's identity of ``spec``, as outlines if it has a record."""
+    if record and (outline := outline_of(spec)):
+        return as_outlined(cell, record, spec, outline), outline
+    return cell, identity(spec)
 
 
 def _has_settings(cell: store.CellResult, parts: Identity) -> bool:

@@ -13,7 +13,7 @@ from pz_bench import store
 from pz_bench.cell import CellSpec, cell_id, code_version, identity, mark_own_algorithm
 from pz_bench.cell.changes import CHANGES, Effect, list_changes
 from pz_bench.cell.contents import locate
-from pz_bench.cell.given import PARENTS
+from pz_bench.cell.given import PARENTS, REVISION
 from pz_bench.runner.allowance import api_models
 from pz_bench.runner.downloads import fetch_models, find_lack, refuse_jobs
 from pz_bench.runner.job import Job
@@ -65,6 +65,7 @@ def _job(runs: Path, lookup: Lookup, spec: CellSpec, retry_failed: bool) -> Job:
     found = lookup.find(spec)
     job = Job(spec, cell_id(found.parts), found.parts, "owed", need=need_of(spec))
     job.other_defaults, job.other_versions = found.other_defaults, found.other_versions
+    job.outline = found.outline
     folder = store.cell_folder(runs, job.id)
     job.trains = spec.trains and not store.has_trained(folder)
     job.seal = ""
@@ -165,7 +166,7 @@ def _give_new_ids(jobs: Sequence[Job]) -> None:
     """Give jobs the identities of today; each keeps its parents, under their new ids."""
     renamed: dict[str, str] = {}
     for job in sorted(jobs, key=lambda job: len(list_ancestors(job.parts))):
-        parts = identity(job.spec)
+        parts = _renewed_identity(job)
         for key in parts["spec"].keys() & PARENTS:
             parent = job.parts["spec"][key]
             parts["spec"][key] = renamed.get(parent, parent)
@@ -175,6 +176,16 @@ def _give_new_ids(jobs: Sequence[Job]) -> None:
             parts = dict(job.parts)  # else the earlier options would still find the old result
         renamed[job.id] = cell_id(parts)
         job.id, job.parts, job.other_versions = cell_id(parts), parts, ""
+
+
+def _renewed_identity(job: Job) -> dict[str, Any]:
+    """Return today's identity, which must not be that of a cell that read other files."""
+    parts = identity(job.spec)
+    if job.outline is None:
+        return parts
+    if job.other_defaults or job.other_versions:
+        return parts | {REVISION: job.id}
+    return {**job.parts, "spec": dict(job.parts["spec"])}
 
 
 def first_owed(jobs: Sequence[Job], limit: int | None) -> list[Job]:

@@ -15,6 +15,7 @@ from pz_bench.store.cells import (
     CellResult,
     read_result,
 )
+from pz_bench.store.file_record import read_record
 from pz_bench.store.files import (
     CELL,
     EPISODES,
@@ -60,6 +61,7 @@ def _verify_unless_claimed(folder: Path) -> None:
 def verify_cell(folder: Path) -> CellResult:
     """Return a cell with its episodes; raises DataError if its files are not as written."""
     cell = read_result(folder)
+    read_record(folder, with_journal=False)
     again = f"To measure the cell again: rm -r {folder}"
     if cell.id != folder.name or cell_id(json.loads(canonical(cell.identity))) != cell.id:
         raise DataError(

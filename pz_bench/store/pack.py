@@ -24,6 +24,7 @@ from pathlib import Path, PurePath
 from typing import Any
 
 from pz_bench import store
+from pz_bench.store.file_record import FILES, dump_record, read_record
 from pz_bench.store.files import VERSIONED
 from pz_bench.store.spending import SPENDING_FILES
 from pz_envs.errors import ConfigError, DataError
@@ -137,6 +138,9 @@ def _cell_files(
     yield store.CELL, _json_bytes(values | VERSIONED)
     if (folder / store.EPISODES).exists():
         yield store.EPISODES, lines.encode()
+    if record := read_record(folder):
+        values = paths.rewrite(dump_record(record) | {"outline": None})
+        yield FILES, _json_bytes(values | {"outline": record.outline})
     for path in sorted(folder.glob(SPENDING_FILES)):
         yield path.name, path.read_bytes()
     for name in (*_CURVES, _ROLLOUTS) if transcripts != 0 else _CURVES:

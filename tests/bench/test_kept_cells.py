@@ -137,7 +137,7 @@ def test_a_finished_matrix_outlasts_new_libraries_a_move_and_a_new_default(
             Path(name).write_text(before)
         assert pending() == []
         Path("prompt.txt").write_text("Think. ")
-        assert "the agent's code, or a file that it reads, changed" in run()
+        assert "the file `prompt.txt` changed" in run()
         assert len(api.seen) == 4
     Path("reward.py").write_text("def reward(completions, **more): return [1] * len(completions)")
     assert pending() == ["grpo"]

@@ -26,6 +26,8 @@ from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
 from pz_agents.training.run_notes import RolloutSample, read_rollouts, read_warnings
 from pz_agents.training.verdict.warning_signs import Warnings
+from pz_envs._file_journal import record_files
+from pz_envs.user_modules import run_file
 from tests.agents.llm_rl.test_rewards import episode
 from tests.agents.training.test_stops import UNIZERO
 
@@ -127,6 +129,21 @@ def test_each_kind_of_input_is_named_when_it_has_changed(file, named, micro, tmp
     with open(file, "a") as changed:
         changed.write("\n")
     assert Inputs(settings).describe_changes(Path("saved")) == named
+
+
+def test_file_that_code_really_read_is_named(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("pay.py").write_text("open('LOG'.lower(), 'a+').write(open('RULES'.lower()).read())")
+    for name in ("rules", "log"):
+        Path(name).write_text("old")
+    given = {"steps": 1, "model": "tiny", "env": "pz/Countdown-v0", "reward_function": "pay.py:pay"}
+    with record_files():
+        run_file(tmp_path / "pay.py")
+        inputs = Inputs(settings_of(given, "test"))
+        inputs.write(saved := Path("run/checkpoints/1"))
+    for name in ("rules", "log"):
+        Path(name).write_text("new")
+    assert inputs.describe_changes(saved) == "rules"
 
 
 def test_a_run_goes_on_from_another_folder_and_names_its_edited_environment(

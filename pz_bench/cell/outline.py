@@ -1,0 +1,105 @@
+"""A cell's outline: its identity with only the entry files of the user's code.
+
+``identity`` hashes all that the source seems to import and to read, which gives a new cell its
+name. A cell with a record of its files (``store.file_record``) is found by its outline, and the
+record decides about all other files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+from typing import Any
+
+from pz_agents.evaluation.trained import find_learner
+from pz_agents.sdk.loading import installed_agent
+from pz_agents.sdk.sources import entry_file
+from pz_bench.cell.contents import (
+    ENTRY_FILES_ONLY,
+    code_place,
+    full_path,
+    is_written,
+    texts_in,
+)
+from pz_bench.cell.ids import Identity, identity
+from pz_bench.cell.spec import Spec
+from pz_envs.catalog import find
+from pz_envs.errors import ConfigError
+from pz_envs.user_modules import is_pz_module
+
+
+def list_code(spec: Spec) -> dict[str, str]:
+    """Return the file or module of each piece of code that is not pz's, by where it is named."""
+    places = {}
+    for key, text in _list_names(spec):
+        place = code_place(text) or (text if text.endswith(".py") else "")
+        if place and not is_pz_module(place) and entry_file(place):
+            places[key] = place
+    return places
+
+
+def _list_names(spec: Spec) -> Iterator[tuple[str, str]]:
+    agent = str(spec.train.get("agent", "")) if spec.is_trained else spec.algorithm
+    if spec.run_method:
+        agent = find_learner(spec.algorithm) or ""
+    installed = installed_agent(agent) if agent else None
+    yield "agent", installed.value if installed else agent
+    if spec.own_algorithm:
+        yield "algorithm", spec.algorithm
+    with contextlib.suppress(ConfigError):  # a stored cell's game may have moved
+        row = find(spec.env)
+        yield "env", row.id if ":" in row.id else row.entry_point
+    for section in ("train", "agent_kwargs", "env_kwargs"):
+        yield from _list_texts(spec, section)
+
+
+def _list_texts(spec: Spec, section: str) -> Iterator[tuple[str, str]]:
+    for name, value in getattr(spec, section).items():
+        for index, text in enumerate(texts_in(value)):
+            yield f"{section}.{name}.{index}", text
+
+
+def list_named_paths(spec: Spec) -> dict[str, str]:
+    """Return the files and folders that the arguments of a cell name, by where they are named."""
+    sections = ("train", "agent_kwargs", "env_kwargs")
+    texts = [pair for section in sections for pair in _list_texts(spec, section)]
+    texts += [("model", spec.model or ""), ("run", spec.algorithm if spec.run_method else "")]
+    paths = {key: full_path(text) for key, text in texts if text.strip("./~")}
+    return {key: path for key, path in paths.items() if os.path.exists(path)}
+
+
+def outline_of(spec: Spec) -> dict[str, Any] | None:
+    """Return the outline of a cell; None if it runs only pz's own code."""
+    if not list_code(spec):
+        return None
+    token = ENTRY_FILES_ONLY.set(True)
+    try:
+        return identity(spec)
+    finally:
+        ENTRY_FILES_ONLY.reset(token)
+
+
+def align_outputs(stored: Identity, stored_spec: Spec, today: Identity, spec: Spec) -> Identity:
+    """Return a ``stored`` outline with today's value of each argument that names an output.
+
+    Until the agent is seen writing such a file, an outline has its hash; afterwards, its name.
+    """
+    arguments = dict(stored["spec"]["agent_kwargs"])
+    for name in arguments.keys() & spec.agent_kwargs.keys():
+        values = (arguments, stored_spec.agent_kwargs, today["spec"]["agent_kwargs"])
+        arguments[name] = _align(spec.player, *(value.get(name) for value in values))
+    return {**stored, "spec": {**stored["spec"], "agent_kwargs": arguments}}
+
+
+def _align(player: str, hashed: Any, given: Any, today: Any) -> Any:
+    if isinstance(given, str) and isinstance(today, str) and is_written(player, today):
+        is_moved = os.path.isabs(given) and not os.path.exists(given)
+        is_moved &= given.endswith(f"/{os.path.relpath(today)}")
+        return today if is_moved or full_path(given) == full_path(today) else hashed
+    values = (hashed, given, today)
+    if all(isinstance(value, dict) for value in values):
+        return {key: _align(player, hashed[key], given.get(key), today.get(key)) for key in hashed}
+    if all(isinstance(value, list) and len(value) == len(hashed) for value in values):
+        return [_align(player, *items) for items in zip(*values, strict=True)]
+    return hashed

@@ -1,0 +1,264 @@
+"""``files.json``: the files that a cell with a user's code has imported, read and written.
+
+The cell's process keeps a journal (``pz_envs._file_journal``). When the process has ended, and so
+has flushed its files, the runner folds the journal into the record.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import tempfile
+import time
+from collections.abc import Collection, Iterable
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Any
+
+import pydantic
+
+from pz_agents.sdk.sources import entry_file
+from pz_bench.cell import CellSpec
+from pz_bench.cell.file_names import WORKING_FOLDER, list_anchors, name_file
+from pz_bench.cell.ids import Identity
+from pz_bench.cell.outline import list_code, list_named_paths
+from pz_bench.cell.outputs import note_output, note_path
+from pz_bench.cell.unopened import find_unopened
+from pz_bench.store.cells import read_cell
+from pz_bench.store.files import VERSIONED, parse_versioned
+from pz_bench.store.sharing import claim_cell, hold_starts
+from pz_envs._file_journal import Access, hash_if_present, is_below, read_journal, start_journal
+from pz_envs._version import VERSION
+from pz_envs.datasets import files_below
+from pz_envs.errors import DataError, PzError
+from pz_envs.files import write_atomic
+from pz_envs.user_modules import is_library_file
+
+FILES = "files.json"
+JOURNAL = "files.journal"
+
+_OF_STORE = re.compile(r"([0-9a-f]{16}|suites|\.\w[^/]*)/")
+_Names = Annotated[dict[str, str], pydantic.Field(min_length=1)]
+
+
+class FileUse(pydantic.BaseModel, frozen=True):
+    """One process's use of one file. The hash of a missing file is empty."""
+
+    names: _Names
+    is_read: bool
+    before: str
+    """The hash at the first access."""
+    after: str
+    """The hash that the process left if it wrote the file; else ``before``."""
+    began: float
+    ended: float
+
+
+class _Process(pydantic.BaseModel, frozen=True):
+    """The process that keeps the journal; all paths are absolute."""
+
+    began: float
+    anchors: dict[str, str]
+    entry_files: list[str]
+    arguments: list[str]
+    """The files and folders that the agent's arguments name."""
+
+
+class FileRecord(pydantic.BaseModel):
+    """The content of ``files.json``."""
+
+    outline: dict[str, Any]
+    uses: list[FileUse] = []
+    listed: list[_Names] = []
+    """The folders that were listed."""
+    unopened: list[_Names] = []
+    """The result of ``find_unopened``. These files were there; their content does not count."""
+    process: _Process | None = None
+    """Set until the journal is folded in."""
+
+
+def create_record(folder: Path, outline: Identity | None) -> None:
+    """Give a cell an empty record, unless it has no outline or has been started before."""
+    if outline and not (cell := read_cell(folder)).code and cell.release == VERSION:
+        _write(folder, FileRecord(outline=dict(outline)))
+
+
+def start_recording(folder: Path, spec: CellSpec) -> None:
+    """Keep the journal of a cell that has a record, until this process ends or takes another."""
+    close_record(folder)
+    if (record := _read(folder)) is None:
+        return
+    (folder / JOURNAL).write_bytes(b"")
+    began = os.path.getmtime(folder / JOURNAL)  # by the clock that stamps files
+    start_journal(folder / JOURNAL)  # finding a module imports its packages
+    files = {place: str(entry_file(place)) for place in list_code(spec).values()}
+    installed = [place for place, file in files.items() if is_library_file(file)]
+    if installed:
+        start_journal(folder / JOURNAL, (place.partition(".")[0] for place in installed))
+    record.process = _Process(
+        began=began,
+        anchors=list_anchors(spec),
+        entry_files=[file for place, file in files.items() if place not in installed],
+        arguments=_list_arguments(spec),
+    )
+    _write(folder, record)
+
+
+def read_record(folder: Path, *, with_journal: bool = True) -> FileRecord | None:
+    """Return a cell's record; None if it ran only pz's code, or was begun before 0.8.0.
+
+    Raises:
+        DataError: it is broken.
+    """
+    record = _read(folder)
+    if record is not None and with_journal:
+        _fold_journal(folder, record)
+    return record
+
+
+def close_record(folder: Path) -> None:
+    """Fold the journal of a process that has ended into the record."""
+    if not (folder / JOURNAL).exists() or (record := _read(folder)) is None:
+        return
+    written = _fold_journal(folder, record)
+    _write(folder, record)
+    (folder / JOURNAL).unlink(missing_ok=True)
+    with contextlib.suppress(OSError, PzError):  # the cache only holds copies
+        spec = read_cell(folder).spec
+        for argument in _list_arguments(spec):
+            if any(is_below(path, argument) for path in written):
+                note_output(spec.player, os.path.realpath(argument), folder)
+        for path, use in written.items():
+            if use.is_read:
+                history_path(path).parent.mkdir(exist_ok=True)
+                with history_path(path).open("a", encoding="ascii") as file:
+                    file.write(json.dumps(use.model_dump()) + "\n")
+
+
+def close_abandoned_records(runs: Path) -> None:
+    """Close the records of cells whose runner was killed."""
+    for journal in runs.glob(f"*/{JOURNAL}"):
+        with contextlib.suppress(OSError, PzError), hold_starts(runs), claim_cell(journal.parent):
+            close_record(journal.parent)
+
+
+def history_path(path: str) -> Path:
+    """Return the file in pz's cache with the writes to ``path`` by the cells of all stores."""
+    return note_path("any cell", path).with_suffix(".jsonl")
+
+
+def is_of_store(path: str, runs: Path) -> bool:
+    """Return whether pz keeps this file in the store, whose folder may hold a user's files too."""
+    return _OF_STORE.match(os.path.relpath(os.path.realpath(path), runs.resolve())) is not None
+
+
+def dump_record(record: FileRecord) -> dict[str, Any]:
+    """Return a record as it is stored."""
+    return record.model_dump(exclude={"process"} if record.process is None else None) | VERSIONED
+
+
+def _list_arguments(spec: CellSpec) -> list[str]:
+    return [path for key, path in list_named_paths(spec).items() if key.startswith("agent_kwargs.")]
+
+
+def _write(folder: Path, record: FileRecord) -> None:
+    write_atomic(folder / FILES, json.dumps(dump_record(record), sort_keys=True) + "\n")
+
+
+def _read(folder: Path) -> FileRecord | None:
+    path = folder / FILES
+    try:
+        record = FileRecord(**parse_versioned(path.read_bytes(), path))
+        dict(record.outline["spec"]["agent_kwargs"])
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, TypeError, KeyError) as error:
+        reason = str(error).partition("\n")[0]
+        raise DataError(
+            f"{path} cannot be read ({reason}). To keep the cell without its record: rm {path}"
+        ) from None
+    return record
+
+
+def _fold_journal(folder: Path, record: FileRecord) -> dict[str, FileUse]:
+    """Add the journal to ``record``, and return the uses that changed a file, by its path."""
+    if (process := record.process) is None:
+        return {}
+    runs, name = folder.parent, partial(name_file, anchors=process.anchors)
+    accesses = [
+        access
+        for access in read_journal(folder / JOURNAL)
+        if not access.path or not (is_of_store(access.path, runs) or _is_scratch(access, process))
+    ]
+    read, written, listed = (_paths_of(accesses, kind) for kind in ("read", "write", "list"))
+    cwd = process.anchors.get(WORKING_FOLDER, "")
+    named = find_unopened({*read, *process.entry_files}, listed, cwd) - written
+    named = {path for path in named if not is_of_store(path, runs)}
+    accesses += _infer_accesses(accesses, named, process)
+
+    read, written = _paths_of(accesses, "read"), _paths_of(accesses, "write")
+    first_hashes = {a.path: a.digest for a in reversed(accesses) if a.kind in ("read", "write")}
+    changed = {}
+    for path, before in sorted(first_hashes.items()):
+        after = hash_if_present(path) if path in written else before
+        if not (before or after) and (path in written or os.path.isdir(path)):
+            continue
+        use = FileUse(
+            names=name(path),
+            is_read=path in read,
+            before=before,
+            after=after,
+            began=process.began,
+            ended=time.time(),
+        )
+        record.uses.append(use)
+        if before != after:
+            changed[path] = use
+    record.listed += map(name, sorted(listed))
+    record.unopened += map(name, sorted(named - read))
+    record.process = None
+    return changed
+
+
+def _infer_accesses(accesses: list[Access], named: set[str], process: _Process) -> list[Access]:
+    """Return the accesses that pz, programs or compiled code may have made for the user's code."""
+    read, inferred = _paths_of(accesses, "read"), []
+    paths = named & _paths_of(accesses, "read_by_pz")
+    paths.update(filter(os.path.isfile, process.arguments))
+    if Access("unobserved") in accesses:
+        paths |= named | _files_in(process.arguments)
+        # Nobody edits a binary file by hand: `torch.save` wrote what `torch.load` had read.
+        inferred += [Access("write", p) for p in read if _is_newer(p, process) and _is_binary(p)]
+    for path in paths - read - _paths_of(accesses, "write"):
+        if _is_newer(path, process) and not path.endswith(".py"):
+            inferred.append(Access("write", path))
+        inferred.append(Access("read", path, hash_if_present(path)))
+    return inferred
+
+
+def _is_scratch(access: Access, process: _Process) -> bool:
+    """Return whether a path was a temporary one, which is gone again."""
+    is_temporary = is_below(access.path, os.path.realpath(tempfile.gettempdir()))
+    is_anchored = any(is_below(access.path, anchor) for anchor in process.anchors.values())
+    return is_temporary and not is_anchored and not os.path.exists(access.path)
+
+
+def _paths_of(accesses: Iterable[Access], kind: str) -> set[str]:
+    return {access.path for access in accesses if access.kind == kind}
+
+
+def _files_in(paths: Collection[str]) -> set[str]:
+    folders = map(Path, filter(os.path.isdir, paths))
+    return {str(file) for folder in folders for _, file in files_below(folder)}
+
+
+def _is_newer(path: str, process: _Process) -> bool:
+    return os.path.isfile(path) and os.path.getmtime(path) > process.began
+
+
+def _is_binary(path: str) -> bool:
+    with contextlib.suppress(OSError), open(path, "rb") as file:
+        return b"\0" in file.read(8192)
+    return False

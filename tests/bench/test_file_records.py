@@ -1,0 +1,273 @@
+"""A cell is measured again after an edit of a file that it read, and after no other edit."""
+
+import contextlib
+import random
+import shutil
+import sqlite3
+import sys
+from pathlib import Path
+
+import pytest
+
+from pz_bench import runner, store
+from pz_bench.cell import CellSpec, Tasks, located
+from pz_bench.matrix.changes import explain_changes, list_file_warnings
+from pz_bench.store.file_record import FILES, close_abandoned_records
+from pz_bench.store.merge import merge
+from pz_bench.store.pack import pack
+
+pytestmark = pytest.mark.slow
+
+RUNS, LINE = Path("runs"), "pz/NumberLine-v0"
+AGENT = """
+import atexit, glob, importlib, logging, os, runpy, sqlite3, subprocess, sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+{head}
+class Mine:
+    def __init__(self, path=None):
+        {body}
+    def act(self, turns):
+        return ["+" for _ in turns]
+"""
+GAME = """
+from pz_envs.textenv import Outcome, TextEnv
+import functools, os, sys
+@functools.cache
+def load(name):
+    return open("txt."[::-1].join([name, ""])).read()
+class Game(TextEnv):
+    def _start(self, seed, options):
+        self._task_id, self._max_score, self._instruction = str(seed), 1.0, load("rules")
+        if "cell_process" not in sys.argv[0]:
+            load("in_worker")
+        return Outcome("Go.", score=0.0, admissible_commands=("+", "-"))
+    def _advance(self, command):
+        return Outcome("End.", score=1.0, reward=1.0, terminated=True, success=True)
+"""
+# A statement, and the file that it reads; @ is a name of its own.
+READS = [
+    ("import @.policy", "@/policy.py"),
+    ("import @", "agents/@.py"),
+    ("importlib.import_module('.'.join(['@', 'plugin']))", "@/plugin.py"),
+    ("sys.path.append(os.path.abspath('../shared')); import @", "../shared/@.py"),
+    ("runpy.run_path('@/hook.py')", "@/hook.py"),
+    ("Path(__file__).with_name('@.txt').read_text()", "agents/@.txt"),
+    ("open(f'prompts/{str.lower(\"@\")}.md').read()", "prompts/@.md"),
+    ("open(os.getenv('NOT_SET', '@')).read()", "@"),
+    ("os.close(os.open(b'@ 1.bin', os.O_RDONLY))", "@ 1.bin"),
+    ("[open(name).read() for name in glob.glob('@/*/*.md')]", "@/a/skill.md"),
+    ("ThreadPoolExecutor().submit(Path('@').read_text).result()", "@"),
+    ("import jinja2; jinja2.FileSystemLoader('@').get_source(None, 's.j2')", "@/s.j2"),
+]
+LOGS = [
+    "logging.FileHandler('@.log').stream.write('hello')",
+    "print(os.getpid(), file=open('@.log', 'a'))",
+    "Path('@.tmp').write_text(str(os.getpid())); os.replace('@.tmp', '@.log')",
+]
+GROWS = "text = open('memory').read(); open('memory', 'w').write(text + str(os.getpid()))"
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (tmp_path / "here/project").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "here/project")
+    monkeypatch.setattr(sys, "path", ["", *sys.path])
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path / "cache"))
+
+
+def edit(name, text="# more\n"):
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    with open(name, "a") as file:
+        file.write(text)
+    sys.path_importer_cache.clear()
+
+
+def agent(body="pass", head="", name="mine", seeds=(0,), **values):
+    edit(f"agents/{name}.py", AGENT.format(head=head, body=body))
+    values = {"algorithm": f"agents/{name}.py:Mine", "env": LINE, "max_turns": 1} | values
+    return [CellSpec(episodes=1, seed=seed, **values) for seed in seeds]
+
+
+def plan(specs):
+    return runner.plan(RUNS, list(map(located, specs)))
+
+
+def run(specs, workers=1, fresh=()):
+    jobs = plan(specs)
+    runner.renew(jobs, fresh)
+    runner.run_jobs(RUNS, jobs, workers=workers)
+    assert {job.state for job in jobs} == {"done"}, [job.reason for job in jobs]
+    return [job.id for job in jobs]
+
+
+def pending(specs):
+    """Return why each pending cell runs again, by its index."""
+    explain_changes(RUNS, jobs := plan(specs))
+    return {index: job.changed for index, job in enumerate(jobs) if job.state == "owed"}
+
+
+def move(tmp_path, monkeypatch):
+    shutil.move(tmp_path / "here", tmp_path / "there")
+    monkeypatch.chdir(tmp_path / "there/project")
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path / "other cache"))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_edit_measures_exactly_the_rows_that_read_the_file(seed, tmp_path, monkeypatch):
+    rng = random.Random(seed)
+    reads = [[text.replace("@", f"p{seed}_{n}") for text in way] for n, way in enumerate(READS)]
+    readers = {file: set(rng.sample(range(3), rng.choice([0, 1, 1, 2]))) for _, file in reads}
+    readers |= {"README.md": set(), "prompts/unused.md": set(), "agents/unused.py": set()}
+    for file in readers:
+        edit(file)
+    specs = []
+    for row in range(3):
+        lines = [line for line, file in reads if row in readers[file]]
+        lines += [rng.choice(LOGS).replace("@", f"row{row}"), "'README.md'"]
+        rng.shuffle(lines)
+        cut = rng.randrange(len(lines))
+        specs += agent("; ".join(lines[cut:]), "\n".join(lines[:cut]), f"row{row}")
+        readers |= {f"agents/row{row}.py": {row}, f"row{row}.log": set()}
+    ids = run(specs, workers=2)
+    moves_at = rng.choice(sorted(readers))
+    for file, rows in rng.sample(sorted(readers.items()), len(readers)):
+        if file == moves_at:
+            move(tmp_path, monkeypatch)
+        before = Path(file).read_text()
+        edit(file)
+        reasons = pending(specs)
+        assert reasons.keys() == rows, (file, reasons)
+        assert all(f"{Path(file).name}` changed" in reason for reason in reasons.values())
+        Path(file).write_text(before)
+    assert run(specs) == ids
+
+
+def test_old_score_survives_an_edit_and_fresh():
+    specs = agent("Path('notes').exists() or Path('notes').write_text('a'); open('notes').read()")
+    (old,) = run(specs)
+    stored = (RUNS / old / store.CELL).read_bytes()
+    edit("notes")
+    assert run(specs) == run(specs, fresh=["all"]) != [old]
+    Path("notes").write_text("a")
+    assert run(specs) == [old]
+    assert (RUNS / old / store.CELL).read_bytes() == stored
+    assert store.verify(RUNS) == []
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_memory_changes_only_by_the_user(workers):
+    edit("memory")
+    specs = agent(GROWS, seeds=range(2))
+    run(specs, workers)
+    run(specs[1:], fresh=["all"])
+    assert not pending(specs)
+    edit("memory")
+    run(specs[:1])
+    assert pending(specs) == {1: "the file `memory` changed"}
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "print(os.getpid(), file=open(path, 'a'))",
+        "sqlite3.connect(path).execute(f'create table t{os.getpid()} (a)')",
+        "subprocess.run(['sh', '-c', f'echo $$ >> {path}'])",
+    ],
+)
+def test_existing_log_among_the_arguments_is_no_input(body):
+    edit("logs/a.out", "")
+    specs = agent(body, seeds=range(2), agent_kwargs={"path": "logs/a.out"})
+    run(specs)
+    assert not pending(specs)
+
+
+def test_database_and_file_of_a_program_are_inputs():
+    def add_table(name):
+        with contextlib.closing(sqlite3.connect("facts")) as database:
+            database.execute(f"create table {name} (a)")
+
+    add_table("one")
+    edit("words.txt")
+    specs = agent("sqlite3.connect('facts'); subprocess.run(['cat', 'words.txt'])")
+    run(specs)
+    add_table("two")
+    edit("words.txt")
+    assert pending(specs) == {0: "the file `facts` changed; the file `words.txt` changed"}
+
+
+def test_new_file_counts_where_the_agent_looked():
+    edit("skills/a.md")
+    specs = agent(
+        "[f.read_text() for f in Path('SKILLS'.lower()).iterdir()]; Path('x.ini').exists()"
+    )
+    run(specs)
+    edit("other.md")
+    assert not pending(specs)
+    edit("skills/b.md")
+    edit("x.ini")
+    assert pending(specs) == {0: "the file `skills/b.md` is new; the file `x.ini` is new"}
+
+
+def test_packed_cell_holds_where_a_package_lies_elsewhere(tmp_path, monkeypatch):
+    edit(tmp_path / "src/editable_lab/__init__.py")
+    monkeypatch.syspath_prepend(tmp_path / "src")
+    specs = agent("import editable_lab")
+    (cell,) = run(specs)
+    store.write_suite(RUNS, store.Suite("s", "", (store.SuiteCell(cell, located(specs[0])),)))
+    (tmp_path / "s.tar.xz").write_bytes(pack(RUNS))
+    shutil.rmtree(RUNS)
+    move(tmp_path, monkeypatch)
+    monkeypatch.syspath_prepend(shutil.move(tmp_path / "src", tmp_path / "checkout"))
+    merge(RUNS, tmp_path / "s.tar.xz")
+    assert str(tmp_path) not in (RUNS / cell / FILES).read_text()
+    assert not pending(specs)
+    edit(tmp_path / "checkout/editable_lab/__init__.py")
+    assert "editable_lab/__init__.py` changed" in pending(specs)[0]
+
+
+def test_workers_and_shared_processes_record_their_files():
+    for name, text in {"game.py": GAME, "rules.txt": "Add.", "in_worker.txt": ""}.items():
+        edit(name, text)
+    train = {"steps": 1, "groups_per_step": 1, "group_size": 2, "max_new_tokens": 2, "workers": 1}
+    values = {"algorithm": "grpo", "env": "game.py:Game", "model": "tiny", "train": train}
+    source = located(CellSpec(episodes=1, **values))
+    further = {"trained_on": Tasks(env=source.env, episodes=1), "best": True}
+    specs = [source, source.model_copy(update=further)]
+    ids = run(specs)
+    assert all("rules.txt" in (RUNS / cell / FILES).read_text() for cell in ids)
+    assert not pending(specs)
+    edit("in_worker.txt")
+    assert pending(specs).keys() == {0, 1}
+
+
+def test_record_outlives_a_killed_runner(monkeypatch):
+    edit("memory")
+    specs = agent(GROWS)
+    monkeypatch.setattr(runner, "close_record", lambda folder: None)
+    run(specs)
+    assert not pending(specs)
+    close_abandoned_records(RUNS)
+    edit("memory")
+    assert pending(specs) == {0: "the file `memory` changed"}
+
+
+def test_edit_during_a_run_is_named():
+    edit("prompt")
+    jobs = plan(agent("open('prompt').read()", seeds=range(2)))
+    runner.run_jobs(RUNS, jobs[:1], workers=1)
+    edit("prompt")
+    assert "the file `prompt` changed" in next(list_file_warnings(RUNS, jobs, jobs))
+    edit("agents/mine.py")
+    runner.run_jobs(RUNS, jobs[1:], workers=1)
+    assert "mine.py` changed" in jobs[1].reason
+
+
+def test_cell_without_a_record_is_kept_with_a_warning():
+    specs = agent()
+    (cell,) = run(specs)
+    (RUNS / cell / FILES).write_text("{}")
+    assert f"rm {RUNS / cell / FILES}" in store.verify(RUNS)[0]
+    (RUNS / cell / FILES).unlink()
+    assert run(specs) == [cell]
+    assert "--fresh mine.py:Mine" in next(list_file_warnings(RUNS, plan(specs), ()))
