@@ -48,7 +48,7 @@ from pz_bench.runner.planning import plan as plan
 from pz_bench.runner.planning import renew as renew
 from pz_bench.runner.planning import unavailable as unavailable
 from pz_bench.store.file_record import close_record, create_record
-from pz_bench.store.sharing import Ledger, claim_cell, hold_starts
+from pz_bench.store.sharing import Ledger, claim_cell, hold_starts, read_claim_seconds
 from pz_envs.errors import PzError
 from pz_envs.files import Locked
 from pz_envs.process import Child
@@ -374,7 +374,10 @@ class _Pool:
             self.schedule.release(job, again=True)
 
     def _lacks_policy(self, job: Job) -> str | None:
-        policy = store.policy_folder(store.cell_folder(self.runs, job.parent), best=job.spec.best)
+        parent = store.cell_folder(self.runs, job.parent)
+        if job.parent and not store.has_trained(parent) and read_claim_seconds(parent) is not None:
+            return f"it needs what {job.parent} trains, in another command"
+        policy = store.policy_folder(parent, best=job.spec.best)
         if not job.parent or policy.is_dir():
             return None
         return f"it needs what {job.parent} trains, and {policy} is not there"

@@ -27,6 +27,7 @@ from pz_agents.models.reply_log import LoggingMeter, ignore_replies_before
 from pz_agents.models.transport import drop_transport
 from pz_agents.training.spending import RunMeter, check_priced, meter_run
 from pz_bench.cell import CellSpec
+from pz_bench.cell.contents import texts_in
 from pz_bench.runner.allowance import api_models, other_api_models, read_allowance, revoke_allowance
 from pz_bench.store import TRAIN, read_cell
 from pz_bench.store.progress import mark_rate_limit
@@ -54,7 +55,8 @@ class CellMeter(LoggingMeter):
     """
 
     def __init__(self, folder: Path, other_model: str = "") -> None:
-        super().__init__(folder / REPLIES, read_spending(folder, other_model), other_model)
+        prefix = other_model and _find_first_spec(folder, other_model)
+        super().__init__(folder / REPLIES, read_spending(folder, other_model), prefix)
         self.is_stopped = False
         self._folder, self._other_model = folder, other_model
         self.has_completions = not other_model and any(
@@ -134,6 +136,13 @@ class TrainingMeter(RunMeter):
     def _find_stop(self) -> str | None:
         with self._lock:
             return None if self._allowance is None else self._allowance.find_stop()
+
+
+def _find_first_spec(folder: Path, model: str) -> str:
+    """Return the spec of ``model`` with which a cell began; its logged replies are under that."""
+    texts = texts_in(read_cell(folder).identity["spec"])
+    specs = (text.rpartition(" ")[0] for text in texts)  # the model's hash follows
+    return next((spec for spec in specs if drop_transport(spec) == model), model)
 
 
 def _was_answered(folder: Path, other_model: str) -> bool:

@@ -71,7 +71,8 @@ def clusters_of(cells: Sequence[CellResult], instances: Iterable[int] | None = N
     """
     first = find_instances(cells)
     episodes = [episode for cell in cells for episode in scored_episodes(cell)]
-    tasks = {episode.env_seed: episode.task_id for episode in episodes if episode.task_id}
+    # An instance has the seed of its task's first episode, even if that one is not scored.
+    tasks = {e.env_seed: e.task_id for cell in cells for e in cell.episodes if e.task_id}
     if instances is None:
         instances = sorted({first.get(episode.env_seed, episode.env_seed) for episode in episodes})
     env = cells[0].spec.env

@@ -14,6 +14,7 @@ from pz_bench.matrix.expansion import expand
 from pz_bench.report.content.headline import first_tables, headline
 from pz_bench.report.prose import findings, footnotes
 from pz_bench.runner.play_settings import describe_differences
+from pz_bench.scores.instances import clusters_of
 from pz_envs.seeding import derive_seed
 
 OWN = "./casino.py:Casino"
@@ -229,3 +230,10 @@ def test_tasks_named_by_their_seed_in_0_4_are_compared_with_those_named_by_text(
     new = cell("New", "text {}".format)
     assert scores.compare([old], [new], "score_norm").difference == 0
     assert scores.compare([cell("Other", str)], [new], "score_norm") is None
+
+
+def test_repeated_task_counts_although_its_first_episode_is_not_scored(make_cell):
+    cell = make_cell("random", "pz/NumberLine-v0", [0, 1, 1])
+    first, *rest = (replace(e, task_id=task) for e, task in zip(cell.episodes, "aba", strict=True))
+    cell = replace(cell, episodes=(replace(first, status="failed", failure="filtered"), *rest))
+    assert clusters_of([cell]) == ["pz/NumberLine-v0 a", "pz/NumberLine-v0 b"]

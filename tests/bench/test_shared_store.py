@@ -91,6 +91,15 @@ def test_cell_of_a_command_that_died_is_measured_at_the_end():
     assert run(jobs, launch=launch) == ["done", "done"]
 
 
+def test_evaluation_waits_for_the_training_of_another_command():
+    (job,) = plan()
+    job.parts = {**job.parts, "spec": {"trained_on": "parent"}}
+    store.policy_folder(RUNS / "parent").mkdir(parents=True)
+    with claim_cell(RUNS / "parent"):
+        assert run([job]) == ["owed"]
+    assert "another command" in job.reason
+
+
 def test_merge_leaves_a_claimed_cell():
     run(jobs := plan(), Path("other"))
     with claim_cell(RUNS / jobs[0].id), pytest.raises(Locked):

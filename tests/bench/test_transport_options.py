@@ -6,12 +6,15 @@ from pathlib import Path
 import pytest
 
 from pz_agents import train
+from pz_agents.models.metering import Answered
+from pz_agents.models.reply_log import LoggingMeter
 from pz_agents.models.transport import drop_transport
 from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec
 from pz_bench.cli import main
 from pz_bench.commands.status import describe_phase
 from pz_bench.runner.job import Job
+from pz_bench.runner.metering import REPLIES, CellMeter
 from pz_bench.store.spending import read_spending
 from pz_envs.errors import ConfigError
 from tests.support.cells import InProcess
@@ -103,7 +106,7 @@ def test_run_resumes_with_other_transport_options(no_plots, monkeypatch):
             train(**settings, model=f"{api.spec}?context=9000", steps=3)
 
 
-def test_bill_of_format_7_is_found_under_other_options():
+def test_judges_bill_and_replies_of_format_7_are_found_under_other_options():
     judge = f"{API}?retries=2"
     spec = CellSpec(algorithm="random", env=GAME, agent_kwargs={"models": {"judge": judge}})
     (job,) = runner.plan(RUNS, [spec])
@@ -112,6 +115,9 @@ def test_bill_of_format_7_is_found_under_other_options():
     (folder / f"spending-{digest}.json").write_text("[7, 3]")
     assert read_spending(folder, f"{API}?timeout=5").prompt_tokens == 7
     assert read_spending(folder, f"{API}?context=99") is None
+    answered = Answered({"text": "yes"}, {})
+    LoggingMeter(folder / REPLIES, prefix=judge).relay("request", lambda: answered)
+    assert CellMeter(folder, API).relay("request", pytest.fail) == answered
 
 
 @pytest.mark.slow
