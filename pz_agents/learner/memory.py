@@ -525,7 +525,9 @@ class _Run:
         players = settings.engines or settings.workers
         if self.load.is_frozen:
             played = shape.stored_bytes * shape.parameters
-            models = max(players, 1) * (packed + 4 * shape.embedding if packed else played)
+            models = max(players, 1) * (
+                packed + shape.stored_bytes * shape.embedding if packed else played
+            )
         else:
             models = players * (weights + packed) or packed
         return processes * LIBRARY_BYTES + models
