@@ -7,7 +7,6 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from pz_bench.cell.contents import texts_in
 from pz_bench.cell.spec import Spec
 from pz_envs._data_identity import reads_no_data, replace_copies
 from pz_envs.catalog import find, find_family
@@ -19,8 +18,9 @@ _NAME = re.compile(r"(train (?:(\S+-v\d+) )?)?(.*)", re.DOTALL)
 
 
 def uses_expert(spec: Spec) -> bool:
-    """Return whether the environment's expert plays in a cell, is imitated, or advises retries."""
-    return spec.algorithm in ("expert", "sft") or "expert" in texts_in(dict(spec.train))
+    """Return whether a cell may follow the stored solutions of its tasks."""
+    # On a reference engine, the teacher of imitation and of examples is the expert.
+    return spec.algorithm == "expert" or spec.env_kwargs.get("engine") == "reference"
 
 
 def drop_file_arguments(env: str, env_kwargs: Mapping[str, Any]) -> dict[str, Any]:
