@@ -18,11 +18,12 @@ from pkgutil import resolve_name
 from typing import Any, NamedTuple, Protocol
 
 from pz_agents.runtime._interface import NodeCheck
+from pz_envs._file_journal import hash_if_present, is_below, list_accesses, record_files
 from pz_envs._version import VERSION, hash_packages
 from pz_envs.errors import ConfigError
 
 SAME_PZ = "Install the same pz there, and start Ray from its environment"
-COPY = "Copy it to the same path there, or keep it in a shared folder"
+COPY = "Copy it to the same path there, or keep it in a shared folder or PZ_CACHE"
 
 _MACHINE_SETTINGS = ("/etc/", "/run/", "~/.config/")
 _LIBRARIES = ("torch", "transformers", "tokenizers", "numpy", "gymnasium")
@@ -100,11 +101,20 @@ def mark_folder(folder: Path | None) -> Iterator[str]:
 
 
 def inspect_needs(factory: str, kwargs: Mapping[str, Any]) -> dict[str, Any]:
-    """Return this node's report for one check: its ``failures`` and its ``facts``."""
-    needs: Needs = resolve_name(factory)(**kwargs)
-    failures = {name: _find_failure(trial) for name, trial in needs.list_trials().items()}
+    """Return this node's report for one check.
+
+    It has the trials' ``failures``, the ``files`` that users' code read in them, and the ``facts``.
+    """
+    with record_files():
+        needs: Needs = resolve_name(factory)(**kwargs)
+        failures = {name: _find_failure(trial) for name, trial in needs.list_trials().items()}
+        accesses = list_accesses()
+    written = {access.path for access in accesses if access.kind == "write"}
+    read = (access for access in accesses if access.kind == "read")
     return {
         "failures": {name: failure for name, failure in failures.items() if failure},
+        "files": {access.path: access.digest for access in read if access.path not in written},
+        "home": os.path.realpath(Path.home()),
         "facts": {name: fact.value for name, fact in needs.describe().items()},
     }
 
@@ -129,6 +139,7 @@ class Reference:
             if latest.get(name) == fact:  # else it is being written, like a log
                 text = f"{name}: {value} there, {fact.value} here. {fact.fix}"
                 yield Problem(text, fact.is_required)
+        yield from _compare_files(report["files"], report["home"])
         trials = self._needs.list_trials()
         for name, failure in report["failures"].items():
             if name in trials and name not in self._failures:
@@ -164,6 +175,16 @@ def _format_problems(problems: Mapping[str, Sequence[Problem]], *, is_error: boo
         if len(texts) > _MAX_LINES:
             lines.append(f"  - and {len(texts) - _MAX_LINES} more")
     return "\n".join(lines)
+
+
+def _compare_files(hashes: Mapping[str, str], home: str) -> Iterator[Problem]:
+    """Compare a node's files with those here that have the same path, or the same below ``~``."""
+    for path, digest in hashes.items():
+        name = os.path.join("~", os.path.relpath(path, home)) if is_below(path, home) else path
+        ours = hash_if_present(os.path.expanduser(name)) or hash_if_present(path)
+        if ours and ours != digest and not name.startswith(_MACHINE_SETTINGS):
+            state = "has other content" if digest else "is missing"
+            yield Problem(f"the file {name} {state} there. {COPY}")
 
 
 def _find_failure(trial: Callable[[], object]) -> str:

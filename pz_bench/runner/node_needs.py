@@ -23,6 +23,7 @@ from pz_agents.runtime._interface import NodeCheck
 from pz_agents.runtime._nodes import COPY, SAME_PZ, Fact
 from pz_bench.cell import CellSpec, identity, training_settings
 from pz_bench.cell.given import PARENTS, list_inputs
+from pz_bench.cell.outputs import restore_notes
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner.allowance import api_models
 from pz_bench.runner.downloads import list_models
@@ -48,15 +49,16 @@ def check_nodes(runtime: Runtime, runs: Path, jobs: Sequence[Job]) -> None:
         by_gpus[has_gpus and job.need.gpus > 0][row] = job.spec.model_dump(mode="json")
     checks = []
     for needs_gpu, specs in by_gpus.items():
-        needs = {"specs": list(specs.values()), "cwd": os.getcwd()}
+        needs = {"specs": list(specs.values()), "cwd": os.getcwd(), "runs": str(runs.resolve())}
         checks.append(NodeCheck(f"{__name__}:CellNeeds", needs, Resources(gpus=float(needs_gpu))))
     runtime.check_nodes(checks, runs, needs_folder=True)
 
 
 class CellNeeds:
-    """The ``Needs`` of the cells with these ``specs``, which start in the folder ``cwd``."""
+    """The ``Needs`` of cells with these ``specs``, in the folder ``cwd`` and the store ``runs``."""
 
-    def __init__(self, specs: Sequence[Mapping[str, Any]], cwd: str) -> None:
+    def __init__(self, specs: Sequence[Mapping[str, Any]], cwd: str, runs: str) -> None:
+        restore_notes(Path(runs))  # a node's own cache does not know which files are outputs
         self._specs, self._cwd = [CellSpec(**spec) for spec in specs], cwd
         served = {model for spec in self._specs for model in api_models(spec)}
         self._servers = sorted(map(_locate_server, served))

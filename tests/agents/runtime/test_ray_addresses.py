@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
-import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
-import time
-import uuid
-from pathlib import Path
 
 import pytest
+from ray_cluster import Cluster, wait_for
 
 from pz_agents import cli
 from pz_agents.runtime import open_runtime
@@ -66,6 +61,8 @@ def test_auto_is_the_cluster_of_the_variable_or_else_of_ray_start(monkeypatch):
     assert ray_runtime.find_cluster("auto", "10.0.0.2:6379") == "10.0.0.1:6379"
     assert ray_runtime.find_cluster("10.0.0.3:6379", "10.0.0.2:6379") == "10.0.0.3:6379"
     monkeypatch.delenv("RAY_ADDRESS")
+    assert ray_runtime.find_cluster("auto", "10.0.0.2:6379") == "10.0.0.2:6379"
+    monkeypatch.setenv("RAY_ADDRESS", "auto")
     assert ray_runtime.find_cluster("auto", "10.0.0.2:6379") == "10.0.0.2:6379"
     monkeypatch.setenv("RAY_ADDRESS", "local")
     with pytest.raises(ConfigError, match="RAY_ADDRESS says `local`"):
@@ -160,13 +157,6 @@ def pay(prompts, completions, **columns):
     return [float(sum(map(ord, str(each))) % 5) for each in completions]
 """
 
-RAY = """
-from pz_agents.runtime._ray_start import keep_ray_private
-with keep_ray_private():
-    from ray.scripts.scripts import main
-    main()
-"""
-
 TRAIN = """
 import sys
 from pz_agents import cli
@@ -175,36 +165,6 @@ ray.LOST_SECONDS = 3.0
 sys.argv[0] = "pz-agents"
 cli.main()
 """
-
-
-@contextlib.contextmanager
-def head(environment: dict[str, str], port: str, log: Path):
-    """A cluster of this machine, killed with all its processes at the end."""
-    folder = tempfile.mkdtemp(prefix="pz-", dir="/tmp")  # sockets have short names only
-    command = [sys.executable, "-c", RAY, "start", "--head", "--block"]
-    command += ["--port", port, "--node-ip-address", "127.0.0.1", "--temp-dir", folder]
-    command += ["--num-cpus", "1", "--object-store-memory", "100000000", "--disable-usage-stats"]
-    command += ["--include-dashboard", "false", "--min-worker-port", "0", "--max-worker-port", "0"]
-    with log.open("w") as file:
-        started = subprocess.Popen(
-            command, env=environment, stdout=file, stderr=file, start_new_session=True
-        )
-    try:
-        wait_for(lambda: "Ray runtime started" in log.read_text(), started)
-        yield started
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(started.pid, signal.SIGKILL)
-        started.wait()
-        shutil.rmtree(folder, ignore_errors=True)
-
-
-def wait_for(condition, process, seconds=120.0):
-    until = time.monotonic() + seconds
-    while not condition():
-        assert process.poll() is None, "it ended too early"
-        assert time.monotonic() < until, "waited too long"
-        time.sleep(0.05)
 
 
 @pytest.mark.slow
@@ -216,14 +176,7 @@ def test_a_run_whose_cluster_is_lost_stops_with_its_last_whole_step_and_goes_on(
     (tmp_path / "reward.py").write_text(REWARD)
     held = tmp_path / "held"
     held.touch()
-    port, out = unused().rpartition(":")[2], tmp_path / "run"
-    environment = {
-        **os.environ,
-        "RAY_AUTH_MODE": "token",
-        "RAY_AUTH_TOKEN": uuid.uuid4().hex,
-        "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",  # listen on the loopback alone
-        "RAY_USAGE_STATS_ENABLED": "0",
-    }
+    out = tmp_path / "run"
     words = ["--env", "pz/Countdown-v0", "--model", str(micro), "--steps", "3", "--out", str(out)]
     for setting in (
         "groups_per_step=1",
@@ -233,24 +186,25 @@ def test_a_run_whose_cluster_is_lost_stops_with_its_last_whole_step_and_goes_on(
         f"reward_function={tmp_path / 'reward.py'}:pay",
     ):
         words += ["--set", setting]
-    with head(environment, port, tmp_path / "head.log") as cluster_head:
+    with contextlib.closing(Cluster()) as cluster:
+        cluster.start("head", os.environ)
         command = [sys.executable, "-c", TRAIN, "train", *words]
         process = subprocess.Popen(
-            [*command, "--runtime", f"ray:127.0.0.1:{port}"],
-            env=environment,
+            [*command, "--runtime", f"ray:{cluster.address}"],
+            env=os.environ | cluster.variables,
             stderr=subprocess.PIPE,
             text=True,
         )
         try:
             wait_for((tmp_path / "reached").exists, process)
-            os.killpg(cluster_head.pid, signal.SIGKILL)
+            cluster.kill("head")
             held.unlink()
             _, told = process.communicate(timeout=120)
         finally:
             process.kill()
             process.wait()
     assert process.returncode == 1, told
-    assert f"error: the Ray cluster at 127.0.0.1:{port} is lost" in told
+    assert f"error: the Ray cluster at {cluster.address} is lost" in told
     assert [path.name for path in (out / "checkpoints").glob("step*")] == ["step_000002"]
     lines = (out / "metrics.jsonl").read_text()
     assert lines.count("\n") == 2
