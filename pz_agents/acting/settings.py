@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Any
 
 import pydantic
 
 from pz_agents.methods import method_name
-from pz_agents.policy_records.play import join_command
 from pz_agents.training.configure.advised_command import advise_command, select_model, select_tasks
 from pz_agents.training.settings import RunSettings
 from pz_envs.catalog import find, find_family
@@ -78,6 +78,6 @@ class PlaySettings(RunSettings):
                     f"{method_name(self.resolved())} chooses from a list of commands, and "
                     f"{row.name} lists none{' with admissible_commands=false' * is_hidden}. "
                     "priorzero's language model can propose commands: "
-                    f"{join_command(advise_command(given))}"
+                    f"{shlex.join(advise_command(given))}"
                 )
         return None

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.policy_records.play import join_command
 from pz_agents.training.configure.advised_command import advise_command, select_tasks
 from pz_envs.catalog import make_env
 from pz_envs.errors import ConfigError
@@ -20,7 +20,7 @@ def check_environment(name: str, settings: PlannerSettings) -> None:
             raise ConfigError(
                 f"the planner chooses from a list of commands, and {name} lists none. "
                 "Return them as `admissible_commands` at every turn, or train a language model, "
-                f"which writes its replies: {join_command(advise_command(select_tasks(settings)))}"
+                f"which writes its replies: {shlex.join(advise_command(select_tasks(settings)))}"
             )
         if settings.search == "environment":
             check_searchable(env, settings)

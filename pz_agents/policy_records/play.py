@@ -11,8 +11,7 @@ import contextlib
 import itertools
 import json
 import os
-import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -293,11 +292,6 @@ def _differences(recorded: Mapping[str, Any], given: Mapping[str, Any]) -> Itera
     for name, value in recorded.items():
         if value is not None and given.get(name, value) != value:
             yield f"{spell_setting(name, given[name])} (the run: {json.dumps(value, default=str)})"
-
-
-def join_command(words: Iterable[str]) -> str:
-    """Return a line for a shell; the word ``&&`` separates two commands."""
-    return " ".join(word if word == "&&" else shlex.quote(word) for word in words)
 
 
 def spell_setting(name: str, value: Any) -> str:

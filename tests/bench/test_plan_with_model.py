@@ -48,6 +48,8 @@ def test_grid_rows_fit_the_model_and_play_alike(model, env):
     assert {(run.lora_rank, run.learning_rate) for run in runs} == {(16, 1e-4)}
     priors = [training_settings(spec).language for spec in cells if "prior" in spec.algorithm]
     assert {prior.template for prior in priors} == {"native"}
+    if not first["choose"]:
+        assert {prior.max_new_tokens for prior in priors} == {first["max_new_tokens"]}
 
 
 def test_row_label_adjusts_one_row():

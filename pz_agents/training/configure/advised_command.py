@@ -39,7 +39,7 @@ _FLAGS = {
 def advise_command(given: Mapping[str, Any], flags: Sequence[str] = ()) -> list[str]:
     """Return the words of the command for the settings ``given``, followed by ``flags``.
 
-    A `preset` among the settings must include `recommended`. ``join_command`` prints the words.
+    A `preset` among the settings must include `recommended`.
     """
     values = {"algorithm": "grpo", **given}
     preset = values.pop("preset", RECOMMENDED)

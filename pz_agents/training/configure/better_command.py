@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 from pz_agents.algorithms import imitates
 from pz_agents.methods import method_name
 from pz_agents.models._specs import PRETRAINED
-from pz_agents.policy_records.play import join_command
 from pz_agents.training.configure.advised_command import advise_command
 from pz_agents.training.configure.origins import DEFAULT, flatten_settings, replace_value
 from pz_agents.training.configure.presets import RECOMMENDED, names_computed
@@ -32,7 +32,7 @@ def suggest_command(settings: RunSettings, flags: Sequence[str] = ()) -> str:
     for path, value in flatten_settings(values):
         if settings.origin_of(*path).kind == "user" and path[0] not in ("algorithm", "preset"):
             given = replace_value(given, path, value)
-    command = join_command(advise_command(given, flags))
+    command = shlex.join(advise_command(given, flags))
     return f"the defaults are not fitted to this game and model. Better: {command}"
 
 

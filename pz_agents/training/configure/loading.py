@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import logging
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,7 @@ from pz_agents.algorithms import TRAINERS, Algorithm, load_trainer, name_algorit
 from pz_agents.config import has_place, merge_settings, parse_settings, set_nested
 from pz_agents.methods import LEARN, METHODS, method_name, select_trainer
 from pz_agents.models import merge_adapter
-from pz_agents.policy_records.play import PlayRecord, join_command, read_play_record
+from pz_agents.policy_records.play import PlayRecord, read_play_record
 from pz_agents.prompting.conversation import NATIVE
 from pz_agents.sdk.object_names import name_of
 from pz_agents.training.configure.advised_command import advise_command
@@ -279,7 +280,7 @@ def _check_model(known: Mapping[str, Any], given: Mapping[str, Any], trainer: st
         command = advise_command(given if known.get("datasets") else merge_settings(tasks, given))
         raise ConfigError(
             "these tasks list no commands, and no bundled model can write replies to them. Name a "
-            f"pretrained model, e.g.: {join_command(command)}"
+            f"pretrained model, e.g.: {shlex.join(command)}"
         )
 
 

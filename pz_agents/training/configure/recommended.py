@@ -21,7 +21,13 @@ from pz_agents.models import check_model
 from pz_agents.models._specs import PRETRAINED, SPECIALISTS, TAUGHT_PRIORS
 from pz_agents.policy_records.play import read_play_record
 from pz_agents.runtime._gpus import find_cards
-from pz_agents.training.configure.auto import REASONS, SMALL_MODEL, choose_turn_limit, suits_native
+from pz_agents.training.configure.auto import (
+    REASONS,
+    SMALL_MODEL,
+    choose_native_limit,
+    choose_turn_limit,
+    suits_native,
+)
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
 from pz_agents.training.configure.env_probe import GameTraits, probe_environment, probe_traits
 from pz_agents.training.configure.origins import Origin, Source
@@ -308,5 +314,9 @@ def _fit_prior(
         yield _explain("the model's size", values | {"critic_learning_rate": rate})
     if not is_fixed:
         yield _read_case("long_replies", trainer, given)
+    if not is_fixed and suits_native(model):
+        limit = {"max_new_tokens": choose_native_limit(model)}
+        limits = {"language": limit} if has_section else {"language": limit, **limit}
+        yield _explain("the limit of this model's replies in RL", limits)
     if not is_fixed and find_cards():
         yield _read_case("prior_on_gpu", trainer, given)

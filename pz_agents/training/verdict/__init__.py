@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import functools
 import math
+import shlex
 import statistics
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pz_agents.policy_records.play import join_command
 from pz_agents.training._run_files import read_json
 from pz_agents.training.verdict.measures import Columns, choose_measures, find_unscored
 from pz_agents.training.verdict.samples import (
@@ -260,7 +260,7 @@ def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
     }
     notes = list(stored.get("notes", ()))
     if command := stored.get("command"):
-        notes.append(f"Try: {join_command(word.replace(RUN, str(run)) for word in command)}")
+        notes.append(f"Try: {shlex.join(word.replace(RUN, str(run)) for word in command)}")
     return Verdict(stored["step"], comparisons, tuple(notes), model_alone)
 
 

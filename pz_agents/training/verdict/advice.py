@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 from pathlib import Path
 from typing import Any
 
 from pz_agents.algorithms import ALGORITHMS, imitates
 from pz_agents.methods import LEARN
-from pz_agents.policy_records.play import join_command
 from pz_agents.training._run_files import read_json
 from pz_agents.training.configure.advised_command import advise_command, select_model, select_tasks
 from pz_agents.training.spending import read_bill
@@ -74,11 +74,11 @@ class Advice:
     def next_run(self) -> str:
         """Return ``next_command`` as a sentence; empty if there is none."""
         if words := self.recommended_command():
-            return f"For settings that suit the game, try: {join_command(words + self.limit_flags)}"
+            return f"For settings that suit the game, try: {shlex.join(words + self.limit_flags)}"
         if not (words := self._planner_command()):
             return ""
         where = "" if self.lists_commands else "where commands are listed, "
-        return f"To learn the game from scratch, {where}try: {join_command(words)}"
+        return f"To learn the game from scratch, {where}try: {shlex.join(words)}"
 
     def next_command(self) -> list[str]:
         """Return the command to try next: the preset `recommended`, or else the planner."""

@@ -12,6 +12,7 @@ from huggingface_hub import constants
 from mock_hub import MockHub
 
 import pz_agents
+from pz_agents.algorithms import load_trainer
 from pz_agents.errors import WrongModelError
 from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.models import fetch_model, load_model, model_folder, model_identity, tiny_folder
@@ -166,3 +167,36 @@ def test_checkpoint_refers_to_frozen_model(hub, tmp_path):
     assert (model_folder(str(run)) / WEIGHTS).read_bytes() == TINY[WEIGHTS]
     model.save(tmp_path / "whole")
     assert model_folder(str(tmp_path / "whole")) == tmp_path / "whole"
+
+
+@pytest.mark.slow
+def test_training_fetches_before_it_starts(hub, tmp_path, monkeypatch):
+    def start(*_):
+        raise InterruptedError
+
+    monkeypatch.setattr(load_trainer("grpo"), "start", start)
+    hub.publish("org/judge", TINY)
+    with pytest.raises(InterruptedError):
+        pz_agents.train(env=GAME, model=NAME, reward_model="org/judge", out=tmp_path / "run")
+    assert hub.sent.count(WEIGHTS) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("base", [NAME, f"/elsewhere/models--org--tiny/snapshots/{1:040x}"])
+def test_adapter_plays_on_a_downloaded_base(hub, tmp_path, base):
+    peft = pytest.importorskip("peft")
+    config = peft.LoraConfig(target_modules=["q_proj"], task_type="CAUSAL_LM")
+    peft.get_peft_model(load_model("tiny").network, config).save_pretrained(tmp_path / "lora")
+    file = tmp_path / "lora" / "adapter_config.json"
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"base_model_name_or_path": base}))
+    network = load_model(str(file.parent)).network
+    assert any("lora_A" in name for name in network.state_dict())
+    assert sorted(hub.sent) == sorted(TINY)
+
+
+def test_recommended_takes_an_encoder_that_can_be_downloaded(hub):
+    encoder = "sentence-transformers/all-MiniLM-L6-v2"
+    hub.publish(encoder, TINY)
+    given = {"algorithm": "priorzero", "env": GAME, "model": f"openai:m@{hub.url}"}
+    assert build_settings(given | {"preset": "recommended"}, "test").text_encoder == encoder
+    assert WEIGHTS not in hub.sent
