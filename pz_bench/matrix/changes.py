@@ -84,13 +84,11 @@ def _list_causes(runs: Path, files: FileChanges, cell: store.CellResult, job: Jo
     if job.outline and (record := read_record(store.cell_folder(runs, cell.id))):
         changed = list(map(str, files.find(record, job.spec)))
         cell, parts = as_outlined(cell, record, job.spec, job.outline), job.outline
-        if changed:  # they say which of the agent's files it is
-            parts = {**parts, "agent": cell.identity.get("agent")}
     versions = {**parts["versions"], **list_libraries(cell.spec, cell.identity)}
     phrases = list_differences(cell.identity, {**parts, "versions": versions})
     kind = "algorithm's" if cell.spec.own_algorithm else "agent's"
     phrases = [phrase.replace("agent's", kind) for phrase in phrases]
-    return list(dict.fromkeys([*changed, *phrases]))
+    return list(dict.fromkeys([*phrases, *changed]))
 
 
 def list_file_warnings(runs: Path, jobs: Sequence[Job], measured: Sequence[Job]) -> Iterator[str]:
