@@ -43,7 +43,7 @@ def normalize_data(
     for key, digest in data.items():
         prefix, env, name = _NAME.findall(key)[0]
         groups.setdefault((prefix, env or spec.env), {})[name] = digest
-    normalized = {}
+    normalized: dict[str, str] = {}
     for (prefix, env), hashes in groups.items():
         if env.startswith("pz/"):  # to find another id may run a user's code
             with contextlib.suppress(PzError):

@@ -117,6 +117,7 @@ def choose_row(
     chosen = []
     for column in (column for column in selected if lacks[column.heading] is None):
         jobs = runner.plan(runs, select([column]).cells)
+        _check_seeds(column, {job.spec.seed for job in jobs})
         if any(job.id in published for job in jobs if job.spec.algorithm == agent):
             warn([f"{column.heading}: left out, since the table has this player already"])
         else:
@@ -134,6 +135,15 @@ def choose_row(
     return NewRow(
         name, select(chosen, name), select(played).cells, lines if any(lacks.values()) else ()
     )
+
+
+def _check_seeds(column: Column, seeds: set[int]) -> None:
+    """Refuse a further seed: every published row would lack it, and lose its rank."""
+    if further := seeds.difference(column.seeds):
+        allowed = ",".join(map(str, column.seeds))
+        raise ConfigError(
+            f"{column.heading} has no seed {min(further)}. Allowed: --seeds {allowed}"
+        )
 
 
 def _find_lack(column: Column) -> Lack | None:

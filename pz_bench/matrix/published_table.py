@@ -46,6 +46,11 @@ class Column:
         """The cell whose tasks and limits a new row gets."""
         return self.cells[0].spec
 
+    @property
+    def seeds(self) -> list[int]:
+        """The seeds that a complete row has."""
+        return sorted({cell.spec.seed for cell in self.cells})
+
     def is_named(self, pattern: str) -> bool:
         """Return whether a name or glob means the column's heading or its environment."""
         has_heading = fnmatch.fnmatchcase(self.heading.lower(), pattern.lower())
@@ -172,7 +177,7 @@ def make_row(column: Column, agent: str, model: str | None) -> dict[str, Any]:
         "algorithms": [agent],
         "models": [model] if model else [],
         "environments": [column.spec.env],
-        "seeds": sorted({cell.spec.seed for cell in column.cells}),
+        "seeds": column.seeds,
         "column_label": column.cells[0].column_label,
     }
 

@@ -91,6 +91,7 @@ def test_wrong_options_measure_nothing(add):
         "./mine.py --label random": "--label",
         "./mine.py -e Lime": "Did you mean `Line`",
         "./mine.py --set max_turns=50": "the table decides the tasks",
+        "./mine.py --seeds 0,7": "has no seed 7",
         "./mine.py --model tiny": "leave --model out",
     }.items():
         assert message in add(*words.split(), code=2).err
