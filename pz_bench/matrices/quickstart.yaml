@@ -5,19 +5,26 @@ name: quickstart
 title: Quickstart
 question: What do one or two minutes of training on a CPU change?
 answer: >-
-  From random weights, the planner learns to win {planner @ Sokoban 6×6} % of Sokoban levels in new
-  rooms. GRPO takes the small language model mini from {zeroshot @ Generated households} to {grpo @
-  Generated households} % of the household tasks. PriorZero wins {priorzero @ NumberLine} % of the
-  NumberLine tasks that it trained on; random play wins {random @ NumberLine} %.
-  This is a demonstration with
-  one seed: games and steps were chosen after trials on the scored tasks.
+  The small language model mini wins {zeroshot @ Generated households} % of the household tasks.
+  After training, PriorZero wins {priorzero @ Generated households} % with it, and GRPO {grpo @
+  Generated households} %. From random weights, the planner learns to win {planner @ Sokoban 6×6} %
+  of Sokoban levels in new rooms. This is a demonstration with one seed: games and steps were chosen
+  after trials on the scored tasks.
 seeds: [0]
-controls: ["planner, search switched off"]
+controls: ["planner, search switched off", mini-prior alone]
 tables:
+  - title: PriorZero, GRPO and their untrained model
+    columns: [Generated households]
+    training: true
+    note: >-
+      zeroshot is mini, a language model of 1 M parameters that has imitated an expert in other
+      households. Both methods start from it. PriorZero has the preset recommended: it searches with
+      the model as its prior, and teaches it. The table grid has ALFWorld's own games, and more
+      controls.
   - title: PriorZero in Zork I
     columns: ["Zork1*"]
     note: >-
-      The preset exploring trains for 1,500 environment steps, and is scored in the same fixed game.
+      The preset exploring trains for 1,500 turns, and is scored in the same fixed game.
       Its prior is mini-prior, which never saw Zork. The table priorzero
       has longer runs, and published scores.
   - title: Planning in a learned model
@@ -25,12 +32,6 @@ tables:
     note: >-
       The planner has its default settings. No room of these levels was in its training. The
       control is the same trained planner, which plays by its critic and policy alone.
-  - title: Instructions in language
-    columns: [Generated households]
-    note: >-
-      mini is a language model of 1 M parameters that has imitated an expert in other households.
-      GRPO trains it for 384 episodes. PriorZero keeps it frozen, as the prior of its search, for
-      1,200 environment steps. UniZero gained nothing here in a short trial, and was left out.
   - title: The smallest game
     columns: [NumberLine]
     note: >-
@@ -53,13 +54,11 @@ rows:
     models: [mini]
     environments: [pz/NumberLine-v0]
     label: priorzero
-    train: {preset: exploring, steps: 8, turns_per_step: 200, slots: 10, read_room: false,
-            read_instruction: true, search: {value_floor: 0.2}, eval_episodes: 0, save_every: 100,
-            verdict_episodes: 0}
+    train: &recommended {preset: recommended, steps: 8, save_every: 100, verdict_episodes: 0}
   - algorithms: [unizero]
     environments: [pz/NumberLine-v0]
-    train: &mcts {preset: cpu, steps: 4, turns_per_step: 300, slots: 20, replay_ratio: 0.2,
-                  read_room: false, read_instruction: true, eval_episodes: 0, save_every: 100}
+    train: {preset: cpu, steps: 4, turns_per_step: 300, slots: 20, replay_ratio: 0.2,
+            read_room: false, read_instruction: true, eval_episodes: 0, save_every: 100}
   - {<<: *grpo, algorithms: [grpo-shuffled], environments: [pz/NumberLine-v0]}
   - {algorithms: [random, expert], environments: [pz/Sokoban-v0, pz/ALFWorld-v0, pz/NumberLine-v0]}
   - algorithms: [priorzero]
@@ -74,8 +73,8 @@ rows:
   - algorithms: [priorzero]
     models: [mini]
     environments: [pz/ALFWorld-v0]
-    label: priorzero with frozen mini
-    train: *mcts
+    label: priorzero
+    train: *recommended
 adjust:
   - env: pz/Sokoban-v0
     env_kwargs: {size: 6, boxes: 1, split_by: room}
