@@ -29,7 +29,7 @@ tables:
         模型约有一百万个参数，每格约需一分钟 CPU 时间。各环境均[经过缩减](leaderboards/grid.md)，多数初始模型在其中模仿过专家或较弱的教师。Zork I 训练 2,500 回合，且只有搜索方法带定向探索。UniZero
         需要可用命令列表，而 Countdown 和 Math 没有。`pz-bench run --matrix grid` 测量此表；用 `--model` 可换成你的模型。
   - suite: priorzero
-    title: Eight text adventures
+    title: Seven text adventures
     names:
       priorzero adventure: PriorZero, 10,000 steps
       go-explore adventure: Go-Explore, 10,000 steps
@@ -40,15 +40,15 @@ tables:
       Each method is scored in the game that it trained in, with the same game seed. The preset
       `adventure` gives it admissible commands and 400 turns, and stops at training's best score.
       It was [tuned on](docs/results.md#what-was-tuned-on) Zork I and Pentari, and builds on methods
-      tuned on Detective. Ztuu's story has no free source. Zork I is release 88; pz downloads release
+      tuned on Detective. Zork I is release 88; pz downloads release
       119. The published scores are mostly second-hand, and have
       [other protocols](docs/results.md#beside-published-figures). Most papers allow about 100 turns.
       At turn 100, PriorZero has 91 points in Zork I and 56 in Ludicorp.
     zh:
-      title: 八个文字冒险游戏
+      title: 七个文字冒险游戏
       note: >-
         各方法在其训练的游戏中、用同一游戏种子评分。预设 `adventure` 提供可用命令列表和 400 回合，并在达到训练最高分时停止。它在 Zork I 和 Pentari
-        上[调过参](docs/results.md#what-was-tuned-on)，其基础方法还在 Detective 上调过参。Ztuu 的故事文件没有免费来源。Zork I 为第 88 版；pz
+        上[调过参](docs/results.md#what-was-tuned-on)，其基础方法还在 Detective 上调过参。Zork I 为第 88 版；pz
         下载的是第 119 版。已发表的成绩大多转引自他处，并使用[其他评测协议](docs/results.md#beside-published-figures)。多数论文只允许约 100
         回合；在第 100 回合，PriorZero 于 Zork I 得 91 分，于 Ludicorp 得 56 分。
 
@@ -179,7 +179,7 @@ zh:
   best of a run: 单次运行的最好成绩
   steps: 步
   random: 随机策略
-  (the prior knows it): （先验学过此游戏）
+  (in the prior's training data): （先验学过此游戏）
   "'s prior alone": " 仅用先验"
   without the preset: 不用该预设
   with PPO: 加 PPO

@@ -20,9 +20,9 @@ published:
       10 in Acorncourt (50 turns)
     scores: {Detective: 295, Omniquest: 10}
 tables:
-  - title: Eight games
+  - title: Seven games
     games: true
-    columns: [Zork1, Deephome, Ludicorp, "Temple*", "Balances*", Ztuu, Pentari, Detective]
+    columns: [Zork1, Deephome, Ludicorp, "Temple*", "Balances*", Pentari, Detective]
     rows: [priorzero adventure, go-explore adventure, "priorzero adventure, 1,000 steps",
            "go-explore adventure, 1,000 steps", go-explore, random]
     note: >-
@@ -30,10 +30,9 @@ tables:
       grow to 400 turns, and evaluation stops at the best score of training. go-explore without it,
       and random, have 100 turns and fast lists.
       The preset was tuned on Zork I, Pentari and Inhumane, and builds on methods that were tuned on
-      Detective. Its lists were checked along the walkthroughs of all but Ztuu. The other games were
+      Detective. Its lists were checked along the walkthroughs of all seven. The other games were
       scored only after it was fixed. In Pentari and Detective, go-explore's means are lower with it.
       The prior is mini-prior, frozen. It was taught on the walkthroughs of Temple and Balances.
-      Ztuu's story has no free source, and was at hand only for the older rows.
       Of the highest published scores, XTX's are means of its last training episodes, which grow from
       50 turns. MC-DML searches with snapshots, for 100 turns. Wiki-Evolve has 110 turns in Temple,
       and one best episode in Deephome. A* search has snapshots and no turn limit.
@@ -217,6 +216,6 @@ rows:
     train: {<<: *thousand, steps: 3}
   - &random {algorithms: [random], environments: [pz/Deephome-v0, pz/Inhumane-v0], seeds: [0],
              episodes: 10}
-  - {<<: *random, environments: [pz/Temple-v0], column_label: Temple (the prior knows it)}
-  - {<<: *random, environments: [pz/Balances-v0], column_label: Balances (the prior knows it)}
-  - {<<: *random, environments: [pz/Murdac-v0], column_label: Murdac (the prior knows it)}
+  - {<<: *random, environments: [pz/Temple-v0], column_label: Temple (in the prior's training data)}
+  - {<<: *random, environments: [pz/Balances-v0], column_label: Balances (in the prior's training data)}
+  - {<<: *random, environments: [pz/Murdac-v0], column_label: Murdac (in the prior's training data)}
