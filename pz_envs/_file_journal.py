@@ -12,6 +12,7 @@ import contextlib
 import functools
 import json
 import os
+import subprocess
 import sys
 import tempfile
 import threading
@@ -62,9 +63,24 @@ class Access(NamedTuple):
 def hash_if_present(path: str) -> str:
     """Return a file's hash; empty if it is missing, unreadable or no regular file."""
     try:
+        if os.path.exists(f"{path}-wal"):
+            return _hash_database(path)
         return hash_file(Path(path)) if os.path.isfile(path) else ""
     except OSError:
         return ""
+
+
+def _hash_database(path: str) -> str:
+    """Return the hash that an SQLite file will have once its write-ahead log is checkpointed."""
+    import sqlite3
+
+    with tempfile.TemporaryDirectory() as folder:
+        # Closing the file in this process would drop the locks of its open connections.
+        subprocess.run(["cp", "--", f"{path}-wal", path, folder], capture_output=True)
+        copy = Path(folder, os.path.basename(path))
+        with contextlib.suppress(sqlite3.Error), contextlib.closing(sqlite3.connect(copy)) as db:
+            db.execute("PRAGMA wal_checkpoint")
+        return hash_file(copy)
 
 
 def is_below(path: str, folder: str) -> bool:
@@ -140,7 +156,8 @@ class _Recorder:
         self._program_began = float("inf")
         self._project = os.getcwd()
         self._data = os.path.realpath(os.environ.get("PZ_DATA") or download_root())
-        own = [download_root().parent, *(Path(__file__).parents[1] / name for name in PACKAGES)]
+        own = [Path(__file__).parents[1] / name.replace("-", "_") for name in PACKAGES]
+        own.append(download_root().parent)
         folders = (os.path.realpath(folder) for folder in own)
         self._ignored = (*_DEVICES, *(f"{f}/" for f in folders if not is_below(self._project, f)))
         home, temporary = os.path.realpath(os.path.expanduser("~")), tempfile.gettempdir()

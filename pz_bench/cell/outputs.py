@@ -1,7 +1,8 @@
-"""Notes on the files that agents write, which are no inputs of their cells.
+"""Notes on the files that agents write, which are left out of new cells' ids.
 
 A note lies in pz's cache, under the file's full path. The cell that saw the writing keeps a copy
-with a relative path, so the note is made again after the project has moved.
+with a relative path, so the note is made again after the project has moved. A file that is read
+as well has a history there, which tells the agent's writes from the user's edits.
 """
 
 from __future__ import annotations
@@ -10,8 +11,13 @@ import contextlib
 import hashlib
 import json
 import os
+import time
+from collections.abc import Iterator
 from pathlib import Path
 
+import pydantic
+
+from pz_envs._file_journal import hash_if_present, list_accesses, record_files
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import PzError
 from pz_envs.files import write_atomic
@@ -23,6 +29,17 @@ OUTPUT = "output"
 """The text of a note that holds whatever becomes of the file."""
 
 _COPIES = "outputs.jsonl"
+
+
+class Span(pydantic.BaseModel, frozen=True):
+    """The time during which one process had a file. The hash of a missing file is empty."""
+
+    before: str
+    """The hash at the first access."""
+    after: str
+    """The hash that the process left if it wrote the file; else ``before``."""
+    began: float
+    ended: float
 
 
 def note_path(agent: str, path: str) -> Path:
@@ -41,6 +58,42 @@ def note_output(agent: str, path: str, cell: Path | None = None) -> None:
         copy |= {"agent": COMMAND, "script": os.path.relpath(script, home)}
     with open(home / _COPIES, "a", encoding="ascii") as file:
         file.write(json.dumps(copy) + "\n")
+
+
+def _history_path(path: str) -> Path:
+    """Return the file in pz's cache with the writes to ``path`` by the cells of all stores."""
+    return note_path("any cell", path).with_suffix(".jsonl")
+
+
+def note_write(path: str, write: Span) -> None:
+    """Add a write to the history of the file with this full path."""
+    with contextlib.suppress(OSError, PzError):  # the cache may be read-only
+        _history_path(path).parent.mkdir(exist_ok=True)
+        with _history_path(path).open("a", encoding="ascii") as file:
+            file.write(write.model_dump_json(include=set(Span.model_fields)) + "\n")
+
+
+def read_history(path: str) -> list[Span]:
+    """Return the noted writes to the file with this full path; damaged lines are skipped."""
+    writes = []
+    with contextlib.suppress(OSError, PzError):
+        for line in _history_path(path).read_bytes().splitlines():
+            with contextlib.suppress(ValueError):
+                writes.append(Span.model_validate_json(line))
+    return writes
+
+
+@contextlib.contextmanager
+def note_import_writes() -> Iterator[None]:
+    """Note the writes of a user's module that planning imports; they are no edits either."""
+    began = time.time()
+    with record_files():
+        known = len(list_accesses())
+        yield
+        accesses = list_accesses()[known:]
+    for kind, path, before in accesses:
+        if kind == "write" and (after := hash_if_present(path)) != before:
+            note_write(path, Span(before=before, after=after, began=began, ended=time.time()))
 
 
 def restore_notes(runs: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ from pz_agents.models.files.folders import folder_label
 from pz_agents.rollout.evaluate import MAX_EPISODES
 from pz_agents.sdk._external import command_prefix
 from pz_agents.sdk.loading import BUILT_IN, agent_names, is_run, needs_model
+from pz_bench.cell.outputs import note_import_writes
 from pz_bench.protocol.schema import Protocol
 from pz_envs._editions import edition_of
 from pz_envs.errors import ConfigError, did_you_mean
@@ -323,9 +325,14 @@ _AnySpec = TypeVar("_AnySpec", bound=Spec)
 
 def mark_own_algorithm(spec: _AnySpec) -> _AnySpec:
     """Return ``spec`` with ``own_algorithm`` set where it names one; the user's file is run."""
-    if spec.is_trained or not algorithms.is_algorithm(spec.algorithm):
+    if spec.is_trained or not _is_algorithm(spec.algorithm):
         return spec
     return spec.model_copy(update={"own_algorithm": True})
+
+
+def _is_algorithm(name: str) -> bool:
+    with note_import_writes() if ":" in name else contextlib.nullcontext():
+        return algorithms.is_algorithm(name)
 
 
 def short_model(model: str) -> str:
@@ -355,7 +362,7 @@ def uses_model(algorithm: str) -> bool:
     """Return whether ``algorithm`` plays with a language model."""
     if algorithm in algorithms.TRAINERS:
         return False
-    return algorithms.is_algorithm(algorithm) or needs_model(algorithm)
+    return _is_algorithm(algorithm) or needs_model(algorithm)
 
 
 def check_algorithm(algorithm: str) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import json
 import os
 import time
 from collections import defaultdict
@@ -18,13 +17,12 @@ from typing import NamedTuple
 
 from pz_bench.cell import CellSpec
 from pz_bench.cell.file_names import list_anchors, locate_file
+from pz_bench.cell.outputs import Span, read_history
 from pz_bench.cell.unopened import find_unopened
 from pz_bench.store.cells import read_cell
 from pz_bench.store.file_record import (
     FILES,
     FileRecord,
-    FileUse,
-    history_path,
     is_of_store,
     read_record,
 )
@@ -74,7 +72,7 @@ class FileChanges:
     def _is_output(self, path: str) -> bool:
         return is_of_store(path, self._runs) or path in self._writes
 
-    def _holds(self, path: str, use: FileUse) -> bool:
+    def _holds(self, path: str, use: Span) -> bool:
         """Return whether a file is as ``use`` saw it, but for what cells have written."""
         if self._hash(path) in (use.before, use.after):
             return True
@@ -85,17 +83,18 @@ class FileChanges:
         is_made_anew = not self._hash(path) or any(not write.before for write in until_today)
         return is_made_anew and any(_precedes(write, use) for write in since_creation)
 
-    def _trace_writes(self, path: str) -> tuple[list[FileUse], list[FileUse]]:
+    def _trace_writes(self, path: str) -> tuple[list[Span], list[Span]]:
         """Return the writes that descend from a file's creation, and those that led to today."""
-        writes = [*self._writes.get(path, ()), *_read_history(path)]
+        writes = [*self._writes.get(path, ()), *read_history(path)]
         first = (write for write in writes if not write.before)
         # A running cell writes on while this is read.
-        last = (w for w in writes if w.after == self._hash(path) or w.ended >= self._began)
+        last = [write for write in self._writes.get(path, ()) if write.ended >= self._began]
+        last += [write for write in writes if write.after == self._hash(path)]
         return _reach(first, writes, _precedes), _reach(last, writes, lambda a, b: _precedes(b, a))
 
     @functools.cached_property
-    def _writes(self) -> dict[str, list[FileUse]]:
-        writes = defaultdict(list)
+    def _writes(self) -> dict[str, list[Span]]:
+        writes: dict[str, list[Span]] = defaultdict(list)
         for file in self._runs.glob(f"*/{FILES}"):
             with contextlib.suppress(PzError):  # `store.verify` reports it
                 record = read_record(file.parent)
@@ -107,24 +106,15 @@ class FileChanges:
         return writes
 
 
-def _read_history(path: str) -> list[FileUse]:
-    writes = []
-    with contextlib.suppress(OSError, PzError):
-        for line in history_path(path).read_bytes().splitlines():
-            with contextlib.suppress(ValueError):
-                writes.append(FileUse.model_validate(json.loads(line)))
-    return writes
-
-
-def _precedes(first: FileUse, second: FileUse) -> bool:
+def _precedes(first: Span, second: Span) -> bool:
     """Return whether ``second`` found the file as ``first`` had it, or both ran at one time."""
     overlap = first.began < second.ended and second.began < first.ended
     return overlap or second.before in (first.before, first.after)
 
 
 def _reach(
-    starts: Iterable[FileUse], uses: Sequence[FileUse], leads_to: Callable[[FileUse, FileUse], bool]
-) -> list[FileUse]:
+    starts: Iterable[Span], uses: Sequence[Span], leads_to: Callable[[Span, Span], bool]
+) -> list[Span]:
     """Return ``starts`` with all ``uses`` that they lead to, directly or not."""
     reached = list(starts)
     for start in reached:

@@ -24,7 +24,7 @@ from pz_bench.cell import CellSpec
 from pz_bench.cell.file_names import WORKING_FOLDER, list_anchors, name_file
 from pz_bench.cell.ids import Identity
 from pz_bench.cell.outline import list_code, list_named_paths
-from pz_bench.cell.outputs import note_output, note_path
+from pz_bench.cell.outputs import Span, note_output, note_write
 from pz_bench.cell.unopened import find_unopened
 from pz_bench.store.cells import read_cell
 from pz_bench.store.files import VERSIONED, parse_versioned
@@ -43,17 +43,11 @@ _OF_STORE = re.compile(r"([0-9a-f]{16}|suites|\.\w[^/]*)/")
 _Names = Annotated[dict[str, str], pydantic.Field(min_length=1)]
 
 
-class FileUse(pydantic.BaseModel, frozen=True):
-    """One process's use of one file. The hash of a missing file is empty."""
+class FileUse(Span, frozen=True):
+    """One process's use of one file."""
 
     names: _Names
     is_read: bool
-    before: str
-    """The hash at the first access."""
-    after: str
-    """The hash that the process left if it wrote the file; else ``before``."""
-    began: float
-    ended: float
 
 
 class _Process(pydantic.BaseModel, frozen=True):
@@ -132,9 +126,7 @@ def close_record(folder: Path) -> None:
                 note_output(spec.player, os.path.realpath(argument), folder)
         for path, use in written.items():
             if use.is_read:
-                history_path(path).parent.mkdir(exist_ok=True)
-                with history_path(path).open("a", encoding="ascii") as file:
-                    file.write(json.dumps(use.model_dump()) + "\n")
+                note_write(path, use)
 
 
 def close_abandoned_records(runs: Path) -> None:
@@ -142,11 +134,6 @@ def close_abandoned_records(runs: Path) -> None:
     for journal in runs.glob(f"*/{JOURNAL}"):
         with contextlib.suppress(OSError, PzError), hold_starts(runs), claim_cell(journal.parent):
             close_record(journal.parent)
-
-
-def history_path(path: str) -> Path:
-    """Return the file in pz's cache with the writes to ``path`` by the cells of all stores."""
-    return note_path("any cell", path).with_suffix(".jsonl")
 
 
 def is_of_store(path: str, runs: Path) -> bool:

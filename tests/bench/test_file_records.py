@@ -4,6 +4,7 @@ import contextlib
 import random
 import shutil
 import sqlite3
+import subprocess
 import sys
 from pathlib import Path
 
@@ -12,7 +13,7 @@ import pytest
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, Tasks, located
 from pz_bench.matrix.changes import explain_changes, list_file_warnings
-from pz_bench.store.file_record import FILES, close_abandoned_records
+from pz_bench.store.file_record import FILES, close_abandoned_records, read_record
 from pz_bench.store.merge import merge
 from pz_bench.store.pack import pack
 
@@ -194,6 +195,21 @@ def test_database_and_file_of_a_program_are_inputs():
     add_table("two")
     edit("words.txt")
     assert pending(specs) == {0: "the file `facts` changed; the file `words.txt` changed"}
+
+
+def test_database_that_is_written_at_import_is_no_change():
+    head = "db = sqlite3.connect('db'); db.execute('pragma journal_mode=wal')\n"
+    specs = agent(head=head + "db.execute(f'create table t{os.getpid()} (a)')")
+    (cell,) = run(specs)
+    names = [use.names.get(".") for use in read_record(RUNS / cell).uses]
+    assert names == ["agents/mine.py", "db"]
+    command = f"-m pz_bench.cli plan -a agents/mine.py:Mine -e {LINE}"
+    subprocess.run([sys.executable, *command.split()], check=True, capture_output=True)
+    with contextlib.closing(sqlite3.connect("db")) as database:
+        database.execute("pragma wal_checkpoint")
+        assert not pending(specs)
+        database.execute("create table edited (a)")
+        assert pending(specs) == {0: "the file `db` changed"}
 
 
 def test_new_file_counts_where_the_agent_looked():
