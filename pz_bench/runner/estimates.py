@@ -138,7 +138,7 @@ def estimate(
         billed = spec.episodes * turns * sizes.mean(turns)
         if spec.model is None:
             evaluated = billed, spec.episodes * turns * _prior_reply_tokens(settings)
-        elif spec.trains:
+        elif spec.trains and isinstance(settings, TrainSettings):
             attempts = settings.steps * settings.groups_per_step * settings.group_size
             rows = attempts * settings.max_turns * sizes.mean(settings.max_turns) + writes
             learns = rows * settings.iterations

@@ -101,7 +101,7 @@ def _play(env_id: str, env_kwargs: str, turns: int) -> _Played:
         episode = Episode("plan", env_id, 0, env=env)
         observation, info = env.reset(seed=0, options={"expert": True})
         for index in range(turns):
-            command = env.expert_action() or env.random_action(rng)
+            command = env.expert_action() or env.random_action(rng) or ""
             steps.append((Turn(episode, index, observation, info, reward, 0), command))
             observation, reward, terminated, truncated, info = env.step(command)
             if terminated or truncated:
