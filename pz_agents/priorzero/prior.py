@@ -356,11 +356,12 @@ class LanguagePrior:
         self, requests: Sequence[GenerateRequest], checks: Sequence[IsReadable] = ()
     ) -> Sequence[Completion | None]:
         """Return the reply to each request, or None where it failed."""
+        replies: Sequence[Completion | None]
         if self._served_model:
             futures = self._served_model.submit(requests, checks)
             replies = [self._catch(future.result) for future in futures]
         else:
-            replies = list(self._catch(self.model.generate, requests) or [None] * len(requests))
+            replies = self._catch(self.model.generate, requests) or [None] * len(requests)
         for reply in filter(None, replies):
             self.sampled_tokens += (
                 reply.usage.sampled_tokens if reply.usage else len(reply.token_ids)
