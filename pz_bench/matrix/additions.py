@@ -17,6 +17,7 @@ from pz_agents.sdk.loading import complete_name, load_object
 from pz_agents.training.configure.presets import merge_settings
 from pz_bench.cell import CellSpec, check_algorithm, uses_model
 from pz_bench.cell.contents import locate
+from pz_bench.cell.outputs import note_import_writes
 from pz_bench.matrix import Matrix, Row, expand, parse_matrix
 from pz_bench.matrix.expansion import locate_agent, match_names, rows_on
 from pz_bench.matrix.names import is_glob, match_environments
@@ -27,6 +28,7 @@ _PROTOCOL_KEYS = ("tasks", "protocol", "files")
 _PLAYER_KEYS = ("models", "agent_kwargs", "train", "sft", "best", "presets")
 
 
+@note_import_writes()
 def add_cells(
     matrix: Matrix,
     cells: Sequence[CellSpec],

@@ -36,6 +36,7 @@ from pz_bench.cell import (
     uses_model,
 )
 from pz_bench.cell.contents import full_path, locate
+from pz_bench.cell.outputs import note_import_writes
 from pz_bench.cell.spec import Filled
 from pz_bench.matrix.labels import Labels, fill_label, settle_labels
 from pz_bench.matrix.names import covers, covers_env, match_environments
@@ -73,6 +74,7 @@ def expand(matrix: Matrix) -> list[CellSpec]:
     return _expand(matrix, "")
 
 
+@note_import_writes()
 def _expand(matrix: Matrix, built_in: str) -> list[CellSpec]:
     """Do what ``expand`` does; ``built_in`` names the matrix of pz whose trainings these are."""
     cells = {spec.model_dump_json(): spec for spec, _ in _labelled_cells(matrix, built_in)}

@@ -20,6 +20,7 @@ from pz_agents.models.prices import override_prices, parse_price
 from pz_agents.sdk._external import command_prefix
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
+from pz_bench.cell.outputs import note_import_writes
 from pz_bench.matrix import (
     Matrix,
     label_cells,
@@ -133,6 +134,7 @@ class Selection:
         return jobs
 
 
+@note_import_writes()
 def read_options(
     *,
     matrix: str | Mapping[str, Any] | None,

@@ -194,9 +194,10 @@ def _check_unchanged(folder: Path, cell: store.CellResult) -> list[str]:
     if found.other_defaults and not (cell.code or causes):
         causes = [found.other_defaults]
     if changes := join_differences(list(dict.fromkeys(causes))):
+        sections = ", ".join(sorted({key.partition(".")[0] for key in changed})) or "an input"
         raise ConfigError(
-            f"this cell changed since it was planned: {changes}; run the same command again, "
-            "which measures it as a new cell"
+            f"{sections} of this cell changed since it was planned ({changes}); run the same "
+            "command again, which measures it as a new cell"
         )
     return [f"it went on with other libraries: {text}" for text in [found.other_versions] if text]
 

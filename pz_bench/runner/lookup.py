@@ -236,7 +236,8 @@ def compare_with_today(cell: store.CellResult, parts: Identity) -> Found:
     )
     before, now = ({"versions": list_libraries(cell.spec, each)} for each in (cell.identity, parts))
     differences = (list_differences(old, new), list_differences(before, now))
-    return Found(cell.identity, *map(join_differences, differences))
+    defaults, versions = map(join_differences, differences)
+    return Found(cell.identity, defaults, versions)
 
 
 def read_cells(runs: Path, skipped: Container[str] = ()) -> Iterator[store.CellResult]:

@@ -203,7 +203,7 @@ def test_database_that_is_written_at_import_is_no_change():
     (cell,) = run(specs)
     names = [use.names.get(".") for use in read_record(RUNS / cell).uses]
     assert names == ["agents/mine.py", "db"]
-    command = f"-m pz_bench.cli plan -a agents/mine.py:Mine -e {LINE}"
+    command = f"-m pz_bench.cli plan -a agents/mine.py -e {LINE}"
     subprocess.run([sys.executable, *command.split()], check=True, capture_output=True)
     with contextlib.closing(sqlite3.connect("db")) as database:
         database.execute("pragma wal_checkpoint")
