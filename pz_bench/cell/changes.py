@@ -268,7 +268,7 @@ def _had_think_switch(cell: _Stored) -> bool:
     model = str(language.get("model") or cell.spec.model).removeprefix("vllm:")
     if not (_was_told_think_tags(cell) or language.get("kind") == "own"):
         return False
-    if find_recipe_model(model) or ".gguf" in model:  # finding its folder would build it
+    if model.startswith("recipe:") or ".gguf" in model:  # finding its folder would build it
         return False
     with suppress(ModelError, OSError):  # it is served, or no longer here
         folder = find_folder(model, weights=False, download=False)
