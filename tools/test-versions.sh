@@ -45,8 +45,10 @@ stage_commands() {
 }
 
 stage_train() {
+  # The rewards of a group must differ, or GRPO takes no optimizer step.
+  echo 'def reward(completions): return [i % 2 for i in range(len(completions))]' >reward.py
   pz-agents train --algorithm grpo --preset smoke --model tiny --env pz/Countdown-v0 --steps 2 \
-    --set lora_rank=2 --out grpo
+    --set reward_function=reward.py:reward --set lora_rank=2 --out grpo
   pz-agents train --algorithm priorzero --preset smoke --env pz/NumberLine-v0 --steps 2 --out priorzero
 }
 

@@ -75,12 +75,12 @@ jobs:
           distribution: temurin
           java-version: "17"
       - run: make install && echo "$PWD/.venv/bin" >> "$GITHUB_PATH"
-      - run: for name in jericho alfworld webshop math; do pz-envs data get "$name"; done
+      - run: pz-envs data get zork_mit jericho alfworld webshop math
       - run: pz-bench plan --matrix grid
       - name: Play the downloaded games
-        run: >-
-          pz-bench run --agent random --episodes 2
-          --env pz/Detective-v0 --env pz/ALFWorld-v0 --env pz/WebShop-v0 --env pz/GSM8K-v0
+        run: |
+          pz-bench run --matrix grid --agent random --seeds 0 --episodes 2
+          pz-bench run --agent random --env pz/Detective-v0,pz/GSM8K-v0 --episodes 2
       - name: Play with a model of the hub
         run: >-
           pz-bench run --agent zeroshot --model HuggingFaceTB/SmolLM2-135M-Instruct
