@@ -133,6 +133,7 @@ def token_log_probs(
         logits = _restrict(logits.float(), allowed)
     scaled = logits.float() if temperature == 1 else logits.float() / temperature
     log_softmax = torch.log_softmax(scaled, dim=-1)
+    del scaled  # as large as the logits
     chosen = log_softmax.gather(-1, ids.long().unsqueeze(-1)).squeeze(-1)
     if entropy_gradient:
         # The gradient of ``entr`` is infinite where a probability is 0.

@@ -80,7 +80,7 @@ class Packed:
         groups: dict[bytes, list[int]] = {}
         for row, prefix in enumerate(prefixes):
             groups.setdefault(prefix.ids.tobytes() if prefix else b"", []).append(row)
-        openings = {}
+        openings: dict[int, Ids] = {}
         for rows in groups.values():
             if prefix := prefixes[rows[0]]:
                 self._restore(prefix, rows)
