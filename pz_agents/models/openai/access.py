@@ -14,7 +14,7 @@ from typing import Any
 from pz_agents.models.openai.responses import TOKEN_LIMITS
 
 _PROBE, _PROBE_TOKENS = "Say OK.", 16
-_CONTENT_FIELDS = ("instructions", "tools", "tool_choice", "parallel_tool_calls")
+_TOOL_FIELDS = ("tools", "tool_choice", "parallel_tool_calls")
 _OPEN_REQUESTS_SECONDS = 60.0
 
 
@@ -56,8 +56,13 @@ class Access:
 
 
 def write_probe(body: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a short request with the fields of ``body``, and a prompt that no filter refuses."""
+    """Return ``body`` with a prompt that no filter refuses."""
     chat = [{"role": "user", "content": _PROBE}]
-    changes: dict[str, Any] = {"messages": chat, "input": chat, "prompt": _PROBE}
-    changes |= dict.fromkeys(TOKEN_LIMITS, _PROBE_TOKENS)
-    return {name: changes.get(name, body[name]) for name in body if name not in _CONTENT_FIELDS}
+    prompts = {"messages": chat, "input": chat, "prompt": _PROBE, "instructions": _PROBE}
+    return {name: prompts.get(name, value) for name, value in body.items()}
+
+
+def shrink_probe(probe: Mapping[str, Any]) -> dict[str, Any]:
+    """Return ``probe`` without tools and for a few tokens, which any valid key may ask for."""
+    limits = dict.fromkeys(TOKEN_LIMITS, _PROBE_TOKENS)
+    return {name: limits.get(name, probe[name]) for name in probe if name not in _TOOL_FIELDS}

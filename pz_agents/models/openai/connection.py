@@ -19,7 +19,7 @@ from typing import Any
 
 from pz_agents.errors import Failure, ModelError, NoAccessError, RefusedError
 from pz_agents.models.metering import Answered, Meter, Spending
-from pz_agents.models.openai.access import Access, write_probe
+from pz_agents.models.openai.access import Access, shrink_probe, write_probe
 from pz_agents.models.openai.cut_prompts import CutWatch
 from pz_agents.models.openai.refusals import (
     Habits,
@@ -187,9 +187,13 @@ class Connection:
             if kind == "out_of_tokens":  # the server has taken the fields
                 self._keep(lessons, is_guess=is_guess)
             pause = tries.pause(kind, status, refusal)
-            if (kind, status) == ("no_access", 403) and self._probe(route, body, meter, record):
-                kind = "withheld"
-            elif kind == "no_access":
+            if (kind, status) == ("no_access", 403) and not self._access.is_lost:
+                tries.forbidden += 1
+                if tries.forbidden == 1:  # only a second refusal is worth a probe
+                    time.sleep(_SHORTEST_PAUSE)
+                    continue
+                kind = self._find_cause(route, body, meter, record)
+            if kind == "no_access":
                 pause = self._pause_for_access(status, meter, tries)
             if pause is not None:
                 if status == 429 and pause:
@@ -214,16 +218,24 @@ class Connection:
             record.refusal = kind = "no_access" if (kind, status) == ("passing", 429) else kind
             raise _as_error(kind, self._describe_refusal(kind, status, refusal), status, refusal)
 
-    def _probe(self, route: str, body: Mapping[str, Any], meter: Meter, record: Record) -> bool:
-        """Return whether the server takes the key with a harmless prompt in place of the body's."""
-        if self._access.is_lost:
-            return False
-        probe = Record(self._name)
-        _, status, refusal = self._try(route, write_probe(body), meter, probe, _Tries(retries=1))
-        if probe.usd:
-            record.usd = round((record.usd or 0.0) + probe.usd, 9)
-        kind = refusal and classify(status, refusal)
-        return self._access.answers > 0 if kind == "passing" else kind != "no_access"
+    def _find_cause(
+        self, route: str, body: Mapping[str, Any], meter: Meter, record: Record
+    ) -> Kind:
+        """Return whether status 403 is about the prompt, another part of ``body``, or the key."""
+
+        def send(probe: Mapping[str, Any]) -> Kind | None:
+            billed = Record(self._name)
+            _, status, refusal = self._try(route, probe, meter, billed, _Tries(retries=1))
+            if billed.usd:
+                record.usd = round((record.usd or 0.0) + billed.usd, 9)
+            return classify(status, refusal) if refusal else None
+
+        probe = write_probe(body)
+        if send(probe) in (None, "out_of_tokens"):
+            return "withheld"
+        kind = send(shrink_probe(probe))
+        has_access = self._access.answers > 0 if kind == "passing" else kind != "no_access"
+        return "wrong_request" if has_access else "no_access"
 
     def _pause_for_access(self, status: int, meter: Meter, tries: _Tries) -> float | None:
         """Return the seconds after which to repeat a refusal of the key; None: it is final."""
@@ -313,7 +325,7 @@ class Connection:
             hint = "The option ?api=responses or ?api=chat of the model chooses the API"
         elif kind == "withheld":
             hint = "A content filter seems to refuse this prompt"
-        elif kind == "no_access" and status != 404:
+        elif status == 403 or (kind == "no_access" and status != 404):
             hint = f"Look at the account of the key in {self._key_env}"
         return (
             f"{self._url} refused a request for `{self._name}` with status {status}: "
@@ -391,6 +403,7 @@ class _Tries:
 
     timeouts: the failures in which the server has got the request, and may bill it.
     doubts: the refusals as too long that named no length.
+    forbidden: the refusals with status 403.
     denied: the seconds waited for access since the connection's last answer.
     answers: the connection's answers by then.
     """
@@ -401,6 +414,7 @@ class _Tries:
     doubts: int = 0
     limits: int = 0
     waited: float = 0.0
+    forbidden: int = 0
     denied: float = 0.0
     answers: int = 0
 

@@ -70,7 +70,7 @@ def test_a_request_over_the_whole_rate_limit_is_shortened_and_not_repeated(statu
     ("text", "ends_the_run"),
     [("Project p does not have access to model m", True), ("Your input was flagged", False)],
 )
-def test_403_ends_the_run_unless_it_is_about_one_request(text, ends_the_run):
+def test_403_ends_the_run_unless_it_is_about_one_request(text, ends_the_run, pauses):
     with (
         StrictServer(lambda body: Refused(error(text), 403)) as server,
         pytest.raises(ModelError, match=text) as caught,
@@ -168,5 +168,20 @@ def test_403_for_some_prompts_fails_only_those(pauses):
                 ask(model, turns=2)
             assert caught.value.failure == "filtered"
         assert ask(model).text == "look"
-    assert [body["max_tokens"] for body in server.seen] == [64, 16] * 3 + [64]
+    assert [len(body["messages"]) for body in server.seen] == [3, 3, 1] * 3 + [1]
     assert model.meter.total.requests == 4
+
+
+def test_single_403_costs_no_episode(pauses):
+    with StrictServer(lambda _: None if server.seen[1:] else Refused(error("no"), 403)) as server:
+        assert ask(load_model(server.spec)).text == "look"
+
+
+def test_403_for_a_field_is_not_blamed_on_a_filter(pauses):
+    def refuse(body):
+        return Refused(error("too dear"), 403) if body["max_tokens"] > 16 else None
+
+    with StrictServer(refuse) as server, pytest.raises(ModelError, match="account") as caught:
+        ask(load_model(server.spec))
+    assert caught.value.failure == "no_reply"
+    assert not isinstance(caught.value, NoAccessError)
