@@ -14,6 +14,8 @@ from collections.abc import Mapping
 
 _FOLDERS = ("PZ_DATA", "PZ_CACHE", "ALFWORLD_DATA", "HF_HOME", "HF_HUB_CACHE", "HF_DATASETS_CACHE")
 SHARED = (*_FOLDERS, "PZ_OFFLINE", "PZ_SAMPLER", "HF_HUB_OFFLINE", "HF_DATASETS_OFFLINE")
+_UNLOGGED = ("PZ_", "HF_ENDPOINT")
+"""Prefixes of further variables for actors. Their values may hold a token."""
 
 _PACKED = "_PZ_DRIVER_VARIABLES"
 
@@ -28,9 +30,9 @@ def build_runtime_env() -> dict[str, dict[str, str]]:
 def list_variables() -> dict[str, str]:
     """Return the variables for an actor's arguments, which Ray does not log.
 
-    These are the shared ones as they are now, and all of pz's own, which may hold a token.
+    These are the shared ones as they are now, and the unlogged ones.
     """
-    names = (name for name in os.environ if name in SHARED or name.startswith("PZ_"))
+    names = (name for name in os.environ if name in SHARED or name.startswith(_UNLOGGED))
     return {name: os.environ[name] for name in names}
 
 

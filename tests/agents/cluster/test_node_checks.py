@@ -149,10 +149,10 @@ def test_worker_refuses_a_stand_in(tmp_path, monkeypatch):
 
 def test_variables_reach_a_node_without_keys(tmp_path):
     driver = {"HF_HOME": f"{tmp_path}/$new", "PZ_DATA": f"{tmp_path}/absent", "PZ_OFFLINE": "1"}
-    keys = dict.fromkeys(("HF_TOKEN", "OPENAI_API_KEY", "PZ_ENVS_TOKEN"), "secret")
+    keys = dict.fromkeys(("HF_TOKEN", "OPENAI_API_KEY", "PZ_ENVS_TOKEN", "HF_ENDPOINT"), "secret")
     with mock.patch.dict(os.environ, driver | keys, clear=True):
         logged = build_runtime_env()["env_vars"]
-        assert list_variables() == driver | {"PZ_ENVS_TOKEN": "secret"}
+        assert list_variables() == driver | {"PZ_ENVS_TOKEN": "secret", "HF_ENDPOINT": "secret"}
     with mock.patch.dict(os.environ, logged | {"PZ_DATA": "/own"}, clear=True):
         adopt_variables()
         assert dict(os.environ) == driver | {"PZ_DATA": "/own"}
