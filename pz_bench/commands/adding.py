@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -127,14 +128,33 @@ def choose_row(
             "the table has this row already. To measure it anew: "
             f"pz-bench run --matrix {suite.name} -a {agent}"
         )
-    name = (name or "").strip() or _name_row(select(chosen).cells[-1], model)
+    listed = store.read_suite(runs, suite.name).cells
+    if not (name := (name or "").strip()):
+        spec = select(chosen).cells[-1]
+        name = _name_row(spec, model)
+        _check_namesakes(name, spec, model, [c for c in listed if c.added and c.row_label == name])
     if any(cell.row_label == name for cell in suite.cells):
         raise ConfigError(f"the table has a row `{name}` already; name yours with --label")
-    earlier = {c.spec.env for c in store.read_suite(runs, suite.name).cells if c.row_label == name}
+    earlier = {c.spec.env for c in listed if c.row_label == name}
     played = [c for c in columns if c in chosen or c.spec.env in earlier]
     return NewRow(
         name, select(chosen, name), select(played).cells, lines if any(lacks.values()) else ()
     )
+
+
+def _check_namesakes(
+    name: str, spec: CellSpec, model: str | None, cells: Sequence[store.SuiteCell]
+) -> None:
+    """Refuse a default name under which the row of another player, ``cells``, would be replaced."""
+    specs = [cell.spec for cell in cells if cell.spec.algorithm == spec.algorithm]
+    if model is not None:  # without the options behind its name
+        source = str(spec.model).partition("?")[0]
+        specs = [other for other in specs if str(other.model).partition("?")[0] == source]
+    if cells and not specs:
+        raise ConfigError(
+            f"the row `{name}` is another player's. Name yours with --label, or replace that "
+            f"row: --label {shlex.quote(name)}"
+        )
 
 
 def _check_seeds(column: Column, seeds: set[int]) -> None:

@@ -214,7 +214,12 @@ def load_suite(runs: Path, name: str) -> list[CellResult]:
         DataError: a file of the suite or of its cells is broken.
     """
     return [
-        replace(_suite_result(runs, cell), row_label=cell.row_label, column_label=cell.column_label)
+        replace(
+            _suite_result(runs, cell),
+            row_label=cell.row_label,
+            column_label=cell.column_label,
+            added=cell.added,
+        )
         for cell in read_suite(runs, name).cells
     ]
 

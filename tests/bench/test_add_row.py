@@ -1,11 +1,12 @@
 """`pz-bench add`, on a small table that is measured and packed here."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from pz_bench import store
+from pz_bench import report, store
 from pz_bench.cell import CellSpec
 from pz_bench.cli import main
 from pz_bench.matrix.loading import find_published_store
@@ -64,6 +65,7 @@ def test_row_is_paired_and_completed_later(add, monkeypatch):
     assert "1 of 2 columns can be measured as published: Line" in printed.err
     (line,) = json.loads(printed.out)["comparisons"]
     assert (line["row"], line["against"], line["short"]) == ("mine", "random", "Line")
+    assert sum(cell.added for cell in store.load_suite(RUNS, "small")) == 1
     before = store.load(RUNS)
     add("./mine.py", "-e", "cards")
     (new,) = (cell for cell in store.load(RUNS) if cell not in before)
@@ -81,6 +83,20 @@ def test_edit_replaces_the_row_unless_relabelled(add):
     write_agent("1 - 2")
     lines = json.loads(add("./mine.py", "-e", "Line", "--label", "v2").out)["comparisons"]
     assert {line["against"] for line in lines} == {"mine", "random"}
+    Path("other.py").write_text(Path("mine.py").read_text())
+    assert "`mine` is another player's" in add("./other.py", code=2).err
+
+
+def test_added_row_is_ranked_only_with_every_column(make_cell):
+    envs = ("pz/NumberLine-v0", "pz/Blackjack-v0")
+    published = [make_cell("a.py:A", env, [0] * 20) for env in envs]
+    added = [replace(make_cell("b.py:B", e, [1] * 20), row_label="B", added=True) for e in envs]
+    for cells, ranks in (
+        (added[:1], [("a.py:A", 1), ("B", None)]),
+        (added, [("B", 1), ("a.py:A", 2)]),
+    ):
+        rows = report.build([*published, *cells], "s").rows
+        assert [(row.label, row.rank) for row in rows] == ranks
 
 
 @pytest.mark.slow

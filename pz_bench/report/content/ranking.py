@@ -4,7 +4,8 @@ Two rows are compared by their macro means over the environments that both have 
 enough training seeds. A row's rank is 1 plus the number of rows that are clearly ahead of it,
 directly or through other rows; the p-values are corrected over all pairs. So rows that cannot be
 told apart share a rank, and none ranks above a rival with a higher mean. Where no learner has
-enough seeds, the trained models are ranked instead.
+enough seeds, the trained models are ranked instead. A row of ``pz-bench add`` is ranked only once
+it has every column, so that a choice of columns neither lifts it nor reorders the published rows.
 """
 
 from __future__ import annotations
@@ -93,7 +94,8 @@ def rank_rows(
     models_only = is_of_models_only(rows)
     table = [row for row in rows if row.competes and finished(row)]
     counted = {row.label: _deciding(row, models_only=models_only) for row in table}
-    table = _order(table, counted, environments)
+    incomplete = _find_incomplete_additions(table, lines)
+    table = _order([row for row in table if row not in incomplete], counted, environments)
     tests = _test_pairs(table, counted, lines, environments, listed)
     comparisons = tuple(test.comparison for test in tests)
     table = _rank(table, comparisons, has_standing=bool(shared) and len(table) > 1)
@@ -106,6 +108,7 @@ def rank_rows(
         if row.competes and not finished(row):
             beaten = np.flatnonzero(_margins([row, *table], played, environments)[0] > 0)
             table.insert(beaten[0] - 1 if len(beaten) else len(table), row)
+    table += _order(incomplete, played, environments)
 
     def kind(row: Row) -> tuple[str, bool, bool]:
         return row.earlier_tasks, row.anchor, row.control
@@ -116,6 +119,17 @@ def rank_rows(
     return Ranking(
         _mark_clear_leads(table, lines, environments, shared, listed), comparisons, leads
     )
+
+
+def _find_incomplete_additions(rows: Sequence[Row], lines: Mapping[str, Line]) -> list[Row]:
+    """Return the rows of ``pz-bench add`` that lack an environment of the published rows."""
+
+    def is_added(row: Row) -> bool:
+        cells = itertools.chain.from_iterable(lines[row.label].values())
+        return all(cell.added and cell.row_label for cell in cells)
+
+    published = {name for row in rows if not is_added(row) for name in finished(row)}
+    return [row for row in rows if is_added(row) and published - finished(row).keys()]
 
 
 def _order(
