@@ -9,6 +9,7 @@ is known by its bytes. Nothing is downloaded here.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 
 from pz_envs.catalog import find, find_family
 from pz_envs.datasets import _hash_files, _holds_tasks, files_of
@@ -27,12 +28,7 @@ def identify_data(env_id: str, kwargs: Kwargs | None = None) -> dict[str, str]:
         DataError: ``PZ_DATA`` names a folder that does not exist.
     """
     row = find(env_id)
-    if reads_no_data(row):
-        return {}
-    list_files = find_family(row.family).files
-    arguments = {**row.kwargs, **row.eval_kwargs, **(kwargs or {})}
-    files = list_files(arguments) if list_files else files_of(row.dataset or row.family)
-    return replace_copies(row, _hash_files(files))
+    return replace_copies(row, _hash_files(_list_files(row, kwargs or {})))
 
 
 def reads_no_data(row: EnvRow) -> bool:
@@ -61,15 +57,41 @@ def replace_copies(
     return hashes
 
 
-def has_other_tasks(env_id: str, kwargs: Kwargs) -> bool:
-    """Return whether files in the place of a published set are played, and hold other tasks."""
-    task_sets = find_family(find(env_id).family)._task_sets
-    played = identify_data(env_id, kwargs) if task_sets else {}
-    return any(
-        task_set.find_files().keys() & played.keys()
-        for task_set in task_sets
-        if not task_set.reference.items() <= played.items()
-    )
+def list_unknown_files(row: EnvRow, hashes: Mapping[str, str]) -> list[str]:
+    """Return the names in ``hashes`` that stand for published files, but have unknown content."""
+    family = find_family(row.family)
+    published = [(file.name, file.sha256) for data in family.datasets for file in data.files]
+    published += [item for task_set in family._task_sets for item in task_set.reference.items()]
+    stems = {_stem(name) for name, _ in published}
+    stems.update(name for task_set in family._task_sets for name in task_set.folders)
+    hashes = replace_copies(row, hashes)
+    # Where a set is here in two formats, the published file is the one that is played.
+    stems -= {_stem(name) for name, digest in hashes.items() if (name, digest) in published}
+    return sorted(name for name in hashes if _stem(name) in stems)
+
+
+def find_other_tasks(env_id: str, kwargs: Kwargs) -> list[str]:
+    """Return the paths in the place of a published set that hold other tasks, or only some."""
+    row = find(env_id)
+    files, played = _list_files(row, kwargs), identify_data(env_id, kwargs)
+    names = set(list_unknown_files(row, played))
+    for task_set in find_family(row.family)._task_sets:
+        if not task_set.reference.items() <= played.items():
+            names.update(task_set.find_files())
+    paths = (str(path) for name, path in files.items() if name in names)
+    return [path for path in paths if path not in map(str, kwargs.values())]
+
+
+def _list_files(row: EnvRow, kwargs: Kwargs) -> Mapping[str, Path | str]:
+    if reads_no_data(row):
+        return {}
+    list_files = find_family(row.family).files
+    arguments = {**row.kwargs, **row.eval_kwargs, **kwargs}
+    return list_files(arguments) if list_files else files_of(row.dataset or row.family)
+
+
+def _stem(name: str) -> str:
+    return name.partition(".")[0]
 
 
 def _find_copy(

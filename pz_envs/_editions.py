@@ -7,13 +7,16 @@ from the arguments and data hashes that a stored cell holds, so it works for old
 
 from __future__ import annotations
 
+import functools
+import json
 import logging
 import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from pz_envs._data_identity import identify_data, list_unknown_files
 from pz_envs.catalog import families, find
-from pz_envs.errors import ConfigError
+from pz_envs.errors import ConfigError, PzError
 from pz_envs.families import Kwargs, _Edition
 
 Edition = _Edition
@@ -57,6 +60,43 @@ def edition_of(
         if isinstance(value, str | Path) and _names_one_of(str(value), files):
             return Edition.own_data(row.name.removeprefix("pz/").removesuffix("-v0"), value)
     return None
+
+
+def find_played_edition(
+    env_id: str, kwargs: Kwargs, data_hashes: Mapping[str, str], *, by_container: bool = False
+) -> Edition | None:
+    """Return what ``edition_of`` does, and also name other data in the place of a published set.
+
+    Such data is named with its scores, but never refused: it may be a harmless conversion.
+    With ``by_container``, the hashes are those of a release that did not recognise copies. They
+    then count as other data only while this machine has those files to look into.
+    """
+    edition = edition_of(env_id, kwargs, data_hashes)
+    if not (data_hashes and env_id.startswith("pz/")) or (edition and not edition.is_published):
+        return edition
+    arguments = json.dumps(dict(kwargs), default=str) if by_container else None
+    names = _list_other_data(env_id, tuple(data_hashes.items()), arguments)
+    if not names:
+        return edition
+    return Edition(
+        f"{edition.name if edition else find(env_id).title} (other data)",
+        f"Not recognised as the published data: {', '.join(names)}.",
+        "To play the published set, move that away and see: pz-envs data list",
+    )
+
+
+@functools.lru_cache(maxsize=1024)  # a table asks for each cell, and a folder is slow to hash
+def _list_other_data(
+    env_id: str, items: tuple[tuple[str, str], ...], arguments: str | None
+) -> tuple[str, ...]:
+    """Return the unknown files; given ``arguments`` in JSON, only those that are played here."""
+    hashes = dict(items)
+    try:
+        names = list_unknown_files(find(env_id), hashes)
+        here = identify_data(env_id, json.loads(arguments)) if names and arguments else hashes
+    except PzError:  # an id that this pz does not know, or a wrong PZ_DATA
+        return ()
+    return tuple(name for name in names if here.get(name) == hashes[name])
 
 
 def describe(edition: Edition) -> str:

@@ -17,6 +17,7 @@ import contextlib
 import functools
 import glob
 import hashlib
+import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -31,6 +32,8 @@ _LARGE = 16 << 20
 _SETTLED_SECONDS = 1.0
 _GZIP_MAGIC = b"\x1f\x8b"
 _OFFLINE = "PZ_OFFLINE is set; allow downloads: unset PZ_OFFLINE"
+
+_log = logging.getLogger(__name__)
 
 
 def cache_dir() -> Path:
@@ -184,6 +187,10 @@ def get(
         ) from error
     if on_progress is not None:
         on_progress(len(files), len(files), "")
+    for file in files:
+        path = find_file(dataset.folder, file.name)
+        if path != folder / file.name and not is_present(dataset, file):
+            _log.warning("%s has other content, and hides the download. Move it away", path)
     first = find_file(dataset.folder, files[0].name)
     return folder if first is None else first.parent
 

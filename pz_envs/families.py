@@ -103,6 +103,7 @@ class TaskSet:
     hashes: what ``hash_tasks`` returns for every copy.
     find_files: returns the files of this machine's copy, by name.
     hash_tasks: reads such files; raises DataError if they are broken or incomplete.
+    folders: the names that an unpacked copy has.
     """
 
     reference: Mapping[str, str]
@@ -110,6 +111,7 @@ class TaskSet:
     hashes: TaskHashes
     find_files: Callable[[], Mapping[str, Path]]
     hash_tasks: Callable[[Mapping[str, Path]], TaskHashes]
+    folders: tuple[str, ...] = ()
 
 
 class Download(NamedTuple):
@@ -125,11 +127,13 @@ class _Edition(NamedTuple):
     name: a short name that replaces the environment's name in tables.
     note: one line that says what was played.
     remedy: how to play the benchmark itself; empty where there is no simple way.
+    is_published: its tasks are a published data set too.
     """
 
     name: str
     note: str
     remedy: str = ""
+    is_published: bool = False
 
     @classmethod
     def own_data(cls, title: str, path: object) -> _Edition:

@@ -11,6 +11,7 @@ import http.client
 import logging
 import os
 import shutil
+import ssl
 import time
 import urllib.error
 import urllib.request
@@ -30,7 +31,13 @@ OnBytes = Callable[[int, int], None]
 _HUB = "https://huggingface.co/"
 _BLOCK = 1 << 20
 _BUSY = (408, 429, 500, 502, 503, 504)
-_BROKEN = (TimeoutError, ConnectionResetError, ConnectionAbortedError, http.client.BadStatusLine)
+_BROKEN = (
+    TimeoutError,
+    ConnectionResetError,
+    ConnectionAbortedError,
+    ssl.SSLEOFError,
+    http.client.BadStatusLine,
+)
 
 _log = logging.getLogger(__name__)
 

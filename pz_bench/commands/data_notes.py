@@ -11,7 +11,7 @@ from pz_bench.matrix.labels import Labels, tasks_of
 from pz_bench.matrix.loading import find_published_store
 from pz_bench.matrix.selection import Selection
 from pz_bench.runner import Job
-from pz_envs._data_identity import has_other_tasks
+from pz_envs._data_identity import find_other_tasks
 from pz_envs._fetching import comes_at_first_use, find_download, has_engine
 from pz_envs.catalog import find, missing
 
@@ -38,8 +38,8 @@ def find_lack(spec: CellSpec) -> Lack | None:
         return Lack("The game is not here; a run tries to download it.", name)
     if download:
         return Lack("The data is not here.", name)
-    if has_other_tasks(spec.env, spec.env_kwargs):
-        return Lack("The files here hold other tasks than the published set: pz-envs data path")
+    if spec.env.startswith("pz/") and (paths := find_other_tasks(spec.env, spec.env_kwargs)):
+        return Lack(f"Other data is in the place of the published set. Move away: {_join(paths)}")
     return None
 
 

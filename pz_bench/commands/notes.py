@@ -24,7 +24,7 @@ from pz_bench.runner import Job
 from pz_bench.runner.play_settings import describe_differences
 from pz_bench.scores import portable
 from pz_bench.store.own_files import describe_splits
-from pz_envs._editions import Edition, describe, edition_of
+from pz_envs._editions import Edition, describe, find_played_edition
 from pz_envs._fetching import comes_at_first_use
 from pz_envs.catalog import find
 from pz_envs.families import short_name
@@ -91,7 +91,7 @@ def list_warnings(jobs: Sequence[Job]) -> Iterator[str]:
         describe_stand_in(job.spec.env, edition)
         for job in jobs
         if job.state != "not_run"
-        if (edition := edition_of(job.spec.env, job.spec.env_kwargs, job.parts["data"]))
+        if (edition := find_played_edition(job.spec.env, job.spec.env_kwargs, job.parts["data"]))
     )
     yield from dict.fromkeys(stand_ins)
     yield from describe_splits([job.spec for job in jobs])

@@ -40,7 +40,7 @@ def _edition(kwargs: Kwargs, files: Mapping[str, Path | str]) -> _Edition | None
         return _BUILT_IN_SHOP
     if source == PUBLISHED:
         note = "WebShop's shop of 1,000 products. Figures for its full shop do not apply."
-        return _Edition("WebShop-1000", note, _REMEDY)
+        return _Edition("WebShop-1000", note, _REMEDY, is_published=True)
     is_whole = kwargs.get("num_products") is None
     if is_whole and (source == FULL or _is_full_shop(Path(source).expanduser())):
         return None

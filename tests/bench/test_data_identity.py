@@ -3,15 +3,18 @@
 import gzip
 import json
 import zipfile
+from dataclasses import replace
 
 import pytest
 
-from pz_bench import runner, store
+from pz_bench import report, runner, store
 from pz_bench.cell import CellSpec, identity
 from pz_bench.cell.data import normalize_data
 from pz_bench.cli import main
+from pz_bench.commands.data_notes import find_lack
 from pz_envs import ConfigError, DataError, datasets, make_env
 from pz_envs._data_identity import identify_data
+from pz_envs._editions import find_played_edition
 from pz_envs.catalog import families, find_family
 from pz_envs.datasets import hash_content
 
@@ -59,6 +62,54 @@ def test_zip_and_folder_are_the_same_data(games, tmp_path):
 def test_other_games_are_other_data(games, tmp_path, changes):
     archive = write_zip(tmp_path, **changes)
     assert identify_data(ALFWORLD) == {ZIP: hash_content(archive)}
+
+
+@pytest.mark.parametrize("release", ["0.7.0", "0.8.0"])
+@pytest.mark.parametrize(("grammar", "mark"), [("g", ""), ("old", " (other data)")])
+def test_heading_names_other_games(games, tmp_path, make_cell, release, grammar, mark):
+    zipfile.ZipFile(write_zip(tmp_path, grammar=grammar)).extractall(tmp_path)
+    data = {split: hash_content(tmp_path / "json_2.1.1" / split) for split in SPLITS}
+    cell = make_cell("random", ALFWORLD, [1, 0])
+    cell = replace(cell, identity={"data": data}, release=release, column_label="ALFWorld")
+    assert report.build([cell], "s").environments[0].short == f"ALFWorld{mark}"
+
+
+def test_old_cell_without_its_files_is_not_called_other_data(games):
+    assert find_played_edition(ALFWORLD, {}, {"train": "ab"})
+    assert not find_played_edition(ALFWORLD, {}, {"train": "ab"}, by_container=True)
+
+
+PUBLISHED_FILES = [
+    ("pz/GSM8K-v0", {}, "math/gsm8k_test.parquet"),
+    ("pz/WebShop-v0", {"source": "products_1000"}, "webshop/products_1000.jsonl.gz"),
+    ("pz/Countdown-v0", {"source": "tasks"}, "countdown/countdown_test1024_UFT.jsonl.gz"),
+    ("pz/Sokoban-v0", {"source": "boxoban"}, "boxoban/unfiltered/test/000.txt"),
+]
+
+
+@pytest.mark.parametrize(("env", "kwargs", "file"), PUBLISHED_FILES)
+def test_other_data_is_named_in_every_family(games, tmp_path, env, kwargs, file):
+    (tmp_path / file).parent.mkdir(parents=True)
+    (tmp_path / file).write_text("other")
+    assert "(other data)" in find_played_edition(env, kwargs, identify_data(env, kwargs)).name
+
+
+@pytest.mark.data
+@pytest.mark.parametrize(("env", "kwargs", "file"), PUBLISHED_FILES)
+def test_published_data_keeps_its_name(env, kwargs, file):
+    edition = find_played_edition(env, kwargs, identify_data(env, kwargs))
+    assert edition is None or edition.is_published
+
+
+def test_copy_that_hides_the_download_is_named(games, tmp_path, monkeypatch, caplog):
+    (tmp_path / "mirror").mkdir()
+    write_zip(tmp_path / "mirror")
+    monkeypatch.delenv("PZ_OFFLINE")
+    monkeypatch.setenv("PZ_MIRROR", (tmp_path / "mirror").as_uri())
+    archive = write_zip(tmp_path, grammar="old")
+    datasets.get("alfworld")
+    assert f"{archive} has other content" in caplog.text
+    assert str(archive) in find_lack(CellSpec(algorithm="random", env=ALFWORLD)).reason
 
 
 def test_walkthroughs_count_only_for_the_expert(games, tmp_path):

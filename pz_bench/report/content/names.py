@@ -26,14 +26,14 @@ from pz_agents.models.files.folders import folder_label
 from pz_agents.sdk.object_names import is_stored_object
 from pz_bench import scores
 from pz_bench.cell import CellSpec, canonical, short_model
-from pz_bench.cell.changes import task_set
+from pz_bench.cell.changes import is_before, task_set
 from pz_bench.cell.contents import locate, map_texts, texts_in
 from pz_bench.cell.places import map_paths
 from pz_bench.report.content.namesakes import tell_apart, with_folders
 from pz_bench.scores.decoding import how_played
 from pz_bench.store import CellResult
 from pz_envs import catalog
-from pz_envs._editions import edition_of
+from pz_envs._editions import find_played_edition
 from pz_envs.families import _Edition
 
 EARLIER_MARK = "[earlier tasks]"
@@ -95,7 +95,8 @@ def stand_in(cell: CellResult) -> _Edition | None:
     Of a cell that never started, only its arguments are known: it is taken to have its data.
     """
     data = cell.data if cell.identity else {"unknown": ""}
-    return edition_of(cell.spec.env, cell.spec.env_kwargs, data)
+    by_container = is_before(cell.release, "0.8.0")
+    return find_played_edition(cell.spec.env, cell.spec.env_kwargs, data, by_container=by_container)
 
 
 def environment_name(spec: CellSpec) -> str:
