@@ -97,7 +97,7 @@ class Turn:
     seed: int
 
 
-@added_from("other_samples")
+@added_from("other_samples", "stop")
 @dataclass(frozen=True, slots=True, eq=False)
 class Action:
     """An agent's answer to a turn: the text for the environment and how it came about.

@@ -12,6 +12,7 @@ import numpy as np
 from pz_agents.search.tree import Floats
 from pz_agents.types import Ids
 from pz_agents.worldmodel.texts import PooledStates
+from pz_envs._legacy.added_fields import added_from
 from pz_envs.textenv import TextEnv
 
 OFFER = "pz/offer"
@@ -111,6 +112,7 @@ class Samples(NamedTuple):
     has_greedy: bool = False
 
 
+@added_from("samples")
 @dataclass(frozen=True, slots=True, eq=False)
 class ActionScores:
     """A prior's scores for the commands of one state.

@@ -51,7 +51,10 @@ def list_games(settings: Any) -> list[Game]:
     main, main_kwargs = values["env"], values.get("env_kwargs", {})
     if main == DATA_ENV:
         return []
-    shares = values.get("envs", [])
+    shares = [
+        {"env": share, "env_kwargs": main_kwargs} if isinstance(share, str) else share
+        for share in values.get("envs", [])
+    ]
     is_main = [catalog.find(share["env"]).id == catalog.find(main).id for share in shares]
     envs = [] if any(is_main) else [(main, main_kwargs)]
     for share, inherits in zip(shares, is_main, strict=True):

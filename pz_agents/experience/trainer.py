@@ -26,6 +26,7 @@ import numpy as np
 import pydantic
 
 from pz_agents._user_code import is_pz_module
+from pz_agents.cluster.registrations import name_registrations, register_games
 from pz_agents.errors import AgentError
 from pz_agents.experience.round_trip import hash_attributes, list_lost
 from pz_agents.models import load_model
@@ -303,8 +304,9 @@ class LearnTrainer(Trainer):
         settings = self.settings
         if not self._shares_memory:
             return _play_tests(self._learner.freeze(state), settings, numbers)
+        kwargs = {"values": settings.resolved(), "registered": name_registrations(settings)}
         with contextlib.closing(open_runtime("local")) as runtime:
-            [handle] = runtime.spawn(f"{__name__}:_Tester", kwargs={"values": settings.resolved()})
+            [handle] = runtime.spawn(f"{__name__}:_Tester", kwargs=kwargs)
             call = runtime.call(handle, "play", str(state), list(numbers), timeout=_TEST_SECONDS)
             return list(map(store.decode, call.result()))
 
@@ -336,7 +338,8 @@ class LearnTrainer(Trainer):
 class _Tester:
     """Plays test tasks in a process that has seen no other episode."""
 
-    def __init__(self, values: Mapping[str, Any], number: int) -> None:
+    def __init__(self, values: Mapping[str, Any], registered: Sequence[str], number: int) -> None:
+        register_games(registered)
         self._settings, self._learner = LearnSettings(**values), _load_learner(values)
 
     def play(self, state: str, numbers: Sequence[int]) -> list[bytes]:

@@ -265,7 +265,7 @@ def _check_start(settings: TrainSettings, has_games: bool) -> Iterator[str]:
         try:
             start.check_helper_model(name, model)
         except ModelError as error:
-            if not (is_hub_id(model) and is_offline()):
+            if not is_hub_id(model):
                 raise
             yield f"`{name}` is not checked. {error}"
     if has_games:

@@ -1,7 +1,6 @@
 """``pz-bench view RUN``: a trained run plays a few held-out episodes, to be shown.
 
-They are played as ``pz-bench run -a RUN`` plays them, with the run's seed, in a store that is
-deleted afterwards.
+They are played as ``pz-bench run -a RUN`` plays them, in a store that is deleted afterwards.
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ def play(
         keeps_repeats: False returns equal episodes once.
         prices: of API models, as for ``pz-bench run --price``; others are those of the run.
         max_usd: what they may bill.
-        warn: is given a line before they are asked, and one on what they have billed.
+        warn: is given notes on the seed, on API models, and on what these have billed.
 
     Raises:
         ConfigError: the run cannot play so.
@@ -82,11 +81,12 @@ def play(
     run = os.path.abspath(os.path.expanduser(name))
     if agent and env is None:
         raise ConfigError(f"--agent {agent} needs the environment too: --env ID")
-    seed = (read_run_settings(run) or {}).get("seed", 0)
+    if seed := (read_run_settings(run) or {}).get("seed"):
+        warn([f"The run was trained with seed {seed}. Like an evaluation, its replay has seed 0."])
     selection = read_options(
         matrix=None, agents=[agent or run], envs=[env] if env else None, data=None,
         episodes=str(max(episodes, int(number or 0) + 1)), models=[run] if agent else None,
-        seeds=str(seed), overrides=overrides, suite="replay", prices=prices, max_usd=max_usd,
+        seeds="0", overrides=overrides, suite="replay", prices=prices, max_usd=max_usd,
     )  # fmt: skip
     stored = read_bill(Path(run)).prices
     priced = {"prices": override_prices(stored, selection.matrix.prices)}

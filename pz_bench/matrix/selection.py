@@ -19,6 +19,7 @@ from pz_agents.models import NAMED
 from pz_agents.models.prices import override_prices, parse_price
 from pz_agents.sdk._external import command_prefix
 from pz_bench import runner, store
+from pz_bench._legacy.grid_models import rename_recipes
 from pz_bench.cell import CellSpec
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.matrix import (
@@ -167,6 +168,8 @@ def read_options(
         )
     if matrix is not None:
         loaded = load_matrix(matrix, changes)
+        if matrix == "grid" and has_models(loaded, rename_recipes(models), envs):
+            models = rename_recipes(models)
         if models and not has_models(loaded, models, envs):
             changes, models = [*changes, f"models={json.dumps(models, ensure_ascii=False)}"], []
             loaded = load_matrix(matrix, changes)

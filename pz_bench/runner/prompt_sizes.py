@@ -23,6 +23,7 @@ from pz_agents.llm_rl.stand_in import StandIn
 from pz_agents.models.chat.byte_tokenizer import ByteTokenizer
 from pz_agents.models.protocol import ChatModel, Completion
 from pz_agents.priorzero.prior import PRIORS
+from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.prompting.conversation import Conversation, find_template, for_family, write_reply
 from pz_agents.types import Episode, Turn, shared_length
 from pz_bench.cell import CellSpec, canonical, training_settings
@@ -78,7 +79,7 @@ def _find_model(job: Job) -> str | None:
         return None
     settings = training_settings(spec) if spec.is_trained else None
     if language := getattr(settings, "language", None):
-        is_known = language.kind in PRIORS
+        is_known = isinstance(settings, GuidedSettings) and language.kind in PRIORS
     else:
         agent = (getattr(settings, "agent", "") or "zeroshot") if settings else spec.algorithm
         is_known = spec.model is not None and agent in ("zeroshot", "hand-rule")

@@ -56,12 +56,10 @@ def find_or_fetch_story(
     """Return path and md5 of a game's story as ``find_story`` does, after ``fetch_story``.
 
     Raises:
-        ConfigError: there is no such release, or a story is named too.
+        ConfigError: there is no such release.
         DataError: the file is not here and cannot be fetched, or as ``find_story``.
     """
-    if release is not None:
-        if story is not None:
-            raise ConfigError("story and release both choose the story file; leave one out")
+    if release is not None and story is None:
         fetch_story(game, release)
         story = datasets.find_story(list_accepted(game, release)[0])
         if story is None:

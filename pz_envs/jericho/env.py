@@ -143,6 +143,7 @@ class JerichoEnv(InterpreterEnv):
         game: its short name, such as ``"zork1"`` (``games.GAMES``).
         story: path of the story file; None searches the data folders.
         release: 88 or 119, for Zork I only. None plays release 88 if it is here, else 119.
+            A ``story`` wins over it.
         admissible_commands: list in info the commands that would change something; costs from
             milliseconds to seconds a step.
         admissible_mode: ``"exact"``, ``"fast"``, ``"wide"``, ``"quick"`` or ``"survey"``. Exact

@@ -15,7 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pz_agents.training._run_files import read_json
+from pz_agents._legacy.verdicts import FIRST_EXACT_FORMAT
+from pz_agents.training._run_files import read_versioned_json
 from pz_agents.training.verdict.measures import Columns, choose_measures, find_unscored
 from pz_agents.training.verdict.samples import (
     FEWEST_SAMPLES,
@@ -26,6 +27,7 @@ from pz_agents.training.verdict.samples import (
     estimate,
     paired_sign,
 )
+from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
 
 VERDICT = "verdict.json"
 
@@ -231,7 +233,7 @@ def read_verdict(run: str | Path) -> Verdict | None:
         DataError: its ``verdict.json`` cannot be read.
     """
     path = Path(run) / VERDICT
-    return build_verdict(read_json(path), Path(run)) if path.is_file() else None
+    return build_verdict(read_versioned_json(path), Path(run)) if path.is_file() else None
 
 
 def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
@@ -247,6 +249,7 @@ def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
             random,
             stored.get("tasks", {}).get(env, ()),
             stored.get("trained_tasks", {}).get(env, 0),
+            exact=(stored.get(FORMAT_KEY) or FORMAT_VERSION) >= FIRST_EXACT_FORMAT,
         )
 
     envs = list(stored["after"])
@@ -282,6 +285,8 @@ def compare(
     random: Columns,
     tasks: Sequence[str] = (),
     trained_tasks: int | None = 0,
+    *,
+    exact: bool = True,
 ) -> Comparison:
     """Compare the players by the first measure that has clearly changed.
 
@@ -313,7 +318,8 @@ def compare(
 
     @functools.cache
     def lead(other: str, measure: str) -> int:
-        return direction * paired_sign(after[measure], others[other].get(measure, ()), clusters)
+        baseline = others[other].get(measure, ())
+        return direction * paired_sign(after[measure], baseline, clusters, exact=exact)
 
     start, end, chance = (
         {name: estimate(name, values, clusters) for name, values in player.items()}
@@ -332,7 +338,7 @@ def compare(
     ]
     effect = min(unproven_effects, default=0.0)
     needed = 0
-    if effect >= _MIN_EFFECT and len(clusters) <= _MAX_EPISODES_PER_TASK * count:
+    if exact and effect >= _MIN_EFFECT and len(clusters) <= _MAX_EPISODES_PER_TASK * count:
         needed = count_needed_episodes(effect, len(unproven_effects))
     return Comparison(
         *(env, start, end, chance, measure, lead("before", measure), lead("random", measure)),
