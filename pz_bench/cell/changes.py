@@ -265,7 +265,8 @@ def _may_have_echoed(cell: _Stored) -> bool:
 def _had_think_switch(cell: _Stored) -> bool:
     """Return whether think tags went to a local model whose chat template reads `/think`."""
     language = cell.identity.get("spec", {}).get("train", {}).get("language") or {}
-    model = str(language.get("model") or cell.spec.model).removeprefix("vllm:")
+    prior = str(language.get("model")).rsplit(" ", 1)[0]  # an identity adds the model's hash
+    model = (cell.spec.model or prior).removeprefix("vllm:")
     if not (_was_told_think_tags(cell) or language.get("kind") == "own"):
         return False
     if model.startswith("recipe:") or ".gguf" in model:  # finding its folder would build it
