@@ -153,7 +153,7 @@ class _Builtins(dict[str, Any]):
     """Python's built-ins with another ``__import__``.
 
     Names that are added later, such as gettext's ``_``, and those that programs patch, are looked
-    up in ``builtins`` at every use. The rest is copied, because C code reads only real entries.
+    up in ``builtins`` at every use. The rest is copied, which is faster.
     """
 
     _PATCHED = ("input", "open", "print", "breakpoint", "_")
@@ -164,6 +164,21 @@ class _Builtins(dict[str, Any]):
 
     def __missing__(self, name: str) -> Any:
         return vars(builtins)[name]
+
+
+class _ModuleBuiltins(dict[str, Any]):
+    """Gives ``_Builtins`` to Python code, and a full copy to C code, which reads only real entries.
+
+    NumPy's ``fromfile`` takes ``open`` from there.
+    """
+
+    __slots__ = ("__getitem__", "__setitem__")  # methods would slow down every use of a built-in
+
+    def __init__(self, importer: Any) -> None:
+        super().__init__(vars(builtins), __import__=importer)
+        live = _Builtins(importer)
+        for name in self.__slots__:
+            setattr(self, name, getattr(live, name))
 
     def __contains__(self, name: object) -> bool:
         return name in vars(builtins)
@@ -179,7 +194,7 @@ class _Loader(SourceFileLoader):
         self._path_before: set[str] | None = None
 
     def exec_module(self, module: ModuleType) -> None:
-        vars(module)["__builtins__"] = _Builtins(self._import)
+        vars(module)["__builtins__"] = _ModuleBuiltins(self._import)
         # Cached bytecode would hide an edit that keeps the size and the second of the last one.
         code = compile(Path(self.path).read_bytes(), self.path, "exec", dont_inherit=True)
         self._path_before = set(sys.path)

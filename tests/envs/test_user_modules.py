@@ -5,6 +5,7 @@ import sys
 import pytest
 
 from pz_envs.catalog import load_object
+from pz_envs.user_modules import run_file
 
 LAYOUTS = {
     "from": {"main.py": "from own import WORD\ndef say(): return WORD", "own.py": "WORD = {}"},
@@ -73,3 +74,9 @@ def test_a_module_is_shared_with_the_program_and_hides_no_library(tmp_path):
     (tmp_path / "own.py").write_text("")
     assert load_object(f"{tmp_path}/main.py:own") is sys.modules["own"]
     assert load_object(f"{tmp_path}/main.py:json") is sys.modules["json"]
+
+
+def test_numpy_opens_files_from_a_users_module(tmp_path):
+    source = "import numpy\nvalues = numpy.fromfile(__file__, 'u1')\n"
+    (tmp_path / "raw.py").write_text(source)
+    assert run_file(tmp_path / "raw.py").values.tobytes() == source.encode()
