@@ -41,9 +41,12 @@ _EVENTS = frozenset(
 )
 _OPEN_THROUGH_PYTHON = frozenset(
     {"numpy", "pydantic_core", "yaml", "markupsafe", "jiter", "regex", "charset_normalizer"}
-    | sys.stdlib_module_names
+    | (sys.stdlib_module_names - {"_dbm", "_gdbm"})
 )
 """Packages whose compiled parts open no file behind the hook."""
+
+_SPAWNERS = (".popen_spawn_posix", ".popen_forkserver", ".popen_loky_posix")
+"""The modules by which multiprocessing and joblib start a new Python, without an audit event."""
 
 _INSPECTORS = ("linecache", "importlib.metadata", "importlib_metadata")
 _DEVICES = ("/proc/", "/sys/", "/dev/")
@@ -190,6 +193,8 @@ class _Recorder:
             if arguments[1] and target.partition(".")[0] not in _OPEN_THROUGH_PYTHON:
                 self.append("unobserved")
                 self._access(arguments[1], ["read"], frame)
+            elif target.endswith(_SPAWNERS):
+                self.append("unobserved")
         elif event == "os.rename":
             for name in arguments[:2]:
                 self._access(name, ["write"], frame)

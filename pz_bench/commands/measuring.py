@@ -17,7 +17,7 @@ from pz_bench.commands import api_notes, notes, status
 from pz_bench.commands.data_notes import list_missing_data
 from pz_bench.commands.options import GPU_PRICE, OUT
 from pz_bench.matrix import Matrix
-from pz_bench.matrix.changes import list_file_warnings
+from pz_bench.matrix.changes import has_unequal_copies, list_file_warnings
 from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
 from pz_bench.matrix.suites import update_suite
@@ -28,7 +28,7 @@ from pz_bench.runner.limits import find_left, gate
 from pz_bench.runner.node import Node, find_node, fit_jobs
 from pz_bench.runner.node_needs import check_nodes
 from pz_bench.store.file_record import close_abandoned_records
-from pz_bench.store.sharing import hold_suite
+from pz_bench.store.sharing import hold_suite, reserve_ids
 from pz_envs._terminal import printable
 from pz_envs.platforms import count_cores
 
@@ -80,7 +80,8 @@ def measure_selection(
         warn(notes.list_reused_programs(cells))
         if runtime is not None:
             check_nodes(runtime, runs, owed)
-        with _list_in_suite(runs, selection, cells, others):
+        new = [(job.spec, job.outline, job.parts) for job in counted if owed and job.outline]
+        with reserve_ids(runs, new), _list_in_suite(runs, selection, cells, others):
             if owed:
                 allowance = _allow(runs, matrix, owed, counted, 0.0 if on_cpu else gpu_price)
                 with status.show_run(console, runs) as view:
@@ -98,6 +99,11 @@ def measure_selection(
     for line in (summary, *api_notes.describe_spending(runs, counted, matrix)):
         console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
     warn(api_notes.list_warnings(runs, owed))
+    if limit is None and has_unequal_copies(runs, owed):
+        return measure_selection(
+            selection, runs, console, warn, workers=workers, ray=ray, gpus=gpus,
+            gpu_price=gpu_price, page=page,
+        )  # fmt: skip
     warn(list_file_warnings(runs, cells, owed))
     return cells
 

@@ -91,6 +91,21 @@ def _list_causes(runs: Path, files: FileChanges, cell: store.CellResult, job: Jo
     return list(dict.fromkeys([*phrases, *changed]))
 
 
+def has_unequal_copies(runs: Path, measured: Sequence[Job]) -> bool:
+    """Return whether copies of a user's code were measured as one cell, but read other files.
+
+    Only the first copy's record shows that, so the others must be planned again.
+    """
+    files, firsts = FileChanges(runs), dict[str, Job]()
+    for job in measured:
+        first = firsts.setdefault(job.id, job)
+        if first is not job and job.state in ("done", "failed"):
+            record = read_record(store.cell_folder(runs, job.id))
+            if files.find(record, job.spec) and not files.find(record, first.spec):
+                return True
+    return False
+
+
 def list_file_warnings(runs: Path, jobs: Sequence[Job], measured: Sequence[Job]) -> Iterator[str]:
     """Yield a line for finished cells without a record, and one for files edited during a run."""
     done = [job for job in jobs if job.state == "done" and job.outline]

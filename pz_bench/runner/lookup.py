@@ -40,6 +40,7 @@ from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner.play_settings import agent_kwargs_of
 from pz_bench.store.file_changes import FileChanges
 from pz_bench.store.file_record import FILES, FileRecord, read_record
+from pz_bench.store.sharing import read_reserved
 from pz_bench.store.spending import read_spending
 from pz_envs._formats import NewerFormatError
 from pz_envs._version import VERSION
@@ -104,7 +105,10 @@ class Lookup:
         # A cell of an earlier release does not come back once it has been measured again.
         alike = (cell.id for cell in self._list_alike(spec, parts) if _has_settings(cell, parts))
         if recorded.keys().isdisjoint([cell_id(parts), *alike]):
-            return self._find_by_inputs(spec, parts)._replace(outline=outline)
+            found = self._find_by_inputs(spec, parts)
+            if (self._runs / cell_id(found.parts) / store.CELL).exists():
+                return found._replace(outline=outline)
+        parts = read_reserved(self._runs, spec, outline) or parts
         while changes := self._files.find(read_record(self._runs / cell_id(parts)), spec):
             hashes = sorted(change.now for change in changes)
             parts = {**parts, REVISION: cell_id({"after": cell_id(parts), "files": hashes})}

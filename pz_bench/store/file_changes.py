@@ -2,6 +2,7 @@
 
 What cells write is no change: an agent's memory may grow from one seed to the next. A file has
 changed if no chain of cells' writes leads from the content that a cell saw to today's.
+A cell that reads an index which another has built depends on the index's sources too.
 """
 
 from __future__ import annotations
@@ -20,12 +21,7 @@ from pz_bench.cell.file_names import list_anchors, locate_file
 from pz_bench.cell.outputs import Span, read_history
 from pz_bench.cell.unopened import find_unopened
 from pz_bench.store.cells import read_cell
-from pz_bench.store.file_record import (
-    FILES,
-    FileRecord,
-    is_of_store,
-    read_record,
-)
+from pz_bench.store.file_record import FILES, FileRecord, FileUse, is_of_store, read_record
 from pz_envs._file_journal import hash_if_present, is_below
 from pz_envs.errors import PzError
 
@@ -43,6 +39,14 @@ class ChangedFile(NamedTuple):
         return f"the file `{name}` {verb}"
 
 
+class _CellFiles(NamedTuple):
+    """A cell's record, with the paths that its files have today."""
+
+    uses: list[tuple[str, FileUse]]
+    listed: set[str]
+    unopened: set[str]
+
+
 class FileChanges:
     """Compares the records in the store ``runs`` with today's files, hashing each once."""
 
@@ -55,19 +59,38 @@ class FileChanges:
         """Return the changed files of a cell; ``spec`` is the cell as it is named today."""
         if record is None or not record.uses:
             return []
-        locate = functools.partial(locate_file, anchors=list_anchors(spec))
-        uses = [(path, use) for use in record.uses for path in locate(use.names)]
-        changed = {
-            path: use.after for path, use in uses if use.is_read and not self._holds(path, use)
-        }
-        if not changed:
-            read = {path for path, use in uses if use.is_read}
-            listed = [path for names in record.listed for path in locate(names)]
-            unopened = {path for names in record.unopened for path in locate(names)}
-            new = find_unopened(read, listed, os.getcwd()) - unopened - {path for path, _ in uses}
-            gone = (path for path in unopened if not os.path.exists(path))
-            changed = dict.fromkeys((p for p in (*new, *gone) if not self._is_output(p)), "")
+        files = _locate(record, spec)
+        changed = self._compare(files) or self._compare_sources(files)
         return [ChangedFile(path, changed[path], self._hash(path)) for path in sorted(changed)]
+
+    def _compare(self, files: _CellFiles) -> dict[str, str]:
+        """Return the hash that a cell saw of each changed file, by its path."""
+        reads = [(path, use) for path, use in files.uses if use.is_read]
+        changed = {path: use.after for path, use in reads if not self._holds(path, use)}
+        read = {path for path, _ in reads}
+        if any(path.endswith(".py") for path in changed):  # it names other files now
+            return changed
+        logs = {path for path, _ in files.uses} - read
+        new = find_unopened(read, logs, files.listed, os.getcwd()) - files.unopened
+        gone = (path for path in files.unopened if not os.path.exists(path))
+        return changed | {path: "" for path in (*new, *gone) if not self._is_output(path)}
+
+    def _compare_sources(self, files: _CellFiles) -> dict[str, str]:
+        """Return the changed data from which other cells had built a file that this one read."""
+        changed, opened = {}, {path for path, _ in files.uses}
+        for path, use in files.uses:
+            if not use.is_read or use.before != use.after:
+                continue
+            for builder in self._builders.get((path, use.before), ()):
+                for source, before in self._compare(builder).items():
+                    if source in opened or source.endswith(".py"):
+                        continue
+                    # Code that names the source may build the file again when that is newer.
+                    is_named = source in files.unopened and os.path.exists(source)
+                    is_newer = is_named and os.path.getmtime(source) > use.began
+                    if is_newer or self._hash(path) != use.before:
+                        changed[source] = before
+        return changed
 
     def _is_output(self, path: str) -> bool:
         return is_of_store(path, self._runs) or path in self._writes
@@ -95,15 +118,40 @@ class FileChanges:
     @functools.cached_property
     def _writes(self) -> dict[str, list[Span]]:
         writes: dict[str, list[Span]] = defaultdict(list)
+        for files in self._writers:
+            for path, use in files.uses:
+                if use.before != use.after:
+                    writes[path].append(use)
+        return writes
+
+    @functools.cached_property
+    def _builders(self) -> dict[tuple[str, str], list[_CellFiles]]:
+        """The cells that wrote a file, by its path and the hash that they left."""
+        builders = defaultdict(list)
+        for files in self._writers:
+            for path, use in files.uses:
+                if use.after not in ("", use.before):
+                    builders[path, use.after].append(files)
+        return builders
+
+    @functools.cached_property
+    def _writers(self) -> list[_CellFiles]:
+        writers = []
         for file in self._runs.glob(f"*/{FILES}"):
             with contextlib.suppress(PzError):  # `store.verify` reports it
                 record = read_record(file.parent)
-                uses = [use for use in record.uses if use.before != use.after] if record else []
-                anchors = list_anchors(read_cell(file.parent).spec) if uses else {}
-                for use in uses:
-                    for path in locate_file(use.names, anchors):
-                        writes[path].append(use)
-        return writes
+                if record and any(use.before != use.after for use in record.uses):
+                    writers.append(_locate(record, read_cell(file.parent).spec))
+        return writers
+
+
+def _locate(record: FileRecord, spec: CellSpec) -> _CellFiles:
+    locate = functools.partial(locate_file, anchors=list_anchors(spec))
+    return _CellFiles(
+        uses=[(path, use) for use in record.uses for path in locate(use.names)],
+        listed={path for names in record.listed for path in locate(names)},
+        unopened={path for names in record.unopened for path in locate(names)},
+    )
 
 
 def _precedes(first: Span, second: Span) -> bool:

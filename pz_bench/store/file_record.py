@@ -25,7 +25,7 @@ from pz_bench.cell.file_names import WORKING_FOLDER, list_anchors, name_file
 from pz_bench.cell.ids import Identity
 from pz_bench.cell.outline import list_code, list_named_paths
 from pz_bench.cell.outputs import Span, note_output, note_write
-from pz_bench.cell.unopened import find_unopened
+from pz_bench.cell.unopened import drop_logs, find_unopened
 from pz_bench.store.cells import read_cell
 from pz_bench.store.files import VERSIONED, parse_versioned
 from pz_bench.store.sharing import claim_cell, hold_starts
@@ -181,18 +181,18 @@ def _fold_journal(folder: Path, record: FileRecord) -> dict[str, FileUse]:
     ]
     read, written, listed = (_paths_of(accesses, kind) for kind in ("read", "write", "list"))
     cwd = process.anchors.get(WORKING_FOLDER, "")
-    named = find_unopened({*read, *process.entry_files}, listed, cwd) - written
+    named = find_unopened({*read, *process.entry_files}, written - read, listed, cwd)
     named = {path for path in named if not is_of_store(path, runs)}
     accesses += _infer_accesses(accesses, named, process)
 
     read, written = _paths_of(accesses, "read"), _paths_of(accesses, "write")
     first_hashes = {a.path: a.digest for a in reversed(accesses) if a.kind in ("read", "write")}
-    changed = {}
+    uses = {}
     for path, before in sorted(first_hashes.items()):
         after = hash_if_present(path) if path in written else before
         if not (before or after) and (path in written or os.path.isdir(path)):
             continue
-        use = FileUse(
+        uses[path] = FileUse(
             names=name(path),
             is_read=path in read,
             before=before,
@@ -200,13 +200,13 @@ def _fold_journal(folder: Path, record: FileRecord) -> dict[str, FileUse]:
             began=process.began,
             ended=time.time(),
         )
-        record.uses.append(use)
-        if before != after:
-            changed[path] = use
+    record.uses += uses.values()
     record.listed += map(name, sorted(listed))
-    record.unopened += map(name, sorted(named - read))
+    # The inferred files name further ones, which `FileChanges` must not take for new.
+    unopened = find_unopened(uses.keys() & read, uses.keys() - read, listed, cwd)
+    record.unopened += (name(path) for path in sorted(unopened) if not is_of_store(path, runs))
     record.process = None
-    return changed
+    return {path: use for path, use in uses.items() if use.before != use.after}
 
 
 def _infer_accesses(accesses: list[Access], named: set[str], process: _Process) -> list[Access]:
@@ -215,7 +215,8 @@ def _infer_accesses(accesses: list[Access], named: set[str], process: _Process) 
     paths = named & _paths_of(accesses, "read_by_pz")
     paths.update(filter(os.path.isfile, process.arguments))
     if Access("unobserved") in accesses:
-        paths |= named | _files_in(process.arguments)
+        logs = _paths_of(accesses, "write") - read
+        paths |= named | drop_logs(_files_in(process.arguments), logs)
         # Nobody edits a binary file by hand: `torch.save` wrote what `torch.load` had read.
         inferred += [Access("write", p) for p in read if _is_newer(p, process) and _is_binary(p)]
     for path in paths - read - _paths_of(accesses, "write"):

@@ -12,14 +12,17 @@ The folder holds no result. It can be deleted while no command runs.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from pz_bench.cell import CellSpec, cell_id
+from pz_bench.cell.ids import Identity
 from pz_bench.store.cells import hold_cell, is_held
 from pz_bench.store.suites import suite_path
-from pz_envs.files import NoLocksError, is_taken, locked, take_lock
+from pz_envs.files import NoLocksError, is_taken, locked, take_lock, write_atomic
 
 SHARED = "suites/.shared"
 
@@ -80,6 +83,33 @@ def hold_suite(runs: Path, name: str, *, read_only: bool = False) -> Iterator[No
                 path.parent.mkdir(parents=True, exist_ok=True)
                 stack.enter_context(locked(path))
         yield
+
+
+@contextlib.contextmanager
+def reserve_ids(runs: Path, cells: Iterable[tuple[CellSpec, Identity, Identity]]) -> Iterator[None]:
+    """Tell other commands the ids of new cells; each comes with its outline and its identity.
+
+    An id has the hash of an agent's log until a cell is seen writing it. So a command that plans
+    later would give the same cell another id, measure it again, and miss its bills.
+    """
+    with contextlib.ExitStack() as stack:
+        for spec, outline, parts in cells:
+            if not (runs / cell_id(parts)).exists():
+                path = _reservation_path(runs, spec, outline)
+                write_atomic(path, json.dumps(parts))
+                stack.callback(path.unlink, missing_ok=True)
+        yield
+
+
+def read_reserved(runs: Path, spec: CellSpec, outline: Identity) -> Identity | None:
+    """Return the identity that another command has given to a new cell, if one has."""
+    with contextlib.suppress(OSError, ValueError, TypeError):
+        return dict(json.loads(_reservation_path(runs, spec, outline).read_bytes()))
+    return None
+
+
+def _reservation_path(runs: Path, spec: CellSpec, outline: Identity) -> Path:
+    return runs / SHARED / f"{cell_id({**outline, 'given': spec.model_dump(mode='json')})}.id"
 
 
 class Ledger:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import pz_bench
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, Tasks, located
 from pz_bench.matrix.changes import explain_changes, list_file_warnings
@@ -223,6 +224,99 @@ def test_new_file_counts_where_the_agent_looked():
     edit("skills/b.md")
     edit("x.ini")
     assert pending(specs) == {0: "the file `skills/b.md` is new; the file `x.ini` is new"}
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+def test_reader_of_an_index_depends_on_its_source(is_named):
+    edit("docs.txt")
+    source = "'docs.txt'" if is_named else "'txt.scod'[::-1]"
+    build = f"Path('index').exists() or Path('index').write_text(open({source}).read())"
+    specs = agent(f"{build}; open('index').read()", seeds=range(2))
+    run(specs)
+    edit("docs.txt")
+    if is_named:
+        assert pending(specs).keys() == {0, 1}
+        run(specs)
+        assert not pending(specs)
+    Path("index").unlink()
+    assert pending(specs) == dict.fromkeys(range(2), "the file `docs.txt` changed")
+
+
+def test_logs_of_other_processes_are_no_inputs():
+    edit("logs/1.log")
+    edit("old/a.log.2020-01-01")
+    head = "import logging.handlers; logging.FileHandler(f'logs/{os.getpid()}.log')"
+    rotate = "logging.handlers.TimedRotatingFileHandler('old/a.log', 'D', 1, 5).doRollover()"
+    specs = agent(f"{rotate}; os.system('true')", head)
+    run(specs)
+    shutil.rmtree("logs")
+    shutil.rmtree("old")
+    edit("logs/2.log")
+    assert not pending(specs)
+
+
+def test_shelf_and_unused_import_let_a_matrix_finish():
+    edit("agents/training.py", "open('data.csv')")
+    edit("data.csv")
+    body = "d = shelve.open('memory'); d[str(os.getpid())] = 1; d.close()"
+    specs = agent(body, "import shelve\ndef train(): import training", seeds=range(2))
+    run(specs)
+    assert not pending(specs)
+
+
+def test_new_file_counts_in_a_subfolder_and_before_a_fallback():
+    for name in ("skills/a.md", "prompts/default.txt", "tool_a.py"):
+        edit(name)
+    specs = agent(
+        "[f.read_text() for f in Path('SKILLS'.lower()).rglob('*')]; "
+        "[runpy.run_path(name) for name in glob.glob('tool_*.py')]; "
+        "os.path.exists(f'prompts/{path}.txt') or open('prompts/default.txt')"
+    )
+    run(specs)
+    for name in ("skills/more/b.md", "prompts/None.txt", "tool_b.py"):
+        edit(name)
+        assert pending(specs) == {0: f"the file `{name}` is new"}
+        Path(name).unlink()
+
+
+def test_spawned_process_may_read_named_files_and_configured_weights():
+    edit("words.txt")
+    edit("w/a.safetensors")
+    edit("config.yaml", "weights: w/a.safetensors")
+    body = "open('config.yaml'); get_context('spawn').Pool(1).apply(Path('words.txt').read_text)"
+    specs = agent(body, "from multiprocessing import get_context")
+    run(specs)
+    edit("words.txt")
+    edit("w/a.safetensors")
+    assert pending(specs) == {0: "the file `w/a.safetensors` changed; the file `words.txt` changed"}
+
+
+def run_matrix(specs):
+    algorithms, seeds = sorted({s.algorithm for s in specs}), sorted({s.seed for s in specs})
+    row = {"algorithms": algorithms, "environments": [LINE], "episodes": 1, "max_turns": 1}
+    return pz_bench.run({"name": "s", "seeds": seeds, "rows": [row]})
+
+
+def test_copies_with_other_templates_get_a_row_each():
+    specs, body = [], "Path(__file__).with_name('PROMPT'.lower()).read_text()"
+    for name in ("v1", "v2"):
+        edit(f"agents/{name}/prompt", name)
+        specs += agent(body, name=f"{name}/mine")
+    assert set(run_matrix(specs).to_frame().row) == {"v1/mine.py:Mine", "v2/mine.py:Mine"}
+    assert len(store.cell_folders(RUNS)) == 2
+
+
+def test_later_command_gives_an_agent_with_a_log_the_same_ids(monkeypatch):
+    def run_first(runs, jobs, **options):
+        run_jobs(runs, jobs[:1], **options)
+        assert [job.id for job in plan([job.spec for job in jobs])] == [job.id for job in jobs]
+        raise InterruptedError
+
+    run_jobs = runner.run_jobs
+    monkeypatch.setattr(runner, "run_jobs", run_first)
+    with pytest.raises(InterruptedError):
+        run_matrix(agent(head="logging.FileHandler('a.log')", seeds=range(2)))
+    assert not list(RUNS.rglob("*.id"))
 
 
 def test_packed_cell_holds_where_a_package_lies_elsewhere(tmp_path, monkeypatch):

@@ -18,7 +18,9 @@ from typing import Any
 from pz_agents.models.files.folders import folder_label
 from pz_agents.models.transport import drop_transport
 from pz_agents.sdk.object_names import is_stored_object
+from pz_bench.cell import cell_id
 from pz_bench.cell.contents import texts_in
+from pz_bench.cell.given import REVISION
 from pz_bench.cell.places import change_texts, move_paths, paths_in, plain_slot
 from pz_bench.store import CellResult
 
@@ -27,10 +29,11 @@ def tell_apart(cells: Sequence[CellResult]) -> list[CellResult]:
     """Return the cells with one path for each file, and with ``folders`` for namesakes."""
     cells = _unify_models(cells)
     contents: dict[str, set[str]] = {}
-    listed = Counter(cell.id for cell in cells)
-    for cell in cells:
+    ids = list(map(_id_without_revision, cells))
+    listed = Counter(ids)
+    for cell, key in zip(cells, ids, strict=True):
         for path, content in _named_contents(cell):
-            content = path if cell.id and listed[cell.id] > 1 else content  # copies, each asked for
+            content = path if key and listed[key] > 1 else content  # copies, each asked for
             contents.setdefault(path, set()).update([content] if content else [])
     first: dict[object, str] = {}
     chosen = {
@@ -52,6 +55,13 @@ def tell_apart(cells: Sequence[CellResult]) -> list[CellResult]:
     if len(first) < len(chosen):
         cells = [replace(c, spec=move_paths(c.spec, lambda p: chosen.get(p, p))) for c in cells]
     return [replace(cell, folders=folders | dict(cell.folders)) for cell in cells]
+
+
+def _id_without_revision(cell: CellResult) -> str:
+    """Return the id that copies of a user's code share, whichever files they have read."""
+    if REVISION not in cell.identity:
+        return cell.id
+    return cell_id({name: part for name, part in cell.identity.items() if name != REVISION})
 
 
 def _unify_models(cells: Sequence[CellResult]) -> Sequence[CellResult]:
