@@ -24,9 +24,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from pz_envs._legacy.own_files import has_own_file
 from pz_envs.errors import ConfigError, DataError, InfraError, did_you_mean
 from pz_envs.families import DataFile, Dataset, TaskHashes, TaskSet
-from pz_envs.files import locked, sha256_file, write_atomic
+from pz_envs.files import NoLocksError, locked, sha256_file, write_atomic
 
 _LARGE = 16 << 20
 _SETTLED_SECONDS = 1.0
@@ -162,6 +163,8 @@ def get(
     """
     dataset, files = dataset_for(name)
     folder = cache_dir() / "data" / dataset.folder
+    if len(files) > 1:
+        files = tuple(file for file in files if not has_own_file(f"{dataset.folder}/{file.name}"))
     current = files[0]
 
     def on_file(file: DataFile) -> None:
@@ -211,7 +214,9 @@ def _get_files(
         if is_present(dataset, file):
             on_file(file)
             continue
-        with locked(lock):
+        with contextlib.ExitStack() as stack:
+            with contextlib.suppress(NoLocksError):  # the checksum still guards the file
+                stack.enter_context(locked(lock))
             if is_present(dataset, file):
                 continue
             if task_set and files == dataset.files and not is_offline() and find_mirror():
