@@ -13,6 +13,9 @@ HASHES_OF_0_6 = {
     "jericho": "2687581d3dfd",
     "countdown": "411987240953",
     "math": "ba66031195e7",
+    "alfworld": "32ed450f0654",
+    "webshop": "58544175cbc0",
+    "sokoban": "b974f4174625",
     "textworld": "1abf8ec82024",
 }
 
