@@ -23,6 +23,7 @@ from pz_envs._thoughts import drop_thoughts
 _MARKUP = re.compile(r"[<\[◁\\]|```")
 _TAGS = {tag: re.compile(rf"<(/?){tag}\s{{0,8}}>", re.IGNORECASE) for tag in ("action", "answer")}
 _ELLIPSES = ("...", "\u2026")
+_DOTS_AS_ANSWER = "<answer>...</answer>"  # as a whole reply it may be meant, as in Morse code
 _ECHO = "it repeats the format in place of a command"
 _BRACES = re.compile(r"\\\\|\\boxed\s{0,8}\{|\\[{}]|[{}]")
 
@@ -101,7 +102,7 @@ def _tagged(text: str, tag: str) -> tuple[str | None, str | None]:
             opened = match.end()
         elif opened is not None:
             inner, opened = text[opened : match.start()], None
-            if inner.strip() in _ELLIPSES:
+            if inner.strip() in _ELLIPSES and text.strip() != _DOTS_AS_ANSWER:
                 echoed = True
             else:
                 contents = inner

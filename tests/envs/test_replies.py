@@ -164,3 +164,7 @@ def test_echo_of_the_format_is_no_command(text, tag, command):
     reply = parse_reply(text, tag)
     assert reply.command == command
     assert "repeats the format" in reply.problem
+
+
+def test_dots_alone_are_an_answer():
+    assert parse_reply("<answer>...</answer>", "answer").command == "..."
