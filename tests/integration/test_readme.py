@@ -19,7 +19,8 @@ def test_the_first_screen_says_what_pz_is_and_how_to_set_it_up():
     screen = README.partition("\n## ")[0]
     for name in ("gym.make", "Gymnasium", "PriorZero", "GRPO", "API model", "```text"):
         assert name in screen
-    for command in ("make bench", "make test", ".venv/bin/activate", "pip install '.[jericho]'"):
+    install = "pip install -c constraints.txt '.[jericho]'"
+    for command in ("make bench", "make test", ".venv/bin/activate", install):
         assert command in screen
 
 

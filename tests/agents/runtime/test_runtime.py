@@ -146,7 +146,7 @@ def test_only_the_runtime_imports_ray():
             for line in path.read_text().splitlines()
         )
     }
-    assert users == {"pz_agents/runtime/ray.py", "pz_agents/runtime/_ray_start.py"}
+    assert users == {f"pz_agents/runtime/{name}.py" for name in ("ray", "_ray_start", "_ray_nodes")}
 
 
 # What needs no process.

@@ -62,6 +62,12 @@ def unbroken(micro, tmp_path_factory):
     return find
 
 
+@pytest.fixture(autouse=True)
+def _ignore_modules_of_other_tests(monkeypatch):
+    """A checkpoint lists its process's modules, and the unbroken run was made earlier."""
+    monkeypatch.setattr("pz_agents.training.inputs._list_modules", list)
+
+
 def left_by(folder):
     files = contents(folder)
     if "checkpoints/step_000003/replay.pt" in files:
