@@ -314,6 +314,19 @@ def test_another_measure_is_not_placed_and_another_player_is_marked(place):
     assert row.changes == ("agent_kwargs.temperature=1",)
 
 
+def test_other_data_is_named_among_published_rows(make_cell):
+    reference = describe_leaderboard(load_matrix("alfworld-react"))
+    other = {"identity": {"data": {"valid_unseen": "ab"}}, "release": "0.8.0"}
+    cells = []
+    for game in reference.games:
+        spec = CellSpec(**{**game.settings, "model": "m"})
+        cell = make_cell("random", game.env, [1.0] * spec.episodes)
+        cells.append(replace(cell, spec=spec, id=game.name, column_label=game.name, **other))
+    (table,) = report.build(cells, "react", reference=reference).standings.tables
+    (row,) = (row for row in table.placings if row.source is None)
+    assert "(other data)" in row.changes[0]
+
+
 def test_other_tables_show_only_figures_of_their_measure(make_cell):
     def build(turns):
         cell = make_cell("zeroshot", "pz/Zork1-v0", [0, 0.1], env_kwargs={"fixed_seed": True})

@@ -14,11 +14,13 @@ from pz_bench.anchors import find_sources
 from pz_bench.layout import PublishedRow
 from pz_bench.protocol.schema import TEMPLATED, Game, Reference
 from pz_bench.report.content.board import Leaderboard, Line, Placing, Standings, StandingTable
+from pz_bench.report.content.names import stand_in
 from pz_bench.report.prose.lists import listed
 from pz_bench.scores import MAX_FAILURES, portable, rounded, rounded_or_none, standing
 from pz_bench.scores.eligibility import count_failures, is_open, never_asks_model
 from pz_bench.store import CellResult
 from pz_envs import catalog
+from pz_envs._editions import edition_of
 
 
 @dataclass(slots=True)
@@ -118,6 +120,10 @@ def _read_row(name: str, cells: Sequence[CellResult], reference: Reference) -> _
         played.measure.update(changes.measure)
         if not changes.measure:
             played.player.update(changes.player)
+            # The matrix has accepted a stand-in that was played, but knows nothing of other data.
+            accepted = edition_of(cell.spec.env, cell.spec.env_kwargs, cell.data)
+            if (edition := stand_in(cell)) and edition != accepted:
+                played.player.add(edition.name)
             played.cells.setdefault(game.name, []).append(cell)
     return played
 
