@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 from pz_agents.sdk.loading import is_run
 from pz_bench import runner, scores, store
@@ -16,6 +17,7 @@ from pz_bench.commands.data_notes import Lack, describe_lacks, find_lack
 from pz_bench.commands.sides import Side
 from pz_bench.matrix import published_table
 from pz_bench.matrix.expansion import locate_agent
+from pz_bench.matrix.loading import find_published_store
 from pz_bench.matrix.published_table import Column
 from pz_bench.matrix.selection import Selection, _split_names, read_options
 from pz_bench.matrix.trained_runs import move_runs
@@ -95,9 +97,14 @@ def choose_row(
             raise ConfigError(
                 f"--set {override}: the table decides the tasks. Allowed: {', '.join(_PLAYER_KEYS)}"
             )
+    prompting = find_prompting(suite.name, model) if agent == scores.STARTING_POINT else {}
+
+    def make_row(column: Column, row_label: str) -> dict[str, Any]:
+        defaults = {"label": row_label, "agent_kwargs": prompting.get(column.spec.env, {})}
+        return defaults | published_table.make_row(column, agent, model)
 
     def select(columns: Sequence[Column], row_label: str = "") -> Selection:
-        rows = [published_table.make_row(c, agent, model) | {"label": row_label} for c in columns]
+        rows = [make_row(column, row_label) for column in columns]
         selection = read_options(
             matrix={"name": suite.name, "title": suite.title, "rows": rows}, agents=None, envs=None,
             data=None, episodes=None, models=None, seeds=seeds, overrides=overrides, suite=None,
@@ -140,6 +147,18 @@ def choose_row(
     return NewRow(
         name, select(chosen, name), select(played).cells, lines if any(lacks.values()) else ()
     )
+
+
+def find_prompting(table: str, model: str | None) -> dict[str, dict[str, Any]]:
+    """Return the ``agent_kwargs`` that a built-in table's matrix gives a model, by environment."""
+    if model is None or find_published_store(table) is None:
+        return {}
+    selection = read_options(
+        matrix=table, agents=None, envs=None, data=None, episodes=None, models=[model], seeds="0",
+        overrides=None, suite=None, prices=None,
+    )  # fmt: skip
+    prompted = (spec for spec in selection.cells if spec.algorithm == scores.STARTING_POINT)
+    return {spec.env: dict(spec.agent_kwargs) for spec in prompted}
 
 
 def _check_namesakes(

@@ -9,6 +9,7 @@ import pytest
 from pz_bench import report, store
 from pz_bench.cell import CellSpec
 from pz_bench.cli import main
+from pz_bench.commands.adding import find_prompting
 from pz_bench.matrix.loading import find_published_store
 from pz_bench.matrix.published_table import Column, make_row
 
@@ -124,6 +125,13 @@ def test_row_inherits_only_what_fits_it():
     assert (row["models"], row["train"]) == (["mini"], {"steps": 3})
     assert row["agent_kwargs"] == {"choose": True}
     assert "agent_kwargs" not in make_row(column, "zeroshot", "openai:large")
+
+
+@pytest.mark.slow
+def test_added_model_is_prompted_as_in_the_matrix():
+    model = "openai:m@http://127.0.0.1:1/v1"
+    assert find_prompting("grid", model)["pz/Math-v0"]["template"] == "native"
+    assert find_prompting("small", model) == {}
 
 
 def test_grid_comes_with_pz():
