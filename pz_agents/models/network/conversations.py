@@ -10,10 +10,10 @@ to the rounding of matrix products of another size.
 from __future__ import annotations
 
 import math
+from bisect import bisect_left, insort
 from collections import Counter, OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import islice
 from typing import Generic, Protocol, TypeVar
 
 import numpy as np
@@ -25,9 +25,6 @@ from pz_agents.types import Ids, shared_length
 
 MOST_BYTES = 2**31
 """Memory for conversations that may go on; the one that was used longest ago goes first."""
-
-RECENT = 32
-"""How many of the latest prefixes ``find_closest`` compares."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -83,6 +80,7 @@ class Conversations(Generic[_Prefix]):
         self._size = 0
         self._version = -1
         self._prefixes: OrderedDict[bytes, _Prefix] = OrderedDict()
+        self._sorted_keys: list[bytes] = []
         self._lengths: Counter[int] = Counter()
 
     def find(self, ids: Ids, version: int) -> _Prefix | None:
@@ -94,17 +92,21 @@ class Conversations(Generic[_Prefix]):
         """
         if version != self._version:
             self._prefixes.clear()
+            self._sorted_keys.clear()
             self._lengths.clear()
             self._size, self._version = 0, version
         for length in sorted(self._lengths, reverse=True):
-            if length < len(ids) and (prefix := self._prefixes.get(ids[:length].tobytes())):
+            if length < len(ids) and (prefix := self._prefixes.get(_to_key(ids[:length]))):
                 return prefix
         return None
 
     def find_closest(self, ids: Ids) -> tuple[_Prefix | None, int]:
-        """Return the recent prefix that shares most tokens with ``ids[:-1]``, and how many."""
+        """Return the prefix that shares most tokens with ``ids[:-1]``, and how many."""
         closest, most = None, 0
-        for prefix in islice(reversed(self._prefixes.values()), RECENT):
+        # In sorted order, the key with the longest common beginning is a neighbour.
+        index = bisect_left(self._sorted_keys, _to_key(ids[:-1]))
+        for key in self._sorted_keys[max(index - 1, 0) : index + 1]:
+            prefix = self._prefixes[key]
             if (shared := shared_length(prefix.ids, ids[:-1])) > most:
                 closest, most = prefix, shared
         return closest, most
@@ -112,7 +114,9 @@ class Conversations(Generic[_Prefix]):
     def keep(self, prefix: _Prefix) -> None:
         """Keep what a conversation may go on from; what was kept longest ago makes room."""
         self.forget(prefix)
-        self._prefixes[prefix.ids.tobytes()] = prefix
+        key = _to_key(prefix.ids)
+        self._prefixes[key] = prefix
+        insort(self._sorted_keys, key)
         self._size += prefix.size
         self._lengths[len(prefix.ids)] += 1
         while self._size > self._most or len(self._prefixes) > self._most_prefixes:
@@ -120,11 +124,17 @@ class Conversations(Generic[_Prefix]):
 
     def forget(self, prefix: _Prefix) -> None:
         """Forget a conversation that has gone on."""
-        if known := self._prefixes.pop(prefix.ids.tobytes(), None):
+        key = _to_key(prefix.ids)
+        if known := self._prefixes.pop(key, None):
+            del self._sorted_keys[bisect_left(self._sorted_keys, key)]
             self._size -= known.size
             self._lengths[len(known.ids)] -= 1
             if not self._lengths[len(known.ids)]:
                 del self._lengths[len(known.ids)]
+
+
+def _to_key(ids: Ids) -> bytes:
+    return np.asarray(ids, np.int32).tobytes()
 
 
 @dataclass(frozen=True, slots=True, eq=False)

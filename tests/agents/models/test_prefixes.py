@@ -81,3 +81,11 @@ def test_edited_conversations_stay_right(model, monkeypatch):
             text = np.concatenate([prompts[row], reply.token_ids])
             kept = len(text) - rng.choice([0, 7])
             prompts[row] = np.concatenate([text[:kept], rng.choice(IDS[:2], 9)])
+
+
+def test_many_edited_conversations_keep_their_prefixes(model):
+    prompts = np.random.default_rng(0).integers(20, 200, (40, 12), np.int32)
+    model.generate([GenerateRequest(ids, 1, 0, goes_on=True) for ids in prompts])
+    counts = count_tokens(model)
+    model.generate([GenerateRequest(np.append(ids[:10], IDS[:1]), 1, 0) for ids in prompts])
+    assert sum(counts) == 40
