@@ -58,7 +58,8 @@ def link_weights(folder: Path, model: HubModel) -> Path:
     except WrongModelError as error:
         raise WrongModelError(f"{folder} refers to the weights of {model.name}. {error}") from error
     digest = hashlib.sha256(f"{snapshot} {hash_content(folder)}".encode()).hexdigest()
-    linked = cache_dir() / "models" / f"linked-{digest[:16]}"
+    # An adapter stores this path as its base. Its end names the revision, wherever it is missing.
+    linked = cache_dir().joinpath("models", f"linked-{digest[:16]}", *snapshot.parts[-3:])
     if linked.is_dir():
         return linked
     linked.parent.mkdir(parents=True, exist_ok=True)

@@ -17,6 +17,8 @@ from pz_agents.errors import WrongModelError
 from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.models import fetch_model, load_model, model_folder, model_identity, tiny_folder
 from pz_agents.models.files import gguf
+from pz_agents.models.weights.adapters import add_adapter
+from pz_agents.models.weights.loading import base_folder
 from pz_agents.training.configure.loading import build_settings
 from pz_bench import runner
 from pz_bench.cell import CellSpec
@@ -167,6 +169,11 @@ def test_checkpoint_refers_to_frozen_model(hub, tmp_path):
     assert (model_folder(str(run)) / WEIGHTS).read_bytes() == TINY[WEIGHTS]
     model.save(tmp_path / "whole")
     assert model_folder(str(tmp_path / "whole")) == tmp_path / "whole"
+
+    add_adapter(model.network, 2, seed=0)
+    model.save(tmp_path / "lora")
+    shutil.rmtree(tmp_path / "pz")
+    assert (base_folder(tmp_path / "lora") / WEIGHTS).read_bytes() == TINY[WEIGHTS]
 
 
 @pytest.mark.slow
