@@ -22,7 +22,7 @@ from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
 from pz_bench.matrix.suites import update_suite
 from pz_bench.runner.allowance import UNITS, Allowance
-from pz_bench.runner.downloads import fetch_models, refuse_jobs
+from pz_bench.runner.downloads import fetch_hashed_weights, fetch_models, refuse_jobs
 from pz_bench.runner.job import Job
 from pz_bench.runner.limits import find_left, gate
 from pz_bench.runner.node import Node, find_node, fit_jobs
@@ -64,6 +64,7 @@ def measure_selection(
     warn(notes.list_added(selection.added, matrix))
     warn(selection.list_unused(specs))
     warn(api_notes.list_prices(matrix, [*specs, *others]))
+    fetch_hashed_weights(specs)
     cells = selection.plan_jobs(runs, specs, retry_failed, fresh)
     warn(list_missing_data(selection, cells))
     # Limits are those of the whole matrix, whichever part of it runs.

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from pz_agents.errors import ModelError
-from pz_agents.models import fetch_model
+from pz_agents.models import fetch_model, model_identity
 from pz_agents.training import inputs
 from pz_bench.cell import CellSpec, training_settings
 from pz_bench.runner.job import Job
@@ -31,6 +31,15 @@ def fetch_models(specs: Iterable[CellSpec], *, weights: bool) -> dict[str, Lack]
     """Download each model of ``specs`` once, and return those that cannot be had."""
     models = dict.fromkeys(model for spec in specs for model in list_models(spec))
     return {model: lack for model in models if (lack := find_lack(model, weights=weights))}
+
+
+def fetch_hashed_weights(specs: Iterable[CellSpec]) -> None:
+    """Download the weights whose hash is in an id, such as the base of a copied LoRA run."""
+    for model in dict.fromkeys(model for spec in specs for model in list_models(spec)):
+        try:
+            model_identity(model)
+        except ModelError:
+            find_lack(model, weights=True)  # planning reports what is still missing
 
 
 def find_lack(model: str, *, weights: bool) -> Lack | None:

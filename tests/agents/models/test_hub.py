@@ -12,6 +12,7 @@ from huggingface_hub import constants
 from mock_hub import MockHub
 
 import pz_agents
+import pz_bench
 from pz_agents.algorithms import load_trainer
 from pz_agents.errors import WrongModelError
 from pz_agents.learner.memory import Machine, plan_memory
@@ -28,6 +29,7 @@ NAME, WEIGHTS = "org/tiny", "model.safetensors"
 TINY = {path.name: path.read_bytes() for path in tiny_folder().iterdir()}
 UNUSED = ("README.md", "modeling.py", "pytorch_model.bin", "consolidated.safetensors")
 GAME = "pz/NumberLine-v0"
+COPIED = f"/elsewhere/models--org--tiny/snapshots/{1:040x}"
 
 
 @pytest.fixture
@@ -188,15 +190,28 @@ def test_training_fetches_before_it_starts(hub, tmp_path, monkeypatch):
     assert hub.sent.count(WEIGHTS) == 2
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("base", [NAME, f"/elsewhere/models--org--tiny/snapshots/{1:040x}"])
-def test_adapter_plays_on_a_downloaded_base(hub, tmp_path, base):
+def save_adapter(tmp_path, base):
     peft = pytest.importorskip("peft")
     config = peft.LoraConfig(target_modules=["q_proj"], task_type="CAUSAL_LM")
     peft.get_peft_model(load_model("tiny").network, config).save_pretrained(tmp_path / "lora")
     file = tmp_path / "lora" / "adapter_config.json"
     file.write_text(json.dumps(json.loads(file.read_text()) | {"base_model_name_or_path": base}))
-    network = load_model(str(file.parent)).network
+    return str(file.parent)
+
+
+@pytest.mark.slow
+def test_run_fetches_the_base_of_a_copied_adapter(hub, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    row = {"algorithms": ["zeroshot"], "environments": [GAME], "episodes": 1, "max_turns": 1}
+    row["models"] = [save_adapter(tmp_path, COPIED)]
+    assert not pz_bench.run({"name": "copied", "seeds": [0], "rows": [row]}).problems
+    assert hub.sent.count(WEIGHTS) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("base", [NAME, COPIED])
+def test_adapter_plays_on_a_downloaded_base(hub, tmp_path, base):
+    network = load_model(save_adapter(tmp_path, base)).network
     assert any("lora_A" in name for name in network.state_dict())
     assert sorted(hub.sent) == sorted(TINY)
 
