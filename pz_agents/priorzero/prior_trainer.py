@@ -57,9 +57,11 @@ class PriorTrainer:
     def __init__(self, settings: GuidedSettings, source: str, engines: PooledModel | None) -> None:
         self.settings, self.source, self.engines = settings, source, engines
         self.model: LanguageModel = engines or load_model(source)
-        if isinstance(self.model, TransformersModel) and not self.model.is_mapped:
-            network, precision = self.model.network, settings.training().precision
-            self.model.autocast = autocast_type(precision, network.device, network)
+        if isinstance(self.model, TransformersModel):
+            precision = settings.training().precision
+            if precision == "float32" or not self.model.is_mapped:
+                network = self.model.network
+                self.model.autocast = autocast_type(precision, network.device, network)
         is_local = source.partition(":")[0] not in KINDS
         self._hub_weights = find_hub_weights(source) if is_local else None
         self.prior = settings.prior(self.model)
@@ -155,7 +157,10 @@ class UpdatedPriorTrainer(PriorTrainer):
         return {}
 
     def _updating(self) -> contextlib.AbstractContextManager[None]:
-        return self.engines.updating() if self.engines else contextlib.nullcontext()
+        if self.engines:
+            return self.engines.updating()
+        self._trained.clear_caches()  # the update outdates them, and needs their memory
+        return contextlib.nullcontext()
 
 
 class SearchPriorTrainer(UpdatedPriorTrainer):

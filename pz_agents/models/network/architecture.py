@@ -310,7 +310,10 @@ def head_is_plain(network: Any) -> bool:
     states = getattr(body(input_ids=ids, use_cache=False), "last_hidden_state", None)
     logits = network(input_ids=ids, use_cache=False).logits
     network.train(training)
-    return states is not None and torch.equal(head(states), logits)
+    try:
+        return states is not None and torch.equal(head(states), logits)
+    except RuntimeError:  # as when Mamba keeps float32 states for a 16-bit head
+        return False
 
 
 def decoder_layers(network: Any) -> list[torch.nn.Module]:

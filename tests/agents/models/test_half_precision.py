@@ -15,6 +15,8 @@ from pz_agents.models import GenerateRequest
 from pz_agents.models._cpu import half_precision
 from pz_agents.models.transformers import TransformersModel
 from pz_agents.models.weights import mapped
+from pz_agents.priorzero.prior_trainer import PriorTrainer, SearchPriorTrainer
+from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.settings import TrainSettings
 
 PROMPT = np.arange(20, 60, dtype=np.int32)
@@ -59,7 +61,7 @@ def test_every_cpu_plays_in_16_bits(dtype, bfloat16, integers, tmp_path, monkeyp
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bfloat16", [True, False])
-@pytest.mark.parametrize("architecture", ["gemma2", "mixtral", "phi3", "gpt2", "gpt_neox"])
+@pytest.mark.parametrize("architecture", ["gemma2", "mixtral", "phi3", "gpt2", "gpt_neox", "mamba"])
 def test_float32_network_is_exact_after_play(architecture, bfloat16, tmp_path, monkeypatch):
     monkeypatch.setattr(half_precision, "has_bfloat16", lambda: bfloat16)
     model, exact = load_both(save(tmp_path, architecture), monkeypatch)
@@ -89,3 +91,23 @@ def test_only_training_takes_float32(tmp_path, monkeypatch):
     assert model.is_mapped
     take_precision(model, settings, is_trained=True)
     assert not model.is_mapped
+
+
+def make_trainer(kind, folder, **learner):
+    given = {"algorithm": "priorzero", "env": "pz/NumberLine-v0", "model": str(folder)}
+    return kind(build_settings(given | {"language_learner": learner}, "test"), str(folder), None)
+
+
+@pytest.mark.parametrize(("precision", "is_mapped"), [("auto", True), ("float32", False)])
+def test_frozen_prior_follows_precision(precision, is_mapped, tmp_path, monkeypatch):
+    monkeypatch.setattr(mapped, "LEAST_BYTES", 0)
+    trainer = make_trainer(PriorTrainer, save(tmp_path), precision=precision)
+    assert trainer.model.is_mapped == is_mapped
+
+
+def test_prior_frees_its_prefixes_for_an_update(tmp_path):
+    trainer = make_trainer(SearchPriorTrainer, save(tmp_path))
+    trainer.model.score(PROMPT, [PROMPT[:2]])
+    assert trainer.model._prefixes.find(PROMPT)
+    with trainer._updating():
+        assert not trainer.model._prefixes.find(PROMPT)
