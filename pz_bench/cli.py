@@ -128,7 +128,7 @@ def run(
 
     selection = read_options(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
-        seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd,
+        seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, runs=runs,
     )  # fmt: skip
     chosen = selection.matrix
     out, console = out or default_out(runs, chosen.name), open_console(err=as_json)
@@ -200,7 +200,7 @@ def plan(
 
     selection = read_options(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
-        seeds=seeds, overrides=set_, suite=suite, prices=price,
+        seeds=seeds, overrides=set_, suite=suite, prices=price, runs=runs,
     )  # fmt: skip
     _print_plan(
         selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json, gpus=gpus,

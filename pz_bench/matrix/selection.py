@@ -19,7 +19,7 @@ from pz_agents.models import NAMED
 from pz_agents.models.prices import override_prices, parse_price
 from pz_agents.sdk._external import command_prefix
 from pz_bench import runner, store
-from pz_bench._legacy.grid_models import rename_recipes
+from pz_bench._legacy.grid import find_old_grid, rename_recipes
 from pz_bench.cell import CellSpec
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.matrix import (
@@ -65,6 +65,8 @@ class Selection:
     """The matrix's leaderboard, with the settings that it has without the overrides."""
     trainings_of: str = ""
     """The name of the built-in matrix, unless an override may change how it trains."""
+    is_old: bool = False
+    """The matrix is an earlier release's, and so not that of the published table."""
 
     @cached_property
     def cells(self) -> list[CellSpec]:
@@ -149,8 +151,11 @@ def read_options(
     suite: str | None,
     prices: Sequence[str] | None,
     max_usd: float | None = None,
+    runs: Path | None = None,
 ) -> Selection:
     """Return what the options mean: a matrix by name or file, or one made of the options.
+
+    The store ``runs`` may ask for an earlier version of a built-in matrix.
 
     Raises:
         ConfigError: they do not say what to run, or a value is wrong.
@@ -167,12 +172,13 @@ def read_options(
             f"pz-bench run -a zeroshot --model tiny --data {data[0]}"
         )
     if matrix is not None:
-        loaded = load_matrix(matrix, changes)
+        old_file = find_old_grid(runs) if runs and matrix == "grid" else None
+        loaded = load_matrix(old_file or matrix, changes)
         if matrix == "grid" and has_models(loaded, rename_recipes(models), envs):
             models = rename_recipes(models)
         if models and not has_models(loaded, models, envs):
             changes, models = [*changes, f"models={json.dumps(models, ensure_ascii=False)}"], []
-            loaded = load_matrix(matrix, changes)
+            loaded = load_matrix(old_file or matrix, changes)
         loaded = loaded.model_copy(update={"name": suite or loaded.name})
         loaded, built_in = _with_costs(loaded, prices, max_usd), matrix in matrix_names()
         agents = [_spell_as_in(loaded, name) for name in agents]
@@ -183,7 +189,7 @@ def read_options(
         is_plain = all(text.startswith(("seeds=", "models=", "episodes=")) for text in changes)
         return Selection(
             loaded, agents, envs, models, overrides=changes, built_in=built_in, reference=reference,
-            trainings_of=str(matrix) if built_in and is_plain else "",
+            trainings_of=str(matrix) if built_in and is_plain else "", is_old=bool(old_file),
         )  # fmt: skip
     tasks: list[dict[str, Any]] = [{"environments": envs}] if envs else []
     tasks = [*tasks, *map(_tasks_of_file, data or ())] or tasks_of_runs(agents)

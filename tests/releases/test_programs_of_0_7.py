@@ -4,6 +4,7 @@ import errno
 import hashlib
 import json
 from dataclasses import replace
+from pathlib import Path
 
 import gymnasium
 import pytest
@@ -16,7 +17,11 @@ from pz_agents.training.run import settings_of
 from pz_agents.training.verdict import read_verdict
 from pz_agents.tune import _list_node_checks
 from pz_agents.types import Action
-from pz_bench import cli
+from pz_bench import cli, store
+from pz_bench._legacy import grid
+from pz_bench.cell import identity
+from pz_bench.matrix import load_matrix
+from pz_bench.matrix.expansion import _expand
 from pz_envs import datasets
 from pz_envs.families import DataFile, Dataset
 from pz_envs.jericho._stories import find_or_fetch_story
@@ -54,6 +59,23 @@ def test_recipe_selects_its_column_of_the_grid(capsys):
     cells = plan(capsys, *options)
     assert cells
     assert all("pz/Math-v0" in cell["title"] for cell in cells)
+
+
+@pytest.mark.slow
+def test_store_keeps_the_grid_that_it_began_with(tmp_path, capsys):
+    words = ("--matrix", "grid", "-e", "pz/Math-v0", "-a", "zeroshot", "--seeds", "0")
+    matrix = load_matrix(str(Path(grid.__file__).with_suffix(".yaml")), ["seeds=[0]"])
+
+    def begin(matrix):
+        math = matrix.model_copy(update={"rows": matrix.rows[6:7]})
+        spec = next(spec for spec in _expand(math, "grid") if spec.algorithm == "grpo")
+        store.create_cell(tmp_path / "runs", spec, identity(spec))
+
+    begin(matrix)
+    [cell] = plan(capsys, *words)
+    assert "recipe:math" in cell["title"]
+    begin(load_matrix("grid", ["seeds=[0]"]))
+    assert grid.find_old_grid(tmp_path / "runs") is None
 
 
 def test_rehearsal_only_notes_a_teacher_that_cannot_be_downloaded(monkeypatch):
