@@ -234,7 +234,7 @@ def check(base: Mapping[str, Any], searched: Mapping[str, Draw], metric: str) ->
 
 
 def _list_node_checks(base: Mapping[str, Any], searched: Mapping[str, Draw]) -> list[NodeCheck]:
-    """Return what the trials need of a node: once for each game, model or file that is searched."""
+    """Return the trials' needs of a node: once for each game, model or file that is searched."""
     from pz_agents.cluster.node_needs import RUN_NEEDS, list_games
     from pz_agents.training.inputs import list_file_texts, list_models
 

@@ -150,7 +150,7 @@ def find_hub_weights(spec: str) -> HubModel | None:
 
 
 def name_model(spec: str) -> str:
-    """Return what a table calls the local model ``spec``."""
+    """Return the label in tables of the local model ``spec``."""
     name = split_arguments(spec)[0]
     if is_named(name) or is_hub_id(name) or name.startswith(_RECIPE):
         return change_folder(spec, folder_label)

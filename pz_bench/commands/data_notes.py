@@ -26,7 +26,7 @@ class Lack(NamedTuple):
 
 
 def find_lack(spec: CellSpec) -> Lack | None:
-    """Return what keeps this machine from playing the published tasks of a cell, if anything."""
+    """Return the obstacle to playing a cell's published tasks on this machine, if any."""
     row = find(spec.env)
     download = find_download(row, spec.env_kwargs)
     name = download.name if download else ""

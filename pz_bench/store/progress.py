@@ -38,7 +38,7 @@ def clear_progress(folder: Path) -> None:
 
 
 def phase_seconds_left(progress: Mapping[str, Any]) -> float | None:
-    """Return what is left of a cell's phase at the speed so far; None if that is not known."""
+    """Return the remaining time of a cell's phase at the speed so far; None if unknown."""
     if progress.get(RATE_LIMITED):
         return None
     done, total, since = (int(progress.get(key, 0)) for key in ("done", "total", "from"))

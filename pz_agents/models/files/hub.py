@@ -125,7 +125,7 @@ def _snapshot_folder(model: HubModel) -> Path:
 
 
 def _describe_lack(name: str, folder: Path, weights: bool) -> str:
-    """Return what the cache lacks of a model; empty if nothing."""
+    """Describe the part of a model that the cache lacks; empty if it is whole."""
     if not folder.is_dir():
         return (
             f"No folder {name}, and no model of that name in the Hugging Face cache. "
