@@ -120,6 +120,16 @@ def record_files() -> Iterator[None]:
             stop_journal()
 
 
+@contextlib.contextmanager
+def pause_journal() -> Iterator[None]:
+    """Leave this thread's accesses during the block out of the journal."""
+    _thread.busy = True
+    try:
+        yield
+    finally:
+        _thread.busy = False
+
+
 def start_journal(journal: Path, packages: Iterable[str] = ()) -> None:
     """Append to ``journal`` from now on; the installed ``packages`` count as the user's code.
 
@@ -299,9 +309,5 @@ def _install_hook() -> None:
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
     if event not in _EVENTS or (recorder := _recorder) is None or getattr(_thread, "busy", False):
         return
-    _thread.busy = True
-    try:
-        with contextlib.suppress(Exception):  # it would be raised in the user's own call
-            recorder.handle(event, arguments, sys._getframe(1))
-    finally:
-        _thread.busy = False
+    with pause_journal(), contextlib.suppress(Exception):  # it would reach the user's own call
+        recorder.handle(event, arguments, sys._getframe(1))

@@ -31,6 +31,7 @@ from pz_agents.sdk.live_modules import (
 )
 from pz_agents.sdk.pickling import Fingerprint, Pickler
 from pz_agents.sdk.sources import file_names, find_mentions, source_files, source_hash
+from pz_envs._file_journal import pause_journal
 from pz_envs._legacy.text_actions import collect_sources, offer_sources
 from pz_envs.errors import ConfigError
 from pz_envs.files import write_atomic
@@ -188,7 +189,8 @@ def restore(namespace: dict[str, Any]) -> Any:
     path = Path(namespace["__file__"])
     if str(path.parent) in sys.path:  # the file has the name of a user's module
         sys.path.remove(str(path.parent))
-    data = path.with_name(_PICKLE).read_bytes()
+    with pause_journal():  # its bytes hold paths and line numbers; the fingerprint stands for it
+        data = path.with_name(_PICKLE).read_bytes()
     target, definitions = _unpickle(data, path, applies_changes=path.parent not in _stored_here)
     for item in definitions:  # so that plain pickle finds them, as it does a file's classes
         if item.__module__ == "__main__":
