@@ -58,7 +58,7 @@ def test_all_fifty_cells_fit_eight_gpus_and_none_is_asked_for_twice(plan):
         assert 0 < sum(cell["learner_bytes"].values()) <= USUAL.usable
         assert [len(booking["devices"]) for booking in cell["bookings"]] == [8, 1]
     further = [cell for cell in planned["cells"] if cell["source"]]
-    assert len(further) == 50 + 10 * 5 * 2
+    assert len(further) == 50 + 10 * 7 * 2
     for cell in further:
         (booking,) = cell["bookings"]
         assert booking["start"] >= cells[cell["source"]]["bookings"][0]["end"]
