@@ -76,13 +76,15 @@ class Inputs:
         accesses = list_accesses()
         read = self._modules | {a.path: a.digest for a in reversed(accesses) if a.kind == "read"}
         skipped = self._sources | {access.path for access in accesses if access.kind == "write"}
-        skipped |= {os.path.abspath(i.named_file or i.name) for i in self._inputs.values()}
+        named = [os.path.abspath(item.named_file or item.name) for item in self._inputs.values()]
         run = os.path.abspath(checkpoint.parent.parent)
         outputs = os.path.abspath(checkpoint.parent) if is_below(os.getcwd(), run) else run
         return {
             os.path.relpath(path) if is_below(path, os.getcwd()) else path: digest
             for path, digest in read.items()
-            if digest and path not in skipped and not is_below(path, outputs)
+            if digest
+            and path not in skipped
+            and not any(is_below(path, top) for top in (outputs, *named))
         }
 
     def describe_changes(self, checkpoint: Path) -> str:
