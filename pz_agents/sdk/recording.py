@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from pz_agents.models.openai.responses import TOKEN_LIMITS, read_token_limit
 from pz_agents.models.protocol import GenerateRequest, counted, training_sample
-from pz_agents.serving.conversations import Call
 from pz_agents.types import Action, Sample, Trajectory, Turn
 from pz_envs.seeding import derive_seed
+
+if TYPE_CHECKING:  # else every cell's process would import the web server
+    from pz_agents.serving.conversations import Call
 
 
 @dataclass(frozen=True, slots=True)

@@ -381,3 +381,8 @@ def test_cell_without_a_record_is_kept_with_a_warning():
     (RUNS / cell / FILES).unlink()
     assert run(specs) == [cell]
     assert "--fresh mine.py:Mine" in next(list_file_warnings(RUNS, plan(specs), ()))
+
+
+def test_cell_process_imports_no_web_server():
+    code = "import sys, pz_bench.runner.cell_process; print('uvicorn' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", code]) == b"False\n"
