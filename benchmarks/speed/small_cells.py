@@ -4,8 +4,8 @@ It times the whole command `pz-bench run` with one process at a time, and the ce
 the same less the time of `pz-bench report`, which writes the tables. With `--own`, an agent in
 a file plays: each cell then has a process of its own, and records the files that it reads.
 
-    git worktree add ../pz-0.6.0 94474ac
-    python benchmarks/speed/small_cells.py ../pz-0.6.0
+    git worktree add ../pz-0.7.0 a0b887b
+    python benchmarks/speed/small_cells.py ../pz-0.7.0
 """
 
 from __future__ import annotations
