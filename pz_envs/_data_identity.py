@@ -31,10 +31,13 @@ def identify_data(env_id: str, kwargs: Kwargs | None = None) -> dict[str, str]:
     return replace_copies(row, _hash_files(_list_files(row, kwargs or {})))
 
 
-def reads_no_data(row: EnvRow) -> bool:
-    """Return whether this is one of pz's environments that never opens a data folder."""
+def reads_no_data(row: EnvRow, kwargs: Kwargs) -> bool:
+    """Return whether one of pz's environments opens no data folder with these arguments."""
+    family = find_family(row.family)
+    arguments = list(kwargs.items())
+    is_generated = any(task_set.generated_with in arguments for task_set in family._task_sets)
     is_built_in = row.id.startswith("pz/") and row.entry_point.startswith("pz_envs.")
-    return is_built_in and find_family(row.family).files is None
+    return is_built_in and (family.files is None or is_generated)
 
 
 def replace_copies(
@@ -83,7 +86,7 @@ def find_other_tasks(env_id: str, kwargs: Kwargs) -> list[str]:
 
 
 def _list_files(row: EnvRow, kwargs: Kwargs) -> Mapping[str, Path | str]:
-    if reads_no_data(row):
+    if reads_no_data(row, kwargs):
         return {}
     list_files = find_family(row.family).files
     arguments = {**row.kwargs, **row.eval_kwargs, **kwargs}

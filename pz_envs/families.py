@@ -104,6 +104,8 @@ class TaskSet:
     find_files: returns the files of this machine's copy, by name.
     hash_tasks: reads such files; raises DataError if they are broken or incomplete.
     folders: the names that an unpacked copy has.
+    generated_with: an argument and its value, with which the game reads no data, although its
+        family's ``files`` lists this set. Released ids have that list.
     """
 
     reference: Mapping[str, str]
@@ -112,6 +114,7 @@ class TaskSet:
     find_files: Callable[[], Mapping[str, Path]]
     hash_tasks: Callable[[Mapping[str, Path]], TaskHashes]
     folders: tuple[str, ...] = ()
+    generated_with: tuple[str, str] | None = None
 
 
 class Download(NamedTuple):

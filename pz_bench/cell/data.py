@@ -39,6 +39,9 @@ def normalize_data(
 
     Files that lay in the folder of an environment which reads none are left out.
     """
+    arguments = [spec.env_kwargs, spec.train.get("env_kwargs", spec.env_kwargs)]
+    if spec.train.get("envs"):  # each further game may have its own
+        arguments.append({})
     groups: dict[tuple[str, str], dict[str, str]] = {}
     for key, digest in data.items():
         prefix, env, name = _NAME.findall(key)[0]
@@ -48,7 +51,7 @@ def normalize_data(
         if env.startswith("pz/"):  # to find another id may run a user's code
             with contextlib.suppress(PzError):
                 row = find(env)
-                if reads_no_data(row):
+                if all(reads_no_data(row, kwargs or {}) for kwargs in arguments):
                     continue
                 hashes = replace_copies(row, hashes, with_solutions=with_solutions)
         normalized |= {prefix + name: digest for name, digest in hashes.items()}

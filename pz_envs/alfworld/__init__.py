@@ -72,6 +72,7 @@ _GAMES = TaskSet(
     find_files=partial(_played_files, {}),
     hash_tasks=_hash_tasks,
     folders=tuple(_ARCHIVE_HASHES),
+    generated_with=("source", "generated"),
 )
 
 FAMILY = Family(

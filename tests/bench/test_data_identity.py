@@ -58,6 +58,23 @@ def test_zip_and_folder_are_the_same_data(games, tmp_path):
     assert identify_data(ALFWORLD) == games.reference
 
 
+@pytest.mark.parametrize("had_games", [False, True])
+def test_generated_households_are_found_with_or_without_the_games(games, tmp_path, had_games):
+    spec = CellSpec(algorithm="random", env=ALFWORLD, env_kwargs={"source": "generated"})
+    assert identify_data(ALFWORLD, spec.env_kwargs) == {}
+    cell = store_cell(tmp_path / "runs", spec, dict(games.reference) if had_games else {})
+    if had_games:
+        (tmp_path / "alfworld" / ZIP).unlink()
+    [job] = runner.plan(tmp_path / "runs", [spec])
+    assert (job.id, job.state) == (cell.id, "done")
+
+
+def test_games_count_if_only_training_plays_them(games):
+    tasks = {"env": ALFWORLD, "env_kwargs": {"source": "generated"}}
+    spec = CellSpec(algorithm="grpo", model="tiny", train={"env_kwargs": {}}, **tasks)
+    assert normalize_data(spec, games.reference) == games.reference
+
+
 @pytest.mark.parametrize("changes", [{"grammar": "old"}, {"splits": SPLITS[1:]}, {"grammar": 1}])
 def test_other_games_are_other_data(games, tmp_path, changes):
     archive = write_zip(tmp_path, **changes)
