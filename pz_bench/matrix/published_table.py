@@ -196,7 +196,7 @@ def keep_other_rows(runs: Path, name: str, label: str, specs: Sequence[CellSpec]
         ids = {cell.id for cell in suite.cells}
         replaced = (cell for cell in before if cell.id not in ids and cell.row_label != label)
         cells = tuple(
-            cell
+            replace(cell, needs_all_columns=True) if cell.row_label == label else cell
             for cell in (*suite.cells, *replaced)
             if cell.row_label != label or _is_current(runs, cell, specs)
         )

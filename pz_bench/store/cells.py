@@ -41,7 +41,7 @@ Status = Literal["done", "partial", "failed", "not_run"]
 
 _OF_SUITE = (
     *("row_label", "column_label", "folders", "spending", "usd", "training_usd"),
-    *("superseded", "findings", "other_defaults", "added"),
+    *("superseded", "findings", "other_defaults", "needs_all_columns"),
 )
 
 
@@ -66,7 +66,8 @@ class CellResult:
     API model has billed, its ``usd`` at the suite's price, and the suite's mark ``superseded``.
     ``misplayed`` says what the release that began the cell got wrong in it. ``metric`` is that of
     the pz id inside a user's wrappers. ``agent_changed``: the agent changed while it was scored.
-    ``no_update``: its training has warned that it changed nothing. ``added`` is the suite's mark.
+    ``no_update``: its training has warned that it changed nothing.
+    ``needs_all_columns`` is the suite's mark.
 
     The cell is found by ``given``, what the user wrote, and by ``inputs``, the hashes of what it
     read. ``created`` is in seconds since 1970, and 0 before 0.7.0. ``changes`` names the rows of
@@ -112,7 +113,7 @@ class CellResult:
     training_usd: float | None = None
     agent_changed: bool = False
     no_update: bool = False
-    added: bool = field(default=False, repr=False, compare=False)
+    needs_all_columns: bool = field(default=False, repr=False, compare=False)
 
     @property
     def title(self) -> str:

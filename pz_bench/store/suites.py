@@ -46,7 +46,8 @@ class SuiteCell:
     empty where it gives none. ``price`` is that of its API model. ``superseded``: its settings
     would give another cell today, which has not been run. ``other_prices`` has each second API
     model of its program, with its price. ``findings`` and ``other_defaults`` are as in
-    ``CellResult``.
+    ``CellResult``. ``needs_all_columns``: its row is one of ``pz-bench add``, and is ranked only
+    when it has every published column.
     """
 
     id: str
@@ -61,6 +62,7 @@ class SuiteCell:
     other_prices: tuple[tuple[str, Price | None], ...] = ()
     findings: tuple[str, ...] = ()
     other_defaults: str = ""
+    needs_all_columns: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +170,7 @@ def _cell_values(cell: SuiteCell) -> dict[str, Any]:
     """Return a cell's entry in the file; prices and marks stand only where there are any."""
     values = {item.name: getattr(cell, item.name) for item in fields(cell)}
     del values["price"], values["other_prices"]
-    marks = ("superseded", "findings", "other_defaults")
+    marks = ("superseded", "findings", "other_defaults", "needs_all_columns")
     values = {name: value for name, value in values.items() if value or name not in marks}
     others = [(model, price and price.model_dump()) for model, price in cell.other_prices]
     values |= {"other_prices": others} if others else {}
@@ -218,7 +220,7 @@ def load_suite(runs: Path, name: str) -> list[CellResult]:
             _suite_result(runs, cell),
             row_label=cell.row_label,
             column_label=cell.column_label,
-            added=cell.added,
+            needs_all_columns=cell.needs_all_columns,
         )
         for cell in read_suite(runs, name).cells
     ]

@@ -66,7 +66,7 @@ def test_row_is_paired_and_completed_later(add, monkeypatch):
     assert "1 of 2 columns can be measured as published: Line" in printed.err
     (line,) = json.loads(printed.out)["comparisons"]
     assert (line["row"], line["against"], line["short"]) == ("mine", "random", "Line")
-    assert sum(cell.added for cell in store.load_suite(RUNS, "small")) == 1
+    assert sum(cell.needs_all_columns for cell in store.load_suite(RUNS, "small")) == 1
     before = store.load(RUNS)
     add("./mine.py", "-e", "cards")
     (new,) = (cell for cell in store.load(RUNS) if cell not in before)
@@ -91,13 +91,21 @@ def test_edit_replaces_the_row_unless_relabelled(add):
 def test_added_row_is_ranked_only_with_every_column(make_cell):
     envs = ("pz/NumberLine-v0", "pz/Blackjack-v0")
     published = [make_cell("a.py:A", env, [0] * 20) for env in envs]
-    added = [replace(make_cell("b.py:B", e, [1] * 20), row_label="B", added=True) for e in envs]
+    marks = {"row_label": "B", "needs_all_columns": True}
+    added = [replace(make_cell("b.py:B", env, [1] * 20), **marks) for env in envs]
     for cells, ranks in (
         (added[:1], [("a.py:A", 1), ("B", None)]),
         (added, [("B", 1), ("a.py:A", 2)]),
     ):
         rows = report.build([*published, *cells], "s").rows
         assert [(row.label, row.rank) for row in rows] == ranks
+
+
+def test_labelled_row_of_run_needs_no_further_column(tmp_path):
+    spec = CellSpec(algorithm="explore", env="pz/NumberLine-v0")
+    cell = store.SuiteCell(spec.id, spec, added=True, row_label="mine")
+    store.write_suite(tmp_path, store.Suite("s", cells=(cell,)))
+    assert [cell.needs_all_columns for cell in store.load_suite(tmp_path, "s")] == [False]
 
 
 @pytest.mark.slow

@@ -126,7 +126,7 @@ def _find_incomplete_additions(rows: Sequence[Row], lines: Mapping[str, Line]) -
 
     def is_added(row: Row) -> bool:
         cells = itertools.chain.from_iterable(lines[row.label].values())
-        return all(cell.added and cell.row_label for cell in cells)
+        return any(cell.needs_all_columns for cell in cells)
 
     published = {name for row in rows if not is_added(row) for name in finished(row)}
     return [row for row in rows if is_added(row) and published - finished(row).keys()]
