@@ -216,6 +216,6 @@ rows:
     train: {<<: *thousand, steps: 3}
   - &random {algorithms: [random], environments: [pz/Deephome-v0, pz/Inhumane-v0], seeds: [0],
              episodes: 10}
-  - {<<: *random, environments: [pz/Temple-v0], column_label: Temple (in the prior's training data)}
-  - {<<: *random, environments: [pz/Balances-v0], column_label: Balances (in the prior's training data)}
-  - {<<: *random, environments: [pz/Murdac-v0], column_label: Murdac (in the prior's training data)}
+  - {<<: *random, environments: [pz/Temple-v0], column_label: Temple (the prior knows it)}
+  - {<<: *random, environments: [pz/Balances-v0], column_label: Balances (the prior knows it)}
+  - {<<: *random, environments: [pz/Murdac-v0], column_label: Murdac (the prior knows it)}
