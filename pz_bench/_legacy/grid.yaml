@@ -1,4 +1,4 @@
-# The matrix grid of 0.7.0, for stores that began with it.
+# The matrix grid of 0.7.0, for stores that began with it and overrides that only it takes.
 name: grid
 title: Seven methods in six environments
 question: Which method learns what, from the same small model?

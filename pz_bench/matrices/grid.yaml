@@ -106,9 +106,11 @@ rows:
   - {<<: *shop, label: hand rule, algorithms: [webshop-rule], models: []}
   - {<<: *countdown, label: hand rule, algorithms: [blind-search], models: [],
      agent_kwargs: {tries: 20}}
-  # PriorZero's own runs again, for further players. They are trained once.
+  # PriorZero's own runs again, for further players. They are trained once, and have no label here,
+  # so that an override may change one of the rows above.
   - <<:
       - &taught
+        label: ""
         algorithms: [priorzero]
         players: [{agent_kwargs: {mode: llm}, label: taught model alone}]
       - *all

@@ -8,7 +8,7 @@ import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -19,7 +19,7 @@ from pz_agents.models import NAMED
 from pz_agents.models.prices import override_prices, parse_price
 from pz_agents.sdk._external import command_prefix
 from pz_bench import runner, store
-from pz_bench._legacy.grid import find_old_grid, rename_recipes
+from pz_bench._legacy.matrices import find_fallback, find_old_grid, rename_recipes
 from pz_bench.cell import CellSpec
 from pz_bench.cell.outputs import note_import_writes
 from pz_bench.matrix import (
@@ -155,7 +155,7 @@ def read_options(
 ) -> Selection:
     """Return what the options mean: a matrix by name or file, or one made of the options.
 
-    The store ``runs`` may ask for an earlier version of a built-in matrix.
+    The store ``runs`` or an override may ask for an earlier version of a built-in matrix.
 
     Raises:
         ConfigError: they do not say what to run, or a value is wrong.
@@ -172,13 +172,14 @@ def read_options(
             f"pz-bench run -a zeroshot --model tiny --data {data[0]}"
         )
     if matrix is not None:
-        old_file = find_old_grid(runs) if runs and matrix == "grid" else None
-        loaded = load_matrix(old_file or matrix, changes)
-        if matrix == "grid" and has_models(loaded, rename_recipes(models), envs):
-            models = rename_recipes(models)
-        if models and not has_models(loaded, models, envs):
-            changes, models = [*changes, f"models={json.dumps(models, ensure_ascii=False)}"], []
-            loaded = load_matrix(old_file or matrix, changes)
+        is_plain = all(text.startswith(("seeds=", "models=", "episodes=")) for text in changes)
+        old_file = find_old_grid(runs, suite or "grid") if runs and matrix == "grid" else None
+        load = partial(_load_with_models, changes, models, envs, is_grid=matrix == "grid")
+        loaded, changes, models = load(old_file or matrix)
+        if isinstance(matrix, str) and not (old_file or is_plain):
+            old_file = find_fallback(matrix, changes)
+            if old_file:
+                loaded, changes, models = load(old_file)
         loaded = loaded.model_copy(update={"name": suite or loaded.name})
         loaded, built_in = _with_costs(loaded, prices, max_usd), matrix in matrix_names()
         agents = [_spell_as_in(loaded, name) for name in agents]
@@ -186,7 +187,6 @@ def read_options(
         if loaded.leaderboard:
             page = {"leaderboard": loaded.leaderboard, "published": loaded.published}
             reference = protocols.describe_leaderboard(load_matrix(matrix).model_copy(update=page))
-        is_plain = all(text.startswith(("seeds=", "models=", "episodes=")) for text in changes)
         return Selection(
             loaded, agents, envs, models, overrides=changes, built_in=built_in, reference=reference,
             trainings_of=str(matrix) if built_in and is_plain else "", is_old=bool(old_file),
@@ -203,6 +203,24 @@ def read_options(
     values = {"name": suite or "adhoc", "title": "By hand", "rows": rows}
     made = parse_matrix(values, changes, "the command line")
     return Selection(_with_costs(made, prices, max_usd), by_hand=True, overrides=changes)
+
+
+def _load_with_models(
+    changes: list[str],
+    models: list[str],
+    envs: Sequence[str],
+    source: str | Mapping[str, Any],
+    *,
+    is_grid: bool,
+) -> tuple[Matrix, list[str], list[str]]:
+    """Return a matrix, its overrides and the models to select; other models replace its own."""
+    matrix = load_matrix(source, changes)
+    if is_grid and has_models(matrix, rename_recipes(models), envs):
+        models = rename_recipes(models)
+    if not models or has_models(matrix, models, envs):
+        return matrix, changes, models
+    changes = [*changes, f"models={json.dumps(models, ensure_ascii=False)}"]
+    return load_matrix(source, changes), changes, []
 
 
 def _tasks_of_file(path: str) -> dict[str, Any]:

@@ -4,7 +4,6 @@ import errno
 import hashlib
 import json
 from dataclasses import replace
-from pathlib import Path
 
 import gymnasium
 import pytest
@@ -18,7 +17,7 @@ from pz_agents.training.verdict import read_verdict
 from pz_agents.tune import _list_node_checks
 from pz_agents.types import Action
 from pz_bench import cli, store
-from pz_bench._legacy import grid
+from pz_bench._legacy import matrices
 from pz_bench.cell import identity
 from pz_bench.matrix import load_matrix
 from pz_bench.matrix.expansion import _expand
@@ -64,7 +63,7 @@ def test_recipe_selects_its_column_of_the_grid(capsys):
 @pytest.mark.slow
 def test_store_keeps_the_grid_that_it_began_with(tmp_path, capsys):
     words = ("--matrix", "grid", "-e", "pz/Math-v0", "-a", "zeroshot", "--seeds", "0")
-    matrix = load_matrix(str(Path(grid.__file__).with_suffix(".yaml")), ["seeds=[0]"])
+    matrix = load_matrix(matrices.FILES["grid"], ["seeds=[0]"])
 
     def begin(matrix):
         math = matrix.model_copy(update={"rows": matrix.rows[6:7]})
@@ -75,7 +74,7 @@ def test_store_keeps_the_grid_that_it_began_with(tmp_path, capsys):
     [cell] = plan(capsys, *words)
     assert "recipe:math" in cell["title"]
     begin(load_matrix("grid", ["seeds=[0]"]))
-    assert grid.find_old_grid(tmp_path / "runs") is None
+    assert matrices.find_old_grid(tmp_path / "runs", "grid") is None
 
 
 def test_rehearsal_only_notes_a_teacher_that_cannot_be_downloaded(monkeypatch):

@@ -1,0 +1,87 @@
+# The matrix quickstart of 0.7.0, for overrides that only it takes.
+name: quickstart
+title: Quickstart
+question: What do one or two minutes of training on a CPU change?
+answer: >-
+  From random weights, the planner learns to win {planner @ Sokoban 6×6} % of Sokoban levels in new
+  rooms. GRPO takes the small language model mini from {zeroshot @ Generated households} to {grpo @
+  Generated households} % of the household tasks. PriorZero wins {priorzero @ NumberLine} % of the
+  NumberLine tasks that it trained on; random play wins {random @ NumberLine} %.
+  This is a demonstration with
+  one seed: games and steps were chosen after trials on the scored tasks.
+seeds: [0]
+controls: ["planner, search switched off"]
+tables:
+  - title: PriorZero in Zork I
+    columns: ["Zork1*"]
+    note: >-
+      The preset exploring trains for 1,500 environment steps, and is scored in the same fixed game.
+      Its prior is mini-prior, which never saw Zork. The table priorzero
+      has longer runs, and published scores.
+  - title: Planning in a learned model
+    columns: [Sokoban 6×6]
+    note: >-
+      The planner has its default settings. No room of these levels was in its training. The
+      control is the same trained planner, which plays by its critic and policy alone.
+  - title: Instructions in language
+    columns: [Generated households]
+    note: >-
+      mini is a language model of 1 M parameters that has imitated an expert in other households.
+      GRPO trains it for 384 episodes. PriorZero keeps it frozen, as the prior of its search, for
+      1,200 environment steps. UniZero gained nothing here in a short trial, and was left out.
+  - title: The smallest game
+    columns: [NumberLine]
+    note: >-
+      It has so few tasks that training meets them all. mini was not pretrained on it.
+rows:
+  - label: planner
+    column_label: Sokoban 6×6
+    algorithms: [planner]
+    environments: [pz/Sokoban-v0]
+    train: {save_every: 100}
+    players: [{agent_kwargs: {search: none}, label: "planner, search switched off"}]
+  - &grpo
+    algorithms: [grpo, zeroshot]
+    models: [mini]
+    environments: [pz/ALFWorld-v0, pz/NumberLine-v0]
+    agent_kwargs: {max_new_tokens: 16, temperature: 0.0, choose: whole}
+    train: {choose: whole, steps: 16, groups_per_step: 6, group_size: 4, learning_rate: 3.0e-4,
+            schedule: linear, warmup_updates: 2, save_every: 100, max_new_tokens: 16}
+  - algorithms: [priorzero]
+    models: [mini]
+    environments: [pz/NumberLine-v0]
+    label: priorzero
+    train: {preset: exploring, steps: 8, turns_per_step: 200, slots: 10, read_room: false,
+            read_instruction: true, search: {value_floor: 0.2}, eval_episodes: 0, save_every: 100,
+            verdict_episodes: 0}
+  - algorithms: [unizero]
+    environments: [pz/NumberLine-v0]
+    train: &mcts {preset: cpu, steps: 4, turns_per_step: 300, slots: 20, replay_ratio: 0.2,
+                  read_room: false, read_instruction: true, eval_episodes: 0, save_every: 100}
+  - {<<: *grpo, algorithms: [grpo-shuffled], environments: [pz/NumberLine-v0]}
+  - {algorithms: [random, expert], environments: [pz/Sokoban-v0, pz/ALFWorld-v0, pz/NumberLine-v0]}
+  - algorithms: [priorzero]
+    environments: [pz/Zork1-v0]
+    optional: true
+    label: priorzero with mini-prior
+    episodes: 1
+    max_turns: 100
+    env_kwargs: {admissible_mode: fast, isolated: false, fixed_seed: true}
+    train: {preset: exploring, steps: 3, eval_episodes: 0, verdict_episodes: 0}
+    players: [{agent_kwargs: {mode: llm}, label: mini-prior alone}]
+  - algorithms: [priorzero]
+    models: [mini]
+    environments: [pz/ALFWorld-v0]
+    label: priorzero with frozen mini
+    train: *mcts
+adjust:
+  - env: pz/Sokoban-v0
+    env_kwargs: {size: 6, boxes: 1, split_by: room}
+    episodes: 60
+    max_turns: 15
+  - env: pz/ALFWorld-v0
+    env_kwargs: {source: generated, task_types: pick_and_place_simple}
+    episodes: all
+    max_turns: 12
+  - {env: pz/NumberLine-v0, episodes: 40, max_turns: 6}
+  - {algorithm: "grpo*", env: pz/NumberLine-v0, train: {steps: 30, groups_per_step: 12}}

@@ -1,0 +1,54 @@
+"""Built-in matrices take the overrides and the stores of 0.7.0, and tables keep their keys."""
+
+from dataclasses import replace
+
+import pytest
+
+from pz_bench import store
+from pz_bench._legacy import matrices
+from pz_bench.cell import CellSpec, identity
+from pz_bench.matrix import label_cells, load_matrix
+from pz_bench.matrix.selection import read_options
+
+
+def select(matrix, *overrides, suite=None, runs=None):
+    return read_options(
+        matrix=matrix, agents=None, envs=None, data=None, episodes="2", models=None, seeds="0",
+        overrides=overrides, suite=suite, prices=None, runs=runs,
+    )  # fmt: skip
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("matrix", "override", "is_old"),
+    [
+        ("grid", "rows.6.train.steps=2", False),
+        ("grid", "rows.0.train.preset=cpu", True),
+        ("quickstart", "rows.7.train.root.mode=mix", True),
+    ],
+)
+def test_override_gets_the_newest_matrix_that_takes_it(matrix, override, is_old, caplog):
+    selection = select(matrix, override)
+    assert label_cells(selection.matrix)
+    assert selection.is_old == is_old == (f"{matrix} of 0.7.0" in caplog.text)
+
+
+def test_wrong_override_gets_no_fallback():
+    assert matrices.find_fallback("grid", ["rows.0.max_turn=5"]) is None
+
+
+def test_named_suite_keeps_its_grid(tmp_path):
+    spec = CellSpec(algorithm="random", env="pz/Math-v0")
+    folder = store.create_cell(tmp_path, spec, identity(spec))
+    store.write_cell(folder, replace(store.read_cell(folder), release="0.7.0"))
+    suite = store.Suite("mine", cells=(store.SuiteCell(folder.name, spec),))
+    for source, is_old in ((matrices.FILES["grid"], True), ("grid", False)):
+        kwargs = load_matrix(source).rows[1].env_kwargs
+        zork = CellSpec(algorithm="random", env="pz/Zork1-v0", env_kwargs=kwargs)
+        store.write_suite(tmp_path, replace(suite, unselected=(zork,)))
+        assert select("grid", suite="mine", runs=tmp_path).is_old == is_old
+
+
+def test_priorzero_keeps_the_column_keys_of_its_csv():
+    labels = {row.column_label for row in load_matrix("priorzero").rows}
+    assert {f"{game} (the prior knows it)" for game in ("Temple", "Balances", "Murdac")} <= labels
