@@ -101,7 +101,7 @@ class Learner:
                 self._in_eval_mode.pop().training = True
         elif "torch" in sys.modules:
             for layer in _list_layers(agent, match_own_modules(agent), _NETWORK_DEPTH):
-                if layer.training:
+                if getattr(layer, "training", False):  # `torch.jit.freeze` removes it
                     layer.training = False  # an agent's own `train` may mean something else
                     self._in_eval_mode.add(layer)
 

@@ -167,6 +167,17 @@ def test_round_trip_compares_content(learned, loaded, is_lost):
     assert bool(list_lost({}, hashes, SimpleNamespace(value=loaded))) == is_lost
 
 
+@pytest.mark.filterwarnings("ignore:.*torch.jit")
+def test_frozen_torchscript_network_is_scored(tmp_path):
+    Path("scripted.py").write_text(
+        f"{AGENTS}\nimport torch\nclass Scripted(Learning):\n"
+        "    def load(self, folder):\n"
+        "        self.net = torch.jit.freeze(torch.jit.script(torch.nn.ReLU().eval()))\n"
+    )
+    with Learner("./scripted.py:Scripted", None, {}).restore(tmp_path, training=False) as agent:
+        assert agent.net(torch.ones(1)) == 1
+
+
 @pytest.mark.parametrize("training", [False, True])
 def test_held_networks_follow_the_mode(training):
     frozen = freeze("Network")
