@@ -17,6 +17,7 @@ from pz_agents.models.hidden_states import HiddenStates, first_tokens, middle_la
 from pz_agents.models.network.architecture import (
     decoder_layers,
     head_is_plain,
+    last_logits,
     logit_rows,
     states_at,
 )
@@ -76,11 +77,14 @@ def read_candidates(
     return HiddenStates(log_probs, layers[0, -1], tokens)
 
 
-def _read_layers(network: Any, where: Any, **inputs: Tensor) -> Tensor:
-    """Return the three layers of ``HiddenStates`` and the head's input, side by side."""
+def _read_layers(network: Any, where: Any, input_ids: Tensor, **inputs: Tensor) -> Tensor:
+    """Return the three layers of ``HiddenStates`` and the body's output, side by side."""
     with _record_layers(network, where) as states:
-        final = states_at(network, where, **inputs)
-    return torch.cat([*states, final], dim=1)
+        if network.base_model is network:  # it names no body, so its head is not run apart
+            last_logits(network, input_ids, 1, use_cache=False, **inputs)
+        else:
+            states.append(states_at(network, where, input_ids=input_ids, **inputs))
+    return torch.cat(states, dim=1)
 
 
 @contextmanager
@@ -90,12 +94,14 @@ def _record_layers(network: Any, where: Any) -> Iterator[list[Tensor]]:
     if not layers:
         raise ModelError(f"pz finds no layers in {type(network).__name__}. Set reader=ngrams")
     states: list[Tensor] = []
+    # With AltUp, as in Gemma 3n, layers pass on several residual streams: [streams, B, L, H].
+    stream = getattr(network.config.get_text_config(decoder=True), "altup_active_idx", ...)
 
     def keep_input(module: Any, args: Any, kwargs: Any) -> None:
-        states.append((args[0] if args else kwargs["hidden_states"])[where])
+        states.append((args[0] if args else kwargs["hidden_states"])[stream][where])
 
     def keep_output(module: Any, args: Any, output: Any) -> None:
-        states.append((output[0] if isinstance(output, tuple | list) else output)[where])
+        states.append((output[0] if isinstance(output, tuple | list) else output)[stream][where])
 
     with (
         layers[0].register_forward_pre_hook(keep_input, with_kwargs=True),

@@ -3,8 +3,11 @@
 import numpy as np
 import pytest
 import torch
+from network_cases import IDS, tool
+from transformers import AutoModelForCausalLM
 
 from pz_agents.models import _trie_scores, load_model
+from pz_agents.models.transformers.hidden import read_candidates
 
 
 @pytest.mark.parametrize("way", ["sampler", "trie", "paths"])
@@ -32,3 +35,15 @@ def test_hidden_states_match_transformers(way, monkeypatch):
         np.testing.assert_allclose(states.prefix, stacked[len(prefix) - 1, 2], atol=0.02, rtol=0.01)
         for found, scored in zip(states.log_probs, model.score(prefix, candidates), strict=True):
             np.testing.assert_allclose(found, scored, atol=1e-3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["llama4_text", "gemma3n_text"])
+def test_hidden_states_of_unusual_bodies(kind):
+    network = AutoModelForCausalLM.from_config(tool().small_config(kind)).float().eval()
+    states = read_candidates(network, IDS[:5], [IDS[5:8], IDS[9:10]], None)
+    with torch.no_grad():
+        layers = network(torch.tensor(IDS[None, :7]), output_hidden_states=True).hidden_states
+    for index, layer in enumerate([layers[0], layers[len(layers) // 2]]):
+        first_stream = layer.flatten(end_dim=-3)[0]
+        np.testing.assert_allclose(states.tokens[:, index], first_stream[5:], atol=1e-4)
