@@ -29,7 +29,8 @@ def count_tokens(settings: PriorZeroSettings, folder: str, turns: list[str], cac
     model = load_model(folder, device="cpu")
     counts = []
     embeddings = model.network.get_input_embeddings()
-    embeddings.register_forward_pre_hook(lambda _, inputs: counts.append(inputs[0].numel()))
+    embed = embeddings.forward  # a hook would turn the cache off
+    embeddings.forward = lambda ids: counts.append(ids.numel()) or embed(ids)
     world, texts = make_world_model(settings)
     actor = Actor(world.eval(), texts, settings, slots=1, explore=True, prior=settings.prior(model))
     for observation, info, command in map(json.loads, turns):

@@ -183,5 +183,10 @@ def _is_hooked(module: torch.nn.Module) -> bool:
         source = getattr(module.forward, "__globals__", {}).get("__name__", "")
         if not source.startswith("trl."):
             return True
+    return has_foreign_hook(module)
+
+
+def has_foreign_hook(module: torch.nn.Module) -> bool:
+    """Return whether the module has a forward hook that is not transformers' own."""
     hooks = (*module._forward_hooks.values(), *module._forward_pre_hooks.values())
     return any(not getattr(hook, "__module__", "").startswith("transformers.") for hook in hooks)

@@ -78,23 +78,12 @@ class Conversations(Generic[_Prefix]):
         self._most = most_bytes
         self._most_prefixes = math.inf if most_prefixes is None else most_prefixes
         self._size = 0
-        self._version = -1
         self._prefixes: OrderedDict[bytes, _Prefix] = OrderedDict()
         self._sorted_keys: list[bytes] = []
         self._lengths: Counter[int] = Counter()
 
-    def find(self, ids: Ids, version: int) -> _Prefix | None:
-        """Return the longest prefix of ``ids`` that leaves a token to read; None: there is none.
-
-        Args:
-            ids: of a prompt.
-            version: of the weights; those of another version are forgotten.
-        """
-        if version != self._version:
-            self._prefixes.clear()
-            self._sorted_keys.clear()
-            self._lengths.clear()
-            self._size, self._version = 0, version
+    def find(self, ids: Ids) -> _Prefix | None:
+        """Return the longest prefix of ``ids`` that leaves a token to read, if there is one."""
         for length in sorted(self._lengths, reverse=True):
             if length < len(ids) and (prefix := self._prefixes.get(_to_key(ids[:length]))):
                 return prefix
@@ -121,6 +110,12 @@ class Conversations(Generic[_Prefix]):
         self._lengths[len(prefix.ids)] += 1
         while self._size > self._most or len(self._prefixes) > self._most_prefixes:
             self.forget(next(iter(self._prefixes.values())))
+
+    def forget_continued(self, matches: Sequence[tuple[_Prefix | None, int]]) -> None:
+        """Forget each prefix of which a new prompt shares more than half; see ``find_closest``."""
+        for prefix, shared in matches:
+            if prefix and 2 * shared > len(prefix.ids):
+                self.forget(prefix)
 
     def forget(self, prefix: _Prefix) -> None:
         """Forget a conversation that has gone on."""

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 from torch import Tensor
 
-from pz_agents.models._cpu import LEAST_WIDTH
+from pz_agents.models._cpu import LEAST_WIDTH, has_foreign_hook
 from pz_agents.models.network.architecture import CACHE, last_logits
 from pz_agents.models.network.candidates import keeps_conversations, read_prefix
 from pz_agents.models.network.conversations import MOST_BYTES, Conversations, Prefix, join
@@ -20,9 +20,15 @@ CPU_BYTES = 3 * 2**29
 
 
 def reuses_prefixes(network: Any) -> bool:
-    """Return whether parts of earlier prompts are reused. A toy network reads them faster anew."""
+    """Return whether parts of earlier prompts are reused.
+
+    A toy network reads them faster anew. A user's hook must see every token, and may act
+    differently in each call.
+    """
     width = getattr(network.config.get_text_config(decoder=True), "hidden_size", 0)
-    return width >= LEAST_WIDTH and keeps_conversations(network)
+    if width < LEAST_WIDTH or any(map(has_foreign_hook, network.modules())):
+        return False
+    return keeps_conversations(network)
 
 
 class PrefixCache:
@@ -48,9 +54,7 @@ class PrefixCache:
 
     def release(self, prompts: Sequence[Ids]) -> None:
         """Forget the prefixes that ``prompts`` continue; their continuations will be kept."""
-        for source, length in [self._find_source(ids) for ids in prompts]:
-            if source and 2 * length > len(source.ids):
-                self._prefixes.forget(source)
+        self._prefixes.forget_continued([self._find_source(ids) for ids in prompts])
 
     def keep(self, prefix: Prefix) -> None:
         """Keep a prefix; the oldest ones make room."""
@@ -69,7 +73,7 @@ class PrefixCache:
         return logits, batch.cache
 
     def _find_source(self, ids: Ids) -> tuple[Prefix | None, int]:
-        whole = self._prefixes.find(ids, 0)
+        whole = self._prefixes.find(ids)
         length = len(whole.ids) if whole else 0
         closest, shared = self._prefixes.find_closest(ids) if self._cuts else (None, 0)
         return (closest, shared) if shared > length else (whole, length)

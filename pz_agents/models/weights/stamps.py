@@ -9,9 +9,11 @@ import torch
 _PROBES = 16
 """Entries of each weight tensor that are compared to notice a change that torch does not count."""
 
+_ADAPTER_STATE = ("_disable_adapters", "_active_adapter", "scaling")
+
 
 def stamp_weights(network: Any, version: object) -> list[object]:
-    """Return a value that changes when the weights, the active adapters or ``version`` do.
+    """Return a value that changes when the weights, the adapters' state or ``version`` do.
 
     Torch counts most writes to a tensor, but not those through ``.data`` or by a fused optimizer.
     So some entries are part of the value too, except of 16-bit weights on a CPU: these are views
@@ -20,7 +22,7 @@ def stamp_weights(network: Any, version: object) -> list[object]:
     stamp: list[object] = [version]
     for attributes in map(vars, network.modules()):
         if "_disable_adapters" in attributes:
-            stamp.append((attributes["_disable_adapters"], str(attributes.get("_active_adapter"))))
+            stamp.append([str(attributes.get(name)) for name in _ADAPTER_STATE])
     on_gpu = []
     for weight in network.parameters():
         if type(weight) is not torch.nn.Parameter:  # quantized

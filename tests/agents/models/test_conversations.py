@@ -59,11 +59,12 @@ def test_conversations_of_different_lengths_go_on_as_if_read_anew(model):
 def test_a_kept_conversation_saves_reading(model):
     text = "you are in a long dark hall. " * 8
     (request,) = requests_for(model, [text])
-    (completion,) = model.generate([request])
     read = []
     hook = model.network.get_input_embeddings().register_forward_hook(
         lambda module, inputs, output: read.append(inputs[0].shape[1])
     )
+    (completion,) = model.generate([request])
+    read.clear()
     longer = np.concatenate([request.prompt_ids, completion.token_ids, model.encode("go on")])
     model.generate([replace(request, prompt_ids=longer)])
     hook.remove()
@@ -129,7 +130,7 @@ def test_the_oldest_conversation_makes_room():
     for first in (1, 2, 3):
         conversations.keep(prefix(first, 0, 0))
     prompts = [np.array([first, 0, 0, 9], np.int32) for first in (1, 2, 3)]
-    assert [conversations.find(ids, -1) is not None for ids in prompts] == [False, True, True]
+    assert [conversations.find(ids) is not None for ids in prompts] == [False, True, True]
 
 
 def test_the_spare_room_of_a_buffer_counts_as_memory():

@@ -7,6 +7,7 @@ from learner_cases import wide_network
 from pz_agents.models import GenerateRequest, load_model
 from pz_agents.models.network.candidates import score_whole
 from pz_agents.models.transformers.hidden import read_candidates
+from pz_agents.models.weights.adapters import add_adapter
 
 IDS = np.random.default_rng(0).integers(20, 200, 120, np.int32)
 EDITED = np.concatenate([IDS[:50], IDS[100:110]])
@@ -24,7 +25,8 @@ def model(request):
 def count_tokens(model):
     counts = []
     embeddings = model.network.get_input_embeddings()
-    embeddings.register_forward_pre_hook(lambda _, inputs: counts.append(inputs[0].numel()))
+    embed = embeddings.forward  # a hook would turn the cache off
+    embeddings.forward = lambda ids: counts.append(ids.numel()) or embed(ids)
     return counts
 
 
@@ -56,6 +58,24 @@ def test_hidden_states_use_the_cache(model):
 def test_score_notices_weights_changed_in_place(model):
     model.score(IDS, COMMANDS)
     model.network.model.layers[0].self_attn.v_proj.weight.data.mul_(2)
+    assert_right(model, IDS, COMMANDS, model.score(IDS, COMMANDS))
+
+
+def test_score_follows_a_steering_hook(model):
+    factors = []
+    model.score(IDS, COMMANDS)
+    model.network.model.layers[0].mlp.register_forward_hook(lambda _, __, out: factors[-1] * out)
+    for factor in (0, 3):
+        factors.append(factor)
+        assert_right(model, IDS, COMMANDS, model.score(IDS, COMMANDS))
+
+
+def test_score_notices_a_rescaled_adapter(model):
+    add_adapter(model.network, 2, seed=0)
+    values = model.network.model.layers[0].self_attn.v_proj
+    next(values.lora_B.parameters()).data.fill_(0.1)
+    model.score(IDS, COMMANDS)
+    values.scale_layer(3.0)
     assert_right(model, IDS, COMMANDS, model.score(IDS, COMMANDS))
 
 
