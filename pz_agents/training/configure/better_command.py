@@ -16,6 +16,12 @@ from pz_agents.training.settings import RunSettings, TrainSettings
 from pz_envs.catalog import find, find_family
 from pz_envs.errors import ConfigError
 
+_CONFLICTING = (
+    *("start_from", "exploring", "frontier", "tasks"),
+    *("overlap", "off_policy", "search_prior", "root.mode"),
+)
+"""Settings of a tree search that may not go with the root or the sizes of `recommended`."""
+
 
 def suggest_command(settings: RunSettings, flags: Sequence[str] = ()) -> str:
     """Return a line with a command that works if this run's defaults hardly can; else nothing.
@@ -41,6 +47,8 @@ def _has_poor_defaults(settings: RunSettings) -> bool:
     if is_stored or names_computed(settings.preset) or settings.steps <= TRIAL_STEPS:
         return False
     if not isinstance(settings, TrainSettings):
+        if any(settings.origin_of(*name.split(".")).kind == "user" for name in _CONFLICTING):
+            return False
         is_mcts = method_name(settings.resolved()) in ("unizero", "priorzero", "priorzero-ppo")
         has_size = "user" in (settings.origin_of(name).kind for name in ("preset", "network"))
         return is_mcts and (not has_size or bool(describe_toy(settings)))

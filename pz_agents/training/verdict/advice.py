@@ -96,7 +96,11 @@ class Advice:
         if self._is_recommended or has_own_agent or has_own_task:
             return []
         model = select_model(settings) if settings else {}
-        return advise_command({"algorithm": algorithm, **self._select_tasks(), **model})
+        given = {"algorithm": algorithm, **self._select_tasks(), **model}
+        for name, value in getattr(settings, "options", {}).items():
+            if settings.origin_of("options", name).kind == "user":
+                given.setdefault("options", {})[name] = value
+        return advise_command(given)
 
     def _planner_command(self) -> list[str]:
         algorithm = getattr(self._settings, "own_algorithm", "")

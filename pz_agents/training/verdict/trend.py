@@ -47,7 +47,8 @@ def pool_thirds(lines: Sequence[Mapping[str, Any]], settings: Any) -> list[Rewar
         return []
     per_step = 1
     if all(line.get("reward_std") is not None for line in lines):
-        per_step = getattr(settings, "groups_per_step", 0) or episodes_per_step(settings)
+        plays_groups = not hasattr(settings, "episodes_per_step")
+        per_step = settings.groups_per_step if plays_groups else episodes_per_step(settings)
     third = max(len(lines) // 3, 1)
     spans = lines[:third], lines[-2 * third :][:third], lines[-third:]
     return [_pool(span, per_step) for span in spans]

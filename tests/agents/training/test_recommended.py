@@ -218,6 +218,19 @@ def test_trials_and_named_sizes_get_no_command(method, preset):
     assert not suggest_command(build(method, preset=preset))
 
 
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"overlap": True},
+        {"root": {"mode": "mix"}},
+        {"exploring": {"bonus": 1}},
+        {"start_from": "run"},
+    ],
+)
+def test_conflicting_settings_get_no_command(given):
+    assert not suggest_command(build("priorzero", preset=None, **given))
+
+
 def follow(advice):
     """Return what `--why` prints for the command that ends a piece of advice."""
     words = shlex.split(advice.rpartition("pz-agents ")[2])
@@ -231,6 +244,11 @@ def test_advice_keeps_the_prior_and_the_turn_limit():
     printed = follow(Advice(settings).next_run())
     assert "language.model = mini-shop (given)" in printed
     assert "max_turns = 7 (given)" in printed
+
+
+def test_advice_keeps_the_teacher():
+    settings = build("distill", preset=None, model="mini", options={"teacher_model": "tiny"})
+    assert "options.teacher_model = tiny (given)" in follow(Advice(settings).next_run())
 
 
 def test_advice_names_a_model_for_free_text(door):

@@ -109,6 +109,12 @@ def test_trend_is_welchs_test_over_episodes(slope):
     assert last.exceeds(first) == (p < 0.05) == (slope > 0)
 
 
+def test_trend_of_priorzero_ppo_counts_its_episodes():
+    sizes = {"episodes_per_step": 2, "turns_per_step": 0, "groups_per_step": 64}
+    settings = settings_of({"env": LINE, "algorithm": "priorzero-ppo", **sizes})
+    assert pool_thirds([{"reward": 0.0, "reward_std": 1.0}] * 3, settings)[0].samples == 2
+
+
 @pytest.mark.slow
 def test_verdict_shows_the_model_alone(tmp_path, monkeypatch):
     monkeypatch.setattr(LearnTrainer, "play_model_alone", LearnTrainer.play_held_out)
