@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -64,6 +65,11 @@ def read_episodes(run: Path) -> Iterator[dict[str, Any]]:
         }
 
 
-def _describe_search(record: SearchRecord) -> dict[str, list[float]] | None:
+def _describe_search(record: SearchRecord) -> dict[str, list[float | None]] | None:
     """Return the filled fields of a record; None for a turn that has no record."""
-    return {name: part.tolist() for name, part in record._asdict().items() if len(part)} or None
+    # A prior may rule a command out with minus infinity, which JSON cannot hold.
+    return {
+        name: [value if math.isfinite(value) else None for value in part.tolist()]
+        for name, part in record._asdict().items()
+        if len(part)
+    } or None

@@ -145,7 +145,7 @@ def check_model(spec: str) -> Path:
 
 def find_hub_weights(spec: str) -> HubModel | None:
     """Return the revision on the hub that has all weights of the local model ``spec``, if any."""
-    folder = model_folder(spec, weights=False)
+    folder = model_folder(follow_run_name(spec), weights=False)
     return None if is_adapter(folder) else read_reference(folder) or parse_snapshot(folder)
 
 

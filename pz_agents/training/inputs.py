@@ -140,7 +140,12 @@ def starting_models(settings: Any) -> list[str]:
 
 def list_models(settings: Any) -> list[str]:
     """Return the models that pz loads for a run. What a user's code loads is not among them."""
-    return [text for setting, text in _texts(settings, with_free=True) if setting in _LOADED_MODELS]
+    texts = dict(_texts(settings, with_free=True))
+    if start := texts.get("start_from"):
+        copies = (Path(start, folder, "language/config.json") for folder in ("", "policy"))
+        if any(map(os.path.isfile, copies)):  # the run begins with that policy's model
+            texts.pop("language.model", None)
+    return [text for setting, text in texts.items() if setting in _LOADED_MODELS]
 
 
 def write_working_folder(run: Path, settings: Any) -> None:
@@ -241,7 +246,8 @@ def _names_path(setting: str, text: str) -> bool:
 
 def _find_users_code(text: str) -> str | None:
     code = _CODE.fullmatch(text)
-    return _find_code(code[1]) if code else text if text.endswith(".py") else None
+    file = (_find_code(code[1]) if code else text) or ""
+    return file if file.endswith(".py") and os.path.isfile(os.path.expanduser(file)) else None
 
 
 def _list_modules() -> list[str]:
