@@ -89,7 +89,8 @@ def read_thinking(notes: Mapping[str, Any], command: str, next_observation: str)
     """Return what ``notes`` say about the choice of ``command``."""
     numbers = {note: _numbers(notes.get(note)) for note in _COLUMNS}
     visits = numbers["visits"] = {name: int(n) for name, n in numbers["visits"].items() if n >= 1}
-    if numbers["mixed_prior"]:  # it is `prior`, also for commands without a visit
+    # Either is the root's `prior`, also for commands without a visit.
+    if numbers["mixed_prior"] or numbers["head_policy"]:
         del numbers["prior"]
     columns = {note: column for note, column in numbers.items() if column}
     options = _list_options(columns, command)

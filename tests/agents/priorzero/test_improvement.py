@@ -66,6 +66,7 @@ def test_search_leaves_a_confident_wrong_prior(tmp_path, seed, expect):
     assert thinking.options[0].command == step.action
     assert "overruled the model's `ring bell 0`" in thinking.overruled
     assert "advantage head +" in thinking.overruled
+    assert thinking.columns[:3] == ["language model", "with the head", "search"]
     with pytest.raises(ConfigError, match="cannot play alone"):
         play("wm")
 
