@@ -145,7 +145,10 @@ class Reference:
             if name in trials and name not in self._failures:
                 self._failures[name] = _find_failure(trials[name])
             if not self._failures.get(name):
-                yield Problem(f"it cannot {name}: {failure}")
+                # A check sees no GPU, so what failed there may work in a process that has one.
+                needs_gpu = self.check.resources.gpus > 0
+                trial = f"{name} (tried without its GPU)" if needs_gpu else name
+                yield Problem(f"it cannot {trial}: {failure}", is_error=not needs_gpu)
 
 
 def report_problems(problems: Mapping[str, Sequence[Problem]]) -> None:
