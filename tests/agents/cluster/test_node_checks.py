@@ -96,6 +96,14 @@ def test_other_pz_is_an_error_and_other_library_a_warning(tmp_path):
     assert problems == {"pz: 0.9.0": True, "numpy: 1.0": False, unshared: True}
 
 
+@pytest.mark.parametrize(("gpus", "is_error"), [(0, True), (1, False)])
+def test_game_that_fails_without_its_gpu_only_warns(gpus, is_error):
+    needs = {"games": [["pz/NumberLine-v0", {}, "train"]]}
+    report = inspect_needs(RUN_NEEDS, needs) | {"failures": {"make pz/NumberLine-v0": "no CUDA"}}
+    [problem] = Reference(NodeCheck(RUN_NEEDS, needs, Resources(gpus=gpus))).compare(report)
+    assert problem.is_error == is_error
+
+
 def test_cells_need_their_key_and_their_server(tmp_path, monkeypatch):
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
