@@ -29,8 +29,9 @@ from pz_envs.datasets import download_root, hash_file
 from pz_envs.process_child import JOURNAL_VARIABLE
 from pz_envs.user_modules import is_library_file, is_pz_module
 
-Kind = Literal["read", "write", "list", "read_by_pz", "unobserved"]
-"""``unobserved`` has no path: a program or a compiled library ran, and may have opened anything."""
+Kind = Literal["read", "write", "list", "read_by_pz", "unobserved", "spawned"]
+"""``unobserved`` has no path: a program or a compiled library ran, and may have opened anything.
+Neither has ``spawned``: a new Python process ran the user's code without the hook."""
 
 _Caller = Literal["user", "library", "pz_for_user", "pz", "inspection"]
 
@@ -48,10 +49,11 @@ _OPEN_THROUGH_PYTHON = frozenset(
 _SPAWNERS = (".popen_spawn_posix", ".popen_forkserver", ".popen_loky_posix")
 """The modules by which multiprocessing and joblib start a new Python, without an audit event."""
 
-_INSPECTORS = ("linecache", "importlib.metadata", "importlib_metadata")
+_INSPECTORS = ("importlib.metadata", "importlib_metadata")
 _DEVICES = ("/proc/", "/sys/", "/dev/")
+_TEMPORARY_CACHES = ("torchinductor_", "data-gym-cache/")  # the second is tiktoken's
 _SYSTEM = ("/etc/", "/usr/", "/lib/", "/run/", "/System/", "/Library/", "/private/etc/")
-_NO_INPUTS = ("/__pycache__/", "/.git/", ".egg-info/", ".dist-info/", ".env/")
+_NO_INPUTS = ("/__pycache__/", "/.git/", ".egg-info/", ".dist-info/", "/.env/")
 _CLOCK_TICK = 0.02
 
 
@@ -172,7 +174,7 @@ class _Recorder:
         own = [Path(__file__).parents[1] / name.replace("-", "_") for name in PACKAGES]
         own.append(download_root().parent)
         folders = (os.path.realpath(folder) for folder in own)
-        self._ignored = (*_DEVICES, *(f"{f}/" for f in folders if not is_below(self._project, f)))
+        self._ignored = tuple(f"{f}/" for f in folders if not is_below(self._project, f))
         home, temporary = os.path.realpath(os.path.expanduser("~")), tempfile.gettempdir()
         caches = filter(None, map(os.environ.get, ("HF_HOME", "HF_HUB_CACHE", "XDG_CACHE_HOME")))
         self._of_libraries = (
@@ -180,7 +182,7 @@ class _Recorder:
             *(f"{home}/{name}" for name in (".", "Library/")),
             *(f"{os.path.realpath(folder)}/" for folder in (sys.prefix, *caches)),
         )
-        self._ignored += (f"{os.path.realpath(temporary)}/torchinductor_",)
+        self._ignored += tuple(f"{os.path.realpath(temporary)}/{n}" for n in _TEMPORARY_CACHES)
 
     def append(self, kind: Kind, path: str = "", digest: str | None = None) -> None:
         if (kind, path) in self.seen:
@@ -205,6 +207,7 @@ class _Recorder:
                 self._access(arguments[1], ["read"], frame)
             elif target.endswith(_SPAWNERS):
                 self.append("unobserved")
+                self.append("spawned")
         elif event == "os.rename":
             for name in arguments[:2]:
                 self._access(name, ["write"], frame)
@@ -230,7 +233,8 @@ class _Recorder:
         if "/site-packages/" in path or any(part in f"{path}/" for part in _NO_INPUTS):
             return ""
         real, is_library = _resolve_folder(folder)
-        if is_library or f"{real}/".startswith(self._ignored):
+        is_device = f"{real}/".startswith(_DEVICES) and not is_below(real, "/dev/shm")
+        if is_library or is_device or f"{real}/".startswith(self._ignored):
             return ""
         # A link in the project may be pointed elsewhere, so it is kept.
         return path if is_below(path, self._project) else os.path.join(real, base)
@@ -239,7 +243,7 @@ class _Recorder:
         path = self._locate(name)
         if not path or all((kind, path) in self.seen for kind in kinds):
             return
-        caller = self._find_caller(frame)
+        caller = self._find_caller(frame, path)
         if caller == "inspection" or (caller != "user" and self._is_of_library(path)):
             return
         # Data and models that pz loads have identities of their own.
@@ -262,8 +266,8 @@ class _Recorder:
             for start in self._of_libraries
         )
 
-    def _find_caller(self, innermost: FrameType) -> _Caller:
-        """Return on whose behalf a frame runs."""
+    def _find_caller(self, innermost: FrameType, path: str = "") -> _Caller:
+        """Return on whose behalf a frame runs, which may be opening ``path``."""
         is_in_pz = is_in_library = False
         for frame, _ in traceback.walk_stack(innermost):
             module, file = str(frame.f_globals.get("__name__")), frame.f_code.co_filename
@@ -271,6 +275,8 @@ class _Recorder:
             if frame in self._outer_frames:
                 return "pz"
             if module.startswith(_INSPECTORS) or frame.f_code is hash_file.__code__:
+                return "inspection"
+            if module == "linecache" and path.endswith(".py"):  # for a traceback
                 return "inspection"
             if is_pz_module(module):
                 is_in_pz = True

@@ -200,7 +200,12 @@ def note_writes(agent: str, texts: Iterable[str], cell: Path | None = None) -> N
 
 def is_written(agent: str, text: str) -> bool:
     """Return whether ``agent`` was ever seen writing what ``text`` names."""
-    return os.path.exists(text) and note_path(agent, _real_path(text)).exists()
+    return os.path.exists(text) and is_noted(agent, text)
+
+
+def is_noted(agent: str, text: str) -> bool:
+    """Return whether ``text`` names an output of ``agent``, which may have been deleted."""
+    return bool(text) and "\0" not in text and note_path(agent, _real_path(text)).exists()
 
 
 def _real_path(text: str) -> str:

@@ -41,10 +41,11 @@ def name_file(path: str, anchors: Mapping[str, str]) -> Names:
     return {key: os.path.relpath(path, anchor) for key, anchor in near.items()} | {_ABSOLUTE: path}
 
 
-def locate_file(names: Names, anchors: Mapping[str, str]) -> list[str]:
+def locate_file(names: Names, anchors: Mapping[str, str], *, is_copy: bool = False) -> list[str]:
     """Return the existing paths that ``names`` lead to; if there is none, one that is missing.
 
-    There are several only if the anchors have moved apart.
+    There are several only if the anchors have moved apart. If the code ``is_copy`` of what the cell
+    ran, missing paths count too: the copy cannot read the file beside the original.
     """
     paths = []
     for key, name in names.items():
@@ -56,6 +57,8 @@ def locate_file(names: Names, anchors: Mapping[str, str]) -> list[str]:
             paths.append(os.path.normpath(os.path.join(anchor, name)))
             if is_package and os.path.exists(paths[-1]):  # this copy would be imported
                 return paths[-1:]
+    if is_copy and paths and _ABSOLUTE not in names:
+        return list(dict.fromkeys(paths))
     existing = list(dict.fromkeys(filter(os.path.exists, paths)))
     return existing or paths[:1] or [os.path.normpath(os.path.join(*min(names.items())))]
 

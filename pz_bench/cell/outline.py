@@ -2,7 +2,8 @@
 
 ``identity`` hashes all that the source seems to import and to read, which gives a new cell its
 name. A cell with a record of its files (``store.file_record``) is found by its outline, and the
-record decides about all other files.
+record decides about all other files. The outline cannot be the name: two stores would give one id
+to cells with different helper modules, and ``merge`` would keep only one of them.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from pz_agents.evaluation.trained import find_learner
@@ -19,7 +21,7 @@ from pz_bench.cell.contents import (
     ENTRY_FILES_ONLY,
     code_place,
     full_path,
-    is_written,
+    is_noted,
     texts_in,
 )
 from pz_bench.cell.ids import Identity, identity
@@ -69,6 +71,12 @@ def list_named_paths(spec: Spec) -> dict[str, str]:
     return {key: path for key, path in paths.items() if os.path.exists(path)}
 
 
+def list_arguments(spec: Spec) -> list[str]:
+    """Return the texts among the arguments of a cell's agent, and of a user's game."""
+    sections = ["agent_kwargs", "env_kwargs"] if "env" in list_code(spec) else ["agent_kwargs"]
+    return list(texts_in([[dict(getattr(spec, name)), spec.train.get(name)] for name in sections]))
+
+
 def outline_of(spec: Spec) -> dict[str, Any] | None:
     """Return the outline of a cell; None if it runs only pz's own code."""
     if not list_code(spec):
@@ -83,23 +91,36 @@ def outline_of(spec: Spec) -> dict[str, Any] | None:
 def align_outputs(stored: Identity, stored_spec: Spec, today: Identity, spec: Spec) -> Identity:
     """Return a ``stored`` outline with today's value of each argument that names an output.
 
-    Until the agent is seen writing such a file, an outline has its hash; afterwards, its name.
+    An outline may have the hash of such a file, which says nothing: the record decides about it.
     """
-    arguments = dict(stored["spec"]["agent_kwargs"])
-    for name in arguments.keys() & spec.agent_kwargs.keys():
-        values = (arguments, stored_spec.agent_kwargs, today["spec"]["agent_kwargs"])
-        arguments[name] = _align(spec.player, *(value.get(name) for value in values))
-    return {**stored, "spec": {**stored["spec"], "agent_kwargs": arguments}}
+    old, new = _dump_settings(stored_spec), _dump_settings(spec)
+    settings = _align(spec.player, stored["spec"], today["spec"], old, new)
+    # The files among a game's arguments are its data too.
+    texts = texts_in([new["env_kwargs"], new["train"]["env_kwargs"]])
+    names = {Path(full_path(text)).name for text in texts if is_noted(spec.player, text)}
+    outputs = names | {f"train {name}" for name in names}
+    data = {name: digest for name, digest in stored["data"].items() if name not in outputs}
+    data |= {name: digest for name, digest in today["data"].items() if name in outputs}
+    return {**stored, "spec": settings, "data": data}
 
 
-def _align(player: str, hashed: Any, given: Any, today: Any) -> Any:
-    if isinstance(given, str) and isinstance(today, str) and is_written(player, today):
-        is_moved = os.path.isabs(given) and not os.path.exists(given)
-        is_moved &= given.endswith(f"/{os.path.relpath(today)}")
-        return today if is_moved or full_path(given) == full_path(today) else hashed
-    values = (hashed, given, today)
+def _dump_settings(spec: Spec) -> dict[str, Any]:
+    values = spec.model_dump(mode="json")
+    values["train"].setdefault("env_kwargs", values["env_kwargs"])
+    return values
+
+
+def _align(player: str, stored: Any, today: Any, old: Any, new: Any) -> Any:
+    """Align a value of two outlines; ``old`` and ``new`` are the settings behind them."""
+    if stored == today:
+        return stored
+    if isinstance(old, str) and isinstance(new, str) and is_noted(player, new):
+        is_moved = os.path.isabs(old) and not os.path.exists(old)
+        is_moved &= old.endswith(f"/{os.path.relpath(new)}")
+        return today if is_moved or full_path(old) == full_path(new) else stored
+    values = (stored, today, old, new)
     if all(isinstance(value, dict) for value in values):
-        return {key: _align(player, hashed[key], given.get(key), today.get(key)) for key in hashed}
-    if all(isinstance(value, list) and len(value) == len(hashed) for value in values):
+        return {key: _align(player, *(value.get(key) for value in values)) for key in stored}
+    if all(isinstance(value, list) and len(value) == len(stored) for value in values):
         return [_align(player, *items) for items in zip(*values, strict=True)]
-    return hashed
+    return stored

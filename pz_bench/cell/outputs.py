@@ -28,6 +28,9 @@ COMMAND = "command "
 OUTPUT = "output"
 """The text of a note that holds whatever becomes of the file."""
 
+CELLS, PLANNING = "any cell", "planning"
+"""The writers that have a history: the cells of all stores, and modules that planning imports."""
+
 _COPIES = "outputs.jsonl"
 
 
@@ -60,24 +63,23 @@ def note_output(agent: str, path: str, cell: Path | None = None) -> None:
         file.write(json.dumps(copy) + "\n")
 
 
-def _history_path(path: str) -> Path:
-    """Return the file in pz's cache with the writes to ``path`` by the cells of all stores."""
-    return note_path("any cell", path).with_suffix(".jsonl")
+def _history_path(writer: str, path: str) -> Path:
+    return note_path(writer, path).with_suffix(".jsonl")
 
 
-def note_write(path: str, write: Span) -> None:
+def note_write(writer: str, path: str, write: Span) -> None:
     """Add a write to the history of the file with this full path."""
     with contextlib.suppress(OSError, PzError):  # the cache may be read-only
-        _history_path(path).parent.mkdir(exist_ok=True)
-        with _history_path(path).open("a", encoding="ascii") as file:
+        _history_path(writer, path).parent.mkdir(exist_ok=True)
+        with _history_path(writer, path).open("a", encoding="ascii") as file:
             file.write(write.model_dump_json(include=set(Span.model_fields)) + "\n")
 
 
-def read_history(path: str) -> list[Span]:
+def read_history(writer: str, path: str) -> list[Span]:
     """Return the noted writes to the file with this full path; damaged lines are skipped."""
     writes = []
     with contextlib.suppress(OSError, PzError):
-        for line in _history_path(path).read_bytes().splitlines():
+        for line in _history_path(writer, path).read_bytes().splitlines():
             with contextlib.suppress(ValueError):
                 writes.append(Span.model_validate_json(line))
     return writes
@@ -85,7 +87,7 @@ def read_history(path: str) -> list[Span]:
 
 @contextlib.contextmanager
 def note_import_writes() -> Iterator[None]:
-    """Note the writes of a user's module that planning imports; they are no edits either."""
+    """Note the writes of a user's module that planning imports."""
     began = time.time()
     with record_files():
         known = len(list_accesses())
@@ -93,7 +95,8 @@ def note_import_writes() -> Iterator[None]:
         accesses = list_accesses()[known:]
     for kind, path, before in accesses:
         if kind == "write" and (after := hash_if_present(path)) != before:
-            note_write(path, Span(before=before, after=after, began=began, ended=time.time()))
+            write = Span(before=before, after=after, began=began, ended=time.time())
+            note_write(PLANNING, path, write)
 
 
 def restore_notes(runs: Path) -> None:

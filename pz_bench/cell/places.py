@@ -65,7 +65,7 @@ def with_paths_of(spec: CellSpec, listed: CellSpec) -> CellSpec:
     """Return a stored cell's ``spec`` with its files where ``listed``, the same cell, has them."""
     keys = [*_NAMING, "trained_on"]
     if (spec.train, spec.sft) != (listed.train, listed.sft):
-        before, now = (move_paths(each, os.path.basename) for each in (spec, listed))
+        before, now = (change_texts(each, os.path.basename) for each in (spec, listed))
         keys += ["train", "sft"] if (before.train, before.sft) == (now.train, now.sft) else []
     return spec.model_copy(update={key: getattr(listed, key) for key in keys})
 

@@ -52,6 +52,11 @@ def drop_logs(paths: Iterable[str], logs: Iterable[str]) -> set[str]:
     return {path for path in paths if _STAMP.sub("", path) not in stems}
 
 
+def list_files(folder: str) -> set[str]:
+    """Return the files that lie directly in a folder, but for hidden ones."""
+    return _match("*", Path(folder))
+
+
 def _find_listed(folder: str, read: Collection[str], cwd: str) -> set[str]:
     """Return a folder's files with the suffix of one that was read; all if none was."""
     inside = [Path(path).relative_to(folder) for path in read if is_below(path, folder)]
@@ -65,7 +70,10 @@ def _find_listed(folder: str, read: Collection[str], cwd: str) -> set[str]:
 
 
 def _find_weights(config: Path, cwd: str) -> set[str]:
-    """Return the paths of compiled formats in a configuration file."""
+    """Return the paths of compiled formats in a configuration file.
+
+    Their loaders raise no audit event, so nothing else ties retrained weights to a score.
+    """
     if config.stat().st_size > _MAX_CONFIG_BYTES or not os.access(config, os.R_OK):
         return set()
     words = re.findall(r"[\w./~+-]+", config.read_text("utf-8", "replace"))

@@ -40,7 +40,7 @@ from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.cell.contents import named_in_code, note_writes, texts_in
 from pz_bench.cell.data import normalize_inputs
 from pz_bench.cell.given import PARENTS, join_differences, list_inputs
-from pz_bench.cell.outline import list_code
+from pz_bench.cell.outline import list_arguments, list_code
 from pz_bench.cell.programs import PROGRAM_FILES, command_of, note_outputs
 from pz_bench.protocol.schema import TEMPLATED
 from pz_bench.runner.allowance import api_models
@@ -133,7 +133,7 @@ def measure(folder: Path) -> int:
                 start_recording(folder, spec)
                 code = texts_in([spec.algorithm, spec.env, dict(spec.train)])
                 named = (path for text in code for path in named_in_code(text))
-                note_writes(spec.player, [*texts_in(dict(spec.agent_kwargs)), *named], folder)
+                note_writes(spec.player, [*list_arguments(spec), *named], folder)
                 remarks = _check_unchanged(folder, cell)
                 began += _build_model(spec, progress)
                 _carry_changes(folder)

@@ -16,10 +16,12 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from pz_agents.sdk.sources import entry_file
 from pz_bench.cell import CellSpec
 from pz_bench.cell.file_names import list_anchors, locate_file
-from pz_bench.cell.outputs import Span, read_history
-from pz_bench.cell.unopened import find_unopened
+from pz_bench.cell.outline import list_code
+from pz_bench.cell.outputs import CELLS, PLANNING, Span, read_history
+from pz_bench.cell.unopened import find_unopened, list_files
 from pz_bench.store.cells import read_cell
 from pz_bench.store.file_record import FILES, FileRecord, FileUse, is_of_store, read_record
 from pz_envs._file_journal import hash_if_present, is_below
@@ -44,6 +46,7 @@ class _CellFiles(NamedTuple):
 
     uses: list[tuple[str, FileUse]]
     listed: set[str]
+    read_whole: set[str]
     unopened: set[str]
 
 
@@ -72,6 +75,7 @@ class FileChanges:
             return changed
         logs = {path for path, _ in files.uses} - read
         new = find_unopened(read, logs, files.listed, os.getcwd()) - files.unopened
+        new |= {path for folder in files.read_whole for path in list_files(folder)} - read
         gone = (path for path in files.unopened if not os.path.exists(path))
         return changed | {path: "" for path in (*new, *gone) if not self._is_output(path)}
 
@@ -108,7 +112,11 @@ class FileChanges:
 
     def _trace_writes(self, path: str) -> tuple[list[Span], list[Span]]:
         """Return the writes that descend from a file's creation, and those that led to today."""
-        writes = [*self._writes.get(path, ()), *read_history(path)]
+        writes = [*self._writes.get(path, ()), *read_history(CELLS, path)]
+        # An import's write counts if cells repeat it. An index that it builds once may have new
+        # sources, which no cell has seen.
+        creates = {not write.before for write in writes}
+        writes += [write for write in read_history(PLANNING, path) if (not write.before) in creates]
         first = (write for write in writes if not write.before)
         # A running cell writes on while this is read.
         last = [write for write in self._writes.get(path, ()) if write.ended >= self._began]
@@ -147,9 +155,14 @@ class FileChanges:
 
 def _locate(record: FileRecord, spec: CellSpec) -> _CellFiles:
     locate = functools.partial(locate_file, anchors=list_anchors(spec))
+    entries = {str(entry_file(place)) for place in list_code(spec).values()}
+    located = (locate(use.names) for use in record.uses)
+    if any(len(paths) > 1 and entries.intersection(paths) for paths in located):
+        locate = functools.partial(locate, is_copy=True)
     return _CellFiles(
         uses=[(path, use) for use in record.uses for path in locate(use.names)],
         listed={path for names in record.listed for path in locate(names)},
+        read_whole={path for names in record.read_whole for path in locate(names)},
         unopened={path for names in record.unopened for path in locate(names)},
     )
 

@@ -19,17 +19,25 @@ from typing import Annotated, Any
 
 import pydantic
 
-from pz_agents.sdk.sources import entry_file
+from pz_agents.sdk.sources import entry_file, named_paths, source_files
 from pz_bench.cell import CellSpec
+from pz_bench.cell.contents import full_path
 from pz_bench.cell.file_names import WORKING_FOLDER, list_anchors, name_file
 from pz_bench.cell.ids import Identity
-from pz_bench.cell.outline import list_code, list_named_paths
-from pz_bench.cell.outputs import Span, note_output, note_write
-from pz_bench.cell.unopened import drop_logs, find_unopened
+from pz_bench.cell.outline import list_arguments, list_code
+from pz_bench.cell.outputs import CELLS, Span, note_output, note_write
+from pz_bench.cell.unopened import drop_logs, find_unopened, list_files
 from pz_bench.store.cells import read_cell
 from pz_bench.store.files import VERSIONED, parse_versioned
 from pz_bench.store.sharing import claim_cell, hold_starts
-from pz_envs._file_journal import Access, hash_if_present, is_below, read_journal, start_journal
+from pz_envs._file_journal import (
+    Access,
+    hash_if_present,
+    is_below,
+    pause_journal,
+    read_journal,
+    start_journal,
+)
 from pz_envs._version import VERSION
 from pz_envs.datasets import files_below
 from pz_envs.errors import DataError, PzError
@@ -57,7 +65,9 @@ class _Process(pydantic.BaseModel, frozen=True):
     anchors: dict[str, str]
     entry_files: list[str]
     arguments: list[str]
-    """The files and folders that the agent's arguments name."""
+    """The files and folders that the arguments of the user's code name."""
+    binaries: dict[str, str] = {}
+    """The hashes of named binary files at the start; compiled code may write them unseen."""
 
 
 class FileRecord(pydantic.BaseModel):
@@ -67,6 +77,8 @@ class FileRecord(pydantic.BaseModel):
     uses: list[FileUse] = []
     listed: list[_Names] = []
     """The folders that were listed."""
+    read_whole: list[_Names] = []
+    """Those of which every file was read. A new file of any kind counts there."""
     unopened: list[_Names] = []
     """The result of ``find_unopened``. These files were there; their content does not count."""
     process: _Process | None = None
@@ -91,11 +103,17 @@ def start_recording(folder: Path, spec: CellSpec) -> None:
     installed = [place for place, file in files.items() if is_library_file(file)]
     if installed:
         start_journal(folder / JOURNAL, (place.partition(".")[0] for place in installed))
+    entry_files = [file for place, file in files.items() if place not in installed]
+    arguments = _list_arguments(spec)
+    with pause_journal():
+        named = {*arguments, *(path for file in entry_files for path in named_paths(file))}
+        binaries = {p: hash_if_present(p) for p in named if os.path.isfile(p) and _is_binary(p)}
     record.process = _Process(
         began=began,
         anchors=list_anchors(spec),
-        entry_files=[file for place, file in files.items() if place not in installed],
-        arguments=_list_arguments(spec),
+        entry_files=entry_files,
+        arguments=arguments,
+        binaries=binaries,
     )
     _write(folder, record)
 
@@ -126,7 +144,7 @@ def close_record(folder: Path) -> None:
                 note_output(spec.player, os.path.realpath(argument), folder)
         for path, use in written.items():
             if use.is_read:
-                note_write(path, use)
+                note_write(CELLS, path, use)
 
 
 def close_abandoned_records(runs: Path) -> None:
@@ -147,7 +165,8 @@ def dump_record(record: FileRecord) -> dict[str, Any]:
 
 
 def _list_arguments(spec: CellSpec) -> list[str]:
-    return [path for key, path in list_named_paths(spec).items() if key.startswith("agent_kwargs.")]
+    paths = (full_path(text) for text in list_arguments(spec) if text.strip("./~"))
+    return list(filter(os.path.exists, paths))
 
 
 def _write(folder: Path, record: FileRecord) -> None:
@@ -158,7 +177,7 @@ def _read(folder: Path) -> FileRecord | None:
     path = folder / FILES
     try:
         record = FileRecord(**parse_versioned(path.read_bytes(), path))
-        dict(record.outline["spec"]["agent_kwargs"])
+        dict(record.outline["spec"]["agent_kwargs"], **record.outline["data"])
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError, KeyError) as error:
@@ -181,7 +200,11 @@ def _fold_journal(folder: Path, record: FileRecord) -> dict[str, FileUse]:
     ]
     read, written, listed = (_paths_of(accesses, kind) for kind in ("read", "write", "list"))
     cwd = process.anchors.get(WORKING_FOLDER, "")
-    named = find_unopened({*read, *process.entry_files}, written - read, listed, cwd)
+    modules = set()
+    if Access("spawned") in accesses:
+        modules = {str(file) for entry in process.entry_files for file in source_files(entry)}
+    sources = {*read, *process.entry_files, *modules}
+    named = modules | find_unopened(sources, written - read, listed, cwd)
     named = {path for path in named if not is_of_store(path, runs)}
     accesses += _infer_accesses(accesses, named, process)
 
@@ -202,6 +225,8 @@ def _fold_journal(folder: Path, record: FileRecord) -> dict[str, FileUse]:
         )
     record.uses += uses.values()
     record.listed += map(name, sorted(listed))
+    data = {path for path in read - written if not path.endswith(".py")}
+    record.read_whole += (name(path) for path in sorted(listed) if set() < list_files(path) <= data)
     # The inferred files name further ones, which `FileChanges` must not take for new.
     unopened = find_unopened(uses.keys() & read, uses.keys() - read, listed, cwd)
     record.unopened += (name(path) for path in sorted(unopened) if not is_of_store(path, runs))
@@ -221,7 +246,7 @@ def _infer_accesses(accesses: list[Access], named: set[str], process: _Process) 
         inferred += [Access("write", p) for p in read if _is_newer(p, process) and _is_binary(p)]
     for path in paths - read - _paths_of(accesses, "write"):
         if _is_newer(path, process) and not path.endswith(".py"):
-            inferred.append(Access("write", path))
+            inferred.append(Access("write", path, process.binaries.get(path, "")))
         inferred.append(Access("read", path, hash_if_present(path)))
     return inferred
 

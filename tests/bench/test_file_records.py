@@ -47,6 +47,18 @@ class Game(TextEnv):
     def _advance(self, command):
         return Outcome("End.", score=1.0, reward=1.0, terminated=True, success=True)
 """
+LOGGED = """
+class Logged(Game):
+    def __init__(self, log, **kwargs):
+        super().__init__(**kwargs)
+        print(os.getpid(), file=open(log, "a"))
+class Learner:
+    def __init__(self, log):
+        print(os.getpid(), file=open(log, "a"))
+    def act(self, turns):
+        return ["+" for _ in turns]
+    learn = save = load = lambda self, argument: None
+"""
 # A statement, and the file that it reads; @ is a name of its own.
 READS = [
     ("import @.policy", "@/policy.py"),
@@ -107,6 +119,11 @@ def pending(specs):
     """Return why each pending cell runs again, by its index."""
     explain_changes(RUNS, jobs := plan(specs))
     return {index: job.changed for index, job in enumerate(jobs) if job.state == "owed"}
+
+
+def plan_in_new_process(specs):
+    command = f"-m pz_bench.cli plan -a {specs[0].algorithm} -e {LINE}"
+    subprocess.run([sys.executable, *command.split()], check=True, capture_output=True)
 
 
 def move(tmp_path, monkeypatch):
@@ -204,8 +221,7 @@ def test_database_that_is_written_at_import_is_no_change():
     (cell,) = run(specs)
     names = [use.names.get(".") for use in read_record(RUNS / cell).uses]
     assert names == ["agents/mine.py", "db"]
-    command = f"-m pz_bench.cli plan -a agents/mine.py -e {LINE}"
-    subprocess.run([sys.executable, *command.split()], check=True, capture_output=True)
+    plan_in_new_process(specs)
     with contextlib.closing(sqlite3.connect("db")) as database:
         database.execute("pragma wal_checkpoint")
         assert not pending(specs)
@@ -291,6 +307,96 @@ def test_spawned_process_may_read_named_files_and_configured_weights():
     assert pending(specs) == {0: "the file `w/a.safetensors` changed; the file `words.txt` changed"}
 
 
+def test_index_that_planning_rebuilds_is_a_change():
+    edit("docs.txt")
+    build = "Path('index').exists() or Path('index').write_text(open('docs.txt').read())"
+    specs = agent("open('index').read()", build)
+    run(specs)
+    edit("docs.txt")
+    Path("index").unlink()
+    plan_in_new_process(specs)
+    assert pending(specs) == {0: "the file `index` changed"}
+
+
+def test_copy_that_lacks_a_file_is_another_cell():
+    edit("agents/v1/hints.txt")
+    body = "file = Path(__file__).with_name('hints.txt'); file.exists() and file.read_text()"
+    specs = agent(body, name="v1/mine") + agent(body, name="v2/mine")
+    (first,) = run(specs[:1])
+    assert pending(specs).keys() == {1}
+    ids = run(specs)
+    assert ids[0] == first != ids[1]
+    assert run(specs) == ids
+
+
+def test_linecache_and_env_suffix_hide_no_input():
+    edit("words.txt")
+    edit("agent.env")
+    edit(".env")
+    body = "linecache.getline('words.txt', 1); open('agent.env'); open('.env')"
+    specs = agent(body, "import linecache")
+    run(specs)
+    for name in ("words.txt", "agent.env", ".env"):
+        edit(name)
+    assert pending(specs) == {0: "the file `agent.env` changed; the file `words.txt` changed"}
+
+
+def test_folder_that_was_read_whole_counts_any_new_file():
+    for name in ("docs/a.md", "skills/a.md", "skills/unused.txt"):
+        edit(name)
+    specs = agent(
+        "[f.read_text() for f in Path('DOCS'.lower()).iterdir()]; "
+        "[f.read_text() for f in Path('skills').glob('*.md')]"
+    )
+    run(specs)
+    edit("docs/b.txt")
+    edit("skills/b.txt")
+    assert pending(specs) == {0: "the file `docs/b.txt` is new"}
+
+
+def test_late_imports_of_a_spawned_process_count():
+    edit("agents/worker.py", "def work(): import solver")
+    edit("agents/solver.py", "import rules")
+    edit("agents/rules.py", "open('rules.txt')\n")
+    edit("rules.txt")
+    body = "import worker; get_context('spawn').Pool(1).apply(worker.work)"
+    specs = agent(body, "from multiprocessing import get_context")
+    run(specs)
+    edit("agents/rules.py")
+    edit("rules.txt")
+    assert pending(specs) == {0: "the file `agents/rules.py` changed; the file `rules.txt` changed"}
+
+
+def test_edit_of_a_programs_database_outlasts_a_later_cell():
+    edit("facts.db", "\0")
+    specs = agent("subprocess.run(['sh', '-c', 'echo $$ >> $0', 'facts.db'])", seeds=range(2))
+    run(specs)
+    assert not pending(specs)
+    edit("facts.db")
+    run(specs[:1])
+    assert pending(specs) == {1: "the file `facts.db` changed"}
+
+
+def write_game(name="game.py", more=""):
+    for file, text in {name: GAME + more, "rules.txt": "Add.", "in_worker.txt": ""}.items():
+        edit(file, text)
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_logs_among_the_arguments_of_a_game_and_a_learner_are_no_inputs(exists):
+    write_game(more=LOGGED)
+    Path("logs").mkdir()
+    for name in ("logs/game.log", "logs/agent.log") if exists else ():
+        edit(name)
+    train = {"agent": "game.py:Learner", "agent_kwargs": {"log": "logs/agent.log"}, "steps": 1}
+    values = {"env": "game.py:Logged", "env_kwargs": {"log": "logs/game.log"}, "train": train}
+    specs = [CellSpec(algorithm="learn", episodes=1, seed=seed, **values) for seed in range(2)]
+    run(specs)
+    assert not pending(specs)
+    shutil.rmtree("logs")
+    assert not pending(specs)
+
+
 def run_matrix(specs):
     algorithms, seeds = sorted({s.algorithm for s in specs}), sorted({s.seed for s in specs})
     row = {"algorithms": algorithms, "environments": [LINE], "episodes": 1, "max_turns": 1}
@@ -337,8 +443,7 @@ def test_packed_cell_holds_where_a_package_lies_elsewhere(tmp_path, monkeypatch)
 
 
 def test_workers_and_shared_processes_record_their_files():
-    for name, text in {"game.py": GAME, "rules.txt": "Add.", "in_worker.txt": ""}.items():
-        edit(name, text)
+    write_game()
     train = {"steps": 1, "groups_per_step": 1, "group_size": 2, "max_new_tokens": 2, "workers": 1}
     values = {"algorithm": "grpo", "env": "game.py:Game", "model": "tiny", "train": train}
     source = located(CellSpec(episodes=1, **values))
