@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pz_agents.models.transport import drop_transport
 from pz_bench import store
-from pz_bench.cell import CellSpec, short_model
+from pz_bench.cell import CellSpec, identity, short_model
 from pz_bench.cell.changes import Effect, find_change, list_changes, task_set
 from pz_bench.cell.given import (
     PARENTS,
@@ -21,6 +21,7 @@ from pz_bench.cell.given import (
     list_libraries,
 )
 from pz_bench.cell.ids import Identity
+from pz_bench.cell.outline import list_code
 from pz_bench.cell.programs import PROGRAM_FILES
 from pz_bench.runner import Job, unavailable
 from pz_bench.runner.lookup import (
@@ -151,11 +152,38 @@ def mark_cells(
             if not task_set(cell) and (in_matrix or cell.release != VERSION):
                 parents[cell.id] = {cell.identity["spec"].get(key) for key in PARENTS}
                 listed = _mark(runs, files, listed, cell, in_matrix=in_matrix)
+        with contextlib.suppress(PzError):  # its game is not on this machine
+            listed = _mark_game(runs, files, listed, job)
         marked.append(listed)
     superseded = {listed.id for listed in marked if listed.superseded}
     while later := {key for key, ids in parents.items() if ids & superseded} - superseded:
         superseded |= later
     return [replace(listed, superseded=listed.id in superseded) for listed in marked]
+
+
+def _mark_game(
+    runs: Path, files: FileChanges, listed: store.SuiteCell, job: Job | None
+) -> store.SuiteCell:
+    """Give a cell of a user's game today's hashes of that game, if its record still holds.
+
+    Tables rank only cells with equal hashes, and these also cover files that the game never reads.
+    """
+    folder = store.cell_folder(runs, listed.id)
+    has_outline = job.outline if job else (folder / FILES).exists()
+    if not has_outline or "env" not in (code := list_code(listed.spec)):
+        return listed
+    data = identity(listed.spec)["data"]
+    if job is None:
+        cell, record = store.read_cell(folder), read_record(folder)
+        if changes := files.find(record, listed.spec):
+            # Without other code in the cell, the files are the game's.
+            is_edited = code.keys() == {"env"} and any(change.now for change in changes)
+            is_unnoticed = data == (dict(listed.current_data) or cell.data)
+            return replace(listed, superseded=listed.superseded or (is_edited and is_unnoticed))
+        cell, today = pair_with_today(cell, record, listed.spec)
+        if cell.data != today["data"]:
+            return listed
+    return replace(listed, current_data=tuple(sorted(data.items())))
 
 
 def _mark(

@@ -27,6 +27,7 @@ from pz_bench.matrix.suites import find_suite
 from pz_bench.scores import STARTING_POINT
 from pz_bench.store.merge import merge
 from pz_bench.store.pack import unpack
+from pz_bench.store.sharing import hold_suite
 from pz_envs._data_identity import identify_data
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError, DataError, PzError, did_you_mean
@@ -99,8 +100,10 @@ def open_table(table: str, runs: Path, *, replaces: bool) -> store.Suite:
         )
     if replaces and earlier:
         ids = {cell.id for cell in suite.cells}
-        added = (cell for cell in earlier.cells if cell.added and cell.id not in ids)
-        store.write_suite(runs, replace(suite, cells=(*suite.cells, *added)))
+        with hold_suite(runs, suite.name):
+            listed = store.read_suite(runs, suite.name).cells
+            added = (cell for cell in listed if cell.added and cell.id not in ids)
+            store.write_suite(runs, replace(suite, cells=(*suite.cells, *added)))
     return suite
 
 
@@ -192,19 +195,20 @@ def keep_other_rows(runs: Path, name: str, label: str, specs: Sequence[CellSpec]
     try:
         yield
     finally:
-        suite = store.read_suite(runs, name)
-        ids = {cell.id for cell in suite.cells}
-        replaced = (cell for cell in before if cell.id not in ids and cell.row_label != label)
-        cells = tuple(
-            replace(cell, needs_all_columns=True) if cell.row_label == label else cell
-            for cell in (*suite.cells, *replaced)
-            if cell.row_label != label or _is_current(runs, cell, specs)
-        )
-        tables = tuple(
-            table.model_copy(update={"rows": (*table.rows, *_new_labels(table.rows, cells))})
-            for table in suite.tables
-        )
-        store.write_suite(runs, replace(suite, cells=cells, tables=tables))
+        with hold_suite(runs, name):
+            suite = store.read_suite(runs, name)
+            ids = {cell.id for cell in suite.cells}
+            replaced = (cell for cell in before if cell.id not in ids and cell.row_label != label)
+            cells = tuple(
+                replace(cell, needs_all_columns=True) if cell.row_label == label else cell
+                for cell in (*suite.cells, *replaced)
+                if cell.row_label != label or _is_current(runs, cell, specs)
+            )
+            tables = tuple(
+                table.model_copy(update={"rows": (*table.rows, *_new_labels(table.rows, cells))})
+                for table in suite.tables
+            )
+            store.write_suite(runs, replace(suite, cells=cells, tables=tables))
 
 
 def _new_labels(rows: Sequence[str], cells: Sequence[store.SuiteCell]) -> list[str]:

@@ -41,7 +41,7 @@ Status = Literal["done", "partial", "failed", "not_run"]
 
 _OF_SUITE = (
     *("row_label", "column_label", "folders", "spending", "usd", "training_usd"),
-    *("superseded", "findings", "other_defaults", "needs_all_columns"),
+    *("superseded", "findings", "other_defaults", "needs_all_columns", "current_data"),
 )
 
 
@@ -67,7 +67,7 @@ class CellResult:
     ``misplayed`` says what the release that began the cell got wrong in it. ``metric`` is that of
     the pz id inside a user's wrappers. ``agent_changed``: the agent changed while it was scored.
     ``no_update``: its training has warned that it changed nothing.
-    ``needs_all_columns`` is the suite's mark.
+    ``needs_all_columns`` and ``current_data`` are as in ``SuiteCell``.
 
     The cell is found by ``given``, what the user wrote, and by ``inputs``, the hashes of what it
     read. ``created`` is in seconds since 1970, and 0 before 0.7.0. ``changes`` names the rows of
@@ -114,6 +114,7 @@ class CellResult:
     agent_changed: bool = False
     no_update: bool = False
     needs_all_columns: bool = field(default=False, repr=False, compare=False)
+    current_data: tuple[tuple[str, str], ...] = field(default=(), repr=False, compare=False)
 
     @property
     def title(self) -> str:
@@ -129,7 +130,7 @@ class CellResult:
     @property
     def data(self) -> Mapping[str, str]:
         """Hashes of the files that were played, by name; empty where tasks are generated."""
-        return dict(self.identity.get("data", {}))
+        return dict(self.current_data or self.identity.get("data", {}))
 
 
 def _state_name(state: str) -> str:

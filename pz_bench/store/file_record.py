@@ -105,8 +105,9 @@ def start_recording(folder: Path, spec: CellSpec) -> None:
         start_journal(folder / JOURNAL, (place.partition(".")[0] for place in installed))
     entry_files = [file for place, file in files.items() if place not in installed]
     arguments = _list_arguments(spec)
-    with pause_journal():
-        named = {*arguments, *(path for file in entry_files for path in named_paths(file))}
+    binaries = {}
+    with pause_journal(), contextlib.suppress(OSError):  # a folder may be unreadable
+        named = _files_in(arguments).union(arguments, *map(named_paths, entry_files))
         binaries = {p: hash_if_present(p) for p in named if os.path.isfile(p) and _is_binary(p)}
     record.process = _Process(
         began=began,
@@ -200,7 +201,7 @@ def _fold_journal(folder: Path, record: FileRecord) -> dict[str, FileUse]:
     ]
     read, written, listed = (_paths_of(accesses, kind) for kind in ("read", "write", "list"))
     cwd = process.anchors.get(WORKING_FOLDER, "")
-    modules = set()
+    modules: set[str] = set()
     if Access("spawned") in accesses:
         modules = {str(file) for entry in process.entry_files for file in source_files(entry)}
     sources = {*read, *process.entry_files, *modules}

@@ -47,7 +47,8 @@ class SuiteCell:
     would give another cell today, which has not been run. ``other_prices`` has each second API
     model of its program, with its price. ``findings`` and ``other_defaults`` are as in
     ``CellResult``. ``needs_all_columns``: its row is one of ``pz-bench add``, and is ranked only
-    when it has every published column.
+    when it has every published column. ``current_data`` has the hashes of a user's game, from the
+    last run that found the cell's files unchanged.
     """
 
     id: str
@@ -63,6 +64,7 @@ class SuiteCell:
     findings: tuple[str, ...] = ()
     other_defaults: str = ""
     needs_all_columns: bool = False
+    current_data: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +116,7 @@ def read_suite(runs: Path, name: str) -> Suite:
             if "price" in cell:
                 cell["price"] = parse_settings(Price, cell["price"], str(path))
             cell["findings"] = tuple(cell.get("findings", ()))
+            cell["current_data"] = tuple(dict(cell.get("current_data", ())).items())
             cell["other_prices"] = tuple(
                 (str(model), None if price is None else parse_settings(Price, price, str(path)))
                 for model, price in cell.get("other_prices", ())
@@ -170,7 +173,7 @@ def _cell_values(cell: SuiteCell) -> dict[str, Any]:
     """Return a cell's entry in the file; prices and marks stand only where there are any."""
     values = {item.name: getattr(cell, item.name) for item in fields(cell)}
     del values["price"], values["other_prices"]
-    marks = ("superseded", "findings", "other_defaults", "needs_all_columns")
+    marks = ("superseded", "findings", "other_defaults", "needs_all_columns", "current_data")
     values = {name: value for name, value in values.items() if value or name not in marks}
     others = [(model, price and price.model_dump()) for model, price in cell.other_prices]
     values |= {"other_prices": others} if others else {}
@@ -242,6 +245,7 @@ def _suite_result(runs: Path, cell: SuiteCell) -> CellResult:
                 training_usd=sum_usd(training) if training else None,
                 superseded=cell.superseded,
                 findings=cell.findings,
+                current_data=cell.current_data,
                 other_defaults=cell.other_defaults,
             )
     status: Status = "partial" if cell.reason is None else "not_run"

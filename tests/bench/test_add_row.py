@@ -11,7 +11,9 @@ from pz_bench.cell import CellSpec
 from pz_bench.cli import main
 from pz_bench.commands.adding import find_prompting
 from pz_bench.matrix.loading import find_published_store
-from pz_bench.matrix.published_table import Column, make_row
+from pz_bench.matrix.published_table import Column, keep_other_rows, make_row, open_table
+from pz_bench.store.sharing import SHARED
+from pz_envs.files import is_taken
 
 RUNS = Path("runs/published")
 MATRIX = """
@@ -56,6 +58,17 @@ def write_agent(index):
 def list_added():
     cells = store.read_suite(RUNS, "small").cells
     return sorted((cell.row_label, cell.column_label) for cell in cells if cell.added)
+
+
+@pytest.mark.slow
+def test_suite_is_written_under_its_lock(archive, tmp_path, monkeypatch):
+    open_table(str(archive), tmp_path, replaces=True)
+    lock, held = tmp_path / SHARED / "small.json.lock", []
+    monkeypatch.setattr(store, "write_suite", lambda runs, suite: held.append(is_taken(lock)))
+    open_table(str(archive), tmp_path, replaces=True)
+    with keep_other_rows(tmp_path, "small", "mine", ()):
+        pass
+    assert held == [True] * 3
 
 
 @pytest.mark.slow

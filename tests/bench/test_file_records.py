@@ -1,11 +1,13 @@
 """A cell is measured again after an edit of a file that it read, and after no other edit."""
 
 import contextlib
+import os
 import random
 import shutil
 import sqlite3
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -13,10 +15,13 @@ import pytest
 import pz_bench
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec, Tasks, located
+from pz_bench.cli import main
 from pz_bench.matrix.changes import explain_changes, list_file_warnings
+from pz_bench.scores.eligibility import list_reasons, played_by_most
 from pz_bench.store.file_record import FILES, close_abandoned_records, read_record
 from pz_bench.store.merge import merge
 from pz_bench.store.pack import pack
+from pz_envs._file_journal import list_accesses, record_files
 
 pytestmark = pytest.mark.slow
 
@@ -377,8 +382,8 @@ def test_edit_of_a_programs_database_outlasts_a_later_cell():
     assert pending(specs) == {1: "the file `facts.db` changed"}
 
 
-def write_game(name="game.py", more=""):
-    for file, text in {name: GAME + more, "rules.txt": "Add.", "in_worker.txt": ""}.items():
+def write_game(more=""):
+    for file, text in {"game.py": GAME + more, "rules.txt": "Add.", "in_worker.txt": ""}.items():
         edit(file, text)
 
 
@@ -410,6 +415,23 @@ def test_copies_with_other_templates_get_a_row_each():
         specs += agent(body, name=f"{name}/mine")
     assert set(run_matrix(specs).to_frame().row) == {"v1/mine.py:Mine", "v2/mine.py:Mine"}
     assert len(store.cell_folders(RUNS)) == 2
+
+
+def test_rows_are_ranked_by_the_files_that_their_game_read(monkeypatch):
+    def list_unranked(algorithm):
+        assert main(f"run -a {algorithm} -e game.py:Game -n 1 --seeds 0".split()) == 0
+        cells = store.load_suite(RUNS, *store.suite_names(RUNS))
+        return [c.spec.player for c in cells if list_reasons([c], [0], played_by_most(cells))]
+
+    monkeypatch.setattr("pz_bench.report.plots.files", lambda board: {})
+    write_game(more="def train(): import training\n")
+    edit("training.py")
+    agent()
+    list_unranked("random")
+    edit("training.py")
+    assert list_unranked("agents/mine.py") == []
+    edit("rules.txt")
+    assert list_unranked("agents/mine.py") == ["random"]
 
 
 def test_later_command_gives_an_agent_with_a_log_the_same_ids(monkeypatch):
@@ -486,6 +508,18 @@ def test_cell_without_a_record_is_kept_with_a_warning():
     (RUNS / cell / FILES).unlink()
     assert run(specs) == [cell]
     assert "--fresh mine.py:Mine" in next(list_file_warnings(RUNS, plan(specs), ()))
+
+
+@pytest.mark.skipif(not os.access("/dev/shm", os.W_OK), reason="no shared memory")
+def test_shared_memory_is_recorded_and_tiktokens_cache_is_not(tmp_path, monkeypatch):
+    def read(*paths):
+        return [Path(path).read_bytes() for path in paths]
+
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    edit(cache := tmp_path / "data-gym-cache/ranks")
+    with tempfile.NamedTemporaryFile(dir="/dev/shm") as file, record_files():
+        read(file.name, cache, os.devnull)
+        assert [a.path for a in list_accesses() if a.kind == "read"] == [file.name]
 
 
 def test_cell_process_imports_no_web_server():
