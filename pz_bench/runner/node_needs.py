@@ -84,11 +84,10 @@ class CellNeeds:
         if os.path.isdir(self._cwd):
             fix = "Start pz-bench in a folder that every node has"
             facts[f"the working folder {self._cwd}"] = Fact("present", fix)
-        for host, port, variable in self._servers:
+        for host, _, variable in self._servers:
             if os.environ.get(variable):
                 fix = f"{host} may need it. Export it there before `ray start`"
-                is_hosted = port == HTTPS_PORT  # a server of one's own often asks for no key
-                facts[f"the key {variable}"] = Fact("set", fix, is_required=is_hosted)
+                facts[f"the key {variable}"] = Fact("set", fix, is_required=False)
         return facts | self._run.describe() | self._describe_inputs()
 
     def _describe_inputs(self) -> dict[str, Fact]:

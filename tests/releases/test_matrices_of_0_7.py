@@ -1,4 +1,4 @@
-"""Built-in matrices take the overrides and the stores of 0.7.0, and tables keep their keys."""
+"""Matrices take the overrides, stores and nodes of 0.7.0, and tables keep their keys."""
 
 from dataclasses import replace
 
@@ -9,6 +9,7 @@ from pz_bench._legacy import matrices
 from pz_bench.cell import CellSpec, identity
 from pz_bench.matrix import label_cells, load_matrix
 from pz_bench.matrix.selection import read_options
+from pz_bench.runner.node_needs import CellNeeds
 
 
 def select(matrix, *overrides, suite=None, runs=None):
@@ -52,3 +53,12 @@ def test_named_suite_keeps_its_grid(tmp_path):
 def test_priorzero_keeps_the_column_keys_of_its_csv():
     labels = {row.column_label for row in load_matrix("priorzero").rows}
     assert {f"{game} (the prior knows it)" for game in ("Temple", "Balances", "Murdac")} <= labels
+
+
+def test_node_without_a_key_gets_only_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setenv("MY_KEY", "secret")
+    monkeypatch.delattr("socket.getaddrinfo")  # no server is asked
+    model = "openai:m@https://server.invalid/v1?key_env=MY_KEY"
+    spec = {"algorithm": "zeroshot", "env": "pz/NumberLine-v0", "model": model}
+    facts = CellNeeds([spec], str(tmp_path), str(tmp_path)).describe()
+    assert not facts["the key MY_KEY"].is_required
