@@ -7,39 +7,55 @@ name: grid
 title: Seven methods in six environments
 question: Which method learns what, from the same small model?
 answer: >-
-  No method learns everything. The tree search leads in Zork I: UniZero scores {unizero points @
-  Zork I} points, and PriorZero {priorzero points @ Zork I}. RL on the language model leads in
-  ALFWorld, ScienceWorld, Countdown and Math, where GRPO gains {grpo > baselines @ Math}. It beats
-  no hand rule, and gains nothing clear in WebShop. Over its prior alone, PriorZero has {priorzero -
-  prior alone @ ALFWorld} in ALFWorld. In the other columns of new tasks it is behind at these
-  budgets: in Math it has {priorzero @ Math} %, and the prior alone {prior alone @ Math} %.
+  In the five games with new tasks, PriorZero beats its untaught prior by {priorzero > prior alone @
+  PriorZero's parts} points on average. The heads and the loop penalty add {frozen prior, no tree >
+  prior alone @ PriorZero's parts}, the tree {frozen prior - frozen prior, no tree @ PriorZero's
+  parts}, and teaching {priorzero - frozen prior @ PriorZero's parts}. Without the search, teaching
+  adds {taught model alone > prior alone @ PriorZero's parts}.
+  Over GRPO with as many episodes, PriorZero has {priorzero - grpo @ ALFWorld} in ALFWorld,
+  {priorzero - grpo, 320 episodes @ WebShop-1000} in WebShop-1000, {priorzero - grpo @ ScienceWorld}
+  in ScienceWorld and {priorzero - grpo, 320 episodes @ Math} in Math. In Countdown it has {priorzero
+  - grpo, 320 episodes @ Countdown}, with nine replies against one; a blind search solves {hand rule
+  @ Countdown} %. In Zork I, exploration earns the points: UniZero, PriorZero and Go-Explore tie at
+  {unizero ~ priorzero ~ go-explore points @ Zork I (Zork1 r119)}.
 tables:
   - title: Seven methods in six environments
     columns: [Zork I, ALFWorld, WebShop, ScienceWorld, Countdown, Math]
+    training: true
+    column_notes:
+      "Zork I*": >-
+        Fixed seed, 100 turns, after about 2,500 of training. Only the searches have directed
+        exploration. Their prior is frozen.
+      ALFWorld: >-
+        The split valid_seen. Hand rule: the initial model with a bonus for the instruction's words.
+      WebShop-1000: >-
+        1,000 products and generated goals. Hand rule: WebShop's own baseline.
+      ScienceWorld: One task type, find-non-living-thing.
+      Countdown: >-
+        Three numbers up to 20. PriorZero chooses among nine replies. RL trains with up to 112
+        tokens, and is scored with 256. Hand rule: a blind search of 20 tries.
+      Math: Generated problems of level 1. PriorZero chooses among nine replies.
     note: >-
-      Each column is a reduction. Jericho is Zork I alone, with its fixed seed, and is scored on the
-      game that was trained. ALFWorld is scored on valid_seen. WebShop has 1,000 products and
-      generated goals. ScienceWorld has one task. Countdown has three numbers up to 20. Math has
-      generated problems of level 1, not DAPO's.
-      The four games give every row the admissible commands. In Countdown and Math, PriorZero's
-      model proposes eight answers, and the search merely chooses among them. Proposals use the
-      game's state key.
-      Training has about 2,500 turns in Zork I, where the search has the preset exploring. It has
-      320 episodes in ALFWorld and 192 in ScienceWorld. Elsewhere the three searching methods have
-      320, and the others 768 in WebShop and 7,680 in Countdown and Math.
-      The prior of priorzero is frozen. In Zork I it is mini-prior; the rows without search start
-      from mini, which has never seen an adventure, so that its episodes nearly all earn the same 0,
-      and one seed makes no update.
-      In Math and Zork I, R3L can read no reflection and never retries.
-      The hand rules are the study's: the initial model with a bonus for the instruction's words,
-      WebShop's own baseline, and a blind search of 20 tries.
+      zeroshot is the initial model. The bundled ones have about a million weights, and imitated an
+      expert or a weak teacher in their game. In Zork I the prior is mini-prior, and RL starts from
+      mini, which has seen no adventure. The first four games give every row the admissible
+      commands. priorzero-ppo also tries commands outside its episodes. Ranks ignore the budgets.
+  - title: PriorZero's parts
+    columns: [ALFWorld, WebShop, ScienceWorld, Countdown, Math]
+    rows: [priorzero, frozen prior, "frozen prior, no tree", prior alone, taught model alone]
+    note: >-
+      "prior alone" plays the untaught model's likeliest command, or a vote of nine replies. In
+      WebShop, Countdown and Math, zeroshot decodes as GRPO does, so the two differ. "no tree" adds
+      the heads and the loop penalty: it is the run "frozen prior", played with one simulation.
+      "frozen prior" adds MCTS, and priorzero also teaches its model.
   - title: PriorZero writes the shop's query
     columns: ["WebShop, own queries"]
     note: >-
       The model above, mini-shop, always sends the template that searches for the whole instruction.
-      This smaller one was pretrained to write the query.
+      The smaller mini-query was pretrained to write the query.
 seeds: [0, 1, 2]
-controls: [prior alone, hand rule]
+controls: [prior alone, hand rule, taught model alone, frozen prior, "frozen prior, no tree",
+           "grpo, 320 episodes", go-explore]
 defaults:
   train: {preset: "recommended,grid", verdict_episodes: 0}
 rows:

@@ -11,7 +11,7 @@ from pz_envs.jericho import games
 from pz_envs.jericho.games import MIT_ZORK1_MD5, Game, find_story
 
 MIT_EDITION = _Edition(
-    "Zork1 r119", "Zork I release 119 is played; published figures are for release 88."
+    "Zork1 r119", "Zork I release 119 is played; most papers' figures are for release 88."
 )
 
 
