@@ -1,11 +1,9 @@
 """Makes the pictures of the viewer in docs/images; it needs Chromium.
 
     python tools/pictures.py [SUITE]      # viewer-dark.png, from a committed store
-    python tools/pictures.py --run RUN    # priorzero-zork.png, one turn of the run's replay
+    python tools/pictures.py --run RUN    # priorzero.png, one turn of the run's replay
 
-The README's picture is of this run, which takes a CPU-minute:
-
-    pz-agents train --algorithm priorzero --preset adventure --env pz/Zork1-v0 --steps 3 --out zork
+The README's picture is of the README's run of PriorZero.
 """
 
 from __future__ import annotations
@@ -26,6 +24,7 @@ from pz_bench.view import page
 TOOLS = Path(__file__).resolve().parent
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "chrome")
 
+_EPISODES = 5
 _ONE_TURN = "nav, #why, .instruction { display: none } #frame { display: block }"
 _OFFLINE = (
     *("--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars"),
@@ -52,15 +51,21 @@ def screenshot(
             return image.convert("RGB")
 
 
-def draw_turn(browser: str, run: str, opening: str) -> Image.Image:
-    """Play the run's first held-out episode, and return the first turn whose text begins so."""
-    shown = replay.play(run, 1)
-    steps = shown.groups[0].cells[0].episodes[0].steps
-    turns = [n for n, step in enumerate(steps) if step["observation"].startswith(opening)]
-    if not turns:
-        raise SystemExit(f"no observation of the episode begins with `{opening}`; see --turn")
+def find_overruled_turn(run: str) -> tuple[int, int]:
+    """Return the first held-out episode and turn in which the search overrules the model."""
+    for number, episode in enumerate(replay.play(run, _EPISODES).groups[0].cells[0].episodes):
+        for turn, step in enumerate(episode.steps):
+            if "overruled" in step["notes"]:
+                return number, turn
+    raise SystemExit(f"the search never overrules the model in {_EPISODES} episodes")
+
+
+def draw_turn(browser: str, run: str) -> Image.Image:
+    """Return the viewer's picture of a turn that the search decides."""
+    episode, turn = find_overruled_turn(run)
+    shown = replay.play(f"{run}:{episode}", 1)
     text = page.to_html(shown.groups, replay=True).replace("</style>", f"{_ONE_TURN}</style>")
-    image = screenshot(browser, text.encode(), (820, 900), scale=2, anchor=f"#turn={turns[0]}")
+    image = screenshot(browser, text.encode(), (1000, 900), scale=2, anchor=f"#turn={turn}")
     page_colour = Image.new("RGB", image.size, image.getpixel((0, 0)))
     _, top, _, bottom = ImageChops.difference(image, page_colour).getbbox()
     return image.crop((0, 0, image.width, bottom + top))
@@ -71,15 +76,14 @@ def main() -> None:
     leaderboards = runpy.run_path(str(TOOLS / "leaderboards.py"))
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("suite", nargs="?", default="quickstart", choices=leaderboards["suites"]())
-    parser.add_argument("--run", help="the folder of a PriorZero run in Zork I")
-    parser.add_argument("--turn", default="Living Room", help="how the turn's observation begins")
+    parser.add_argument("--run", help="the folder of a PriorZero run with `recommended`")
     parser.add_argument("--out", type=Path, default=TOOLS.parent / "docs" / "images")
     given = parser.parse_args()
     browser = next(filter(None, map(shutil.which, BROWSERS)), None)
     if browser is None:
         parser.error(f"none of {', '.join(BROWSERS)} is on the PATH; install Chromium")
     if given.run:
-        name, image = "priorzero-zork.png", draw_turn(browser, given.run, given.turn)
+        name, image = "priorzero.png", draw_turn(browser, given.run)
     else:
         episodes = dict(leaderboards["all_files"]([given.suite]))[f"{given.suite}-episodes.html"]
         name, image = "viewer-dark.png", screenshot(browser, episodes, (1100, 720))

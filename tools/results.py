@@ -2,7 +2,7 @@
 
     python tools/results.py
 
-The READMEs get its tables, docs/results.md its questions, and leaderboards/README.md both, each
+The READMEs get its table, and docs/results.md and leaderboards/README.md its questions, each
 between the lines `<!-- results -->` and `<!-- end of results -->`. Every figure is read from a
 committed leaderboards/SUITE.json, which tests hold against its store.
 """
@@ -14,8 +14,7 @@ import json
 import os
 import re
 import typing
-from collections.abc import Mapping
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -23,10 +22,8 @@ import pydantic
 import yaml
 
 from pz_bench.report.content.board import Environment, Leaderboard, Row
-from pz_bench.report.content.cells import score_cell, unit_name
-from pz_bench.report.content.headline import first_tables
-from pz_bench.report.render.markdown import pipe_table
-from pz_bench.texttable import Cell, Header, Table, percent, split_interval
+from pz_bench.report.content.cells import ABSENT, score_cell, unit_name
+from pz_bench.texttable import percent, split_interval
 from pz_envs.files import write_atomic
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -34,7 +31,7 @@ LIST = yaml.safe_load(Path(__file__).with_suffix(".yaml").read_text("utf-8"))
 
 _PART = re.compile(r"(?<=<!-- results -->\n).*?(?=<!-- end of results -->)", re.DOTALL)
 _BASELINES = {"random": "random play", "zeroshot": "the initial model"}
-_INTERVALS = "Brackets are 95 % intervals."
+_FIGURE = re.compile(r"\{([\w-]+): (.+?) @ (.+?)\}")
 
 Entry = Mapping[str, Any]
 
@@ -98,45 +95,43 @@ def find_strongest(entry: Entry, board: Leaderboard, column: Environment) -> Row
     return max(controls, key=lambda row: getattr(scores[row.label], measure))
 
 
-def write_tables(level: str, *, chinese: bool = False) -> str:
-    """Return the list's tables under headings of this ``level``."""
-    parts = []
-    for entry in LIST["tables"]:
-        table = pipe_table(_shorten(read_board(entry["suite"]), entry.get("names", {})))
-        table, texts = f"{table}\n\n{_INTERVALS}", entry["zh"] if chinese else entry
-        for english in sorted(LIST["zh"], key=len, reverse=True) if chinese else ():
-            table = table.replace(english, LIST["zh"][english])
-        parts.append(f"{level} [{texts['title']}](leaderboards/{entry['suite']}.md)")
-        parts.append(f"{table} {texts['note']}")
-    return "\n\n".join(parts)
+def write_summary(language: str) -> str:
+    """Return a README's text around its table, with the figures filled in."""
+    text = LIST["summary"]["text"][language].strip().replace("{table}", write_table(language))
+    return _FIGURE.sub(lambda match: write_mean(match[1], [match[2]], match[3]), text)
 
 
-def _shorten(board: Leaderboard, names: Mapping[str, str]) -> Table:
-    """Return a leaderboard's first table without ranks and mean, and with small intervals."""
-    table = first_tables(board)[0].table
-    scores = [n for n, head in enumerate(table.headers) if head.text in board.short_names.values()]
+def write_table(language: str) -> str:
+    """Return the README's table, which has only means."""
+    summary = LIST["summary"]
+    columns = summary["columns"]
+    lines = [["", *columns.values()], ["---", *["---:"] * len(columns)]]
+    for row in summary["rows"]:
+        means = (write_mean(summary["suite"], row["labels"], column) for column in columns)
+        lines.append([row.get(language, row["en"]), *means])
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
-    def name(rank: Cell, label: Cell) -> Cell:
-        is_measured = rank.text != "published"
-        text = names.get(str(label.sort), label.text) if is_measured else label.text
-        is_said = rank.text[0].isdigit() or rank.text in text
-        return Cell(text, note="" if is_said else rank.text)
 
-    def figure(cell: Cell) -> Cell:
-        value, interval, rest = split_interval(cell)
-        return replace(cell, text=value + rest, note=", ".join(filter(None, (interval, cell.note))))
-
-    rows = ((name(*row[:2]), *(figure(row[n]) for n in scores)) for row in table.rows)
-    return Table((Header("Method"), *(table.headers[n] for n in scores)), tuple(rows))
+def write_mean(suite: str, labels: Sequence[str], heading: str) -> str:
+    """Return the rounded score of the first of these rows that has one in a column."""
+    board = read_board(suite)
+    rows = {row.label: row for row in board.rows}
+    column = {column.short: column for column in board.environments}[heading]
+    for label in labels:
+        score = rows[label].score(column.name)
+        if score and score.value is not None:
+            mean = score.score if column.max_points else 100 * score.value
+            return f"{mean:z.0f}".replace("-", "\N{MINUS SIGN}")
+    return ABSENT
 
 
 def pages() -> dict[Path, str]:
     """Return each page that shows results, with today's."""
     parts = {
-        "README.md": write_tables("###"),
-        "README.zh.md": write_tables("###", chinese=True),
+        "README.md": write_summary("en"),
+        "README.zh.md": write_summary("zh"),
         "docs/results.md": write_questions(),
-        "leaderboards/README.md": f"{write_questions()}\n\n{write_tables('##')}",
+        "leaderboards/README.md": write_questions(),
     }
     return {ROOT / name: _fill(ROOT / name, part) for name, part in parts.items()}
 

@@ -1,56 +1,48 @@
 # The one list of results. `python tools/results.py` writes it into the READMEs, docs/results.md and
 # leaderboards/README.md. Write no measured figure here: all are read from leaderboards/SUITE.json.
 
-# The tables that the READMEs and the front page show: the first one of each suite.
-#   names: what to call rows, by their labels.
-tables:
-  - suite: grid
-    title: Seven methods in six environments
-    names:
-      unizero: UniZero
-      priorzero: PriorZero
-      priorzero-ppo: PriorZero with PPO
-      grpo: GRPO
-      opmd: OPMD
-      raft: RAFT
-      r3l: R3L
-      zeroshot: initial model
-      prior alone: PriorZero's prior alone
-      grpo-shuffled: GRPO on shuffled rewards
-    note: >-
-      The models have about a million weights, and a cell takes about a CPU-minute. Each
-      environment is [reduced](leaderboards/grid.md), and most initial models imitated an expert or a
-      weak teacher there. Zork I has 2,500 turns, and only its searching rows have directed
-      exploration. UniZero needs admissible commands, which Countdown and Math lack.
-      `pz-bench run --matrix grid` measures the table; `--model` puts your model in it.
-    zh:
-      title: 七种方法，六个环境
-      note: >-
-        模型约有一百万个参数，每格约需一分钟 CPU 时间。各环境均[经过缩减](leaderboards/grid.md)，多数初始模型在其中模仿过专家或较弱的教师。Zork I 训练 2,500 回合，且只有搜索方法带定向探索。UniZero
-        需要可用命令列表，而 Countdown 和 Math 没有。`pz-bench run --matrix grid` 测量此表；用 `--model` 可换成你的模型。
-  - suite: priorzero
-    title: Seven text adventures
-    names:
-      priorzero adventure: PriorZero, 10,000 steps
-      go-explore adventure: Go-Explore, 10,000 steps
-      priorzero adventure, 1,000 steps: PriorZero, 1,000 steps
-      go-explore adventure, 1,000 steps: Go-Explore, 1,000 steps
-      go-explore: Go-Explore without the preset, 10,000 steps
-    note: >-
-      Each method is scored in the game that it trained in, with the same game seed. The preset
-      `adventure` gives it admissible commands and 400 turns, and stops at training's best score.
-      It was [tuned on](docs/results.md#what-was-tuned-on) Zork I and Pentari, and builds on methods
-      tuned on Detective. Zork I is release 88; pz downloads release
-      119. The published scores are mostly second-hand, and have
-      [other protocols](docs/results.md#beside-published-figures). Most papers allow about 100 turns.
-      At turn 100, PriorZero has 91 points in Zork I and 56 in Ludicorp.
-    zh:
-      title: 七个文字冒险游戏
-      note: >-
-        各方法在其训练的游戏中、用同一游戏种子评分。预设 `adventure` 提供可用命令列表和 400 回合，并在达到训练最高分时停止。它在 Zork I 和 Pentari
-        上[调过参](docs/results.md#what-was-tuned-on)，其基础方法还在 Detective 上调过参。Zork I 为第 88 版；pz
-        下载的是第 119 版。已发表的成绩大多转引自他处，并使用[其他评测协议](docs/results.md#beside-published-figures)。多数论文只允许约 100
-        回合；在第 100 回合，PriorZero 于 Zork I 得 91 分，于 Ludicorp 得 56 分。
+# The READMEs' results, by language. In a text, {SUITE: ROW @ COLUMN} is a rounded score.
+#   columns: the suite's headings, with those to show.
+#   rows: each shows the first of its `labels` that has a score in the column.
+summary:
+  suite: grid
+  columns:
+    ALFWorld: ALFWorld
+    WebShop-1000: WebShop-1000
+    ScienceWorld: ScienceWorld
+    Countdown: Countdown
+    Math: Math
+    Zork I (Zork1 r119): Zork I r119
+  rows:
+    - {labels: [priorzero], en: PriorZero}
+    - {labels: ["grpo, 320 episodes", grpo], en: "GRPO, same budget", zh: GRPO，相同预算}
+    - {labels: [grpo], en: "GRPO, up to 24 × that", zh: GRPO，至多 24 倍预算}
+    - {labels: [r3l], en: "R3L, likewise", zh: R3L，同上}
+    - {labels: [unizero], en: UniZero}
+    - {labels: [zeroshot], en: "*Initial model*", zh: "*初始模型*"}
+    - {labels: [prior alone], en: "*PriorZero's prior alone*", zh: "*仅用 PriorZero 的先验*"}
+    - {labels: [grpo-shuffled], en: "*GRPO, shuffled rewards*", zh: "*GRPO，打乱的奖励*"}
+    - {labels: [hand rule, go-explore], en: "*Hand rule; Go-Explore*", zh: "*手写规则；Go-Explore*"}
+  text:
+    en: |
+      Means of three seeds, with models of about a million weights in reduced games. Scores are percent on held-out tasks, but points of 350 in
+      Zork, which is also trained on. Controls are in italics. [The full table](leaderboards/grid.md) has intervals, budgets and more methods.
+
+      {table}
+
+      - **On new tasks, PriorZero beats its prior.** Its heads earn most of that, and its tree adds nothing measurable.
+      - With the same budget of episodes it ties with GRPO there, except in Countdown, where it picks among nine replies.
+      - No method clearly beats a hand rule, or WebShop's initial model.
+      - In Zork, directed exploration earns the points: Go-Explore has no network.
+    zh: |
+      三个随机种子的均值；模型约有一百万个参数，游戏均经过缩减。分数是留出任务上的百分比；Zork 是得分（满分 350），且训练用的是同一个游戏。斜体为对照。[完整表格](leaderboards/grid.md)含置信区间、训练预算和更多方法。
+
+      {table}
+
+      - **在新任务上，PriorZero 优于它的先验。** 增益主要来自价值头和优势头，树搜索没有可测出的贡献。
+      - 训练局数相同时，它在这些任务上与 GRPO 持平；Countdown 除外，它在那里从九个回答中挑选。
+      - 没有方法明显优于手写规则，或优于 WebShop 的初始模型。
+      - Zork 的分数来自定向探索：Go-Explore 没有神经网络。
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
 #   controls: further rows that could explain the score, with their names. The strongest is shown,
@@ -62,7 +54,13 @@ questions:
   - suite: grid
     question: Which method learns what?
     game: Six environments
-    answer: Tree search with directed exploration learns Zork I. RL on the language model learns four others, but beats no hand rule.
+    answer: PriorZero and RL learn four games with new tasks, but clearly beat no hand rule. Directed exploration learns Zork I.
+  - suite: grid
+    question: Does PriorZero improve on its language model?
+    game: ALFWorld
+    row: priorzero
+    column: ALFWorld
+    answer: Yes, by its heads. The tree and the teaching add nothing measurable to them here.
   - suite: priorzero
     question: Does PriorZero learn a text adventure?
     game: Zork I
@@ -161,29 +159,3 @@ questions:
     controls: {"lookahead, no search": no search}
     not_controls: ["lookahead, while a copy of its prior is tuned"]
     answer: Not clearly. In WebShop it adds partial credit.
-
-# The tables' words in README.zh.md.
-zh:
-  Method: 方法
-  points of: 得分，满分
-  "% of max": 占满分的 %
-  "% won": "% 获胜"
-  "% solved": "% 解出"
-  seen in training: 训练中见过
-  not run: 未运行
-  no update: 无更新
-  control: 对照
-  reference: 参照
-  highest published: 已发表的最高分
-  published: 已发表
-  best of a run: 单次运行的最好成绩
-  steps: 步
-  random: 随机策略
-  (in the prior's training data): （先验学过此游戏）
-  "'s prior alone": " 仅用先验"
-  without the preset: 不用该预设
-  with PPO: 加 PPO
-  initial model: 初始模型
-  on shuffled rewards: 用打乱的奖励
-  hand rule: 手写规则
-  Brackets are 95 % intervals.: 方括号内为 95 % 置信区间。

@@ -17,9 +17,9 @@ def code(page):
 
 def test_the_first_screen_says_what_pz_is_and_how_to_set_it_up():
     screen = README.partition("\n## ")[0]
-    for name in ("gym.make", "Gymnasium", "PriorZero", "GRPO", "API model", "```text"):
+    for name in ("Gymnasium", "PriorZero", "GRPO", "API model", "not run on a GPU"):
         assert name in screen
-    install = "pip install -c constraints.txt '.[jericho]'"
+    install = "pip install -c constraints.txt '.[jericho,scienceworld]'"
     for command in ("make bench", "make test", ".venv/bin/activate", install):
         assert command in screen
 

@@ -1,10 +1,10 @@
-"""The score and the CPU time of the README's command for PriorZero in Zork I.
+"""The score and the CPU time of a short run of PriorZero in Zork I.
 
 The command and the seeds were fixed before any of them ran. The first run has an empty cache, so it
-also compiles the kernels. The script writes readme_zork.jsonl, and prints its mean and range. It
-needs a story of Zork I in ``PZ_DATA``; the README's figures are of release 119.
+also compiles the kernels. The script writes short_zork.jsonl, and prints its mean and range. It
+needs a story of Zork I in ``PZ_DATA``; the stored figures are of release 119.
 
-    python benchmarks/studies/readme_zork.py
+    python benchmarks/studies/short_zork.py
 """
 
 from __future__ import annotations
