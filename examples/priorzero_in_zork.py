@@ -3,7 +3,8 @@
     python examples/priorzero_in_zork.py
 
 It takes about three CPU-minutes, and scores about 50 points with new game seeds (62, 44 and 47 in
-three runs, in the free release 119 of the story). Random play scores about 1.
+three runs, in the free release 119 of the story). Random play scores about 1. Directed exploration
+earns these points: the prior and the search add nothing measurable in Zork.
 For the same search without a prior, take algorithm="unizero" and leave out the model.
 """
 

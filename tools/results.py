@@ -31,7 +31,6 @@ LIST = yaml.safe_load(Path(__file__).with_suffix(".yaml").read_text("utf-8"))
 
 _PART = re.compile(r"(?<=<!-- results -->\n).*?(?=<!-- end of results -->)", re.DOTALL)
 _BASELINES = {"random": "random play", "zeroshot": "the initial model"}
-_FIGURE = re.compile(r"\{([\w-]+): (.+?) @ (.+?)\}")
 
 Entry = Mapping[str, Any]
 
@@ -96,25 +95,19 @@ def find_strongest(entry: Entry, board: Leaderboard, column: Environment) -> Row
 
 
 def write_summary(language: str) -> str:
-    """Return a README's text around its table, with the figures filled in."""
-    text = LIST["summary"]["text"][language].strip().replace("{table}", write_table(language))
-    return _FIGURE.sub(lambda match: write_mean(match[1], [match[2]], match[3]), text)
-
-
-def write_table(language: str) -> str:
-    """Return the README's table, which has only means."""
+    """Return a README's table of means, within its text."""
     summary = LIST["summary"]
-    columns = summary["columns"]
+    board, columns = read_board(summary["suite"]), summary["columns"]
     lines = [["", *columns.values()], ["---", *["---:"] * len(columns)]]
     for row in summary["rows"]:
-        means = (write_mean(summary["suite"], row["labels"], column) for column in columns)
+        means = (write_mean(board, row["labels"], column) for column in columns)
         lines.append([row.get(language, row["en"]), *means])
-    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+    table = "\n".join(f"| {' | '.join(line)} |" for line in lines)
+    return summary["text"][language].strip().format(table=table)
 
 
-def write_mean(suite: str, labels: Sequence[str], heading: str) -> str:
+def write_mean(board: Leaderboard, labels: Sequence[str], heading: str) -> str:
     """Return the rounded score of the first of these rows that has one in a column."""
-    board = read_board(suite)
     rows = {row.label: row for row in board.rows}
     column = {column.short: column for column in board.environments}[heading]
     for label in labels:

@@ -1,7 +1,7 @@
 # The one list of results. `python tools/results.py` writes it into the READMEs, docs/results.md and
 # leaderboards/README.md. Write no measured figure here: all are read from leaderboards/SUITE.json.
 
-# The READMEs' results, by language. In a text, {SUITE: ROW @ COLUMN} is a rounded score.
+# The READMEs' results, by language.
 #   columns: the suite's headings, with those to show.
 #   rows: each shows the first of its `labels` that has a score in the column.
 summary:
@@ -15,34 +15,41 @@ summary:
     Zork I (Zork1 r119): Zork I r119
   rows:
     - {labels: [priorzero], en: PriorZero}
-    - {labels: ["grpo, 320 episodes", grpo], en: "GRPO, same budget", zh: GRPO，相同预算}
-    - {labels: [grpo], en: "GRPO, up to 24 × that", zh: GRPO，至多 24 倍预算}
-    - {labels: [r3l], en: "R3L, likewise", zh: R3L，同上}
+    - {labels: ["grpo, 320 episodes", grpo], en: "GRPO, as many episodes", zh: GRPO，局数相同}
+    - {labels: [grpo], en: "GRPO, 1 to 24 × as many", zh: GRPO，1 至 24 倍局数}
     - {labels: [unizero], en: UniZero}
-    - {labels: [zeroshot], en: "*Initial model*", zh: "*初始模型*"}
-    - {labels: [prior alone], en: "*PriorZero's prior alone*", zh: "*仅用 PriorZero 的先验*"}
-    - {labels: [grpo-shuffled], en: "*GRPO, shuffled rewards*", zh: "*GRPO，打乱的奖励*"}
-    - {labels: [hand rule, go-explore], en: "*Hand rule; Go-Explore*", zh: "*手写规则；Go-Explore*"}
+    - {labels: ["frozen prior, no tree"], en: "*No MCTS, no teaching*", zh: "*无 MCTS，不训练先验*"}
+    - {labels: [prior alone], en: "*Prior alone*", zh: "*仅用先验*"}
+    - {labels: [zeroshot], en: "*Model before GRPO*", zh: "*GRPO 之前的模型*"}
+    - {labels: [grpo-shuffled], en: "*Shuffled rewards*", zh: "*打乱的奖励*"}
+    - labels: [hand rule, go-explore]
+      en: "*Hand rule (Zork: Go-Explore)*"
+      zh: "*手写规则（Zork：Go-Explore）*"
+    - {labels: [random], en: "*Random play*", zh: "*随机策略*"}
   text:
     en: |
-      Means of three seeds, with models of about a million weights in reduced games. Scores are percent on held-out tasks, but points of 350 in
-      Zork, which is also trained on. Controls are in italics. [The full table](leaderboards/grid.md) has intervals, budgets and more methods.
+      Means of three seeds in reduced games, with controls in italics. The language models have about a million weights and, except in Zork,
+      first imitated an expert or a weak teacher. [The full table](leaderboards/grid.md) has the intervals, R3L, OPMD and RAFT.
 
       {table}
 
-      - **On new tasks, PriorZero beats its prior.** Its heads earn most of that, and its tree adds nothing measurable.
-      - With the same budget of episodes it ties with GRPO there, except in Countdown, where it picks among nine replies.
-      - No method clearly beats a hand rule, or WebShop's initial model.
-      - In Zork, directed exploration earns the points: Go-Explore has no network.
+      Scores are percent on held-out tasks, with partial credit in WebShop and ScienceWorld. Zork's are points of 350 in the game trained on.
+
+      - **On new tasks, PriorZero beats its prior.** The heads and a loop penalty earn that; MCTS and teaching add nothing measurable to them.
+      - With as many episodes, it ties with GRPO in four games and leads in Countdown. There and in Math it samples nine replies to GRPO's one.
+      - No method's score clearly beats a hand rule, or WebShop's untrained model.
+      - In Zork the points come from directed exploration, which GRPO lacks. Go-Explore does as well without a prior or a network.
     zh: |
-      三个随机种子的均值；模型约有一百万个参数，游戏均经过缩减。分数是留出任务上的百分比；Zork 是得分（满分 350），且训练用的是同一个游戏。斜体为对照。[完整表格](leaderboards/grid.md)含置信区间、训练预算和更多方法。
+      三个随机种子的均值，游戏均经过缩减，斜体为对照。语言模型约有一百万个参数；除 Zork 外，均先模仿过专家或较弱的教师。[完整表格](leaderboards/grid.md)含置信区间，以及 R3L、OPMD 和 RAFT。
 
       {table}
 
-      - **在新任务上，PriorZero 优于它的先验。** 增益主要来自价值头和优势头，树搜索没有可测出的贡献。
-      - 训练局数相同时，它在这些任务上与 GRPO 持平；Countdown 除外，它在那里从九个回答中挑选。
-      - 没有方法明显优于手写规则，或优于 WebShop 的初始模型。
-      - Zork 的分数来自定向探索：Go-Explore 没有神经网络。
+      分数是留出任务上的百分比，WebShop 和 ScienceWorld 含部分得分。Zork 是训练所用游戏中的得分（满分 350）。
+
+      - **在新任务上，PriorZero 优于它的先验。** 增益来自两个预测头和循环惩罚；在此之上，MCTS 和训练先验没有可测出的贡献。
+      - 训练局数相同时，它在四个游戏中与 GRPO 持平，在 Countdown 领先。在 Countdown 和 Math 中它采样九个回答，GRPO 只采样一个。
+      - 没有方法的分数明显高于手写规则，或高于 WebShop 中未经训练的模型。
+      - Zork 的分数来自定向探索，而 GRPO 没有它。不用先验和神经网络的 Go-Explore 同样好。
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
 #   controls: further rows that could explain the score, with their names. The strongest is shown,
@@ -54,13 +61,13 @@ questions:
   - suite: grid
     question: Which method learns what?
     game: Six environments
-    answer: PriorZero and RL learn four games with new tasks, but clearly beat no hand rule. Directed exploration learns Zork I.
+    answer: PriorZero and RL learn four games with new tasks, but do not clearly beat a hand rule. Directed exploration learns Zork I.
   - suite: grid
     question: Does PriorZero improve on its language model?
     game: ALFWorld
     row: priorzero
     column: ALFWorld
-    answer: Yes, by its heads. The tree and the teaching add nothing measurable to them here.
+    answer: Yes, by its heads and its loop penalty. The tree and the teaching add nothing measurable to them here.
   - suite: priorzero
     question: Does PriorZero learn a text adventure?
     game: Zork I

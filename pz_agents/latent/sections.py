@@ -36,7 +36,7 @@ class ExploreSettings(Settings):
 
     adventure_rules: bool = False
     """Rules of thumb for text adventures: open doors again, revisit places after a deed, bring
-    treasures to where they pay, drop ballast, and plan anew where an edited path fails."""
+    treasures to where they score, drop unused things, and plan anew where an edited path fails."""
 
     stall_turns: int = Field(default=0, ge=0)
     """After so many turns without a new best score, search the rooms of a Jericho game for commands

@@ -10,36 +10,42 @@ answer: >-
   In the five games with new tasks, PriorZero beats its untaught prior by {priorzero > prior alone @
   PriorZero's parts} points on average. The heads and the loop penalty add {frozen prior, no tree >
   prior alone @ PriorZero's parts}, the tree {frozen prior - frozen prior, no tree @ PriorZero's
-  parts}, and teaching {priorzero - frozen prior @ PriorZero's parts}. Without the search, teaching
-  adds {taught model alone > prior alone @ PriorZero's parts}.
+  parts}, and teaching {priorzero - frozen prior @ PriorZero's parts}. Played alone, the taught
+  model gains {taught model alone > prior alone @ PriorZero's parts}.
   Over GRPO with as many episodes, PriorZero has {priorzero - grpo @ ALFWorld} in ALFWorld,
   {priorzero - grpo, 320 episodes @ WebShop-1000} in WebShop-1000, {priorzero - grpo @ ScienceWorld}
-  in ScienceWorld and {priorzero - grpo, 320 episodes @ Math} in Math. In Countdown it has {priorzero
-  - grpo, 320 episodes @ Countdown}, with nine replies against one; a blind search solves {hand rule
-  @ Countdown} %. In Zork I, exploration earns the points: UniZero, PriorZero and Go-Explore tie at
-  {unizero ~ priorzero ~ go-explore points @ Zork I (Zork1 r119)}.
+  in ScienceWorld, {priorzero - grpo, 320 episodes @ Math} in Math and {priorzero - grpo, 320
+  episodes @ Countdown} in Countdown. In the last two it samples nine replies against one, and a
+  blind search solves {hand rule @ Countdown} % of Countdown. In Zork I, exploration earns the points:
+  UniZero, PriorZero and Go-Explore tie at {unizero ~ priorzero ~ go-explore points @ Zork I (Zork1
+  r119)}.
 tables:
   - title: Seven methods in six environments
     columns: [Zork I, ALFWorld, WebShop, ScienceWorld, Countdown, Math]
     training: true
     column_notes:
       "Zork I*": >-
-        Fixed seed, 100 turns, after about 2,500 of training. Only the searches have directed
-        exploration. Their prior is frozen.
+        Fixed seed, 100 turns. RL trains for at most 2,400 turns. The searches get 2,500, with
+        directed exploration and rules of thumb, and stop at training's best score. Only
+        priorzero-ppo trains its prior.
       ALFWorld: >-
-        The split valid_seen. Hand rule: the initial model with a bonus for the instruction's words.
+        The split valid_seen. Hand rule: the initial model with a bonus for the instruction's words,
+        and a penalty on repeats.
       WebShop-1000: >-
         1,000 products and generated goals. Hand rule: WebShop's own baseline.
       ScienceWorld: One task type, find-non-living-thing.
       Countdown: >-
-        Three numbers up to 20. PriorZero chooses among nine replies. RL trains with up to 112
-        tokens, and is scored with 256. Hand rule: a blind search of 20 tries.
-      Math: Generated problems of level 1. PriorZero chooses among nine replies.
+        Three numbers up to 20. Replies have up to 256 tokens, and 112 in RL's training. Hand rule:
+        a blind search of 20 tries.
+      Math: >-
+        Generated problems of level 1. mini-math writes no readable reflection, so R3L never retries.
+        Its learning rate is 6e-4 in GRPO, and 2e-4 with 320 episodes.
     note: >-
-      zeroshot is the initial model. The bundled ones have about a million weights, and imitated an
-      expert or a weak teacher in their game. In Zork I the prior is mini-prior, and RL starts from
-      mini, which has seen no adventure. The first four games give every row the admissible
-      commands. priorzero-ppo also tries commands outside its episodes. Ranks ignore the budgets.
+      zeroshot is the initial model. The bundled models have about a million weights, and imitated an
+      expert or a weak teacher in their game. UniZero starts from random weights. In Zork I the prior
+      is mini-prior, and RL starts from mini, which has seen no adventure. The first four games give
+      every row the admissible commands; in the others, PriorZero chooses among nine replies.
+      priorzero-ppo also tries commands outside its episodes. Ranks ignore the budgets.
   - title: PriorZero's parts
     columns: [ALFWorld, WebShop, ScienceWorld, Countdown, Math]
     rows: [priorzero, frozen prior, "frozen prior, no tree", prior alone, taught model alone]
@@ -159,7 +165,7 @@ rows:
 # This rule scores commands, which a chat API cannot do.
 exclude: [{algorithm: hand-rule, model: "openai:*"}]
 adjust:
-  # In a fixed game, `recommended` freezes the prior.
+  # In a fixed game, `recommended` freezes priorzero's prior.
   - {algorithm: priorzero, env: pz/Zork1-v0, players: *parts}
   # A served prior is frozen everywhere, so the rows priorzero and frozen prior become one.
   - algorithm: priorzero

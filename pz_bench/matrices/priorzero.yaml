@@ -8,14 +8,14 @@ title: PriorZero, UniZero and Go-Explore in Jericho games
 question: Does MCTS in a learned model learn a text adventure, and does a prior help?
 answer: >-
   With the preset adventure, PriorZero scores {priorzero adventure @ Zork1} points in Zork I after
-  10,000 steps, and {priorzero adventure @ Ludicorp} in Ludicorp. It stalls early in Deephome and
+  10,000 turns, and {priorzero adventure @ Ludicorp} in Ludicorp. It stalls early in Deephome and
   Temple. The gain comes from exploration: Go-Explore without a network has
   {go-explore adventure @ Zork1} in Zork I. With the preset exploring, neither the search nor the
   small prior adds anything clear.
 published:
   - system: UniZero
     source: >-
-      second-hand, with an unknown number of steps. LightZero's settings have Jericho's valid actions,
+      second-hand, with an unknown number of turns. LightZero's settings have Jericho's valid actions,
       the fixed seed and 100 turns. With other turn limits, UniZero has 44 in Zork I (500 turns) and
       10 in Acorncourt (50 turns)
     scores: {Detective: 295, Omniquest: 10}
@@ -26,7 +26,8 @@ tables:
     rows: [priorzero adventure, go-explore adventure, "priorzero adventure, 1,000 steps",
            "go-explore adventure, 1,000 steps", go-explore, random]
     note: >-
-      Rows train for 10,000 steps unless they name 1,000. With the preset adventure, an episode may
+      Rows train for 10,000 turns unless they name 1,000; a step in a label is a turn.
+      With the preset adventure, an episode may
       grow to 400 turns, and evaluation stops at the best score of training. go-explore without it,
       and random, have 100 turns and fast lists.
       The preset was tuned on Zork I, Pentari and Inhumane, and builds on methods that were tuned on
@@ -48,7 +49,7 @@ tables:
     rows: [priorzero exploring, its policy head alone, unizero exploring, no fitting or safe ending,
            its prior alone, go-explore, random]
     note: >-
-      Unlike in the paper, training episodes return to recorded states (these steps count), novelty
+      Unlike in the paper, training episodes return to recorded states (these turns count), novelty
       shapes the root, and the policy learns from graph backups and the best episodes, not from
       visits. The search chooses every scored command, without a graph or a stored route. go-explore
       replays its best route and stops there. The prior is mini-prior, frozen.
@@ -61,13 +62,13 @@ tables:
            the trained prior alone, its prior alone, "go-explore, 2,500 steps"]
     note: >-
       "trained without search" has one simulation, so the root's bonus has no effect either. "trains
-      its prior" updates the language model in every step, and searches with the new weights.
+      its prior" updates the language model in every training step, and searches with the new weights.
   - title: The papers' MCTS
     columns: [Detective]
     rows: [unizero, priorzero, "unizero, no search", mini-prior alone, "unizero (quick), 2,000 steps",
            random]
     note: >-
-      unizero and priorzero play 7,200 steps with the preset cpu, which adds terms to the paper's
+      unizero and priorzero play 7,200 turns with the preset cpu, which adds terms to the paper's
       loss and was tuned on this game with other seeds.
       The paper's loss has only the short run of the row quick.
       Training and scoring play the same fixed game. Their training episodes, and those of their

@@ -11,8 +11,8 @@ answer: >-
   unseen} %), or a hand rule ({hand rule @ ALFWorld unseen} %). The other initial models imitated
   weak teachers, to leave room for RL. From these, GRPO gains {grpo > baselines @ Math (level 1)} in
   Math, and {grpo > baselines @ Sokoban (5 x 5)} in Sokoban, on levels that training mostly had.
-  Models that imitated solutions come close in both. The leaderboard grid has more methods in
-  Countdown and Math, and has WebShop and ScienceWorld, all measured with the same code.
+  Models that imitated solutions come close in both. The leaderboard grid has more methods and games,
+  with later code and other builds of three initial models.
 tables:
   - title: ALFWorld
     columns: [ALFWorld unseen, ALFWorld seen]
