@@ -13,6 +13,7 @@ from pathlib import Path
 
 from pz_agents.models._specs import SPECIALISTS
 from pz_agents.training.configure.presets import names_recommended
+from pz_bench._legacy.grid_suite import OLD_NAME, is_todays_grid
 from pz_bench.cell.changes import is_before
 from pz_bench.matrix import label_cells, load_matrix
 from pz_bench.matrix.suites import find_suite
@@ -28,12 +29,11 @@ def find_old_grid(runs: Path, suite_name: str) -> str | None:
     """Return the old grid's file if the store has cells of it, and has not begun today's."""
     listed = set()
     if suite := find_suite(runs, suite_name):
-        cells = [cell for cell in suite.cells if not cell.added]
-        specs = (*(cell.spec for cell in cells), *suite.unselected)
-        # Today's grid may list old cells of other matrices. Only it names Zork's release.
-        if any("release" in spec.env_kwargs for spec in specs):
+        if is_todays_grid(suite):  # it may list old cells of other matrices
             return None
-        listed = {cell.id for cell in cells}
+        if suite_name == OLD_NAME:
+            return FILES["grid"]
+        listed = {cell.id for cell in suite.cells if not cell.added}
     is_old = False
     for cell in read_cells(runs):
         is_training = cell.given.get("built_in", "").startswith("grid.")

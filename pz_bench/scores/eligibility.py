@@ -51,10 +51,7 @@ def list_reasons(
             f"{failures} of {len(episodes)} episodes failed "
             f"({100 * failures / len(episodes):.1f} %, at most {100 * MAX_FAILURES:.0f} % allowed)"
         )
-    specs = (
-        cell.spec.model_copy(update={"seed": 0, "algorithm": cell.spec.player}) for cell in cells
-    )
-    if len({canonical(spec.model_dump(mode="json")) for spec in specs}) > 1:
+    if not _have_same_settings(cells):
         reasons.append("the seeds were run with different settings")
     if wrong := [change for cell in cells for change in list_changes(cell, Effect.UNRANK)]:
         reasons.append(f"begun by a release in which {wrong[0].sentence}; run it with --fresh")
@@ -62,6 +59,18 @@ def list_reasons(
         reasons.append("measured with other code or files than the row has today; run it again")
     other_data = _other_data(cells, played)
     return [*reasons, other_data] if other_data else reasons
+
+
+def _have_same_settings(cells: Sequence[CellResult]) -> bool:
+    """Return whether cells differ only in their seeds. Two presets may resolve to one training."""
+    specs = [c.spec.model_copy(update={"seed": 0, "algorithm": c.spec.player}) for c in cells]
+    if len({canonical(spec.model_dump(mode="json")) for spec in specs}) <= 1:
+        return True
+    resolved = set()
+    for cell, spec in zip(cells, specs, strict=True):
+        train = cell.identity.get("spec", {}).get("train") or spec.train
+        resolved.add(canonical(spec.model_dump(mode="json") | {"train": {**train, "seed": 0}}))
+    return len(resolved) == 1
 
 
 def never_asks_model(cell: CellResult) -> bool:

@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 
 from pz_bench import store
+from pz_bench._legacy.grid_suite import separate_grids
 from pz_bench.store.pack import unpack
 from pz_bench.store.sharing import Ledger, claim_cell, hold_suite, read_claim_seconds
 from pz_envs.errors import ConfigError, DataError
@@ -76,10 +77,7 @@ def _merge_folder(runs: Path, other: Path, name: Path) -> Merged:
         outcome = _merge_cell(source, store.cell_folder(runs, source.name))
         outcomes.setdefault(outcome, []).append(source.name)
     for suite in store.suite_names(other):
-        with hold_suite(runs, suite):
-            known = suite in store.suite_names(runs)
-            old = store.read_suite(runs, suite) if known else None
-            store.write_suite(runs, _unite_suites(old, store.read_suite(other, suite)))
+        _merge_suite(runs, store.read_suite(other, suite))
     return Merged(**{outcome: tuple(names) for outcome, names in outcomes.items()})
 
 
@@ -183,6 +181,18 @@ def _restore_transcripts(folder: Path, transcripts: Sequence[store.EpisodeRecord
     write_atomic(folder / store.EPISODES, "".join(lines))
     if cell.sha256 is not None:
         store.write_cell(folder, replace(cell, sha256=sha256_file(folder / store.EPISODES)))
+
+
+def _merge_suite(runs: Path, theirs: store.Suite) -> None:
+    with hold_suite(runs, theirs.name):
+        known = theirs.name in store.suite_names(runs)
+        ours = store.read_suite(runs, theirs.name) if known else None
+        if ours and (grids := separate_grids(ours, theirs)):
+            old, today = grids
+            _merge_suite(runs, old)
+            store.write_suite(runs, today)
+        else:
+            store.write_suite(runs, _unite_suites(ours, theirs))
 
 
 def _unite_suites(old: store.Suite | None, new: store.Suite) -> store.Suite:

@@ -10,6 +10,8 @@ from pz_bench.cell import CellSpec, identity
 from pz_bench.matrix import label_cells, load_matrix
 from pz_bench.matrix.selection import read_options
 from pz_bench.runner.node_needs import CellNeeds
+from pz_bench.scores.eligibility import list_reasons
+from pz_bench.store.merge import merge
 
 
 def select(matrix, *overrides, suite=None, runs=None):
@@ -48,6 +50,37 @@ def test_named_suite_keeps_its_grid(tmp_path):
         zork = CellSpec(algorithm="random", env="pz/Zork1-v0", env_kwargs=kwargs)
         store.write_suite(tmp_path, replace(suite, unselected=(zork,)))
         assert select("grid", suite="mine", runs=tmp_path).is_old == is_old
+
+
+@pytest.mark.parametrize("order", [("old", "today"), ("today", "old")])
+def test_merge_keeps_the_two_grids_apart(order, tmp_path):
+    suites, runs = {}, tmp_path / "runs"
+    for seed, (name, source) in enumerate([("old", matrices.FILES["grid"]), ("today", "grid")]):
+        matrix = load_matrix(source)
+        spec = CellSpec(algorithm="random", env="pz/Math-v0", seed=seed)
+        zork = CellSpec(algorithm="random", env="pz/Zork1-v0", env_kwargs=matrix.rows[1].env_kwargs)
+        cell = store.SuiteCell(store.create_cell(tmp_path / name, spec, identity(spec)).name, spec)
+        suites[name] = store.Suite("grid", matrix.title, (cell,), (zork,))
+        store.write_suite(tmp_path / name, suites[name])
+    for name in order * 2:
+        merge(runs, tmp_path / name)
+    assert store.read_suite(runs, "grid") == suites["today"]
+    assert store.read_suite(runs, "grid-0.7.0").cells == suites["old"].cells
+    assert matrices.find_old_grid(runs, "grid-0.7.0")
+    assert not matrices.find_old_grid(runs, "grid")
+
+
+@pytest.mark.parametrize(("steps", "is_ranked"), [(10, True), (20, False)])
+def test_seeds_are_compared_by_their_resolved_training(steps, is_ranked):
+    cells = [
+        store.CellResult(
+            CellSpec(algorithm="grpo", model="mini", env="pz/Math-v0", seed=seed, train=given),
+            identity={"spec": {"train": {"seed": seed, "steps": resolved}}},
+        )
+        for seed, given, resolved in [(0, {"preset": "grid"}, 10), (1, {"steps": steps}, steps)]
+    ]
+    reasons = list_reasons(cells, [0, 1], {})
+    assert ("the seeds were run with different settings" not in reasons) == is_ranked
 
 
 def test_priorzero_keeps_the_column_keys_of_its_csv():
