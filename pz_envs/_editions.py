@@ -65,7 +65,7 @@ def edition_of(
 def find_played_edition(
     env_id: str, kwargs: Kwargs, data_hashes: Mapping[str, str], *, by_container: bool = False
 ) -> Edition | None:
-    """Return what ``edition_of`` does, and also name other data in the place of a published set.
+    """Return the edition as in ``edition_of``, or one for other data in place of a published set.
 
     Such data is named with its scores, but never refused: it may be a harmless conversion.
     With ``by_container``, the hashes are those of a release that did not recognise copies. They

@@ -35,10 +35,11 @@ summary:
 
       Scores are percent on held-out tasks, with partial credit in WebShop and ScienceWorld. Zork's are points of 350 in the game trained on.
 
-      - **On new tasks, PriorZero beats its prior.** The heads and a loop penalty earn that; MCTS and teaching add nothing measurable to them.
+      - **On new tasks, PriorZero beats its prior.** The heads and a loop penalty earn that. On average, MCTS and teaching add nothing measurable to them.
       - With as many episodes, it ties with GRPO in four games and leads in Countdown. There and in Math it samples nine replies to GRPO's one.
       - No method's score clearly beats a hand rule, or WebShop's untrained model.
-      - In Zork the points come from directed exploration, which GRPO lacks. Go-Explore does as well without a prior or a network.
+      - In Zork the points come from directed exploration, which GRPO lacks; it also has a quarter fewer episodes there.
+        Go-Explore does as well without a prior or a network.
     zh: |
       三个随机种子的均值，游戏均经过缩减，斜体为对照。语言模型约有一百万个参数；除 Zork 外，均先模仿过专家或较弱的教师。[完整表格](leaderboards/grid.md)含置信区间，以及 R3L、OPMD 和 RAFT。
 
@@ -46,10 +47,10 @@ summary:
 
       分数是留出任务上的百分比，WebShop 和 ScienceWorld 含部分得分。Zork 是训练所用游戏中的得分（满分 350）。
 
-      - **在新任务上，PriorZero 优于它的先验。** 增益来自两个预测头和循环惩罚；在此之上，MCTS 和训练先验没有可测出的贡献。
+      - **在新任务上，PriorZero 优于它的先验。** 增益来自两个预测头和循环惩罚；在此之上，平均而言 MCTS 和训练先验没有可测出的贡献。
       - 训练局数相同时，它在四个游戏中与 GRPO 持平，在 Countdown 领先。在 Countdown 和 Math 中它采样九个回答，GRPO 只采样一个。
       - 没有方法的分数明显高于手写规则，或高于 WebShop 中未经训练的模型。
-      - Zork 的分数来自定向探索，而 GRPO 没有它。不用先验和神经网络的 Go-Explore 同样好。
+      - Zork 的分数来自定向探索，而 GRPO 没有它，训练局数也少四分之一。不用先验和神经网络的 Go-Explore 同样好。
 
 # The questions, in the order of the page. Each has one row of its suite in one column.
 #   controls: further rows that could explain the score, with their names. The strongest is shown,

@@ -388,7 +388,7 @@ def write_game(more=""):
 
 
 @pytest.mark.parametrize("exists", [False, True])
-def test_logs_among_the_arguments_of_a_game_and_a_learner_are_no_inputs(exists):
+def test_logs_among_arguments_are_no_inputs(exists):
     write_game(more=LOGGED)
     Path("logs").mkdir()
     for name in ("logs/game.log", "logs/agent.log") if exists else ():
@@ -434,7 +434,7 @@ def test_rows_are_ranked_by_the_files_that_their_game_read(monkeypatch):
     assert list_unranked("agents/mine.py") == ["random"]
 
 
-def test_later_command_gives_an_agent_with_a_log_the_same_ids(monkeypatch):
+def test_agent_with_a_log_keeps_its_ids(monkeypatch):
     def run_first(runs, jobs, **options):
         run_jobs(runs, jobs[:1], **options)
         assert [job.id for job in plan([job.spec for job in jobs])] == [job.id for job in jobs]

@@ -105,7 +105,7 @@ def test_pickles_leave_out_the_new_fields():
 
 
 @pytest.mark.slow
-def test_agent_with_a_global_gets_a_verdict_in_a_registered_game(tmp_path, monkeypatch, no_plots):
+def test_verdict_with_a_global_in_a_registered_game(tmp_path, monkeypatch, no_plots):
     (tmp_path / "mine.py").write_text(AGENTS + MORE)
     spec = replace(gymnasium.spec("pz/Vault-v0"), id="Safe-v0")
     monkeypatch.setitem(gymnasium.registry, spec.id, spec)

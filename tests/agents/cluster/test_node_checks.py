@@ -120,7 +120,7 @@ def test_cells_need_their_key_and_their_server(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_agents_log_is_no_difference_for_a_node_with_its_own_cache(tmp_path, monkeypatch):
+def test_node_with_its_own_cache_ignores_a_log(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     source = "def act(observation, info):\n    open('log.txt', 'a').write('x')\n    return '+'"
     (tmp_path / "mine.py").write_text(source)
