@@ -9,7 +9,7 @@ from pathlib import Path
 from pz_envs._formats import FORMAT_VERSION
 from pz_envs.files import sha256_file
 
-VERSION = "0.8.0"
+VERSION = "0.9.0"
 PACKAGES = ("pz-envs", "pz-agents", "pz-bench")
 
 
