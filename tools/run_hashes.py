@@ -4,12 +4,13 @@ A change that is to keep results must print the same lines as the commit before 
 
     python tools/run_hashes.py [NAME ...]
 
-It needs Zork I (`pz-envs data get jericho`).
+It needs Zork I and ALFWorld (`pz-envs data get jericho alfworld`).
 """
 
 from __future__ import annotations
 
 import hashlib
+import json
 import sys
 import tempfile
 from pathlib import Path
@@ -29,6 +30,7 @@ ZORK = {
     "max_updates": 6,
 }
 TASKS = {"env": "pz/NumberLine-v0", "episodes_per_step": 4, "max_updates": 4}
+LEARNED = {"model": "mini", "kind": "learned"}
 RUNS: dict[str, dict[str, Any]] = {
     "unizero": {**ZORK, "algorithm": "unizero", "preset": "cpu"},
     "cpu": {**ZORK, "preset": "cpu"},
@@ -54,6 +56,10 @@ RUNS: dict[str, dict[str, Any]] = {
         "sft_weight": 0.5,
         "rewards": {"search": 1.0},
     },
+    # Long enough for the advantage head to earn trust.
+    "recommended": {"env": "pz/ALFWorld-v0", "preset": "recommended", "steps": 5, "max_updates": 2},
+    "learned": {**TASKS, "preset": "cpu", "turns_per_step": 0, "language": LEARNED},
+    "guided-planner": {"algorithm": "priorzero-planner", "env": "pz/NumberLine-v0", "updates": 4},
 }
 
 
@@ -62,19 +68,27 @@ def digest(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()[:12]
 
 
+def read_replay(folder: Path) -> list[Any]:
+    """Return a run's training episodes."""
+    if of_planner := sorted(folder.glob("checkpoints/*/replay.json")):
+        return list(json.loads(of_planner[-1].read_text())["episodes"])
+    return [(episode["actions"], episode["visits"]) for episode in read_episodes(folder)]
+
+
 def hash_run(settings: dict[str, Any], folder: Path) -> list[str]:
     """Train, and return the hashes of the episodes, the evaluation and both models' weights."""
     pz_agents.train(**{"algorithm": "priorzero", **SHORT, **settings}, out=folder)
-    episodes = [(episode["actions"], episode["visits"]) for episode in read_episodes(folder)]
     lines = read_metrics(folder / "metrics.jsonl")
     scores = [line[key] for line in lines for key in sorted(line) if "reward_mean" in key]
+    trust = [item for line in lines for item in line.items() if item[0] == "trust/head"]
     weights = torch.load(folder / "policy/model.pt", weights_only=True)
     language = sorted(folder.glob("policy/language/*.safetensors"))
     return [
-        digest(repr(episodes).encode()),
+        digest(repr(read_replay(folder)).encode()),
         digest(repr(scores).encode()),
         digest(b"".join(tensor.numpy().tobytes() for tensor in weights.values())),
         *(digest(file.read_bytes()) for file in language),
+        *(f"{key}={value:.3f}" for key, value in trust[-1:]),
     ]
 
 
