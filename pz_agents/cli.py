@@ -591,7 +591,7 @@ def print_episodes(
     elif episodes := read_rollouts(run):
         say("the run keeps only this sample of its episodes, in rollouts.jsonl", err=True)
     else:
-        from pz_agents.latent.replay_files import read_episodes
+        from pz_agents.unizero.replay_files import read_episodes
 
         episodes = read_episodes(run)
     for episode in episodes if last is None else collections.deque(episodes, last):

@@ -63,11 +63,11 @@ LEARN = "learn"
 """The trainer of agents that learn by themselves. It is no method: the agent brings its own."""
 
 TRAINER_PLACES: Mapping[str, str] = {
-    "unizero": "pz_agents.latent.trainer:LatentTrainer",
+    "unizero": "pz_agents.unizero.trainer:LatentTrainer",
     "priorzero": "pz_agents.priorzero.trainer:PriorZeroTrainer",
-    "priorzero-ppo": "pz_agents.priorzero.ppo_trainer:PpoTrainer",
+    "priorzero-ppo": "pz_agents.priorzero.ppo.trainer:PpoTrainer",
     "planner": "pz_agents.planner.trainer:PlannerTrainer",
-    "priorzero-planner": "pz_agents.priorzero.on_planner:GuidedPlannerTrainer",
+    "priorzero-planner": "pz_agents.priorzero.text.on_planner:GuidedPlannerTrainer",
     "drrn": "pz_agents.baselines.drrn:DrrnTrainer",
     "graph": "pz_agents.go_explore.trainer:GraphTrainer",
     LEARN: "pz_agents.experience.trainer:LearnTrainer",
@@ -76,11 +76,18 @@ TRAINER_PLACES: Mapping[str, str] = {
 
 LATENT_METHODS: Mapping[str, str] = {
     "unizero": "pz_agents.unizero.method:UniZero",
-    "lookahead": "pz_agents.lookahead.method:LookaheadMethod",
+    "improve": "pz_agents.unizero.improve.method:Improvement",
+    "lookahead": "pz_agents.baselines.lookahead.method:LookaheadMethod",
     "exploring": "pz_agents.go_explore.exploring:Exploring",
-    "frontier": "pz_agents.go_explore.frontier:Frontier",
+    "frontier": "pz_agents.baselines.frontier:Frontier",
 }
 """Where the methods are that share the trainers of a latent world model."""
+
+EXPLORER = "pz_agents.baselines.explore:Explorer"
+"""The baseline that finds the episodes from which a bundled prior learns."""
+
+LEARNED_PRIOR = "pz_agents.priorzero.text.learned_prior:LearnedPrior"
+"""The prior of `language.kind=learned`. Importing it imports the planner."""
 
 
 def select_trainer(given: Mapping[str, Any], *, has_prior: bool = False) -> dict[str, Any]:

@@ -19,8 +19,8 @@ from typing import Any
 import torch
 
 import pz_agents
-from pz_agents.latent.replay_files import read_episodes
 from pz_agents.training.metrics import read_metrics
+from pz_agents.unizero.replay_files import read_episodes
 
 SHORT = {"steps": 2, "max_turns": 12, "eval_episodes": 1, "eval_every": 2, "verdict_episodes": 0}
 ZORK = {

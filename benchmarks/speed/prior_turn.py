@@ -36,8 +36,8 @@ def answer_turns(language: dict[str, Any]) -> None:
     if "Actor" in vars(agent):  # where the earlier checkout has them
         actor_class, make_world_model = agent.Actor, agent.make_world_model
     else:
-        from pz_agents.latent.policy_files import make_world_model
         from pz_agents.unizero.actor import Actor as actor_class
+        from pz_agents.unizero.policy_files import make_world_model
 
     torch.set_num_threads(1)
     values = {"env": "pz/Zork1-v0", "preset": "quick", "device": "cpu", "max_turns": 1000}

@@ -16,10 +16,10 @@ import numpy as np
 from prior_turn import walk_through
 from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
 
-from pz_agents.latent.policy_files import make_world_model
 from pz_agents.models import load_model, model_folder
 from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.unizero.actor import Actor
+from pz_agents.unizero.policy_files import make_world_model
 
 TURNS = 30
 

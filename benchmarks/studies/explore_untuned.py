@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from pz_agents.explore import Explorer
+from pz_agents.baselines.explore import Explorer
 from pz_envs.jericho.env import JerichoEnv
 from pz_envs.jericho.games import find_game
 

@@ -22,7 +22,7 @@ from pz_agents.acting.root_prior import PriorInput
 from pz_agents.models import load_model
 from pz_agents.models.protocol import GenerateRequest, close_reply
 from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.ppo_prompts import AnswerPrior
+from pz_agents.priorzero.ppo.prompts import AnswerPrior
 from pz_agents.priorzero.prior import LABEL, Decision
 from pz_agents.priorzero.settings import LanguageLearnerSettings
 from pz_agents.training.configure.loading import settings_of

@@ -10,7 +10,7 @@ import re
 from functools import lru_cache
 from itertools import groupby
 
-from pz_agents.reader.tokens import LINE_END, ROW_END, Tokenizer, Tokens
+from pz_agents.planner.reader.tokens import LINE_END, ROW_END, Tokenizer, Tokens
 
 _TOKEN = re.compile(
     r"""(?P<stop>(?<=[\w)\]"'%”’])[.!?]+(?=["'”’)]*(?:\s|$))|[。！？])

@@ -1,1 +1,1 @@
-"""Baselines for games that list their commands: DRRN, the first entry and a hand rule."""
+"""Methods and rules to compare with. The rest of pz loads them by name, and never imports them."""

@@ -24,12 +24,12 @@ from pz_agents.acting.policy_files import load_weights, policy_folder, read_sett
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.acting.trainer import ActingTrainer
 from pz_agents.algorithms.losses import Loss, Totals
-from pz_agents.latent.schedule import round_updates
-from pz_agents.latent.segments import make_segment
 from pz_agents.learner.batching import Step
 from pz_agents.learner.updater import Updater
 from pz_agents.search.mcts import softmax
 from pz_agents.training._run_files import read_tensors, write_tensors
+from pz_agents.unizero.schedule import round_updates
+from pz_agents.unizero.segments import make_segment
 from pz_agents.worldmodel.replay import Batch, Replay, ReplaySettings
 from pz_agents.worldmodel.texts import Bags, Texts
 from pz_envs.seeding import derive_seed, generator

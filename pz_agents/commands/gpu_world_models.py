@@ -13,11 +13,11 @@ import numpy as np
 import torch
 
 from pz_agents.acting.policy_files import load_weights
-from pz_agents.latent.policy_files import make_world_model, read_policy
 from pz_agents.llm_rl.gpu_check import read_last_step
 from pz_agents.llm_rl.modes import train_both
 from pz_agents.search.mcts import Planner
 from pz_agents.training.run import settings_of
+from pz_agents.unizero.policy_files import make_world_model, read_policy
 from pz_agents.worldmodel.imagination import Imagination
 from pz_envs.errors import InfraError
 from pz_envs.seeding import generator

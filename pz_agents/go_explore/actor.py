@@ -11,7 +11,7 @@ from pz_agents.acting.actor import BaseActor, Choice, Position
 from pz_agents.go_explore.explorer import HORIZON, Explorer, has_rooms, state_of
 from pz_agents.go_explore.extended_lists import extend_list
 from pz_agents.go_explore.graph import StateGraph
-from pz_agents.latent.sections import ExploreSettings
+from pz_agents.unizero.sections import ExploreSettings
 from pz_envs.textenv import TextEnv
 
 

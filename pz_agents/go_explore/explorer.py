@@ -19,8 +19,8 @@ from pz_agents.go_explore.paths import Follower
 from pz_agents.go_explore.states import ExtendedState, KeyedState, News, State
 from pz_agents.go_explore.values import ActionValues
 from pz_agents.go_explore.visits import Ending, Visit
-from pz_agents.latent.sections import ExploreSettings
 from pz_agents.search.tree import Floats
+from pz_agents.unizero.sections import ExploreSettings
 from pz_envs.catalog import find, find_family
 
 HORIZON = 50

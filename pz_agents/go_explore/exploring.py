@@ -22,7 +22,7 @@ from pz_agents.go_explore.method import GraphMethod
 from pz_agents.go_explore.safe_loops import SafeLoops
 from pz_agents.go_explore.states import State
 from pz_agents.go_explore.visits import Visit
-from pz_agents.latent.method import LatentMethod, SearchActor
+from pz_agents.unizero.base_method import LatentMethod, SearchActor
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.replay import Replay, Segment

@@ -13,8 +13,8 @@ from pz_agents.go_explore.actor import GraphActor
 from pz_agents.go_explore.explorer import state_of
 from pz_agents.go_explore.graph import StateGraph
 from pz_agents.go_explore.states import State
-from pz_agents.latent.method import GraphCounts, SearchActor
-from pz_agents.latent.settings import LatentSettings
+from pz_agents.unizero.base_method import GraphCounts, SearchActor
+from pz_agents.unizero.settings import LatentSettings
 from pz_envs.catalog import find_family
 
 _MOVE, _STAY = 0.5, 0.125

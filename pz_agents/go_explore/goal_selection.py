@@ -20,7 +20,7 @@ from pz_agents.go_explore.paths import Move, moves_of
 from pz_agents.go_explore.states import State
 from pz_agents.go_explore.values import draw
 from pz_agents.go_explore.visits import Visit
-from pz_agents.latent.sections import ExploreSettings
+from pz_agents.unizero.sections import ExploreSettings
 
 _FEWEST_TURNS = 10
 """Turns to explore that a return must leave, or a third of a short episode."""

@@ -21,8 +21,8 @@ from pz_agents.go_explore.novelty import NOVEL
 from pz_agents.go_explore.places import Outcomes
 from pz_agents.go_explore.states import State, is_dark, read_state, write_state
 from pz_agents.go_explore.visits import Edge, Replays, Visit
-from pz_agents.latent.sections import ExploreSettings
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.unizero.sections import ExploreSettings
 
 FILE = "graphs.json"
 

@@ -23,7 +23,7 @@ from pz_agents.go_explore.stopping import (
     read_stop_scores,
     save_stop_scores,
 )
-from pz_agents.latent.method import LatentMethod
+from pz_agents.unizero.base_method import LatentMethod
 from pz_agents.worldmodel.learner import WorldModelLearner
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.catalog import find

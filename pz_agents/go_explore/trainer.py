@@ -31,8 +31,8 @@ from pz_agents.go_explore.imitation import shown_path
 from pz_agents.go_explore.paths import Follower, Move, moves_of
 from pz_agents.go_explore.states import State
 from pz_agents.go_explore.stopping import find_stop_command
-from pz_agents.latent.sections import ExploreSettings
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.unizero.sections import ExploreSettings
 from pz_agents.worldmodel.texts import Texts
 
 _PATHS = "ways.json"

@@ -26,6 +26,7 @@ from pz_agents.planner.kept_graph import KeptGraph, Route, checksum
 from pz_agents.planner.notes import describe_move
 from pz_agents.planner.partial_credit import is_paid_defeat
 from pz_agents.planner.policy import Policy
+from pz_agents.planner.reader.memory import History, State
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.search import (
     Root,
@@ -36,7 +37,6 @@ from pz_agents.planner.search import (
     search_breadth_first,
 )
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.reader.memory import History, State
 from pz_agents.search.tree import Floats
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.textenv import TextEnv

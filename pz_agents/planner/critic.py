@@ -10,10 +10,10 @@ import torch
 from torch import Tensor, nn
 
 from pz_agents.planner.prior import PolicyHead, log_softmax_by_state
-from pz_agents.reader.encoding import Batch
-from pz_agents.reader.memory import State
-from pz_agents.reader.network import Reader
-from pz_agents.reader.sparse import Sparse
+from pz_agents.planner.reader.encoding import Batch
+from pz_agents.planner.reader.memory import State
+from pz_agents.planner.reader.network import Reader
+from pz_agents.planner.reader.sparse import Sparse
 
 
 class Inputs(NamedTuple):

@@ -32,9 +32,9 @@ from pz_agents.planner.graph import Edge, Graph, Node, discount_for
 from pz_agents.planner.lessons import SelfImitation, measure_merit
 from pz_agents.planner.policy import BATCH_TOKENS, Policy
 from pz_agents.planner.profile import Profile
+from pz_agents.planner.reader.memory import State
 from pz_agents.planner.replay import Episode
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.reader.memory import State
 
 _LIST_LOSS = 0.5
 """The scale of the loss of the predicted lists; that of the Q-values is 1."""

@@ -21,9 +21,9 @@ from pz_agents.planner.profile import (
     find_common_sentences,
     measure_profile,
 )
+from pz_agents.planner.reader.display import split_display
 from pz_agents.planner.replay import Episode, Steps, View, find_steps
 from pz_agents.planner.settings import PlannerSettings
-from pz_agents.reader.display import split_display
 
 _MIN_CONTRADICTIONS = 3
 _MIN_WRITABLE, _MAX_WRITTEN_TOKENS = 0.7, 16

@@ -11,7 +11,14 @@ from collections.abc import Mapping
 from difflib import SequenceMatcher
 from functools import lru_cache
 
-from pz_agents.reader.tokens import Kind, Tokens, kind_of, split_sentences, tokenize_line, value_of
+from pz_agents.planner.reader.tokens import (
+    Kind,
+    Tokens,
+    kind_of,
+    split_sentences,
+    tokenize_line,
+    value_of,
+)
 
 Edit = tuple[str | int, ...]
 

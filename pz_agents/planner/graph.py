@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from pz_agents.reader.memory import State
+from pz_agents.planner.reader.memory import State
 
 _MAX_SWEEPS = 40
 LOSS_DISCOUNT = 0.99

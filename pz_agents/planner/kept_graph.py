@@ -17,8 +17,8 @@ import numpy as np
 
 from pz_agents.planner.graph import LOSS_DISCOUNT
 from pz_agents.planner.profile import Profile
+from pz_agents.planner.reader.tokens import Tokens
 from pz_agents.planner.replay import Episode, View
-from pz_agents.reader.tokens import Tokens
 
 Key = tuple[Tokens, frozenset[str], int]
 """A node: the observation, its commands, and how many gains came before it."""

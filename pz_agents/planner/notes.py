@@ -7,7 +7,7 @@ from typing import Any
 from pz_agents.planner.graph import Node
 from pz_agents.planner.kept_graph import Route
 from pz_agents.planner.profile import Profile
-from pz_agents.reader.tokens import join_tokens
+from pz_agents.planner.reader.tokens import join_tokens
 
 _MAX_COMMANDS = 12
 _MAX_PLAN = 20

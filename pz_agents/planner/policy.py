@@ -19,15 +19,15 @@ from pz_agents.planner.graph import Node
 from pz_agents.planner.kept_graph import Route
 from pz_agents.planner.prior import PolicyHead, TextPrior
 from pz_agents.planner.profile import Profile
+from pz_agents.planner.reader.encoding import Batch, encode
+from pz_agents.planner.reader.memory import State
+from pz_agents.planner.reader.network import BoardWeights
+from pz_agents.planner.reader.tokens import TOKENIZER
+from pz_agents.planner.reader.vocabulary import Vocabulary
 from pz_agents.planner.replay import View
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.planner.tuning import WITHOUT_LATER_MECHANISMS
 from pz_agents.planner.world_model import Classes, Prediction, WorldModel
-from pz_agents.reader.encoding import Batch, encode
-from pz_agents.reader.memory import State
-from pz_agents.reader.network import BoardWeights
-from pz_agents.reader.tokens import TOKENIZER
-from pz_agents.reader.vocabulary import Vocabulary
 from pz_agents.training._run_files import read_json, write_json
 from pz_envs.errors import DataError
 from pz_envs.seeding import derive_seed

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 import torch
 from torch import Tensor, nn
 
-from pz_agents.reader.memory import State
+from pz_agents.planner.reader.memory import State
 
 TextPrior = Callable[[Sequence[State], Sequence[Sequence[str]]], Tensor]
 """Returns logits [C] for the lists of B states. It is called often, so it should cache by text."""

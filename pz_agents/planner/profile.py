@@ -9,17 +9,17 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any
 
-from pz_agents.planner.replay import Episode, View
-from pz_agents.planner.tuning import Tuning
-from pz_agents.reader.display import split_display
-from pz_agents.reader.memory import State
-from pz_agents.reader.tokens import (
+from pz_agents.planner.reader.display import split_display
+from pz_agents.planner.reader.memory import State
+from pz_agents.planner.reader.tokens import (
     TOKENIZER,
     Tokenizer,
     Tokens,
     split_sentences,
     tokenize_line,
 )
+from pz_agents.planner.replay import Episode, View
+from pz_agents.planner.tuning import Tuning
 
 MAX_CANDIDATES = 48
 """Most commands that the critic is asked about in an imagined state."""

@@ -9,15 +9,15 @@ from itertools import accumulate, chain
 from typing import Any, NamedTuple
 
 from pz_agents.planner.graph import discount_for
-from pz_agents.planner.world_model import Transition
-from pz_agents.reader.memory import History, State
-from pz_agents.reader.tokens import (
+from pz_agents.planner.reader.memory import History, State
+from pz_agents.planner.reader.tokens import (
     TOKENIZER,
     Tokenizer,
     Tokens,
     split_sentences,
     tokenize,
 )
+from pz_agents.planner.world_model import Transition
 
 
 class View(NamedTuple):

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 
 from pz_agents.planner.graph import Edge, Graph, Node, discount_for
 from pz_agents.planner.policy import Policy
+from pz_agents.planner.reader.memory import History, State
 from pz_agents.planner.world_model import Chance
-from pz_agents.reader.memory import History, State
 from pz_envs.textenv import TextEnv, known_commands
 
 _WAVES = 6

@@ -27,9 +27,9 @@ from pz_agents.planner.partial_credit import pays_for_early_defeat, without_cred
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.prior import TextPrior
 from pz_agents.planner.profile import Profile
+from pz_agents.planner.reader.memory import MAX_INSTRUCTION_TOKENS, MAX_OBSERVATION_TOKENS
 from pz_agents.planner.replay import Episode, find_steps
 from pz_agents.planner.settings import STEPS, PlannerSettings
-from pz_agents.reader.memory import MAX_INSTRUCTION_TOKENS, MAX_OBSERVATION_TOKENS
 from pz_agents.training._run_files import read_json, read_tensors, write_json, write_tensors
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.errors import ConfigError

@@ -20,10 +20,10 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from pz_agents.planner.edits import Edit, apply_edits, find_edits
-from pz_agents.reader.encoding import Batch
-from pz_agents.reader.layout import Zone
-from pz_agents.reader.memory import State
-from pz_agents.reader.network import Reader
+from pz_agents.planner.reader.encoding import Batch
+from pz_agents.planner.reader.layout import Zone
+from pz_agents.planner.reader.memory import State
+from pz_agents.planner.reader.network import Reader
 
 _MAX_EDITS = 256
 _FEW_EDITS = 32

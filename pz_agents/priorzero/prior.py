@@ -9,7 +9,7 @@ trained, ``decision`` turns a stored turn into what it learns from. Where a game
 To add another prior, write a subclass of ``LanguagePrior``, with its own ``score_actions``, and
 name it in ``PRIORS`` at the end of this file and among the kinds of ``prior_settings.py``. It may
 also lie in a file of its own, which ``language.kind`` names as ``path/file.py:Name``. The one of
-``priorzero-ppo``, which reads other prompts, is in ``ppo_prompts.py``.
+``priorzero-ppo``, which reads other prompts, is in ``ppo/prompts.py``.
 """
 
 from __future__ import annotations

@@ -30,10 +30,10 @@ from typing import Any, NamedTuple
 from pz_agents.acting._rooms import Rooms
 from pz_agents.acting.choice_notes import shorten_reply
 from pz_agents.acting.root_prior import OFFER, Arrival, GameKind, Offer, PriorInput
-from pz_agents.latent.settings import LatentSettings
 from pz_agents.priorzero.prior import LanguagePrior, Proposals
 from pz_agents.priorzero.remarks import drop_remark, with_bare_forms
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.unizero.settings import LatentSettings
 from pz_envs.catalog import find_family
 from pz_envs.seeding import derive_seed
 from pz_envs.textenv import known_commands

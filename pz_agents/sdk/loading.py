@@ -42,7 +42,7 @@ BUILT_IN: Mapping[str, str] = {
     "zeroshot": "pz_agents.prompting.agents:ZeroShot",
     "best-of-n": "pz_agents.prompting.agents:BestOfN",
     "mcts": "pz_agents.search.agent:MctsAgent",
-    "explore": "pz_agents.explore:ExploreAgent",
+    "explore": "pz_agents.baselines.explore:ExploreAgent",
     "few-shot": "pz_agents.prompting.agents:FewShot",
     "own-examples": "pz_agents.experience.own_examples:OwnExamples",
     "react": "pz_agents.prompting.agents:ReAct",

@@ -17,6 +17,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from pz_agents._legacy.names import STORED_MODULES
 from pz_agents._user_code import is_pz_module
 from pz_agents.sdk.live_modules import find_changes, is_users, locate_module, may_be_changed
 from pz_envs.datasets import cache_dir
@@ -40,7 +41,7 @@ def name_of(target: object, folder: Path | None = None, *, store: bool = True) -
     """
     module, name = next(_find_variables(target), (None, ""))
     if module is not None and not is_users(module):
-        return f"{module.__name__}:{name}"
+        return f"{STORED_MODULES.get(module.__name__, module.__name__)}:{name}"
     if module is not None and _is_as_written(target) and not find_changes([module]):
         is_aliased = (
             module.__name__.startswith("pz_folder_") and "." not in locate_module(module)[1]

@@ -1,7 +1,7 @@
 """Settings of training runs: what all have, what the algorithms for language models add.
 
 Those of the algorithms with a world model are made of the same parts; they are in
-``latent.settings``, ``priorzero.settings`` and ``priorzero.ppo_settings``.
+``unizero.settings``, ``priorzero.settings`` and ``priorzero.ppo.settings``.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The contract between a run and an algorithm: ``collect``, ``learn``, ``evaluate`` and ``save``.
 
-It is implemented in ``llm_rl/trainer.py``, ``latent/trainer.py``, ``acting/trainer.py`` and
+It is implemented in ``llm_rl/trainer.py``, ``unizero/trainer.py``, ``acting/trainer.py`` and
 ``priorzero/``.
 """
 

@@ -1,12 +1,11 @@
 """Chooses commands for many episodes at once, with one batched search.
 
 The actor asks the prior and the world model, and hands their numbers to the root policy
-(``latent/root.py``). When the prior plays alone, nothing is searched.
+(``unizero/root.py``). When the prior plays alone, nothing is searched.
 """
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
@@ -17,14 +16,10 @@ import numpy as np
 from pz_agents.acting.actor import (
     Choice,
     Position,
-    draw_prior_seed,
     prior_metrics,
 )
 from pz_agents.acting.choice_notes import describe_parts
 from pz_agents.acting.root_prior import ActionScores, RootPrior
-from pz_agents.latent.method import GraphCounts, SearchActor
-from pz_agents.latent.root import RootInput, SearchOutput, make_root_policy
-from pz_agents.latent.settings import LatentSettings
 from pz_agents.search.mcts import (
     Planner,
     Roots,
@@ -32,9 +27,9 @@ from pz_agents.search.mcts import (
     root_statistics,
 )
 from pz_agents.search.tree import Floats
-from pz_agents.unizero.features import Features, read_features
-from pz_agents.unizero.heads import Heads, RootTurn
-from pz_agents.worldmodel.encoders import NgramEncoder
+from pz_agents.unizero.base_method import GraphCounts, SearchActor
+from pz_agents.unizero.root import RootInput, SearchOutput, Selection, make_root_policy
+from pz_agents.unizero.settings import LatentSettings
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.search_records import SearchRecord
@@ -50,7 +45,6 @@ class Actor(SearchActor):
         commands: the commands, by number, that may be offered below a root from the beginning.
         prior: the language model's; None: the world model plays alone.
         alone: the language model plays alone.
-        heads: those of `root.mode=improve`.
     """
 
     def __init__(
@@ -64,12 +58,10 @@ class Actor(SearchActor):
         commands: Sequence[int] = (),
         prior: RootPrior | None = None,
         alone: bool = False,
-        heads: Heads | None = None,
     ) -> None:
         super().__init__(texts, settings, slots, prior)
         self._settings, self._explore, self._alone = settings, explore, alone
-        self._root_policy, self._heads = make_root_policy(settings), heads
-        self._is_guided = [True] * slots
+        self._root_policy = make_root_policy(settings)
         self._planner = Planner(settings.search)
         self.imagination = Imagination(
             model,
@@ -85,11 +77,6 @@ class Actor(SearchActor):
     def commands(self) -> tuple[int, ...]:
         """The commands that its searches know."""
         return self.imagination.commands
-
-    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
-        """Draw whether a training episode follows the prior."""
-        if self._heads is not None:
-            self._is_guided[position.slot] = stream.random() >= self._heads.unguided_share
 
     def watch(self, positions: Sequence[Position]) -> None:
         """Add positions to the world model's context of their episodes; ``choose`` does so too."""
@@ -119,16 +106,13 @@ class Actor(SearchActor):
         if not positions:
             return []
         answers = self.ask_prior(positions, streams)
-        if self._heads:
-            positions = list(map(self._add_answer, positions, answers))
+        positions = list(map(self._add_answer, positions, answers))
         self.watch(positions)
         predicted, policies = self.imagination.roots(
             [position.slot for position in positions], [position.commands for position in positions]
         )
         counts = counts or [GraphCounts()] * len(positions)
         inputs = list(map(self._root_input, positions, answers, policies, predicted.values, counts))
-        features = list(map(self._read_features, positions, inputs))
-        inputs = list(map(self._add_advantages, inputs, features))
         roots = list(map(self._root_policy.start, inputs, streams))
         self.imagination.add_bonuses([root.bonus for root in roots])
         is_noiseless = self._settings.search.rule == "gumbel" and not self._explore
@@ -138,33 +122,13 @@ class Actor(SearchActor):
             None if is_noiseless else streams,
         )
         return [
-            self._select(result, tree, position, answers[tree], inputs[tree], features[tree], rng)
+            self._select(result, tree, position, answers[tree], inputs[tree], rng)
             for tree, (position, rng) in enumerate(zip(positions, streams, strict=True))
         ]
 
-    def ask_prior(
-        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
-    ) -> list[ActionScores]:
-        """An improved root draws the prior's seed without one too, to play as at weight 0."""
-        if self._heads and self._prior is None:
-            for rng in streams:
-                draw_prior_seed(rng)
-        return super().ask_prior(positions, streams)
-
     def _add_answer(self, position: Position, answer: ActionScores) -> Position:
-        """Return a position with the prior's sampled commands and hidden states."""
-        assert position.text is not None
-        played, limit = self._played(position), self._settings.max_turns
-        progress = len(played) / limit, (len(played) - len(set(played))) / limit
-        text = position.text._replace(hidden=answer.hidden, progress=progress)
-        if answer.hidden is not None:  # it depends on the episode so far, and on the weights
-            digest = hashlib.shake_128(np.append(answer.hidden.prompt, progress).tobytes())
-            text = text._replace(with_hashes=f"{text.with_hashes}\nHidden {digest.hexdigest(8)}")
-        position = replace(position, state=self._texts.intern_state(text), text=text)
-        return self._add_samples(position, answer)
-
-    def _played(self, position: Position) -> list[str]:
-        return [command for _, command, _ in self._past[position.slot]]
+        """Return the position to search from. A subclass may add to it from the prior's answer."""
+        return position
 
     def _root_input(
         self,
@@ -179,25 +143,22 @@ class Actor(SearchActor):
             command for seen, command, gain in past if seen == moment.observation and gain <= 0
         )
         repeats = np.array([float(in_vain[command]) for command in moment.commands])
-        root = RootInput(policy, value, answer.scores, moment.idle, self._explore, *counts, repeats)
-        if self._heads is None:
-            return root
-        trust = self._heads.trust
-        if self._explore:
-            trust = trust._replace(prior=float(self._is_guided[position.slot]))
-        return replace(root, trust=trust)
+        return RootInput(
+            policy=policy,
+            value=value,
+            scores=answer.scores,
+            idle=moment.idle,
+            explore=self._explore,
+            novelty=counts.novelty,
+            loops=counts.loops,
+            repeats=repeats,
+        )
 
-    def _read_features(self, position: Position, root: RootInput) -> Features | None:
-        if self._heads is None or position.text is None:
-            return None
-        encoder = self._texts.encoder or NgramEncoder(self._settings.improve.width)
-        commands, played = position.moment.commands, self._played(position)
-        return read_features(encoder, position.text, commands, played, root, self._settings)
-
-    def _add_advantages(self, root: RootInput, features: Features | None) -> RootInput:
-        if self._heads is None or features is None:
-            return root
-        return replace(root, advantages=self._heads.predict(features))
+    def _record_root(
+        self, slot: int, root: RootInput, search: SearchOutput, selection: Selection
+    ) -> object:
+        """Return a choice's ``root``, from which a subclass's method learns."""
+        return None
 
     def _select(
         self,
@@ -206,7 +167,6 @@ class Actor(SearchActor):
         position: Position,
         answer: ActionScores,
         root: RootInput,
-        features: Features | None,
         rng: np.random.Generator,
     ) -> Choice:
         """Let the root policy select a command of one tree, and record what the search saw."""
@@ -238,7 +198,7 @@ class Actor(SearchActor):
             thoughts=self._thoughts(answer),
             notes=notes,
             position=replace(position, text=None),  # hidden states are large
-            root=features and RootTurn(root, features, search, selection),
+            root=self._record_root(position.slot, root, search, selection),
         )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pz_agents.latent.agent import TrainedAgent
+from pz_agents.unizero.trained_agent import TrainedAgent
 
 
 class UniZeroAgent(TrainedAgent):

@@ -2,26 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
-from pz_agents.acting.collector import Played
-from pz_agents.latent.method import LatentMethod
-from pz_agents.latent.root import make_root_policy
-from pz_agents.latent.settings import LatentSettings
-from pz_agents.search.tree import Floats
 from pz_agents.unizero.actor import Actor
-from pz_agents.unizero.heads import Heads, RootTurn
-from pz_agents.worldmodel.learner import WorldModelLearner
+from pz_agents.unizero.base_method import LatentMethod
+from pz_agents.unizero.settings import LatentSettings
 from pz_agents.worldmodel.network import WorldModel
-from pz_agents.worldmodel.replay import Replay, Segment
 from pz_agents.worldmodel.texts import Texts
-from pz_envs.seeding import generator
-
-RECENT_EPISODES = 64
-"""With `root.mode=improve`, the search knows the commands that so many episodes have played."""
 
 
 class UniZero(LatentMethod):
@@ -30,78 +17,17 @@ class UniZero(LatentMethod):
     def __init__(self, settings: LatentSettings) -> None:
         super().__init__(settings)
         self._collecting: dict[str, Actor] = {}
-        self.heads = Heads(settings) if settings.improves else None
 
     def actor(self, model: WorldModel, texts: Texts, **kwargs: Any) -> Actor:
         """Return an actor that searches."""
-        return Actor(model, texts, self.settings, heads=self.heads, **kwargs)
+        return Actor(model, texts, self.settings, **kwargs)
 
     def collecting_actor(self, model: WorldModel, texts: Texts, env: str, **kwargs: Any) -> Actor:
         """Return an actor that searches, and lasts through the updates."""
         self._collecting[env] = self.actor(model, texts, **kwargs)
         return self._collecting[env]
 
-    def add_targets(self, segments: list[Segment], episodes: Sequence[Played]) -> list[Segment]:
-        """Fit the heads, and give the segments the new improved policy and their advantages."""
-        heads = self.heads
-        if heads is None or not segments:
-            return segments
-        root_policy, rng = make_root_policy(self.settings), generator(self.settings.seed, "targets")
-
-        def improve(turn: RootTurn) -> Floats:
-            root = replace(turn.root, advantages=heads.predict(turn.features), trust=heads.trust)
-            return root_policy.select(root, turn.search, rng).policy_target
-
-        def importance(turn: RootTurn) -> float:
-            """Return the truncated importance weight of a turn; 1 if the prior guided it."""
-            root = replace(turn.root, trust=turn.root.trust._replace(prior=1.0))
-            guided, played = root_policy.select(root, turn.search, rng), turn.selection.played
-            return min(1.0, float(guided.drawn_from[played] / turn.selection.drawn_from[played]))
-
-        played = [[choice.root for choice in episode.choices] for episode in episodes]
-        observed = heads.fit(played, [segment.rewards for segment in segments])
-        return [
-            replace(
-                segment,
-                policy_target=tuple(map(improve, turns)),
-                advantages=tuple((advantages * list(map(importance, turns))).tolist()),
-            )
-            for segment, turns, advantages in zip(segments, played, observed, strict=True)
-        ]
-
-    def after_collection(
-        self, episodes: Sequence[Played], learner: WorldModelLearner
-    ) -> dict[str, float]:
-        """Return the trust in the root's parts."""
-        return self.heads.metrics() if self.heads else {}
-
     def after_updates(self) -> None:
         """Let the searches forget what the earlier weights computed."""
         for actor in self._collecting.values():
             actor.imagination.refresh()
-
-    def after_step(self, replay: Replay) -> None:
-        """With new tasks in every episode, texts and commands would pile up: drop the old ones."""
-        if self.heads is None:
-            return
-        replay.forget_texts()
-        for env, actor in self._collecting.items():
-            recent = [one for one in replay.segments if one.origin.env == env][-RECENT_EPISODES:]
-            actor.imagination.refresh([command for one in recent for command in one.actions])
-
-    def save(self, folder: Path, texts: Texts, count: int) -> dict[str, Any]:
-        """Write the heads."""
-        if self.heads:
-            self.heads.save(folder)
-        return {}
-
-    def load(self, folder: Path, state: Mapping[str, Any], texts: Texts) -> None:
-        """Restore the texts and the heads."""
-        super().load(folder, state, texts)
-        if self.heads:
-            self.heads.load(folder)
-
-    def load_policy(self, policy: Path) -> None:
-        """Read the advantage head and the trust."""
-        if self.heads:
-            self.heads.load_policy(policy)

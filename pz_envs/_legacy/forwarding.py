@@ -129,15 +129,15 @@ class Forwarder:
                 warn_old(_dotted(place), advice)
                 return resolve(f"{self._folder}.{stand_in}")
             target = tables.MOVED.get(place)
+            if target is None and f"{module.__name__}.{name}" in tables.MODULES:
+                return importlib.import_module(f"{module.__name__}.{name}")
             forwarded = target is None and successor and not name.startswith("__")
             if forwarded and hasattr(importlib.import_module(successor), name):
                 target = f"{successor}:{name}"
             if target is not None:
                 warn_old(_dotted(place), _dotted(target))
                 return resolve(target)
-            if f"{module.__name__}.{name}" in tables.MODULES:
-                return importlib.import_module(f"{module.__name__}.{name}")
-            if name == "__all__" and "__file__" not in vars(module):
+            if name == "__all__" and (successor or "__file__" not in vars(module)):
                 moved = _public_names(importlib.import_module(successor)) if successor else []
                 return sorted({*names, *moved})
             if own is not None:

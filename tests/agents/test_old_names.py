@@ -14,11 +14,11 @@ from typer.testing import CliRunner
 from pz_agents.algorithms import ALGORITHMS, TRAINERS, load_algorithm, load_trainer
 from pz_agents.cli import app
 from pz_agents.config import has_place, old_names, parse_settings
-from pz_agents.latent.settings import LatentSettings
-from pz_agents.priorzero.ppo_settings import PpoSettings
+from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.priorzero.settings import PriorZeroSettings
 from pz_agents.training.configure.presets import read_config
 from pz_agents.training.settings import TrainSettings
+from pz_agents.unizero.settings import LatentSettings
 from pz_envs.errors import ConfigError
 
 KINDS = (TrainSettings, *(load_trainer(name).Settings for name in TRAINERS))

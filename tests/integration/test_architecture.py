@@ -16,17 +16,16 @@ ONLY_IN = {
     "ray": "pz_agents/runtime/",
     "vllm": "pz_agents/models/vllm/",
 }
-METHODS = {"planner", "unizero", "priorzero", "go_explore", "lookahead", "baselines"}
 LAYERS = (
     "runtime config cpu errors interrupt methods types _event_loop _interleave _user_code",
     "sdk prompting rollout models serving protocols",
     "algorithms data policy_records",
     "training learner cluster",
     "llm_rl experience",
-    "search worldmodel reader acting latent",
-    "unizero planner go_explore lookahead",
+    "search worldmodel acting",
+    "unizero planner go_explore",
     "priorzero",
-    "baselines explore pretraining",
+    "baselines pretraining",
     "__init__ entrance cli tune commands evaluation",
 )
 SOURCES = sorted(path for floor in FLOORS for path in (ROOT / floor).rglob("*.py"))
@@ -149,14 +148,23 @@ def test_a_layer_imports_only_itself_and_those_below():
                 assert layer_of(other) <= layer, f"{relative(path)} imports {imported}"
 
 
-def test_no_method_imports_another_but_priorzero_what_it_guides():
-    for method in METHODS:
-        paths = list((ROOT / "pz_agents" / method).rglob("*.py"))
-        others = METHODS - {method} - ({"planner", "unizero"} if method == "priorzero" else set())
-        assert paths
-        for path in paths:
-            named = re.findall(r"pz_agents(?:\.| import )(\w+)", path.read_text())
-            assert not others.intersection(named), path
+@pytest.mark.parametrize(
+    ("folder", "others"),
+    [
+        ("unizero", "planner go_explore"),
+        ("planner", "unizero go_explore"),
+        ("go_explore", "planner"),
+    ],
+)
+def test_world_models_stay_apart(folder, others):
+    for path in (ROOT / "pz_agents" / folder).rglob("*.py"):
+        assert not {f"pz_agents.{name}" for name in others.split()} & {*rooms_imported(path)}, path
+
+
+def test_nothing_imports_baselines():
+    for path in SOURCES:
+        if room(module_of(path)) not in ("pz_agents.baselines", "pz_agents._legacy"):
+            assert "pz_agents.baselines" not in rooms_imported(path), path
 
 
 def test_a_library_is_imported_only_in_its_room():

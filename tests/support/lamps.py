@@ -3,9 +3,9 @@
 import numpy as np
 
 from pz_agents.acting.root_prior import ActionScores, LearningPrior
-from pz_agents.latent.root import RootPolicy
 from pz_agents.priorzero.prior import LanguagePrior
 from pz_agents.training.configure.loading import build_settings
+from pz_agents.unizero.root import RootPolicy
 from pz_agents.worldmodel.texts import Encoder
 from pz_envs.textenv import Outcome, TextEnv
 

@@ -20,8 +20,8 @@ from pz_agents.models import load_model
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.protocol import encode_after
 from pz_agents.models.transformers import TransformersModel
-from pz_agents.priorzero.ppo_prompts import AnswerPrior
-from pz_agents.priorzero.ppo_settings import PpoSettings
+from pz_agents.priorzero.ppo.prompts import AnswerPrior
+from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.training import checkpoint
 from pz_agents.types import Sample, Step, Trajectory
 from pz_envs.seeding import generator

@@ -18,8 +18,9 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from pz_agents.acting.root_prior import PriorInput
-from pz_agents.explore import Explorer
+from pz_agents.methods import EXPLORER
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
+from pz_envs.catalog import load_object
 from pz_envs.errors import DataError
 from pz_envs.files import write_atomic
 from pz_envs.jericho.env import JerichoEnv
@@ -81,7 +82,7 @@ def play_explored(game: str, steps: int, seconds: float) -> list[Turn]:
     deadline = time.process_time() + seconds
     with closing(JerichoEnv(game, isolated=False)) as env:
         env.reset(seed=0)
-        start, explorer = env.snapshot(), Explorer(env)
+        start, explorer = env.snapshot(), load_object(EXPLORER)(env)
         while explorer.steps < steps and time.process_time() < deadline:
             explorer.run(min(explorer.steps + _EXPLORE_CHUNK, steps))
         env.restore(start)

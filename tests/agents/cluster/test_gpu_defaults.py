@@ -18,7 +18,6 @@ from transformers import Qwen2Config
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.cluster.engine import Engine, engine_model
 from pz_agents.errors import EngineFailureError, ModelError
-from pz_agents.latent.policy_files import choose_device
 from pz_agents.learner.memory import Machine, check_plan, plan_memory, shortened_context
 from pz_agents.learner.policy import PolicyUpdater
 from pz_agents.llm_rl.default_engine import add_default_engine
@@ -35,6 +34,7 @@ from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import settings_of
 from pz_agents.training.configure.sources import resolve
 from pz_agents.training.resuming import keep_stored_values
+from pz_agents.unizero.policy_files import choose_device
 from pz_envs.errors import ConfigError
 from tests.support.learner_cases import random_rows
 

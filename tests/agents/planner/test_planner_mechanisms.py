@@ -18,13 +18,13 @@ from pz_agents.planner.lessons import (
 from pz_agents.planner.model_learner import Record
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.profile import Profile, are_messages_idle, measure_profile
+from pz_agents.planner.reader.display import split_display
+from pz_agents.planner.reader.memory import State
+from pz_agents.planner.reader.tokens import join_tokens, tokenize
 from pz_agents.planner.replay import Episode, View
 from pz_agents.planner.search import Root, expand_in_model, find_frontier, find_shallowest, search
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.planner.world_model import Chance, Classes, Prediction, _branch
-from pz_agents.reader.display import split_display
-from pz_agents.reader.memory import State
-from pz_agents.reader.tokens import join_tokens, tokenize
 from pz_agents.worldmodel.texts import Texts
 
 

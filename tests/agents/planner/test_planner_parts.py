@@ -17,20 +17,20 @@ from pz_agents.planner.graph import Edge, Graph
 from pz_agents.planner.model_learner import Record
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.profile import find_common_sentences, measure_profile
+from pz_agents.planner.reader import memory
+from pz_agents.planner.reader.encoding import PATHS, encode
+from pz_agents.planner.reader.layout import Layout
+from pz_agents.planner.reader.memory import History, State
+from pz_agents.planner.reader.network import Reader
+from pz_agents.planner.reader.numbers import describe_numbers
+from pz_agents.planner.reader.sparse import Sparse, group_maxima, layer_norm
+from pz_agents.planner.reader.tokens import split_sentences, tokenize, tokenize_commands
+from pz_agents.planner.reader.vocabulary import Vocabulary
 from pz_agents.planner.replay import Episode, View, find_steps
 from pz_agents.planner.search import Root, expand_in_model, find_frontier
 from pz_agents.planner.settings import PlannerSettings
 from pz_agents.planner.tuning import Tuning
 from pz_agents.planner.world_model import Prediction
-from pz_agents.reader import memory
-from pz_agents.reader.encoding import PATHS, encode
-from pz_agents.reader.layout import Layout
-from pz_agents.reader.memory import History, State
-from pz_agents.reader.network import Reader
-from pz_agents.reader.numbers import describe_numbers
-from pz_agents.reader.sparse import Sparse, group_maxima, layer_norm
-from pz_agents.reader.tokens import split_sentences, tokenize, tokenize_commands
-from pz_agents.reader.vocabulary import Vocabulary
 
 
 def state_of(text):

@@ -8,10 +8,10 @@ from stopping import check_resuming
 from typer.testing import CliRunner
 
 from pz_agents import cli
-from pz_agents.latent.replay_files import read_episodes
 from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import draws_plots, settings_of, train
 from pz_agents.training.verdict import read_verdict
+from pz_agents.unizero.replay_files import read_episodes
 from pz_envs.errors import ConfigError
 
 GAMES = Path(__file__).parents[3] / "benchmarks" / "games"

@@ -29,10 +29,10 @@ from pz_agents.pretraining._prior.recipe import RECIPES, PriorRecipe
 from pz_agents.pretraining.cli import teach_prior
 from pz_agents.priorzero._prompts import recent_turns, write_transcript
 from pz_agents.priorzero.language import LanguageLearner
-from pz_agents.priorzero.ppo_settings import PpoSettings
+from pz_agents.priorzero.ppo.settings import PpoSettings
+from pz_agents.priorzero.ppo.trials import State, Trials
 from pz_agents.priorzero.prior import LanguageSettings, make_prior
 from pz_agents.priorzero.settings import LanguageLearnerSettings, PriorZeroSettings
-from pz_agents.priorzero.trials import State, Trials
 from pz_bench._legacy.ids import drop_new_defaults
 from pz_envs import make_env
 from pz_envs.datasets import find_story

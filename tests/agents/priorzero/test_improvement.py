@@ -10,8 +10,8 @@ import pytest
 from pz_agents.algorithms import load_trainer
 from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.phases import forecast_updates
+from pz_agents.priorzero.ppo.trials import Trials
 from pz_agents.priorzero.replay_view import ReplayView
-from pz_agents.priorzero.trials import Trials
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training import checkpoint

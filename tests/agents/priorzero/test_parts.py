@@ -8,13 +8,13 @@ import pytest
 
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.evaluation.trained import load_trained
-from pz_agents.latent.replay_files import read_episodes
 from pz_agents.priorzero.targets import TARGETS, StoredTurn
 from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import settings_of, train
+from pz_agents.unizero.replay_files import read_episodes
 from pz_agents.worldmodel.search_records import (
     NO_SEARCH,
     SearchRecord,

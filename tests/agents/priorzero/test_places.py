@@ -13,7 +13,7 @@ import fleet_toy
 import pytest
 
 from pz_agents.cluster.placement import rank_count, reserve_resources, resources_of
-from pz_agents.priorzero.ppo_settings import PpoSettings
+from pz_agents.priorzero.ppo.settings import PpoSettings
 from pz_agents.runtime import Resources, open_runtime
 from pz_agents.training.settings import TrainSettings
 from pz_envs.errors import ConfigError

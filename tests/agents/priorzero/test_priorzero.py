@@ -12,7 +12,6 @@ from safetensors.torch import load_file
 
 from pz_agents.acting.policy_files import policy_folder
 from pz_agents.acting.root_prior import PriorInput
-from pz_agents.latent.settings import LatentSettings
 from pz_agents.models import load_model
 from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.priorzero.language import LanguageLearner
@@ -29,6 +28,7 @@ from pz_agents.training.metrics import last_evaluation, read_metrics
 from pz_agents.training.run import train
 from pz_agents.unizero.actor import Actor
 from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.settings import LatentSettings
 from pz_agents.worldmodel.encoders import FrozenEncoder
 from pz_agents.worldmodel.imagination import Imagination
 from pz_agents.worldmodel.network import WorldModel

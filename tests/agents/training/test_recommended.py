@@ -8,7 +8,6 @@ import pytest
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
-from pz_agents.latent.settings import LatentSettings
 from pz_agents.methods import METHODS, has_prior, method_name
 from pz_agents.planner.checks import check_environment
 from pz_agents.training.configure import recommended
@@ -19,6 +18,7 @@ from pz_agents.training.resuming import compare_values, write_settings
 from pz_agents.training.verdict import RUN, Verdict, compare
 from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.causes import find_cause
+from pz_agents.unizero.settings import LatentSettings
 from pz_bench.cell import training_settings
 from pz_bench.matrix import Matrix, expand
 from pz_envs.errors import ConfigError

@@ -10,7 +10,6 @@ from settings_grid import build
 
 from pz_agents import train
 from pz_agents.algorithms import load_trainer
-from pz_agents.latent.replay_files import read_episodes
 from pz_agents.methods import TRAINER_PLACES
 from pz_agents.sdk import load_agent
 from pz_agents.training.configure import presets
@@ -19,6 +18,7 @@ from pz_agents.training.configure.origins import flatten_settings, replace_value
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.resuming import check_stored, keep_stored_values, write_settings
 from pz_agents.training.run import settings_of
+from pz_agents.unizero.replay_files import read_episodes
 from pz_envs.errors import ConfigError
 
 LINE = "pz/NumberLine-v0"

@@ -15,8 +15,6 @@ import torch
 
 from pz_agents.acting.collector import MAX_EMPTY_COLLECTIONS
 from pz_agents.errors import AgentError
-from pz_agents.latent.settings import LatentSettings
-from pz_agents.latent.trainer import LatentTrainer
 from pz_agents.rollout import EpisodeSpec, Limits, run_episodes
 from pz_agents.sdk.check import check_agent
 from pz_agents.sdk.loading import load_agent
@@ -27,6 +25,8 @@ from pz_agents.training.metrics import read_metrics, step_line
 from pz_agents.training.run import train
 from pz_agents.types import Episode
 from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.settings import LatentSettings
+from pz_agents.unizero.trainer import LatentTrainer
 from pz_envs.errors import ConfigError, InfraError
 from pz_envs.seeding import evaluation_seed
 from tests.support.house import HOUSE, House

@@ -10,12 +10,12 @@ import numpy as np
 import pytest
 import torch
 
-from pz_agents.latent.trainer import LatentTrainer
 from pz_agents.priorzero.advantages import estimate_advantages
 from pz_agents.rollout import Limits
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.training.run import train
 from pz_agents.unizero.agent import UniZeroAgent
+from pz_agents.unizero.trainer import LatentTrainer
 from pz_envs.errors import ConfigError
 from tests.agents.unizero.test_unizero import settings
 from tests.support.house import HOUSE

@@ -1,0 +1,1 @@
+"""PriorZero whose language model learns by PPO or GRPO, on replies that are tried in the game."""

@@ -1,0 +1,371 @@
+"""PriorZero on the planner: a language model guides the search, and the search may teach it.
+
+    score(a) = the planner's score(a) + w log((1 - e) prior(a) + e / A)
+
+The state lists A commands, and e is small. The prior is of one of two sorts:
+
+- The model's zero-shot scores, softmax(s / prior_temperature). They are asked for at the root, and
+  there they also decide which edges the search expands.
+- A learned prior (``learned_prior.py``); it counts unless a plan decides. The planner's policy head
+  adds to its logits what the state and the past tell, and decides which edges are expanded.
+
+The run measures the weight w by discounted return (``prior_weights.py``), so a prior that misleads
+is turned off. Runs of pz 0.4.0 go on as they began: by plain return, with a prior that leaves the
+edges alone.
+"""
+
+from __future__ import annotations
+
+import statistics
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, ClassVar, Self
+
+import numpy as np
+from pydantic import Field, NonNegativeFloat, model_validator
+
+from pz_agents.acting.actor import Position, PriorActor
+from pz_agents.acting.collector import Played
+from pz_agents.acting.policy_files import policy_folder, read_settings
+from pz_agents.acting.root_prior import ActionScores
+from pz_agents.models import load_model
+from pz_agents.planner.actor import PlannerActor, Play
+from pz_agents.planner.agent import PlannerAgent
+from pz_agents.planner.policy import Policy
+from pz_agents.planner.prior import TextPrior
+from pz_agents.planner.profile import Profile, find_common_sentences
+from pz_agents.planner.reader.tokens import join_tokens
+from pz_agents.planner.replay import Episode
+from pz_agents.planner.settings import PlannerSettings
+from pz_agents.planner.trainer import PlannerTrainer
+from pz_agents.priorzero.model_files import copy_policy, trained_model
+from pz_agents.priorzero.prior import (
+    AUTO,
+    LanguagePrior,
+    LanguageSettings,
+    get_sampled_tokens,
+    make_prior,
+)
+from pz_agents.priorzero.text.learned_prior import LearnedPrior
+from pz_agents.priorzero.text.prior_weights import PriorWeights, discounted_returns
+from pz_agents.priorzero.text.short_look import choose_kind
+from pz_agents.priorzero.text.teaching import Teacher, TeachingSettings, load_own_prior
+from pz_agents.search.mcts import softmax
+from pz_agents.search.tree import Floats
+from pz_agents.training._run_files import read_json, write_json
+from pz_agents.worldmodel.texts import Texts
+from pz_envs.errors import ConfigError
+from pz_envs.seeding import generator
+
+_UNIFORM_SHARE, _LEARNED_UNIFORM_SHARE = 0.05, 0.001
+"""Mixed into the prior, so that no command is ruled out. A learned one ranks unlikely ones too."""
+
+_FAILURE_PENALTY = 10.0
+"""Nats that a learned prior takes from a command for each time it has failed in this episode."""
+
+_WEIGHTS = "prior_weights.json"
+_MODES = ("both", "prior", "llm")
+
+
+class GuidedPlannerSettings(PlannerSettings):
+    """The planner's settings, and a language model as its prior."""
+
+    own_algorithm: ClassVar[str] = "priorzero-planner"
+
+    algorithm: str = "priorzero-planner"
+    """The training algorithm."""
+
+    language: LanguageSettings = LanguageSettings(model="mini", kind="own")
+    """The language model, and how it is asked."""
+
+    prior_temperature: float = Field(default=2.0, gt=0, allow_inf_nan=False)
+    """The prior is the softmax of the language model's scores at this temperature."""
+
+    prior_weights: tuple[NonNegativeFloat, ...] = Field(default=(1.0, 0.0, 0.2, 5.0), min_length=1)
+    """The weights of the prior's log-probs that training episodes try. The one with the best
+    discounted returns plays; before any episode, the first."""
+
+    language_learner: TeachingSettings | None = None
+    """How the language model is fine-tuned on the planner's episodes; None: it stays as it is."""
+
+    @property
+    def trains_language(self) -> bool:
+        """Whether the language model learns at all."""
+        return self.language_learner is not None
+
+    @model_validator(mode="after")
+    def _check_teaching(self) -> Self:
+        if self.trains_language and len(self.games) > 1:
+            raise ConfigError("`language_learner` teaches one game. Leave `envs` out")
+        if self.language.propose == "always":
+            raise ConfigError("the planner takes no proposals. Take --algorithm priorzero")
+        return self
+
+
+class GuidedPlannerActor(PlannerActor):
+    """Adds weighted zero-shot scores to the planner's. The other arguments are the planner's.
+
+    Attributes:
+        returns: the weight and the return of each training episode that has ended.
+    """
+
+    def __init__(
+        self,
+        policy: Policy,
+        texts: Texts,
+        settings: GuidedPlannerSettings,
+        weights: PriorWeights,
+        **kwargs: Any,
+    ) -> None:
+        super().__init__(policy, texts, settings, **kwargs)
+        self._weights, self._temperature = weights, settings.prior_temperature
+        self._drawn: dict[int, float] = {}
+        self.returns: list[tuple[float, float]] = []
+
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+        """Also draw the prior's weight in a training episode."""
+        super().begin(position, turns, stream)
+        self._drawn[position.slot] = self._weights.draw(stream)
+
+    def finish(self, position: Position) -> None:
+        """Also note the episode's return."""
+        super().finish(position)
+        discount = 1.0 if self._policy.is_legacy else self._policy.profile.discount
+        value = discounted_returns(self.finished[-1].episode.rewards, discount)[0]
+        self.returns.append((self._drawn[position.slot], value))
+
+    def ask_prior(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> list[ActionScores]:
+        """Return the prior's weighted log-probs. It is not asked where it could change nothing."""
+        weights = self._weigh(positions)
+        asked = [n for n, weight in enumerate(weights) if weight and len(positions[n].commands) > 1]
+        answers = super().ask_prior([positions[n] for n in asked], [streams[n] for n in asked])
+        opinions = [ActionScores()] * len(positions)
+        for number, answer in zip(asked, answers, strict=True):
+            opinions[number] = answer
+            if answer.scores is not None:
+                scores = weights[number] * _smoothed_log(softmax(answer.scores / self._temperature))
+                opinions[number] = replace(answer, scores=scores)
+                if not self._policy.is_legacy:
+                    self._guide_search(positions[number], scores)
+        return opinions
+
+    def _guide_search(self, position: Position, scores: Floats) -> None:
+        """Let the search expand a root's edges by the product of the policy and the prior."""
+        node, commands = self._plays[position.slot].node, position.moment.commands
+        policy = _smoothed_log(np.array([node.prior.get(command, 0.0) for command in commands]))
+        node.root_prior = dict(zip(commands, softmax(policy + scores).tolist(), strict=True))
+
+    def _weigh(self, positions: Sequence[Position]) -> list[float]:
+        best = self._weights.best
+        return [self._drawn.get(position.slot, best) for position in positions]
+
+
+class LearnedPriorActor(GuidedPlannerActor):
+    """Adds the weighted log-probs of a ``learned`` prior; ``alone``: it plays by them alone."""
+
+    def __init__(self, *args: Any, learned: TextPrior, alone: bool = False, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._learned, self._is_alone = learned, alone
+
+    def ask_prior(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> list[ActionScores]:
+        """Return the prior's weighted log-probs, less the penalties for failures."""
+        if not positions:
+            return []
+        plays = [self._plays[position.slot] for position in positions]
+        lists = [position.moment.commands for position in positions]
+        log_probs = self._learned([play.node.state for play in plays], lists).double().numpy()
+        rows = np.split(log_probs, np.cumsum([*map(len, lists)])[:-1])
+        weights = [1.0] * len(plays) if self._is_alone else self._weigh(positions)
+        opinions = []
+        for play, commands, row, weight in zip(plays, lists, rows, weights, strict=True):
+            scores = _smoothed_log(softmax(row), _LEARNED_UNIFORM_SHARE)
+            failures = _count_failures(play.episode, commands, self._policy.profile)
+            opinions.append(ActionScores(weight * (scores - _FAILURE_PENALTY * failures)))
+        return opinions
+
+    def score_commands(self, play: Play, commands: Sequence[str], opinion: ActionScores) -> Floats:
+        """Return [A] the scores of the commands at the root; the highest is played."""
+        if self._is_alone and opinion.scores is not None:
+            return opinion.scores
+        has_plan = play.node.is_searched and self._policy.profile.is_deterministic
+        return super().score_commands(play, commands, ActionScores() if has_plan else opinion)
+
+
+class GuidedPlannerAgent(PlannerAgent):
+    """Plays a trained planner with its prior. The other arguments are those of ``PlannerAgent``.
+
+    Args:
+        folder: of a run of ``priorzero-planner``, or of its policy.
+        prior_weight: in place of the weight that the run measured; with 0 the model is not asked
+            for scores.
+        mode: ``both``: the search with the prior; ``prior``: the prior alone; ``llm``: the command
+            that the language model scores highest, with the weights that the run has taught it.
+
+    Raises:
+        ConfigError: the run is of another algorithm, the weight is negative, or the mode unknown.
+    """
+
+    def __init__(
+        self, *, folder: str, prior_weight: float | None = None, mode: str = "both", **kwargs: Any
+    ) -> None:
+        place = policy_folder(Path(folder))
+        stored = read_settings(place)
+        if not isinstance(stored, GuidedPlannerSettings):
+            raise ConfigError(f"the run in {folder} is of {stored.algorithm}, and has no prior")
+        if mode not in _MODES:
+            raise ConfigError(f"mode is {', '.join(_MODES)}; got `{mode}`")
+        state = read_json(place / _WEIGHTS)
+        if prior_weight is None:
+            prior_weight = PriorWeights(stored.prior_weights, state).best
+        if not 0 <= prior_weight < np.inf:
+            raise ConfigError(f"prior_weight is a number from 0; got {prior_weight}")
+        self._weights, self._mode = PriorWeights((prior_weight,)), mode
+        self._prior: LanguagePrior | None = None
+        language, taught = _with_kind(stored, state), trained_model(place)
+        if mode == "llm" or (taught and language.kind == "own"):
+            self._prior = load_own_prior(str(taught or language.model))
+        elif language.is_learned:
+            self.text_prior = learned = LearnedPrior(language)
+            learned.load_policy(place)
+        elif prior_weight or mode == "prior":
+            self._prior = make_prior(load_model(language.model), language)
+        super().__init__(folder=folder, **kwargs | ({"search": "none"} if mode != "both" else {}))
+
+    def _new_actor(self, policy: Policy, settings: Any, slots: int) -> Any:
+        if self._prior and self._mode != "both":
+            return PriorActor(self._texts, settings, slots, self._prior)
+        given = policy, self._texts, settings, self._weights
+        if learned := self.text_prior:
+            alone = self._mode != "both"
+            return LearnedPriorActor(
+                *given, slots=slots, explore=False, learned=learned, alone=alone
+            )
+        return GuidedPlannerActor(*given, slots=slots, explore=False, prior=self._prior)
+
+
+class GuidedPlannerTrainer(PlannerTrainer):
+    """Trains the planner with a language model as its prior, and may teach that model.
+
+    Attributes:
+        language: the settings of the prior, with what `auto` has chosen.
+    """
+
+    Settings: ClassVar[Any] = GuidedPlannerSettings
+
+    settings: GuidedPlannerSettings
+    _collecting: list[GuidedPlannerActor]  # type: ignore[assignment]
+    _collected_tokens = 0
+
+    def __init__(self, settings: GuidedPlannerSettings, folder: Path, resumed: Path | None) -> None:
+        state = read_json(resumed / "policy" / _WEIGHTS) if resumed else None
+        self.weights = PriorWeights(settings.prior_weights, state)
+        language = self.language = _with_kind(settings, state)
+        teaching = settings.language_learner
+        self._teacher = teaching and Teacher(language.model, teaching, settings.seed)
+        self.prior: LanguagePrior | LearnedPrior
+        if language.is_learned:
+            self.text_prior = self.prior = LearnedPrior(language)
+            if resumed:
+                self.prior.load(resumed)
+            elif settings.start_from:
+                self.prior.start_from(policy_folder(Path(settings.start_from)))
+        elif self._teacher and language.kind == "own":
+            self.prior = self._teacher.prior
+        else:
+            self.prior = make_prior(load_model(language.model), language)
+        if self._teacher and resumed:
+            self._teacher.load(resumed)
+        super().__init__(settings, folder, resumed)
+
+    @staticmethod
+    def player(folder: Path, **kwargs: Any) -> GuidedPlannerAgent:
+        """Return the agent that plays what was learned, from a run's or a policy's folder."""
+        return GuidedPlannerAgent(folder=str(folder), **kwargs)
+
+    copy_policy = staticmethod(copy_policy)
+
+    def collect(self, step: int) -> None:
+        """Play the step's episodes, with a prior that is as fresh as after a resume."""
+        self.prior.clear_caches()
+        for actor in self._collecting:
+            actor.returns.clear()
+        tokens_before = get_sampled_tokens(self.prior)
+        super().collect(step)
+        self._collected_tokens = get_sampled_tokens(self.prior) - tokens_before
+
+    def has_converged(self) -> bool:
+        """Return whether the planner has converged, and has no language model to teach."""
+        return self._teacher is None and super().has_converged()
+
+    def save(self, folder: Path) -> None:
+        """Also write what was measured of the prior's weights, and what the models have learned."""
+        super().save(folder)
+        write_json(
+            folder / "policy" / _WEIGHTS, self.weights.state() | {"kind": self.language.kind}
+        )
+        if isinstance(self.prior, LearnedPrior):
+            self.prior.save(folder)
+        if self._teacher:
+            self._teacher.save(folder)
+
+    def _new_actor(self, texts: Texts, *, explore: bool) -> GuidedPlannerActor:
+        if not explore:
+            self.prior.clear_caches()
+        given, slots = (self.policy, texts, self.settings, self.weights), self.settings.slots
+        if isinstance(self.prior, LearnedPrior):
+            return LearnedPriorActor(*given, slots=slots, explore=explore, learned=self.prior)
+        return GuidedPlannerActor(*given, slots=slots, explore=explore, prior=self.prior)
+
+    def _learn_from(self, episodes: list[Played], step: int) -> dict[str, float]:
+        self.weights.observe([row for actor in self._collecting for row in actor.returns])
+        new = [play.episode for actor in self._collecting for play in actor.finished]
+        random = generator(self.settings.seed, "prior", step)
+        metrics = {"sampled_tokens": float(self._collected_tokens)}
+        if new and isinstance(self.prior, LearnedPrior):
+            # First, so that the policy head learns only what the prior leaves open.
+            view = self.policy.view._replace(common=find_common_sentences([*self.episodes, *new]))
+            contexts = [join_tokens(view.begin(one.instruction).observe("", ())[0]) for one in new]
+            metrics |= self.prior.learn(new, contexts, random)
+        metrics |= super()._learn_from(episodes, step)
+        if new and self._teacher and step >= self._teacher.first_step:
+            game = self._collecting[0].game
+            metrics |= self._teacher.learn(self.episodes, self.policy, game, random)
+        return metrics | {"train/prior_weight": self.weights.best}
+
+
+def _with_kind(settings: GuidedPlannerSettings, state: dict[str, Any] | None) -> LanguageSettings:
+    """Return the prior's settings; `auto` becomes the kind in ``state``, or a new choice."""
+    language = settings.language
+    if language.kind != AUTO:
+        return language
+    kind = state["kind"] if state else choose_kind(language, settings)
+    return language.model_copy(update={"kind": kind})
+
+
+def _smoothed_log(prior: Floats, share: float = _UNIFORM_SHARE) -> Floats:
+    return np.log((1 - share) * prior + share / len(prior))
+
+
+def _count_failures(episode: Episode, commands: Sequence[str], profile: Profile) -> Floats:
+    """Return [A] how often each command gained nothing in this situation, or lost in any.
+
+    Where every turn has a cost, only a higher one than usual is a loss.
+    """
+    situations: Sequence[object] = episode.observations
+    if profile.situation == "list":
+        situations = [*map(frozenset, episode.lists)]
+    usual = min(statistics.median(episode.rewards or [0]), 0)
+    failures = Counter(
+        command
+        for situation, command, reward in zip(
+            situations, episode.commands, episode.rewards, strict=False
+        )
+        if reward < usual or (reward <= 0 and situation == situations[-1])
+    )
+    return np.array([failures[command] for command in commands], float)

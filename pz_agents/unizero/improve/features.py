@@ -1,0 +1,48 @@
+"""The features that the value head and the advantage head read of a root."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from pz_agents.unizero.root import RootInput, log_prior
+from pz_agents.unizero.settings import LatentSettings
+from pz_agents.worldmodel.encoders import CONFIDENCES, project
+from pz_agents.worldmodel.texts import Encoder, StateText, Vectors
+
+
+class Features(NamedTuple):
+    """A state [S] and its commands [A, D]: vectors of `improve.width`, and then a few scalars."""
+
+    state: Vectors
+    commands: Vectors
+
+
+def read_features(
+    encoder: Encoder,
+    state: StateText,
+    commands: Sequence[str],
+    played: Sequence[str],
+    root: RootInput,
+    settings: LatentSettings,
+) -> Features:
+    """Return the features of a root; ``played`` are the episode's commands so far."""
+    width = settings.improve.width
+    hidden = state.hidden
+    vector = project(encoder.encode_states([state])[0] if hidden is None else hidden.prompt, width)
+    pools = project(encoder.encode_commands(state, commands), width)
+    if pools.ndim == 2:  # read without their state: the product lets an advantage depend on it
+        pools = np.stack([pools, pools * vector], axis=1)
+    columns = [
+        pools.reshape(len(commands), -1),
+        np.zeros((len(commands), CONFIDENCES)) if hidden is None else hidden.confidence,
+        np.log(np.exp(log_prior(root, settings)) + 0.01),
+        np.log1p([played.count(command) for command in commands]),
+        np.log1p(root.repeats),
+    ]
+    return Features(
+        np.append(vector, [*state.progress, root.trust.prior]).astype(np.float32),
+        np.column_stack(columns).astype(np.float32),
+    )

@@ -1,0 +1,104 @@
+"""The agent that plays with a trained world model, also in games that it was not trained on."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import get_args
+
+from pz_agents.acting.actor import ActorAgent, BaseActor, Mode
+from pz_agents.acting.policy_files import load_weights, policy_folder
+from pz_agents.acting.root_prior import RootPrior
+from pz_agents.config import parse_settings
+from pz_agents.unizero.base_method import make_method
+from pz_agents.unizero.policy_files import make_world_model, read_policy
+from pz_agents.unizero.root import make_root_policy
+from pz_agents.unizero.settings import LatentSettings
+from pz_agents.worldmodel.network import device_names
+from pz_envs.errors import ConfigError
+
+
+class TrainedAgent(ActorAgent):
+    """Plays with the world model that a run saved. A subclass may add a prior.
+
+    The world model is on the run's `device` where this machine has it, else on the CPU.
+
+    Args:
+        folder: of a run, finished or not, or of its policy.
+        mode: ``both``: the search with the language model's prior, where there is one; ``wm``: the
+            search alone; ``llm``: the command that the language model scores highest.
+        simulations: of each search; None: as many as in training; 1: the policy head alone.
+        slots: most episodes alive at once.
+        reader, root_policy: where the run has parts of yours, their names from here.
+
+    Raises:
+        ConfigError: there is nothing trained in ``folder``, an argument is out of range, or there
+            is no language model to play alone.
+        DataError: what is there cannot be read.
+    """
+
+    def __init__(
+        self,
+        *,
+        folder: str,
+        mode: str = "both",
+        simulations: int | None = None,
+        slots: int = 64,
+        reader: str = "",
+        root_policy: str = "",
+    ) -> None:
+        if slots < 1:
+            raise ConfigError(f"slots must be at least 1; got {slots}")
+        if mode not in get_args(Mode):
+            raise ConfigError(f"priorzero: mode is {', '.join(get_args(Mode))}; got `{mode}`")
+        policy = policy_folder(Path(folder))
+        settings, self._commands = read_policy(policy)
+        parts = {
+            "reader": reader or settings.reader,
+            "root_policy": root_policy or settings.root_policy,
+        }
+        settings = settings.model_copy(update=parts)
+        make_root_policy(settings)  # a missing file is reported now, and not in the first episode
+        if simulations is not None and settings.tasks:
+            raise ConfigError(
+                f"the run in {folder} searches to `tasks.depth`; leave `simulations` out"
+            )
+        if simulations is not None:
+            values = settings.model_dump()
+            values["search"]["simulations"] = simulations
+            settings = parse_settings(type(settings), {**values, "preset": ""}, "simulations")
+        if settings.device not in ("auto", *device_names()):
+            settings = settings.model_copy(update={"device": "cpu"})
+        self._model, texts = make_world_model(settings)
+        load_weights(self._model, policy)
+        self._model.eval()
+        self._method = make_method(settings)
+        self._method.load_policy(policy)
+        self._most, self._alone = slots, mode == "llm"
+        self._prior = self._load_prior(settings, policy, mode)
+        if self._prior is None and mode == "llm":
+            raise ConfigError(f"the run in {folder} has no language model; take mode=wm")
+        super().__init__(texts, self._actor_of, slots=slots)
+
+    def _load_prior(self, settings: LatentSettings, policy: Path, mode: str) -> RootPrior | None:
+        """Return the prior that plays in ``mode``; UniZero has none."""
+        return None
+
+    def _actor_of(self, env: str) -> BaseActor:
+        """Return who plays a game; a game that was not trained on has no commands yet."""
+        moved = (stored for stored in self._commands if _has_moved(stored, env))
+        commands = self._commands.get(env) or self._commands.get(next(moved, env), ())
+        return self._method.actor(
+            self._model,
+            self._texts,
+            slots=self._most,
+            explore=False,
+            commands=[self._texts.intern(command) for command in commands],
+            prior=self._prior,
+            alone=self._alone,
+        )
+
+
+def _has_moved(stored: str, env: str) -> bool:
+    """Return whether the id ``stored`` is of a file that is gone, and ``env`` has its name."""
+    file = Path(stored.rpartition(":")[0])
+    return file.suffix == ".py" and not file.exists() and Path(stored).name == Path(env).name
