@@ -43,6 +43,9 @@ _CLEAN_DIGESTS = {
 _WORDINGS = {"move X to Y": "move {o} to {r}", "put X in/on Y": "put {o} in/on {r}"}
 """The two published grammars, by how an object is put down."""
 _PUT = re.compile(r"(?:put (?P<o>.+) (?:in/on|in|on)|move (?P<moved>.+) to) (?P<r>.+)")
+_TASK = re.compile(r"Your task is to: [\w ,.]*")
+_TASK_MARK = "<the task>"
+"""Stands for the task in a grammar. Games differ in nothing else, so they share one grammar."""
 _RULES = {
     "look": "+checked l",
     "inventory": "+checked a",
@@ -67,7 +70,7 @@ _RULES = {
 ``visited`` and ``searched`` are not the domain's: they keep what the player has seen.
 """
 _EFFECTS = {
-    action: [(change[0], *change[1:].split()) for change in changes.split(", ")]
+    action: [(head[0], head[1:], terms) for head, *terms in map(str.split, changes.split(", "))]
     for action, changes in _RULES.items()
 }
 _CHANGED = {action: {effect[1] for effect in effects} for action, effects in _EFFECTS.items()}
@@ -109,20 +112,12 @@ class Record:
         return task_line(self.grammar)
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class Move:
     """An action with its arguments by the domain's parameter names."""
 
     action: str
     bound: Mapping[str, str]
-
-    @functools.cached_property
-    def effects(self) -> list[tuple[str, str, Fact]]:
-        """Sign, predicate and terms of each fact that changes, as in ``_RULES``."""
-        return [
-            (sign, predicate, tuple([self.bound[term] for term in terms]))
-            for sign, predicate, *terms in _EFFECTS[self.action]
-        ]
 
 
 class World:
@@ -143,10 +138,13 @@ class World:
             raise DataError("the PDDL problem must place exactly one agent")
         ((self.agent, _),) = facts["atlocation"]
         self.start = {name: frozenset(facts.get(name, ())) for name in _CHANGING}
-        self.facts = Facts(facts)
-        self.grammar = Grammar(grammar, _EFFECTS, _names(facts.values()))
+        self.facts = Facts(facts, _names(facts.values()))
+        task = _TASK.search(grammar)
+        self._task = task[0] if task else _TASK_MARK
+        self.grammar = _compile_grammar(grammar.replace(self._task, _TASK_MARK))
+        self._names_origin = "lstart" in grammar
         self.has_help = has_help and "help" in self.grammar.actions
-        self.things = {thing for thing, _ in self.facts.rows("objecttype", (None, None))}
+        self.things = {thing for thing, _ in facts.get("objecttype", ())}
         self.spots = {r: spot for r, spot in self.facts.rows("receptacleatlocation", (None, None))}
         self.receptacles: defaultdict[str, list[str]] = defaultdict(list)
         for receptacle, spot in self.spots.items():
@@ -163,9 +161,9 @@ class World:
         self.knives = self._of_type("objecttype", ("knifetype", "butterknifetype"))
         self.fit = functools.cache(self._fit)
         self.command = functools.cache(self._command)
-        self.travel = functools.cache(self._travel)
+        self._routes = functools.cache(self._list_routes)
         view = self.facts.with_changing({name: set(rows) for name, rows in self.start.items()})
-        self.introduction = self.grammar.render("#intro#", view, {})
+        self.introduction = self.render("#intro#", view, {})
         self.won_at_start = self.goal(view, {})
         self.first_moves: tuple[dict[str, Move], tuple[str, ...]] | None = None
 
@@ -189,6 +187,15 @@ class World:
         atoms = self.flat_goal.atoms if self.flat_goal else ()
         return frozenset().union(*self.choices.values(), *(terms for _, terms in atoms))
 
+    def render(self, text: str, facts: Facts, bound: Mapping[str, str]) -> str:
+        """Expand a text of the grammar with the variables of ``bound``."""
+        return self.grammar.render(text, facts, dict(bound)).replace(_TASK_MARK, self._task)
+
+    def travel(self, here: str) -> dict[str, Move]:
+        """Return every ``go to`` command from ``here``; the caller binds ``lstart`` to play one."""
+        routes = self._routes(here if self._names_origin else "")
+        return {command: move for spot, command, move in routes if spot != here}
+
     def _fit(self, thing: str, receptacle: str) -> tuple[str, str] | None:
         """Return the types by which ``receptacle`` can contain ``thing``, or None."""
         return next(
@@ -207,16 +214,15 @@ class World:
             raise DataError(f"the game's grammar has no action `{action}`")
         move = Move(action, {"a": self.agent, **bound})
         template, _ = self.grammar.actions[action]
-        return self.grammar.render(template, self.facts, dict(move.bound)), move
+        return self.render(template, self.facts, move.bound), move
 
-    def _travel(self, here: str) -> dict[str, Move]:
-        """Return every ``go to`` command from ``here``."""
-        return dict(
-            self.command("gotolocation", lstart=here, lend=spot, r=receptacle)
+    def _list_routes(self, origin: str) -> list[tuple[str, str, Move]]:
+        """Return the spot, the ``go to`` command and the move for each receptacle."""
+        return [
+            (spot, *self._command("gotolocation", lstart=origin, lend=spot, r=receptacle))
             for spot, receptacles in self.receptacles.items()
             for receptacle in receptacles
-            if spot != here
-        )
+        ]
 
     def _unary(self, name: str) -> frozenset[str]:
         return frozenset(row[0] for row in self.facts.rows(name, (None,)))
@@ -258,7 +264,11 @@ class Household:
         move = self._options().get(command.strip())
         if move is None:
             return None
-        for sign, predicate, fact in move.effects:
+        bound = move.bound
+        if move.action == "gotolocation":
+            bound = {**bound, "lstart": self.spot}
+        for sign, predicate, terms in _EFFECTS[move.action]:
+            fact = tuple([bound[term] for term in terms])
             facts = self._state[predicate]
             if sign == "+" or (sign == "~" and fact not in facts):
                 facts.add(fact)
@@ -270,7 +280,7 @@ class Household:
         if not self.world.goal_predicates.isdisjoint(changed):
             self.won = self.world.goal(self._facts, {})
         _, feedback = self.world.grammar.actions[move.action]
-        return self.world.grammar.render(feedback, self._facts, dict(move.bound))
+        return self.world.render(feedback, self._facts, bound)
 
     @property
     def spot(self) -> str:
@@ -346,7 +356,7 @@ class Household:
         world, state = self.world, self._state
         ((agent, here),) = state["atlocation"]
         held = next((thing for holder, thing in state["holds"] if holder == agent), None)
-        moves = dict(world.travel(here))
+        moves = world.travel(here)
         commands = [world.command("look", l=here), world.command("inventory")]
         if world.has_help:
             commands.append(world.command("help"))
@@ -607,6 +617,11 @@ def _names(rows: Iterable[Iterable[Fact]]) -> dict[str, str]:
         counts[kind] += 1
         names[thing] = f"{kind} {counts[kind]}"
     return names
+
+
+@functools.lru_cache(maxsize=8)
+def _compile_grammar(text: str) -> Grammar:
+    return Grammar(text, _EFFECTS)
 
 
 @functools.lru_cache(maxsize=8)

@@ -18,6 +18,7 @@ import functools
 import itertools
 import json
 import re
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
@@ -30,7 +31,6 @@ Atom = tuple[str, tuple[str, ...]]
 """A predicate and its terms: variables and names of things."""
 Bindings = dict[str, str]
 
-_TOKEN = re.compile(r"[()]|[^\s()]+")
 _COMMENT = re.compile(r";[^\n]*")
 _CONNECTIVES = ("and", "or", "not", "imply", "forall", "exists", "when", "=")
 
@@ -53,32 +53,30 @@ class NotCoveredError(DataError):
 class Facts:
     """Facts by predicate; ``rows`` gives them sorted, narrowed by what is already known."""
 
-    __slots__ = ("_by_argument", "_changing", "_fixed", "_sets")
+    __slots__ = ("_changing", "_fixed", "_indexes", "names")
 
-    def __init__(self, facts: Mapping[str, set[Fact]]) -> None:
-        self._fixed = {name: tuple(sorted(rows)) for name, rows in facts.items()}
-        self._sets = {name: frozenset(rows) for name, rows in facts.items()}
-        self._by_argument: dict[tuple[str, int, str], Sequence[Fact]] = {}
-        for name, rows in self._fixed.items():
-            for row in rows:
-                for index, value in enumerate(row):
-                    key = (name, index, value)
-                    self._by_argument[key] = (*self._by_argument.get(key, ()), row)
+    def __init__(
+        self, facts: Mapping[str, set[Fact]], names: Mapping[str, str] | None = None
+    ) -> None:
+        self.names = names or {}
+        """What things are called, by PDDL id."""
+        self._fixed = facts
+        self._indexes: dict[tuple[str, int], dict[str, tuple[Fact, ...]]] = {}
         self._changing: Mapping[str, set[Fact]] = {}
 
     def with_changing(self, changing: Mapping[str, set[Fact]]) -> Facts:
         """Return a view that shares the fixed facts and also reads ``changing``, which may vary."""
         view = Facts.__new__(Facts)
         view._fixed = self._fixed
-        view._sets = self._sets
-        view._by_argument = self._by_argument
+        view._indexes = self._indexes
+        view.names = self.names
         view._changing = changing
         return view
 
     def holds(self, name: str, row: Fact) -> bool:
         """Return whether a fact is among these."""
         changing = self._changing.get(name)
-        return row in (self._sets.get(name, ()) if changing is None else changing)
+        return row in (self._fixed.get(name, ()) if changing is None else changing)
 
     def rows(self, name: str, pattern: Sequence[str | None]) -> Sequence[Fact]:
         """Return the sorted facts of a predicate that agree with ``pattern`` (None is any)."""
@@ -93,11 +91,23 @@ class Facts:
                 return sorted([row for row in changing if row[index] == value])
             return sorted([row for row in changing if all(row[i] == v for i, v in known)])
         if not known:
-            return self._fixed.get(name, ())
-        rows = self._by_argument.get((name, *known[0]), ())
+            return sorted(self._fixed.get(name, ()))
+        position, value = known[0]
+        rows = self._index(name, position).get(value, ())
         if len(known) == 1:
             return rows
         return [row for row in rows if all(row[i] == v for i, v in known[1:])]
+
+    def _index(self, name: str, position: int) -> dict[str, tuple[Fact, ...]]:
+        """Return a predicate's fixed facts by one argument; a game needs few of these indexes."""
+        index = self._indexes.get((name, position))
+        if index is None:
+            index = {}
+            for row in sorted(self._fixed.get(name, ())):
+                if position < len(row):
+                    index[row[position]] = (*index.get(row[position], ()), row)
+            self._indexes[name, position] = index  # only when whole: threads share it
+        return index
 
 
 def _join(
@@ -157,20 +167,19 @@ def parse(text: str) -> list[Expression]:
     Raises:
         DataError: the parentheses do not match.
     """
-    stack: list[list[Expression]] = [[]]
-    words: dict[str, str] = {}  # one object a name: a game holds thousands of repetitions
-    for token in _TOKEN.findall(_COMMENT.sub("", text).lower()):
-        if token == "(":
-            stack.append([])
-        elif token == ")":
-            if len(stack) < 2:
-                break
+    if ";" in text:
+        text = _COMMENT.sub("", text)
+    stack: list[list[Expression]] = []
+    # Splitting is several times faster than a loop over the thousands of words of a problem.
+    for chunk in text.lower().split("(")[1:]:
+        words, *tails = chunk.split(")")
+        stack.append([*words.split()])
+        for tail in tails:
             done = stack.pop()
-            stack[-1].append(done)
-            if len(stack) == 1:
+            if not stack:
                 return done
-        else:
-            stack[-1].append(words.setdefault(token, token))
+            stack[-1].append(done)
+            stack[-1] += tail.split()
     raise DataError("the PDDL text is cut short: a parenthesis is never closed")
 
 
@@ -190,15 +199,15 @@ def parse_problem(text: str) -> tuple[dict[str, set[Fact]], Expression, Test]:
     objects: dict[str, list[str]] = {}
     for name, kind in _typed(sections[":objects"]):
         objects.setdefault(kind, []).append(name)
-    facts: dict[str, set[Fact]] = {}
+    facts: defaultdict[str, set[Fact]] = defaultdict(set)
     for part in sections[":init"]:
         row = _strings(part)
         if row is not None and row[0] not in ("=", "not"):
-            facts.setdefault(row[0], set()).add(row[1:])
+            facts[row[0]].add(row[1:])
     if len(sections[":goal"]) != 1:
         raise DataError("the PDDL problem's goal must be one formula")
     formula = sections[":goal"][0]
-    return facts, formula, compile_formula(formula, objects)
+    return dict(facts), formula, compile_formula(formula, objects)
 
 
 def predicates(formula: Expression) -> frozenset[str]:
@@ -340,7 +349,8 @@ def _typed(parts: Sequence[Expression]) -> list[tuple[str, str]]:
     for token in tokens:
         if token == "-":
             kind = next(tokens, "object")
-            pairs += [(name, kind) for name in waiting]
+            for name in waiting:
+                pairs.append((name, kind))
             waiting = []
         else:
             waiting.append(token)
@@ -351,8 +361,10 @@ def _strings(part: Expression) -> Fact | None:
     """Return a flat list of words as a tuple, else None."""
     if isinstance(part, str):
         return None
-    words = tuple(word for word in part if isinstance(word, str))
-    return words if words and len(words) == len(part) else None
+    for word in part:
+        if not isinstance(word, str):
+            return None
+    return tuple(part) or None  # type: ignore[arg-type]
 
 
 # The grammar.
@@ -367,17 +379,15 @@ class Grammar:
     Args:
         text: of the file.
         actions: lowercased names of those that will be rendered.
-        names: what things are called, by PDDL id.
 
     Raises:
         DataError: a part is broken, or a rule is missing.
         NotCoveredError: a form is not known; better now than in the middle of a game.
     """
 
-    def __init__(self, text: str, actions: Iterable[str], names: Mapping[str, str]) -> None:
+    def __init__(self, text: str, actions: Iterable[str]) -> None:
         self.actions, rules = _parse_grammar(text)
         """How an action is typed (``take {o} from {r}``), and the feedback that follows."""
-        self._names = names
         self._pieces: dict[str, Sequence[tuple[Sequence[Atom], Piece]]] = {}
         self._needed: set[str] = set()
         self._list_rules = [self._rule(name) for name in _LISTS]
@@ -479,7 +489,7 @@ class Grammar:
             elif attribute in ("indefinite", "definite"):
                 pieces.append(_constant("a" if attribute == "indefinite" else "the"))
             else:
-                pieces.append(_value(variable, {} if attribute == "id" else self._names))
+                pieces.append(_value(variable, as_id=attribute == "id"))
             rest = rest[term.end() :]
         return _concatenation(pieces)
 
@@ -515,13 +525,14 @@ def _constant(text: str) -> Piece:
     return lambda facts, bound: text
 
 
-def _value(variable: str, names: Mapping[str, str]) -> Piece:
+def _value(variable: str, *, as_id: bool) -> Piece:
     """Return the piece that names what a variable stands for."""
 
     def value(facts: Facts, bound: Bindings) -> str:
         if variable not in bound:
             raise DataError(f"the game's grammar uses {variable!r}, which nothing binds")
-        return names.get(bound[variable], bound[variable])
+        thing = bound[variable]
+        return thing if as_id else facts.names.get(thing, thing)
 
     return value
 

@@ -169,3 +169,21 @@ def test_a_written_game_is_read_back_as_it_was(tmp_path: Path) -> None:
         for command in record.walkthrough:
             info = env.step(command)[4]
         assert info["success"]
+
+
+def test_games_share_a_grammar_and_keep_their_tasks() -> None:
+    records = [generate(task_type, "train", 0) for task_type in TASK_TYPES[:2]]
+    worlds = [World("", record.problem, record.grammar) for record in records]
+    assert worlds[0].grammar is worlds[1].grammar
+    for world, record in zip(worlds, records, strict=True):
+        assert world.introduction.endswith(record.task)
+
+
+def test_grammar_may_name_where_a_walk_starts() -> None:
+    record = generate(TASK_TYPES[0], "train", 0)
+    grammar = record.grammar.replace("go to {r}", "go to {r} from {lstart.id}")
+    household = Household(World("", record.problem, grammar))
+    for _ in range(2):
+        command = next(text for text in household.admissible() if text.startswith("go to"))
+        assert command.endswith(f"from {household.spot}")
+        household.play(command)
