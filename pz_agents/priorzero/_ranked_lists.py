@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from pz_agents.priorzero.remarks import drop_marks, drop_remark
 from pz_agents.search.tree import Floats
 from pz_envs._thoughts import drop_thoughts
 
@@ -43,7 +44,7 @@ _REMARK = re.compile(r" [-\u2013\u2014] |[:(]")
 _DASH = re.compile(r" [\u2013\u2014] | - (?=[A-Za-z]{2,} [A-Za-z]{2})")
 """Begins a remark behind a proposal. A minus, a colon or a bracket may be part of an answer."""
 
-_MARKED = re.compile(r'(?:\*\*)?`(.+?)`|\*\*(.+?)\*\*|"(.+?)"|<(?:action|answer)>(.+?)</')
+_MARKED = re.compile(r'(?:\*\*)?`(.+?)`|\*\*(.+?)\*\*(?!\*)|"(.+?)"|<(?:action|answer)>(.+?)</')
 
 _FILLERS = frozenset({"the", "a", "an", "go", "walk"})
 
@@ -104,6 +105,8 @@ def read_listed_commands(text: str) -> list[str]:
 def _bare_command(line: str) -> str:
     if marked := _MARKED.match(line):
         return "".join(marked.groups(""))
+    if drop_marks(line) != line:  # a cut at a dash could lose the closing mark
+        return line.removesuffix(".")
     return _DASH.split(line)[0].removesuffix(".")
 
 
@@ -160,7 +163,7 @@ def _match_command(line: str, commands: Sequence[str]) -> int | None:
     """Return the index of the command that a line is, or shares over half of their words with."""
     names = [command.casefold() for command in commands]
     parts = [part.strip("\"'`*. ").casefold() for part in (line, *_REMARK.split(line)[:2])]
-    for text in parts:
+    for text in (*parts, drop_remark(line).casefold()):
         if text in names:
             return names.index(text)
         words = _words(text)

@@ -31,7 +31,7 @@ from pz_agents.acting._rooms import Rooms
 from pz_agents.acting.choice_notes import shorten_reply
 from pz_agents.acting.root_prior import OFFER, Arrival, GameKind, Offer, PriorInput
 from pz_agents.priorzero.prior import LanguagePrior, Proposals
-from pz_agents.priorzero.remarks import drop_remark, with_bare_forms
+from pz_agents.priorzero.remarks import drop_marks, drop_remark, with_bare_forms
 from pz_agents.training._run_files import read_json, write_json
 from pz_agents.unizero.settings import LatentSettings
 from pz_envs.catalog import find_family
@@ -49,7 +49,7 @@ _SHORT_MOVES = dict(
     zip(("n", "s", "e", "w", "u", "d", "ne", "nw", "se", "sw"), DIRECTIONS, strict=True)
 )
 _WALKING = re.compile(r"^(?:go|walk|move|head) (?:to the )?")
-_REMARK = re.compile(r": | \(")
+_REMARK = re.compile(r": | [*_]*\(| [\u2013\u2014] ")
 
 _MOST_WORDS = 9
 """Of a command in a text adventure. What is longer is a model's prose."""
@@ -453,9 +453,9 @@ def _fills(command: str, templates: Sequence[str]) -> bool:
 def normalize_command(written: str) -> str:
     """Return a text adventure's command in lower case, with one spelling for each move.
 
-    A remark behind it is left out, and of a long sentence nothing is left.
+    Marks and a remark are left out, and of a long sentence nothing is left.
     """
-    command = _REMARK.split(written.lower())[0].rstrip(" .!")
+    command = _REMARK.split(drop_marks(written).lower())[0].rstrip(" .!:,")
     move = _WALKING.sub("", command)
     move = _SHORT_MOVES.get(move, move)
     return move if move in DIRECTIONS else command * (len(command.split()) <= _MOST_WORDS)

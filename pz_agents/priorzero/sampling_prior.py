@@ -97,7 +97,9 @@ def _score_proposals(proposals: Proposals) -> ActionScores:
     for command, weight in with_bare_forms(proposals.weights.items(), listed=()):
         votes[command] = votes.get(command, 0.0) + weight
     for command, weight in list(votes.items()):
-        votes.setdefault(drop_remark(command), BARE_VOTE * weight)
+        while (bare := drop_remark(command)) != command:
+            votes.setdefault(bare, BARE_VOTE * weight)
+            command = bare
     return _score_votes(Samples(tuple(votes)), np.array(list(votes.values())), proposals.reply)
 
 

@@ -147,6 +147,33 @@ def test_idle_proposal_is_offered_without_its_remark(remark):
     assert (offer.commands, offer.votes, offer.idle) == ((written, "open safe"), (1, 1), (written,))
 
 
+MARKS = ["'{}'", "*{}*", "_{}_", "***{}***", "**'{}'**", '*"{}"*', "\u201c{}\u201d", "'`{}`'"]
+REMARKS = ["", ".", ": it's shut", " (shut)", " *(it is shut)*", " \u2014 it is shut", ", I hope"]
+
+
+@pytest.mark.parametrize("marks", MARKS)
+def test_marked_proposal_is_offered_bare_at_once(marks):
+    for remark in REMARKS:
+        line = marks.format("open bob's safe") + remark
+        offer = Player(Escape(), [line]).play()
+        assert offer.commands[np.argmax(offer.votes)] == "open bob's safe", line
+        assert "open bob's safe" in Player(Room(), [line]).play().commands, line
+
+
+@pytest.mark.parametrize(
+    "line", ["**open safe:** now", "'open safe - it is shut'", "open `safe`: now", '"open safe," I']
+)
+def test_sampled_list_has_the_command_of_mixed_marks(line):
+    prior = Player(Escape(), [line]).proposer._prior
+    [scores] = SamplingPrior(prior).score_actions([PriorInput(SCENES[0], "", ())])
+    assert "open safe" in scores.samples.commands
+
+
+def test_marks_inside_an_answer_stay():
+    answers = ("'ab' + 'cd'", "2 * 3 * 4", "say 'hello'")
+    assert Player(Escape(), answers).play().commands == answers
+
+
 def test_brackets_lose_prose_and_keep_formulas():
     player = Player(Escape(), ["42 (six times seven)", "6 * (3 + 4)"])
     offer = player.play()
