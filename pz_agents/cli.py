@@ -223,6 +223,7 @@ def train(
     from pz_agents.commands.train_options import choose_settings, explain_unknown_word
     from pz_agents.commands.train_start import check_memory, choose_run
     from pz_agents.llm_rl.default_engine import add_default_engine
+    from pz_agents.training.configure.gpu_fit import remove_layout
     from pz_agents.training.configure.remarks import explain_settings
     from pz_envs._file_journal import record_files
     from pz_envs.errors import ConfigError
@@ -233,8 +234,8 @@ def train(
     report = functools.partial(say, err=True)
     context.with_resource(record_files())  # making the settings imports the user's code
     chosen, folder, resume = context.with_resource(choose_run(context.params, report))
-    if mode is Mode.both:
-        chosen = add_default_engine(chosen)
+    place = add_default_engine if mode is Mode.both else remove_layout
+    chosen = place(chosen)
     trainer = load_trainer(chosen.algorithm)
     if why:
         say("\n".join(explain_settings(chosen, folder)))
@@ -263,7 +264,7 @@ def train(
             if is_asked and _begins_anew(folder, chosen.steps):
                 resume = "never"  # so nothing is kept of the stored run's settings
                 chosen, _ = choose_settings({**context.params, "resume": resume}, folder, from_run)
-                chosen = add_default_engine(chosen) if mode is Mode.both else chosen
+                chosen = place(chosen)
             _train_with_progress(chosen, folder, mode, resume)
 
 
@@ -387,7 +388,8 @@ def plan(
     from pz_envs.errors import ConfigError
 
     machine = memory.Machine.parse(gpus) if gpus else memory.Machine.here()
-    chosen, _ = choose_settings(context.params, out, from_run)
+    assignments = [f"preset_gpus={gpus}", *settings] if gpus else settings
+    chosen, _ = choose_settings({**context.params, "settings": assignments}, out, from_run)
     check_limit(chosen, max_usd, prices or ())
     prompts = None
     if rehearse or tokenizer or cpus:

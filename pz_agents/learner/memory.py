@@ -16,9 +16,8 @@ import importlib.util
 import itertools
 import json
 import math
-import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -27,10 +26,10 @@ from pz_agents.errors import WrongModelError
 from pz_agents.learner.workload import Workload, find_workload
 from pz_agents.models import find_hub_weights, find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._choices import CANNOT_CHOOSE
-from pz_agents.models._scoring import LOGITS
+from pz_agents.models._scoring import LOGITS, PASS_TOKENS, PREFIX_BYTES
 from pz_agents.models.files.folders import has_weights
 from pz_agents.prompting.conversation import TEMPLATES
-from pz_agents.runtime._gpus import find_cards
+from pz_agents.runtime._gpus import Machine as Machine
 from pz_agents.training.configure.presets import layers, merge_presets
 from pz_agents.training.settings import (
     RunSettings,
@@ -40,11 +39,6 @@ from pz_agents.training.settings import (
     count_ranks,
 )
 from pz_envs.errors import ConfigError
-from pz_envs.platforms import free_shared_memory, host_memory
-
-USABLE = 0.9
-"""Share of a GPU that tensors may take; the rest is for CUDA, NCCL and gaps between tensors."""
-
 
 PROMPT_TOKENS = 512
 """Tokens that an episode is assumed to begin with."""
@@ -243,54 +237,6 @@ def _read_shape(folder: Path) -> Shape:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class Machine:
-    """What a run may use: so many ``gpus`` of ``gpu_bytes`` each; ``host_bytes`` 0: not known.
-
-    GPUs without ``bfloat16`` (T4, V100, RTX 20) learn in float32. ``shared_bytes`` is the free
-    shared memory; 0: none, or not known.
-    """
-
-    gpus: int = 0
-    gpu_bytes: int = 0
-    host_bytes: int = 0
-    bfloat16: bool = True
-    shared_bytes: int = 0
-
-    @classmethod
-    def here(cls) -> Machine:
-        """Return this machine, with the GPUs that this process sees; the smallest one counts."""
-        cards = find_cards()
-        smallest = min((card.memory for card in cards), default=0)
-        bfloat16 = all(card.has_bfloat16 for card in cards)
-        return cls(len(cards), smallest, host_memory(), bfloat16, free_shared_memory())
-
-    @classmethod
-    def parse(cls, text: str) -> Machine:
-        """Return the machine that ``8x80`` describes: 8 cards sold as 80 GB, which is 80 GiB.
-
-        Raises:
-            ConfigError: it is not written so.
-        """
-        match = re.fullmatch(r"([1-9]\d*)x(\d+(?:\.\d+)?)(?:gb)?", text.lower().replace(" ", ""))
-        if match is None or not float(match[2]):
-            raise ConfigError(f"`{text}` describes no GPUs; write COUNTxGIGABYTES, e.g. 8x80")
-        return cls(int(match[1]), int(float(match[2]) * 2**30))
-
-    @property
-    def usable(self) -> int:
-        """Bytes of one GPU that tensors may take."""
-        return int(USABLE * self.gpu_bytes)
-
-    def __str__(self) -> str:
-        """Return the GPUs as they are sold."""
-        return (
-            f"{self.gpus} x {self.gpu_bytes / 2**30:.3g} GB"
-            if self.gpus
-            else "a machine without GPUs"
-        )
-
-
 def _workload(settings: RunSettings) -> Workload:
     if (workload := find_workload(settings)) is None:
         raise WrongModelError(f"{settings.algorithm} loads no language model that a plan covers")
@@ -453,18 +399,54 @@ class _Run:
             "KV cache": self.loaded * cached * 2 * shape.layers * shape.keys,
         }
 
-    def learner(self, tokens: int) -> dict[str, int]:
-        """Return what the first rank's device holds: the rank, and models that play or judge."""
+    def copies(self) -> int:
+        """Return how many models play on the first GPU, apart from a learner's and an engine's."""
         settings = self.settings
         players = settings.workers or int(settings.has_fleet or settings.batches_ahead > 0)
         copies = 0 if settings.engines else players + (settings.sharded or self.load.is_frozen)
-        copies += self.load.copies
+        return copies + self.load.copies
+
+    def playing(self) -> dict[str, int]:
+        """Return what the first GPU holds while transformers plays on it, but the prefix cache."""
+        settings = self.settings
+        plays = not settings.engines or self.load.reads_states or self.load.copies
+        if not (plays and self.machine.gpus):
+            return {}
+        learner, batch = self.learner(1), self.sampler(_SAMPLED_TOKENS, PASS_TOKENS)
+        kept = () if self.offload else ("weights", "optimizer", "reference")
+        return {
+            "learner": sum(learner.get(name, 0) for name in kept),
+            "engine": self.engine_bytes * settings.colocate_all,
+            "copies": self.copies() * batch["weights"],
+            **{name: learner[name] for name in ("world model", "reward model", "teacher")},
+            "batch": batch["activations"] + batch["KV cache"],
+            # In the weights' type, in float32, and their log-softmax.
+            "logits": 10 * min(PASS_TOKENS * self.shape.vocabulary, LOGITS),
+        }
+
+    def prefix_cache(self) -> tuple[int, float]:
+        """Return the bytes of the first GPU's prefix caches, and the share of slots that they hold.
+
+        A prior's cache takes the room that is left, up to what its slots need.
+        """
+        if not (playing := self.playing()):
+            return 0, 1.0
+        if not self.load.slots:
+            return PREFIX_BYTES * max(self.copies(), 1), 1.0
+        prompt = self.sampler(min(self.prompts.first, self.shape.context), 0)["KV cache"]
+        needed = self.load.slots * prompt
+        room = max(self.machine.usable - sum(playing.values()), prompt)
+        return min(max(needed, PREFIX_BYTES), room), min(room / needed, 1.0)
+
+    def learner(self, tokens: int) -> dict[str, int]:
+        """Return what the first rank's device holds: the rank, and models that play or judge."""
+        settings = self.settings
         awake = settings.colocate_all and settings.batches_ahead > 0
         logits = 14 * min(tokens * self.shape.vocabulary, LOGITS)
         return {
             **self.rank(tokens),
             "engine": self.engine_bytes * awake,
-            "sampling": copies * sum(self.sampler(_SAMPLED_TOKENS, 0).values()),
+            "sampling": self.copies() * sum(self.sampler(_SAMPLED_TOKENS, 0).values()),
             "world model": self.load.world_model_bytes,
             "reward model": self.loaded * self.judge,
             "teacher": self.loaded * self.teacher + logits * bool(self.teacher),
@@ -557,6 +539,7 @@ class _Run:
         if settings.colocate_all:
             kept = () if self.offload else ("weights", "optimizer", "reference")
             held = sum(learner.get(name, 0) for name in (*kept, "world model"))
+            held += learner["sampling"] * self.load.reads_states
             limits.append(("an engine with its learner", self.engine_bytes + held, machine.usable))
         for who, needed, limit in limits:
             if 0 < limit < needed:
@@ -594,6 +577,8 @@ class Plan:
         problems: why the run cannot start; empty if it can.
         run_settings: of the whole run, where it has more than a language model.
         prompts: the prompt tokens that a rehearsal measured; None where they are assumed.
+        playing: what the first GPU holds while transformers plays; empty if only engines do.
+        cached_share: of a search's slots, whose prompts the prefix cache holds.
     """
 
     settings: TrainSettings
@@ -613,6 +598,8 @@ class Plan:
     problems: tuple[str, ...]
     run_settings: RunSettings | None = None
     prompts: PromptTokens | None = None
+    playing: Parts = field(default_factory=dict)
+    cached_share: float = 1.0
 
     @property
     def fits(self) -> bool:
@@ -623,6 +610,11 @@ class Plan:
     def fits_every_row(self) -> bool:
         """Whether the run can start and its longest episodes fit too."""
         return self.fits and (not self.gpus or self.longest_row >= self.row)
+
+    @property
+    def fits_playing(self) -> bool:
+        """Whether the largest batch that transformers plays fits beside a full prefix cache."""
+        return sum(self.playing.values()) <= self.machine.usable
 
     @property
     def learner_bytes(self) -> int:
@@ -656,6 +648,8 @@ def plan_memory(
     if run.load.is_frozen and _has_hub_weights(run.settings.model):
         policy = 0
     critic = 2 * (run.parameters - run.shape.parameters)
+    cache, cached_share = run.prefix_cache()
+    playing = run.playing() | {"prefix cache": cache}
     return Plan(
         settings=run.settings,
         machine=machine,
@@ -674,6 +668,8 @@ def plan_memory(
         problems=tuple(run.problems()),
         run_settings=settings,
         prompts=prompts,
+        playing={name: size for name, size in playing.items() if size},
+        cached_share=cached_share,
     )
 
 
@@ -697,6 +693,14 @@ def longest_row(settings: TrainSettings) -> int:
         return 0
     longest = run.longest_row()
     return longest if longest >= run.row(1) else 0
+
+
+def prefix_cache_bytes(settings: RunSettings) -> int:
+    """Return the size of a prior's prefix cache on this machine's first GPU."""
+    try:
+        return _Run(settings, Machine.here()).prefix_cache()[0] or PREFIX_BYTES
+    except WrongModelError:
+        return PREFIX_BYTES
 
 
 def parks_state(settings: Any) -> bool:
@@ -912,6 +916,7 @@ def plan_text(plan: Plan) -> str:
     tables = {
         f"learner ({plan.ranks} x), {plan.tokens:,} tokens": plan.learner,
         f"engine ({settings.engines} x)": plan.engine,
+        "first GPU, while it plays": plan.playing,
     }
     rows: list[tuple[str, int]] = []
     for title, parts in tables.items():
@@ -928,4 +933,21 @@ def plan_text(plan: Plan) -> str:
         )
         if not plan.fits_every_row:
             lines.append(f"Longer rows are cut. {describe_remedy(plan)}")
+        lines += _list_warnings(plan)
     return "\n".join(lines)
+
+
+def _list_warnings(plan: Plan) -> Iterator[str]:
+    """Yield what may slow down or stop a run that can start."""
+    if not plan.fits_playing:
+        fix = "Lower `engine_memory`" if "engine" in plan.playing else "Take a smaller model"
+        yield f"The first GPU may run out of memory while it plays long episodes. {fix}."
+    if plan.cached_share < 1:
+        yield (
+            f"The prefix cache holds {plan.cached_share:.0%} of the live episodes at their "
+            "longest, so prompts may be read again. Lower `slots`."
+        )
+    first, count = plan.gpus, plan.machine.gpus
+    if first < count:
+        idle = f"GPU {first} stays" if first == count - 1 else f"GPUs {first} to {count - 1} stay"
+        yield f"{idle} idle. `learner_ranks` and `engines` say how many a run takes."

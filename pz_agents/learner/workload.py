@@ -20,6 +20,8 @@ class Workload(NamedTuple):
     copies: further copies of it that sample in the run's process.
     world_model_bytes: what a world model takes of the first GPU.
     names: the run's own dotted names for settings of ``training``, where they differ.
+    slots: the episodes whose prompts a prior keeps in its prefix cache; 0: it is no prior.
+    reads_states: the run's process reads every state itself, also beside engines.
     """
 
     training: TrainSettings
@@ -28,6 +30,8 @@ class Workload(NamedTuple):
     copies: int = 0
     world_model_bytes: int = 0
     names: Mapping[str, str] = {}
+    slots: int = 0
+    reads_states: bool = False
 
 
 def find_workload(settings: Any) -> Workload | None:

@@ -33,7 +33,7 @@ _MODEL_TYPES = ("llama", "mistral", "qwen2", "qwen3")
 _PLACEMENT = frozenset({"engines", "workers", "runtime", "colocate_all"})
 
 _SHARES = (None, 0.6, 0.25)
-"""The values of ``engine_memory`` that are tried; the first with the longest context wins."""
+"""The values of ``engine_memory`` that are tried; the first with most room in the caches wins."""
 
 _Train = TypeVar("_Train", bound=Callable[..., Path])
 
@@ -59,7 +59,7 @@ def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -
     machine = machine or Machine.here()
     if not machine.gpus:
         return settings
-    placed, longest = settings, 0
+    placed, best = settings, (0.0, 0)
     given = workload.training.engine_memory
     for share in (given,) if given else _SHARES:
         change = {"engines": 1, "colocate_all": True, "engine_memory": share}
@@ -68,10 +68,10 @@ def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -
             plan = plan_memory(changed, machine)
         except WrongModelError:
             break
-        if not plan.fits or plan.shape.parameters < LEAST_PARAMETERS:
+        if not (plan.fits and plan.fits_playing) or plan.shape.parameters < LEAST_PARAMETERS:
             continue
-        if plan.engine_context > longest:
-            placed, longest = changed, plan.engine_context
+        if (room := (plan.cached_share, plan.engine_context)) > best:
+            placed, best = changed, room
     return placed
 
 

@@ -8,7 +8,13 @@ from pz_agents.models.protocol import LanguageModel
 from pz_agents.types import Ids, LogProbs
 
 LOGITS = 2**26
-"""Most logits that a pass with gradient holds at a time."""
+"""Most logits that a pass holds at a time."""
+
+PASS_TOKENS = 8192
+"""Most new tokens, padding included, that a GPU scores in one pass of several rows."""
+
+PREFIX_BYTES = 2**31
+"""The usual size of a model's prefix cache."""
 
 ScoreRequest = tuple[Ids, Sequence[Ids]]
 """The arguments of one ``LanguageModel.score``: a prefix and its candidates."""

@@ -1,4 +1,4 @@
-"""Looks at this machine's GPUs without starting CUDA in this process.
+"""Describes a machine, and looks at this one's GPUs without starting CUDA in this process.
 
 CUDA reads ``CUDA_VISIBLE_DEVICES`` once, when it starts. A run on Ray learns only later which GPU
 is its own, so nothing may start CUDA before. ``torch.cuda.device_count`` asks NVML and is safe.
@@ -11,19 +11,31 @@ import contextlib
 import ctypes
 import logging
 import os
+import re
 import socket
 import sys
+from collections.abc import Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import NamedTuple
 
-from pz_envs.errors import InfraError
+from pz_envs.errors import ConfigError, InfraError
+from pz_envs.platforms import free_shared_memory, host_memory
 from pz_envs.process import Child
 from pz_envs.process_child import encode
+
+USABLE = 0.9
+"""Share of a GPU that tensors may take; the rest is for CUDA, NCCL and gaps between tensors."""
+
+NO_GPUS = "cpu"
 
 _VISIBLE = "CUDA_VISIBLE_DEVICES"
 _DRIVER = "libcuda.so.1"
 _PROBE_SECONDS = 120.0
 _MAJOR_ATTRIBUTE = 75  # CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MAJOR
 _BFLOAT16_MAJOR = 8  # Ampere
+
+_assumed: ContextVar[str | None] = ContextVar("assumed_gpus", default=None)
 
 _logger = logging.getLogger(__name__)
 
@@ -33,6 +45,79 @@ class Card(NamedTuple):
 
     memory: int
     has_bfloat16: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """What a run may use: so many ``gpus`` of ``gpu_bytes`` each; ``host_bytes`` 0: not known.
+
+    GPUs without ``bfloat16`` (T4, V100, RTX 20) learn in float32. ``shared_bytes`` is the free
+    shared memory; 0: none, or not known.
+    """
+
+    gpus: int = 0
+    gpu_bytes: int = 0
+    host_bytes: int = 0
+    bfloat16: bool = True
+    shared_bytes: int = 0
+
+    @classmethod
+    def here(cls) -> Machine:
+        """Return this machine, with the GPUs that this process sees; the smallest one counts."""
+        cards = find_cards()
+        smallest = min((card.memory for card in cards), default=0)
+        bfloat16 = all(card.has_bfloat16 for card in cards)
+        return cls(len(cards), smallest, host_memory(), bfloat16, free_shared_memory())
+
+    @classmethod
+    def parse(cls, text: str) -> Machine:
+        """Return the machine that ``8x80`` describes: 8 cards sold as 80 GB, which is 80 GiB.
+
+        ``1x16-fp32`` is a card without bfloat16, and ``cpu`` a machine without any.
+
+        Raises:
+            ConfigError: it is not written so.
+        """
+        text = text.lower().replace(" ", "")
+        if text == NO_GPUS:
+            return cls()
+        match = re.fullmatch(r"([1-9]\d*)x(\d+(?:\.\d+)?)(?:gb)?(-fp32)?", text)
+        if match is None or not float(match[2]):
+            raise ConfigError(f"`{text}` describes no GPUs; write COUNTxGIGABYTES, e.g. 8x80")
+        return cls(int(match[1]), int(float(match[2]) * 2**30), bfloat16=not match[3])
+
+    @property
+    def usable(self) -> int:
+        """Bytes of one GPU that tensors may take."""
+        return int(USABLE * self.gpu_bytes)
+
+    def __str__(self) -> str:
+        """Return the GPUs as they are sold."""
+        return (
+            f"{self.gpus} x {self.gpu_bytes / 2**30:.3g} GB"
+            if self.gpus
+            else "a machine without GPUs"
+        )
+
+
+@contextlib.contextmanager
+def assume_gpus(text: str | None) -> Iterator[None]:
+    """Let ``describe_gpus`` return ``text`` meanwhile, unless that is empty."""
+    token = _assumed.set(text)
+    try:
+        yield
+    finally:
+        _assumed.reset(token)
+
+
+def describe_gpus() -> str:
+    """Return this machine's GPUs as ``Machine.parse`` reads them."""
+    if text := _assumed.get():
+        return text
+    machine = Machine.here()
+    if not machine.gpus:
+        return NO_GPUS
+    return f"{machine.gpus}x{machine.gpu_bytes / 2**30:.4g}{'' if machine.bfloat16 else '-fp32'}"
 
 
 def find_cards() -> list[Card]:

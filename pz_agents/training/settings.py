@@ -37,6 +37,7 @@ from pz_agents.data.mixture import run_mixture
 from pz_agents.data.settings import DATA_ENV, DataSource, hold_out_for_evaluation
 from pz_agents.policy_records.play import Choose
 from pz_agents.rollout.store import Policy
+from pz_agents.runtime._gpus import Machine
 from pz_agents.training.configure.origins import (
     DEFAULT,
     DERIVED,
@@ -84,13 +85,17 @@ class RunSettings(Settings):
             *("eval_episodes", "eval_every", "eval_metrics", "early_stopping", "verdict_episodes"),
             *("runtime", "workers", "engines", "learner_ranks", "colocate_all", "resources"),
             *("worker_seconds", "weights", "total_num_nodes", "vllm_required", "engine_memory"),
-            *("auto_chosen", "offload", "gradient_checkpointing"),
+            *("auto_chosen", "preset_gpus", "offload", "gradient_checkpointing"),
         )
     )
     """Settings that a resumed run may change, because no weight depends on them."""
 
     preset: str = ""
     """Comma-separated presets, which supply the settings that are not given."""
+
+    preset_gpus: str = ""
+    """The GPUs that `recommended` and `auto` choose settings for, such as `8x80`, or `cpu`; empty:
+    this machine's. `plan --gpus` sets it."""
 
     algorithm: str = "grpo"
     """The training algorithm: a name that `pz-agents agents` lists, or `./file.py:Name`."""
@@ -139,6 +144,13 @@ class RunSettings(Settings):
 
     threads: int = pydantic.Field(default=1, ge=1)
     """Torch's CPU threads; several help only above about 10 M parameters."""
+
+    @pydantic.field_validator("preset_gpus")
+    @classmethod
+    def _check_gpus(cls, text: str) -> str:
+        if text:
+            Machine.parse(text)
+        return text
 
     @pydantic.field_validator("algorithm", mode="before")
     @classmethod

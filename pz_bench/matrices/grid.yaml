@@ -74,7 +74,8 @@ rows:
       max_turns: 100
     algorithms: [unizero, priorzero, priorzero-ppo]
     models: [mini-prior]
-    train: &explore {preset: recommended, steps: 5, turns_per_step: 500, eval_episodes: 0}
+    train: &explore {preset: recommended, preset_gpus: cpu, steps: 5, turns_per_step: 500,
+                     eval_episodes: 0}
   - {<<: *zork, algorithms: [grpo, opmd, raft, r3l, grpo-shuffled, zeroshot, random], models: [mini]}
   - &all
     label: "{algorithm}"
@@ -165,7 +166,7 @@ rows:
 # This rule scores commands, which a chat API cannot do.
 exclude: [{algorithm: hand-rule, model: "openai:*"}]
 adjust:
-  # In a fixed game, `recommended` freezes priorzero's prior.
+  # In a fixed game, `recommended` for a CPU freezes priorzero's prior.
   - {algorithm: priorzero, env: pz/Zork1-v0, players: *parts}
   # A served prior is frozen everywhere, so the rows priorzero and frozen prior become one.
   - algorithm: priorzero

@@ -21,14 +21,17 @@ from pz_agents.models._specs import PRETRAINED, TAUGHT_PRIORS
 from pz_agents.models.chat.reply_writer import read_prompt_end
 from pz_agents.policy_records.play import PlayRecord, read_play_record, spell_setting
 from pz_agents.prompting.conversation import NATIVE, Template, find_template, write_reply
-from pz_agents.runtime._gpus import find_cards
+from pz_agents.runtime._gpus import Machine
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
-from pz_agents.training.configure.env_probe import Probe, probe_environment
+from pz_agents.training.configure.env_probe import Probe, probe_environment, probe_traits
 from pz_agents.training.configure.presets import names_recommended, preset_names
 from pz_agents.training.settings import TrainSettings
 
 SMALL_MODEL = 5e7
 """Parameters below which a model trains on a CPU in minutes; it gets the same run everywhere."""
+
+LARGE_MODEL = 3e8
+"""Parameters from which a model works out long answers, and the published recipes hold."""
 
 _WRITES_COMMANDS = 1e9
 """Parameters from which a chat model writes valid commands by itself."""
@@ -43,7 +46,7 @@ _UNEVEN_PIECES = 0.5
 """The standard deviation of the commands' tokens per word from which it is too."""
 
 _PLAIN_REPLY = 512
-"""Tokens of a reply under `native`, for a model that does not think first."""
+"""Tokens of a command under `native`, for a model that does not think first."""
 
 _FEWEST_TURNS = 10
 _USUAL_TURNS = 30
@@ -113,13 +116,15 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
     template = find_template(settle("template", name) or model.template.name)
     lists = [listed for probe in probes for listed in _measure_lists(probe, model, template)]
     settle("choose", restricts and _way_of_choosing(lists, has_engines=settings.engines > 0))
-    card = (
-        min((card.memory for card in find_cards()), default=0)
-        if model.parameters >= SMALL_MODEL
-        else 0
-    )
-    if template.name == NATIVE and not restricts:
-        tokens = choose_native_limit(settings.model)
+    card = 0
+    if model.parameters >= SMALL_MODEL:
+        gpus = settings.preset_gpus
+        card = (Machine.parse(gpus) if gpus else Machine.here()).gpu_bytes
+    is_answer = names_recommended(settings.preset) and any(p.tag == "answer" for p in probes)
+    is_answer = is_answer and not probe_traits(settings.env, settings.env_kwargs).lists_commands
+    is_long = is_answer and template.by_family and model.parameters >= LARGE_MODEL
+    if (template.name == NATIVE or is_long) and not restricts:
+        tokens = choose_native_limit(settings.model, is_answer=is_answer)
     elif template.by_family and not restricts:
         tokens = 512 if card else 256
     else:
@@ -177,11 +182,20 @@ def suits_native(model: str) -> bool:
     return _look_at_model(model).template.by_family
 
 
-def choose_native_limit(name: str) -> int:
-    """Return the token limit of a reply in training under `native`; memory is planned by it."""
+def choose_native_limit(name: str, *, is_answer: bool = False) -> int:
+    """Return the token limit of a reply in training under `native`; memory is planned by it.
+
+    A reply ``is_answer`` where it solves a problem, and is no command of a game.
+    """
     model = _look_at_model(name)
     limit = find_template(NATIVE).reply_limit(model.context)
-    return limit if model.thinks else min(limit, _PLAIN_REPLY)
+    is_long = model.thinks or (is_answer and model.parameters >= LARGE_MODEL)
+    return limit if is_long else min(limit, _PLAIN_REPLY)
+
+
+def thinks_first(name: str) -> bool:
+    """Return whether a model's chat template lets it think before each reply."""
+    return _look_at_model(name).thinks
 
 
 def _look_at_model(name: str) -> _Model:
@@ -195,7 +209,8 @@ def _look_at_model(name: str) -> _Model:
         except ModelError:  # the run's own check says how to get it
             parameters = parameters or _WRITES_COMMANDS
     template = find_template("brief" if is_recipe else "chat")
-    return _Model(parameters, 2048, template, lambda text: len(text.split()) + len(text) // 8)
+    context = 2048 if is_recipe else 32_768
+    return _Model(parameters, context, template, lambda text: len(text.split()) + len(text) // 8)
 
 
 @functools.lru_cache(maxsize=4)

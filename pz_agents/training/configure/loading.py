@@ -23,6 +23,7 @@ from pz_agents.prompting.conversation import NATIVE
 from pz_agents.sdk.object_names import name_of
 from pz_agents.training.configure.advised_command import advise_command
 from pz_agents.training.configure.auto import choose_automatically, choose_native_limit
+from pz_agents.training.configure.gpu_fit import fit_memory, spread_over_gpus
 from pz_agents.training.configure.inheritance import PLAY_RECORD, inherit_play, warn_of_other_play
 from pz_agents.training.configure.origins import (
     DEFAULT,
@@ -135,13 +136,13 @@ def build_settings(
         return parse_merged(kind, merged, source)
 
     named = [preset for preset in list_with() if preset.origin.kind == "preset"]
-    has_rules = names_auto(given.get("preset"))
+    has_rules, has_recipe = names_auto(given.get("preset")), False
     if names_recommended(given.get("preset")):
         known = merge_sources([*named, *implied, Source(USER, given), *start]).values
         _check_tasks(known)
         try:
             _check_model(known, own, kind.own_algorithm)
-            choices, has_rules = recommend(known, kind.own_algorithm, chooses_tasks=record is None)
+            choices, has_rules, has_recipe = recommend(known, kind.own_algorithm, record)
         except (TypeError, ValueError, LookupError, AttributeError):
             merge()  # names the setting, if one of the wrong type is the cause
             raise
@@ -150,7 +151,11 @@ def build_settings(
     if isinstance(settings, TrainSettings):
         presets = [*recommended, *named]
         settings = _fit_to_model(settings, merge, given, presets, record, has_rules=has_rules)
-    return settings if folder is None else keep_stored_values(settings, folder, resume)
+    if has_recipe:
+        settings = fit_memory(settings)
+    if folder is not None:
+        settings = keep_stored_values(settings, folder, resume)
+    return spread_over_gpus(settings) if has_recipe else settings
 
 
 def _fit_to_model(

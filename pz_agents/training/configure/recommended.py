@@ -2,7 +2,8 @@
 
 It never changes the method. Each choice is a source with a reason, which ``--why`` prints. The
 values are in ``../recommended.toml``. A language model that has none there for its game gets those
-of the rules in ``auto.py``. No weights are loaded.
+of the rules in ``auto.py``. On GPUs, a large one gets a published recipe (``recipes.py``). No
+weights are loaded.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ from pz_agents.errors import ModelError
 from pz_agents.methods import METHODS
 from pz_agents.models import check_model
 from pz_agents.models._specs import PRETRAINED, SPECIALISTS, TAUGHT_PRIORS
-from pz_agents.policy_records.play import read_play_record
-from pz_agents.runtime._gpus import find_cards
+from pz_agents.policy_records.play import PlayRecord, read_play_record
+from pz_agents.runtime._gpus import Machine, describe_gpus
 from pz_agents.training.configure.auto import (
+    LARGE_MODEL,
     REASONS,
     SMALL_MODEL,
     choose_native_limit,
@@ -30,13 +32,14 @@ from pz_agents.training.configure.auto import (
 )
 from pz_agents.training.configure.default_rate import count_parameters, reinforcement_rate
 from pz_agents.training.configure.env_probe import GameTraits, probe_environment, probe_traits
-from pz_agents.training.configure.origins import Origin, Source
+from pz_agents.training.configure.origins import MACHINE, Origin, Source, merge_sources
 from pz_agents.training.configure.presets import (
     RECOMMENDED,
     layers,
     list_preset_sources,
     preset_names,
 )
+from pz_agents.training.configure.recipes import STUDY, Run, choose_game_rules, follow_recipe
 from pz_agents.training.settings import RunSettings, TrainSettings
 from pz_envs import catalog
 
@@ -45,13 +48,10 @@ _GUIDED_MCTS = ("priorzero", "priorzero-ppo")
 _MCTS = ("unizero", *_GUIDED_MCTS)
 _TRIALS = frozenset({"smoke", "debug"})
 
-_ADAPTER_FROM = 3e8
-"""Parameters from which a prior is trained through LoRA: a world model shares its device."""
-
 _ADAPTER_RANK = 16
 
 _SHORT_RUN = 100
-"""Steps below which such a model gets LoRA as a policy too, and so a far higher rate."""
+"""Steps below which a large model gets LoRA as a policy, and so a far higher rate."""
 
 _TEXT_ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 
@@ -71,27 +71,28 @@ class _Start(NamedTuple):
 
 
 class Recommendation(NamedTuple):
-    """The preset's sources, and whether the rules of ``auto.py`` are to choose the rest."""
+    """The preset's sources, and whether ``auto.py`` and ``gpu_fit.py`` are to choose the rest."""
 
     sources: list[Source]
     needs_rules: bool = False
+    has_recipe: bool = False
 
 
-def recommend(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool) -> Recommendation:
+def recommend(given: Mapping[str, Any], trainer: str, record: PlayRecord | None) -> Recommendation:
     """Choose the settings of a run.
 
     Args:
         given: the run's settings from the user, from named presets and from ``--from``.
         trainer: its name; empty for the algorithms that train a language model alone.
-        chooses_tasks: whether a game without arguments may be narrowed to the tasks that its
-            bundled model knows. A matrix decides the tasks itself.
+        record: in a matrix, how the starting model plays; else None. A matrix decides the tasks
+            itself, so its games are neither narrowed nor given a recipe's arguments.
 
     Raises:
         ConfigError: a game does not exist.
     """
     sources = []
     model = _find_model(given, trainer)
-    if chooses_tasks and (tasks := _narrow_tasks(given, model)):
+    if record is None and (tasks := _narrow_tasks(given, model)):
         sources.append(_explain("tasks that small models can learn", {"env_kwargs": tasks}))
         given = {**given, "env_kwargs": tasks}
 
@@ -124,16 +125,55 @@ def recommend(given: Mapping[str, Any], trainer: str, *, chooses_tasks: bool) ->
         turns = max(choose_turn_limit(probe_environment(*game)) for game in games)
         sources.append(_explain(REASONS["max_turns"], {"max_turns": turns}))
 
+    gpus = 0
+    if model and trainer in ("", *_GUIDED_MCTS) and _is_large(model):
+        description = str(given.get("preset_gpus") or describe_gpus())
+        sources.append(Source(MACHINE, {"preset_gpus": description}))
+        gpus = Machine.parse(description).gpus
+
     if model and trainer and suits_native(model):
         sources.append(_read_case("chat_prior", trainer, given))
     if model and trainer in _GUIDED_MCTS and not has_size:
-        sources += _fit_prior(model, trainer, given, is_fixed=is_fixed)
+        sources += _fit_prior(model, trainer, given, traits)
+        if gpus and not is_fixed:
+            sources.append(_read_case("prior_on_gpu", trainer, given))
         if start.is_new and not is_fixed and model in (*PRETRAINED, *TAUGHT_PRIORS):
             sources.append(_read_case("unread_game", trainer, given))
-    if trainer:
-        return Recommendation(sources)
-    policy = _fit_policy(str(model), start, given, traits)
-    return Recommendation([*sources, *policy.sources], policy.needs_rules)
+    needs_rules = False
+    if not trainer:
+        policy = _fit_policy(str(model), start, given, traits)
+        sources, needs_rules = [*sources, *policy.sources], policy.needs_rules
+    if not model or has_size or trainer not in ("", *_GUIDED_MCTS):
+        return Recommendation(sources, needs_rules)
+
+    has_recipe = gpus > 0 and _suits_recipe(model, given, names)
+    if has_recipe and trainer and is_fixed:
+        sources.append(_read_case("adventure_on_gpu", trainer, given))
+    run = Run(
+        given=given,
+        chosen=merge_sources(sources).values,
+        model=model,
+        gpus=gpus,
+        is_fixed=is_fixed,
+        is_trial=bool(names & _TRIALS),
+        is_untrained=record in (None, PlayRecord()) and suits_native(model),
+        chooses_tasks=record is None,
+    )
+    if run.is_untrained:
+        sources.append(choose_game_rules(run))
+    if has_recipe:
+        sources += follow_recipe(run, trainer)
+        if merge_sources(sources).values.keys() >= {"max_new_tokens", "max_turns", "learning_rate"}:
+            needs_rules = False
+    return Recommendation(sources, needs_rules, has_recipe)
+
+
+def _suits_recipe(model: str, given: Mapping[str, Any], presets: set[str]) -> bool:
+    """Return whether a large model learns from a game's rewards, and no preset is its budget."""
+    budgets = layers()["base"].keys() - {STUDY, *_TRIALS}
+    if presets & budgets or given.get("datasets") or imitates(str(given.get("algorithm", "grpo"))):
+        return False
+    return count_parameters(model) >= LARGE_MODEL
 
 
 def lacks_model(given: Mapping[str, Any], trainer: str) -> bool:
@@ -159,14 +199,13 @@ def explain_rule(name: str) -> Origin:
 
 def list_machine_choices(settings: RunSettings) -> set[str]:
     """Return the settings that the preset may choose differently on another machine."""
-    if isinstance(settings, TrainSettings):
-        return {*settings.auto_chosen, "auto_chosen"} if settings.auto_chosen else set()
+    names = {"preset_gpus"} if settings.preset_gpus else set()
+    if isinstance(settings, TrainSettings) and settings.auto_chosen:
+        names |= {*settings.auto_chosen, "auto_chosen"}
     language = getattr(settings, "language", None)
-    if language and settings.own_algorithm in _GUIDED_MCTS and _is_large(language.model):
-        return set(_table()["prior_on_gpu"]["all"])
     if language and language.model.startswith("openai:"):
-        return {"text_encoder"}
-    return set()
+        names.add("text_encoder")
+    return names
 
 
 @functools.cache
@@ -256,7 +295,7 @@ def _fit_policy(
     sources = [_read_case(case, "", given) for case in cases]
     if is_tuned:
         sources.append(_explain(f"{model} in this game", {**_table()["rl"], **start.rl}))
-    elif _is_short_run(given) and count_parameters(model) >= _ADAPTER_FROM:
+    elif _is_short_run(given) and count_parameters(model) >= LARGE_MODEL:
         sources.append(_explain("a short run of a large model", {"lora_rank": _ADAPTER_RANK}))
     return Recommendation(sources, needs_rules=not is_tuned)
 
@@ -293,19 +332,20 @@ def _choose_text_encoder() -> Source:
 
 
 def _fit_prior(
-    model: str, trainer: str, given: Mapping[str, Any], *, is_fixed: bool
+    model: str, trainer: str, given: Mapping[str, Any], traits: list[GameTraits]
 ) -> Iterator[Source]:
     """Yield what a served or a large prior needs in place of a bundled one's settings."""
+    is_fixed = all(game.is_fixed for game in traits)
     if model.startswith("openai:"):
         yield _read_case("served_prior", trainer, given)
         if not is_fixed:
             yield _choose_text_encoder()
     if not _is_large(model):
         return
-    parameters = count_parameters(model) or _ADAPTER_FROM
+    parameters = count_parameters(model) or LARGE_MODEL
     has_section = trainer == "priorzero"
     learner = dict(given.get("language_learner") or {}) if has_section else given
-    rank = learner.get("lora_rank", _ADAPTER_RANK if parameters >= _ADAPTER_FROM else 0)
+    rank = learner.get("lora_rank", _ADAPTER_RANK if parameters >= LARGE_MODEL else 0)
     rate = reinforcement_rate(parameters, adapter=bool(rank))
     values = {"lora_rank": rank, "learning_rate": rate}
     if has_section:
@@ -315,8 +355,7 @@ def _fit_prior(
     if not is_fixed:
         yield _read_case("long_replies", trainer, given)
     if not is_fixed and suits_native(model):
-        limit = {"max_new_tokens": choose_native_limit(model)}
+        is_answer = not all(game.lists_commands for game in traits)
+        limit = {"max_new_tokens": choose_native_limit(model, is_answer=is_answer)}
         limits = {"language": limit} if has_section else {"language": limit, **limit}
         yield _explain("the limit of this model's replies in RL", limits)
-    if not is_fixed and find_cards():
-        yield _read_case("prior_on_gpu", trainer, given)

@@ -441,7 +441,8 @@ def player_settings(cell: CellResult) -> dict[str, Any]:
     source = tasks_name(cell, spec.source) if spec.trained_on else None
     trained_on = {"trained_on": source} if source and source != tasks_name(cell) else {}
     sft = {"sft": spec.sft} if spec.sft else {}
-    chosen = {"auto_chosen", *spec.train.get("auto_chosen", ())}  # the preset `auto` names them
+    # A computed preset's name stands for these.
+    chosen = {"preset_gpus", "auto_chosen", *spec.train.get("auto_chosen", ())}
     train = {name: value for name, value in spec.train.items() if name not in chosen}
     settings = {**train, **spec.agent_kwargs, **trained_on, **sft}
     return _shorten_paths(cell, settings) if cell.folders else settings

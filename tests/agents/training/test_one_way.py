@@ -9,7 +9,6 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.commands.train_options import choose_settings, explain_unknown_word
-from pz_agents.runtime._gpus import Card
 from pz_agents.training.configure import auto
 from pz_agents.training.configure.loading import parse_run_settings
 from pz_agents.training.configure.remarks import list_remarks
@@ -157,10 +156,8 @@ def test_what_the_user_set_wins_over_auto():
 
 
 @pytest.mark.parametrize(("gigabytes", "rank", "rate"), [(80, 0, 1e-6), (16, 16, 1e-4)])
-def test_auto_fits_a_large_model_to_the_gpu(gigabytes, rank, rate, monkeypatch):
-    card = Card(*[None] * len(Card._fields))._replace(memory=gigabytes * 2**30)
-    monkeypatch.setattr(auto, "find_cards", lambda: [card])
-    run = automatic(model="lab/chat-1.5b")
+def test_auto_fits_a_large_model_to_the_gpu(gigabytes, rank, rate):
+    run = automatic(model="lab/chat-1.5b", preset_gpus=f"1x{gigabytes}")
     assert (run.lora_rank, run.learning_rate, run.choose, run.steps) == (rank, rate, False, 200)
 
 

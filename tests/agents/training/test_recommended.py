@@ -2,12 +2,12 @@
 
 import copy
 import shlex
-from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
 
 from pz_agents.cli import app
+from pz_agents.learner.memory import Machine
 from pz_agents.methods import METHODS, has_prior, method_name
 from pz_agents.planner.checks import check_environment
 from pz_agents.training.configure import recommended
@@ -186,12 +186,12 @@ def test_matrix_decides_the_tasks(method):
 
 
 def test_cell_keeps_the_sizes_of_the_planning_machine(monkeypatch):
-    monkeypatch.setattr(recommended, "find_cards", lambda: [SimpleNamespace(memory=8e10)])
+    monkeypatch.setattr(Machine, "here", lambda: Machine.parse("8x80"))
     cell = cell_of("priorzero", LINE, QWEN)
-    monkeypatch.setattr(recommended, "find_cards", list)
+    monkeypatch.setattr(Machine, "here", Machine)
     settings = training_settings(cell)
     assert settings.episodes_per_step > build("priorzero", model=QWEN).episodes_per_step
-    assert settings.language_learner.lora_rank == 16
+    assert (settings.language_learner.lora_rank, settings.learner_ranks) == (0, 8)
 
 
 @pytest.mark.parametrize("flags", [*SEVEN, "grpo --model mini", "priorzero --steps 4"])
