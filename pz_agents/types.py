@@ -169,7 +169,7 @@ class Step:
         return int(own) + int(self.notes.get("other_cut", 0))
 
 
-@added_from("error_notes")
+@added_from("error_notes", "cut_by_game")
 @dataclass(frozen=True, slots=True, eq=False)
 class Trajectory:
     """A finished episode.
@@ -178,7 +178,7 @@ class Trajectory:
     environment's last word. A failed episode (``status`` ``failed``) has score_norm 0 and success
     False. Its ``error`` says why in words, and its ``failure`` as one of a closed set, which
     decides whether it is scored. ``error_notes`` hold the requests of the turn in which it failed.
-    ``instruction`` is the environment's.
+    ``instruction`` is the environment's. ``cut_by_game``: its last step returned ``truncated``.
     """
 
     key: str
@@ -203,6 +203,7 @@ class Trajectory:
     instruction: str = ""
     error_notes: Mapping[str, Any] | None = None
     failure: Failure = ""
+    cut_by_game: bool = False
 
     @property
     def sampled_tokens(self) -> int:

@@ -117,6 +117,7 @@ class LiveEpisode:
     tokens: int = 0
     invalid_streak: int = 0
     repeats: int = 0
+    cut_by_game: bool = False
 
     def begin(self, observation: str, info: Mapping[str, Any], resumed: bool) -> None:
         """Take the first thing seen; if ``resumed``, after the steps that the spec resumes."""
@@ -219,6 +220,7 @@ class LiveEpisode:
             seconds=now - self.began,
             instruction=str(info.get("instruction", "")),
             failure=failure if error else "",
+            cut_by_game=self.cut_by_game,
         )
 
 

@@ -372,6 +372,7 @@ class _Rollout:
         if asked := [{**item.record, "other_model": item.model} for item in finished.noted]:
             live.action = replace(live.action, notes=add_requests(live.action.notes, asked))
         live.record(observation, reward, info)
+        live.cut_by_game = bool(cut)
         step = live.steps[-1]
         count_turn(valid=step.valid, replies=step.replies, cut_replies=step.cut_replies)
         truncated: Truncation = ""

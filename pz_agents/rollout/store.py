@@ -527,6 +527,8 @@ def encode(trajectory: Trajectory) -> bytes:
     }
     if trajectory.error_notes is None:
         del document["error_notes"]
+    if not trajectory.cut_by_game:
+        del document["cut_by_game"]
     if not trajectory.failure:
         del document["failure"]
     text = json.dumps(document, separators=(",", ":")).encode()

@@ -325,7 +325,7 @@ def _take_steps(
         write_working_folder(folder, settings)
         steps = Steps(settings, folder, resumed, trainer, inputs, interrupt, warning_log, progress)
         try:
-            steps.take(on_progress)
+            steps.take(on_progress, has_parts=bool(parts))
         except KeyboardInterrupt:
             if steps.done:
                 _draw(folder)

@@ -81,15 +81,21 @@ class Steps:
         self.rewards = deque(rewards, settings.save_every)
         self.finished = self.done > 0 and self._is_finished()
         advice, is_imitation = Advice(settings, folder), imitates(settings.algorithm)
-        self.warnings = Warnings(imitates=is_imitation, advice=advice, given=warning_log.texts)
+        turns = min((game.turns for game in trainer.held_out_games(settings)), default=0)
+        self.warnings = Warnings(
+            imitates=is_imitation, advice=advice, given=warning_log.texts, max_turns=turns
+        )
         self.warnings.recall(lines)
         self.progress = progress
         self.judge = Judge(settings, folder, trainer, self.done, progress, advice, self.warnings)
         self.began = self.collected = self.learned = time.monotonic()
         self._is_learning = self._save_failed = self._warned_of_overlap = False
 
-    def take(self, on_progress: OnProgress | None) -> None:
-        """Take every step that is left, saving now and then and always at the end."""
+    def take(self, on_progress: OnProgress | None, *, has_parts: bool) -> None:
+        """Take every step that is left, saving now and then and always at the end.
+
+        ``has_parts`` says whether the trainer was given more than the settings.
+        """
 
         def after_step(step: int, metrics: dict[str, float]) -> bool:
             self._complete(metrics)
@@ -103,7 +109,7 @@ class Steps:
                 after_step(self.done, dict(self.pending))
             if not self._ends() and self.done < last:
                 with self.interrupt.allowed():
-                    self.judge.begin(self.done)
+                    self.judge.begin(self.done, has_parts=has_parts)
                 self.trainer.take_steps(self.done + 1, last, self._collect, after_step, self._learn)
             if self.done > self.saved:
                 self._save(None)  # the run was ended between two checkpoints

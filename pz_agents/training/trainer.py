@@ -163,9 +163,13 @@ class Trainer:
     def play_model_alone(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play the episodes of ``play_held_out`` without the search that a language model guides.
 
-        The verdict calls it before and after training. Other methods return no episodes.
+        The verdict calls it for the start and the result. Other methods return no episodes.
         """
         return []
+
+    def has_frozen_model(self) -> bool:
+        """Return whether ``play_model_alone`` plays the same before and after training."""
+        return False
 
     def held_out_losses(self, count: int) -> list[tuple[str, float]]:
         """Return the key and the loss of ``count`` held-out rows, where nothing can be played."""

@@ -23,10 +23,12 @@ class Advice:
 
     Attributes:
         lists_commands: whether the environment lists its admissible commands; None: not known.
+        rebuilds_start: whether the finished run can play its start again.
     """
 
     def __init__(self, settings: Any = None, folder: Path | None = None) -> None:
         self._settings, self._folder = settings, folder
+        self.rebuilds_start = False
         self.lists_commands: bool | None = None
         if getattr(settings, "datasets", ()) or _never_lists(getattr(settings, "env", "")):
             self.lists_commands = False

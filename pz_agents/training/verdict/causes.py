@@ -67,42 +67,56 @@ def find_cause(
         text = f"Training at `learning_rate={rate:g}` made the policy worse."
         return Cause(text, _train_again(f"learning_rate={rate / _RATE_FACTOR:.1e}"))
     if all(map(_wins, failed)):
-        return _find_small_sample(failed, settings) or rising
+        return _find_small_sample(failed, settings, advice) or rising
     if cause := _find_invalid_actions(settings, advice, played) or rising:
         return cause
-    is_cut = count_cut(played) >= _NEARLY_ALL * len(played) > 0
+    is_cut = len(list_cut(played, by_game=False)) >= _NEARLY_ALL * len(played) > 0
     needs_turns = is_cut and not any(_read_metric(lines, "success"))
-    if not needs_turns and (cause := _find_small_sample(failed, settings)):
+    if not needs_turns and (cause := _find_small_sample(failed, settings, advice)):
         return cause
     if not thirds:
         return Cause(f"The run had {verdict.step:,} steps of imitation.", more)
     first, _, last = thirds
     if last.exceeds(first):
-        text = f"The training reward rose {_span(first, last)}, and the evaluation did not follow."
-        return Cause(text, more)
+        text = f"The training reward rose {_span(first, last)}, but not clearly in the last third."
+        return _advise_on_plateau(text, failed, advice, more)
     if any(better := _read_metric(lines, "improve")):
         text = f"{statistics.fmean(better):.0%} of the retries beat their base attempt."
-        return Cause(f"{text} The base attempts have not improved yet.", more)
+        return Cause(f"{text} The base attempts have not clearly improved.", more)
     if needs_turns:
         text = "No training episode was won within the turn limit."
         return Cause(text, _train_again(f"max_turns={2 * settings.max_turns}"))
-    other_run = advice.next_command()
     groups, usable = (sum(_read_metric(lines, name)) for name in ("groups", "usable_groups"))
     if usable < _HARDLY_ANY * groups:
         text = f"The attempts earned different rewards in only {usable:.0f} of {groups:.0f} groups."
-        return Cause(text, other_run or _train_again(f"group_size={2 * settings.group_size}"))
+        larger_groups = _train_again(f"group_size={2 * settings.group_size}")
+        return Cause(text, advice.next_command() or larger_groups)
     if verdict.step == 1 or last.samples < FEWEST_SAMPLES:
         text = "The training had too few episodes to show a trend."
         return Cause(text, advice.recommended_command() or more)
     span = _span(first, last)
     text = f"The training reward did not clearly rise in {verdict.step:,} steps: {span}."
-    is_like_random = any(c.random and c.over_random <= 0 for c in failed)
-    return Cause(text, other_run if other_run and is_like_random else more)
+    return _advise_on_plateau(text, failed, advice, more)
 
 
-def count_cut(played: Sequence[Trajectory]) -> int:
-    """Return how many episodes the turn limit ended before they were won."""
-    return sum(episode.truncated == "turns" and not episode.success for episode in played)
+def list_cut(played: Sequence[Trajectory], *, by_game: bool) -> list[Trajectory]:
+    """Return the episodes that the game's own limit, or else `max_turns`, ended before a win."""
+    return [
+        episode
+        for episode in played
+        if episode.truncated == "turns" and episode.cut_by_game == by_game and not episode.success
+    ]
+
+
+def _advise_on_plateau(
+    text: str, failed: Sequence[Comparison], advice: Advice, more: Sequence[str]
+) -> Cause:
+    """Advise the command ``more`` only to a player that beats random play."""
+    if all(comparison.over_random > 0 for comparison in failed if comparison.random):
+        return Cause(text, more)
+    if other_run := advice.next_command():
+        return Cause(text, other_run)
+    return Cause(f"{text} Try another model or method.")
 
 
 def _wins(comparison: Comparison) -> bool:
@@ -110,12 +124,12 @@ def _wins(comparison: Comparison) -> bool:
     return comparison.shares.get("after_success", 0.0) >= _NEARLY_ALL
 
 
-def _find_small_sample(failed: Sequence[Comparison], settings: Any) -> Cause | None:
+def _find_small_sample(failed: Sequence[Comparison], settings: Any, advice: Advice) -> Cause | None:
     if not all(comparison.episodes_needed for comparison in failed):
         return None
     setting = f"verdict_episodes={max(comparison.episodes_needed for comparison in failed)}"
     text = "The trained player is ahead, but in so few episodes that may be luck."
-    keeps_start = settings.algorithm == LEARN
+    keeps_start = settings.algorithm == LEARN or advice.rebuilds_start
     if keeps_start or all(comparison.over_start > 0 for comparison in failed):
         return Cause(text, ("pz-agents", "train", "--out", RUN, "--set", setting))
     return Cause(f"{text} Only a new run can measure the start again.", _train_again(setting))

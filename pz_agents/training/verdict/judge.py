@@ -1,36 +1,39 @@
-"""Plays the episodes of a run's verdict: at random, before the first step and after the last.
+"""Plays the episodes of a run's verdict: with the result, with the start, and at random.
 
-The figures of the start are stored at once, so a resumed or extended run keeps them. Nothing that
-is trained, and no line of ``metrics.jsonl``, depends on these episodes. If they cannot be played,
-the run goes on and ``verdict.json`` says why. A trainer whose policy could remember test tasks
-keeps its start, which then plays last.
+All play after the last step if the trainer keeps its start, or if ``start.py`` can build it again.
+Any other start plays before the first step. Its figures are stored, so a resumed or extended run
+keeps them. Nothing that is trained, and no line of ``metrics.jsonl``, depends on these episodes.
+If they cannot be played, the run goes on and ``verdict.json`` says why.
 """
 
 from __future__ import annotations
 
 import contextlib
 import contextvars
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from pz_agents.errors import AgentError, LimitReachedError
 from pz_agents.policy_records.trained_tasks import count_trained, episode_key
 from pz_agents.rollout import Limits
+from pz_agents.rollout.activity import Activity
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.rollout.failures import is_scored
 from pz_agents.runtime import LostError
 from pz_agents.sdk.loading import RandomAgent
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training.inputs import starting_models
 from pz_agents.training.metrics import STEPS, read_metrics
 from pz_agents.training.progress import Progress
 from pz_agents.training.spending import check_no_refusal
 from pz_agents.training.trainer import HeldOutGame, Trainer
 from pz_agents.training.verdict import VERDICT, Verdict, build_verdict
 from pz_agents.training.verdict.advice import Advice
-from pz_agents.training.verdict.causes import count_cut, find_cause
+from pz_agents.training.verdict.causes import find_cause, list_cut
 from pz_agents.training.verdict.measures import is_clipped, tabulate
+from pz_agents.training.verdict.start import SMALL_BUNDLED, can_rebuild, rebuild
 from pz_agents.training.verdict.trend import episodes_per_step
 from pz_agents.training.verdict.warning_signs import Warnings
 from pz_agents.types import STOPPED, Action, Trajectory, Turn
@@ -50,6 +53,14 @@ _FIRST = 4
 """Episodes that the start plays first: invalid replies and failures then show within seconds."""
 
 _Figures = dict[str, dict[str, list[float]]]
+
+
+class _Measured(NamedTuple):
+    """One player's figures and task keys in each environment, and its episodes if it played."""
+
+    figures: _Figures
+    tasks: dict[str, list[str]]
+    episodes: Sequence[Trajectory] = ()
 
 
 def count_episodes(settings: Any) -> int:
@@ -109,56 +120,64 @@ class Judge:
             self._count = self._stored.get("episodes", self._count)
         if "lists_commands" in self._stored:
             advice.lists_commands = self._stored["lists_commands"]
-        self._keys: dict[str, list[str]] = {}
-        self._played: list[Trajectory] = []
 
-    def begin(self, done: int) -> None:
-        """Measure a new run's start. A run that goes on loses the verdict of its earlier end."""
+    def begin(self, done: int, *, has_parts: bool) -> None:
+        """Measure a new run's start, unless that can wait. A run that goes on loses its verdict.
+
+        With ``has_parts`` the trainer was given more than the settings, and cannot be built again.
+        """
         if done:
             if self._stored.get("after"):
                 self._write(after={}, step=None, notes=[], command=[], text=[])
         elif self._count:
             with self._keep_error():
-                self._play_random()
+                self._probe_lists()
                 if self._trainer.keep_start():
                     return
-                first, watch = range(self._count)[:_FIRST], self._warnings.observe_turns
-                with self._progress.phase("trying the start", 0, len(first), watch):
-                    played = self._trainer.play_held_out(first)
-                _check_some_whole(played)
-                rest = range(len(first), self._count)
-                with self._progress.phase("evaluating the start", 0, len(rest), watch):
-                    self._write(before=self._measure(rest, played))
-                self._play_model_alone("model_before")
+                if not has_parts and can_rebuild(self._settings, type(self._trainer)):
+                    self._write(rebuilds_start=True)
+                else:
+                    self._play_start(self._trainer, self._warnings.observe_turns)
 
     def end(self, step: int, trained: Set[str] | None) -> None:
-        """Measure the run after its last ``step``; ``trained`` has the keys of its tasks."""
+        """Measure the run after its last ``step``; ``trained`` has the keys of its tasks.
+
+        This may close the trainer.
+        """
         stored = self._stored
         is_done = (stored.get("step"), stored.get("episodes")) == (step, self._count)
         is_hopeless = "error" in stored and self._settings.verdict_episodes is None
         if not self._count or is_done or is_hopeless:
             return
         stored.pop("error", None)
+        stored |= {"after": {}, "step": None}  # so that an interrupted verdict is still due
         with self._keep_error():
             if "random" not in stored or stored["episodes"] != self._count:
                 self._play_random()
             with self._progress.phase("evaluating the result", 0, self._count):
-                after = self._measure(range(self._count))
-            self._play_kept_start()
-            self._play_model_alone("model_after")
+                after = self._measure(self._trainer, range(self._count))
+            self._play_model_alone(self._trainer, "model_after")
+            if not self._has_played("before"):
+                self._play_start_last()
             self._write_verdict(step, after, trained)
 
-    def _write_verdict(self, step: int, after: _Figures, trained: Set[str] | None) -> None:
+    def _write_verdict(self, step: int, after: _Measured, trained: Set[str] | None) -> None:
         overlaps = {
             env: None if trained is None else count_trained(trained, keys).trained
-            for env, keys in self._keys.items()
+            for env, keys in after.tasks.items()
         }
-        values = {"after": after, "step": step, "tasks": self._keys, "trained_tasks": overlaps}
+        values = {
+            "after": after.figures,
+            "step": step,
+            "tasks": after.tasks,
+            "trained_tasks": overlaps,
+        }
         verdict = build_verdict(self._stored | values, self._folder)
         assert verdict is not None
         lines = read_metrics(self._folder / "metrics.jsonl")
-        cause = find_cause(verdict, self._settings, self._advice, lines, self._played)
-        notes = [*self._list_limits(verdict), *([cause.text] if cause else [])]
+        self._advice.rebuilds_start = "rebuilds_start" in self._stored
+        cause = find_cause(verdict, self._settings, self._advice, lines, after.episodes)
+        notes = [*self._list_limits(verdict, after.episodes), *([cause.text] if cause else [])]
         command = [*cause.command, *self._advice.limit_flags] if cause and cause.command else []
         values |= {"notes": notes, "command": command}
         text = str(replace(verdict, notes=tuple(notes)))
@@ -180,48 +199,87 @@ class Judge:
         self._stored |= {"episodes": self._count, **values}
         write_json(self._folder / VERDICT, self._stored)
 
-    def _measure(self, numbers: range, earlier: Sequence[Trajectory] = ()) -> _Figures:
-        """Return the figures of the trainer's policy in these episodes and the ``earlier`` ones."""
-        played = [*earlier, *(self._trainer.play_held_out(numbers) if numbers else ())]
+    def _measure(
+        self, trainer: Trainer, numbers: range, earlier: Sequence[Trajectory] = ()
+    ) -> _Measured:
+        """Measure a trainer's policy in these episodes and the ``earlier`` ones."""
+        played = [*earlier, *(trainer.play_held_out(numbers) if numbers else ())]
         check_no_refusal(self._folder)
         _check_some_whole(played)
-        self._played = played
         if played:
-            self._keys = {
+            tasks = {
                 env: [episode_key(episode) for episode in episodes]
                 for env, episodes in _group_by_env(played).items()
             }
-            return self._tabulate(played)
-        rows = self._trainer.held_out_losses(self._count)
+            return _Measured(self._tabulate(played), tasks, played)
+        env, rows = self._settings.env, trainer.held_out_losses(self._count)
         if not rows:
             raise DataError(f"{self._settings.algorithm} plays no held-out episodes")
-        self._keys = {self._settings.env: [key for key, _ in rows]}
-        return {self._settings.env: {"loss": [loss for _, loss in rows]}}
+        figures = {env: {"loss": [loss for _, loss in rows]}}
+        return _Measured(figures, {env: [key for key, _ in rows]})
 
-    def _play_kept_start(self) -> None:
-        """Measure a start that the trainer has kept, unless it has played these episodes."""
-        if type(self._trainer).play_start is Trainer.play_start:
-            return
-        measured = self._stored.get("before", {}).values()
-        if any(len(values) >= self._count for columns in measured for values in columns.values()):
-            return
-        with self._progress.phase("evaluating the start", 0, self._count):
-            played = self._trainer.play_start(range(self._count))
-        check_no_refusal(self._folder)
+    def _has_played(self, player: str) -> bool:
+        """Return whether a player's stored figures cover the verdict's episodes."""
+        measured = self._stored.get(player, {}).values()
+        return any(len(values) >= self._count for part in measured for values in part.values())
+
+    def _play_start(
+        self, trainer: Trainer, watch: Callable[[Activity], None] | None = None
+    ) -> None:
+        """Store the figures of an untrained ``trainer``; ``watch`` gets the counts of its turns."""
+        first = range(self._count)[:_FIRST]
+        with self._progress.phase("trying the start", 0, len(first), watch):
+            played = trainer.play_held_out(first)
         _check_some_whole(played)
-        if played:
-            self._stored["before"] = self._tabulate(played)
+        rest = range(len(first), self._count)
+        with self._progress.phase("evaluating the start", 0, len(rest), watch):
+            before = self._measure(trainer, rest, played)
+        if not trainer.has_frozen_model():
+            self._play_model_alone(trainer, "model_before")
+        self._write(before=before.figures)
 
-    def _play_model_alone(self, key: str) -> None:
-        """Store under ``key`` the figures of the language model without its search, if any."""
-        if type(self._trainer).play_model_alone is Trainer.play_model_alone:
+    def _play_start_last(self) -> None:
+        """Measure the start after the training, if it can be built again or was kept."""
+        kind = type(self._trainer)
+        if "rebuilds_start" in self._stored:
+            self._trainer.close()  # a game may have room for only one trainer's environments
+            with rebuild(self._settings, kind) as untrained:
+                self._play_start(untrained)
+        elif kind.play_start is not Trainer.play_start:
+            with self._progress.phase("evaluating the start", 0, self._count):
+                played = self._trainer.play_start(range(self._count))
+            check_no_refusal(self._folder)
+            _check_some_whole(played)
+            if played:
+                self._stored["before"] = self._tabulate(played)
+
+    def _play_model_alone(self, trainer: Trainer, key: str) -> None:
+        """Store under ``key`` the figures of the language model without its search, if any.
+
+        Those of a frozen model are also its figures before the training.
+        """
+        if type(trainer).play_model_alone is Trainer.play_model_alone:
             return
         with self._progress.phase("evaluating the model alone", 0, self._count):
-            played = self._trainer.play_model_alone(range(self._count))
+            played = trainer.play_model_alone(range(self._count))
         check_no_refusal(self._folder)
         self._stored.pop(key, None)
         if any(episode.status != "failed" for episode in played):
-            self._write(**{key: self._tabulate(played)})
+            keys = ("model_before", key) if trainer.has_frozen_model() else (key,)
+            self._write(**dict.fromkeys(keys, self._tabulate(played)))
+
+    def _probe_lists(self) -> None:
+        """Play one turn, so that warnings know whether the game lists its commands."""
+        for game in self._trainer.held_out_games(self._settings)[:1]:
+            agent = _RandomPlayer()
+            with self._progress.phase("opening the game"):
+                self._play_game(agent, game._replace(turns=1), range(1))
+            self._note_lists(agent)
+        self._write()
+
+    def _note_lists(self, agent: _RandomPlayer) -> None:
+        if agent.lists_commands is not None:
+            self._stored["lists_commands"] = self._advice.lists_commands = agent.lists_commands
 
     def _play_random(self) -> None:
         """Store the figures of random play, in the environments where it is defined."""
@@ -231,9 +289,8 @@ class Judge:
             for game in games:
                 agent = _RandomPlayer()
                 first = self._play_game(agent, game, range(1))
-                if game is games[0] and agent.lists_commands is not None:
-                    self._stored["lists_commands"] = agent.lists_commands
-                    self._advice.lists_commands = agent.lists_commands
+                if game is games[0]:
+                    self._note_lists(agent)
                 # A reward function may read what only a model's episode has.
                 if agent.is_defined and not self._has_own_rewards:
                     played += first + self._play_game(agent, game, range(1, self._count))
@@ -252,10 +309,9 @@ class Judge:
             for env, episodes in _group_by_env(played).items()
         }
 
-    def _list_limits(self, verdict: Verdict) -> Iterator[str]:
+    def _list_limits(self, verdict: Verdict, played: Sequence[Trajectory]) -> Iterator[str]:
         """Yield what a reader must know about the figures."""
         yield from self._trainer.list_caveats()
-        played = self._played
         columns = [*self._stored.get("before", {}).values(), *self._tabulate(played).values()]
         if unscored := sum(sum(player.get("unscored", ())) for player in columns):
             yield f"{unscored:,} episodes got no reply; their tasks are left out for all players."
@@ -268,12 +324,13 @@ class Judge:
                 f"{clipped:,} episodes scored below 0 or above the game's maximum (`_max_score`), "
                 "so rewards are compared."
             )
-        if (cut := count_cut(played)) >= _MANY_CUT * len(played) > 0:
-            turns = max(len(episode.steps) for episode in played if episode.truncated == "turns")
-            yield (
-                f"The turn limit (`max_turns={turns}`) cut {cut:,} of the trained player's "
-                f"{len(played):,} episodes."
-            )
+        for by_game in (False, True):
+            if len(cut := list_cut(played, by_game=by_game)) >= _MANY_CUT * len(played) > 0:
+                turns = max(len(episode.steps) for episode in cut)
+                limit = f"The turn limit (`max_turns={turns}`)"
+                if by_game:
+                    limit = f"The game's own limit (at turn {turns} or earlier)"
+                yield f"{limit} cut {len(cut):,} of the trained player's {len(played):,} episodes."
         if stopped := sum(episode.truncated == "stopped" for episode in played):
             yield f"{stopped:,} of the trained player's {len(played):,} episodes were {STOPPED}."
         early = sum(episode.truncated not in ("", "turns", "stopped") for episode in played)
@@ -285,6 +342,10 @@ class Judge:
         if not all(comparison.random for comparison in verdict.comparisons):
             cause = "with a reward function" if self._has_own_rewards else "without listed commands"
             yield f"Random play is not defined {cause}."
+        failed = [c.env for c in verdict.comparisons if not (c.learned or c.was_solved)]
+        if played and not all(env.startswith("pz/") for env in failed):
+            for model in SMALL_BUNDLED.intersection(starting_models(self._settings)):
+                yield f"Before this run, `{model}` had seen only tasks that come with pz."
 
 
 def _group_by_env(played: Sequence[Trajectory]) -> dict[str, list[Trajectory]]:

@@ -21,6 +21,7 @@ _MANY_CUT = 0.1
 _MOST = 0.5
 _NEARLY_ALL = 0.9
 _LOW_ENTROPY = 0.1
+_ROUNDING = 1e-6
 
 _INVALID = "actions were invalid"
 _CUT = "were cut at `max_new_tokens`"
@@ -40,13 +41,20 @@ class Warnings:
         imitates: the run learns from an expert's episodes, not from rewards.
         advice: chooses the hints that depend on the run's settings.
         given: the warnings of the run before it was resumed.
+        max_turns: the run's lowest turn limit; 0 if it is not known.
     """
 
     def __init__(
-        self, *, imitates: bool = False, advice: Advice | None = None, given: Iterable[str] = ()
+        self,
+        *,
+        imitates: bool = False,
+        advice: Advice | None = None,
+        given: Iterable[str] = (),
+        max_turns: int = 0,
     ) -> None:
         self._imitates, self._advice = imitates, advice or Advice()
         self._last: deque[Mapping[str, float]] = deque(maxlen=_LOOK_BACK)
+        self._max_turns = max_turns
         self._given = list(given)
         self._has_retried = self._has_reward = False
 
@@ -135,6 +143,9 @@ class Warnings:
             next_run = self._advice.next_run() if self._mean("success") < _SOLVED else ""
             return cause, ". ".join(filter(None, ("Raise `temperature`", next_run)))
         if (cut := self._mean("truncated_turns")) >= _MOST:
+            if self._is_games_limit(cut, self._mean("turns")):
+                cause = f"{cut:.0%} of the episodes are cut by the game's own limit"
+                return cause, self._advice.for_hard_tasks()
             return f"{cut:.0%} of the episodes are cut by the turn limit", _RAISE_TURNS
         if (cut := self._mean("truncated")) >= _MOST:
             cause = f"{cut:.0%} of the episodes are cut by a limit, as that on repeated actions"
@@ -158,7 +169,8 @@ class Warnings:
         """Warn if a trainer that searches has never seen a reward."""
         searches, episodes = "collector_iter/reward_max" in metrics, metrics.get("episodes", 0)
         if searches and not self._has_reward and episodes >= _UNREWARDED_EPISODES:
-            is_cut = self._mean("truncated") >= _NEARLY_ALL
+            cut, turns = self._mean("truncated"), self._mean("collector_iter/episode_length_mean")
+            is_cut = cut >= _NEARLY_ALL and not self._is_games_limit(cut, turns)
             self._warn(
                 "nothing to learn from",
                 f"none of the first {episodes:.0f} episodes raised the score, so there is nothing "
@@ -175,9 +187,13 @@ class Warnings:
             has_signal = metrics.get("usable_groups") or self._has_reward_above_zero()
             matters = cut >= _NEARLY_ALL and not (has_signal or self._explain_equal_attempts())
             result = "and none earned a reward"
-        if matters:
+        if matters and not self._is_games_limit(cut, metrics.get("turns", 0.0)):
             kind = "were cut at `max_turns`"
             self._warn(kind, f"{cut:.0%} of this step's episodes {kind}, {result}", _RAISE_TURNS)
+
+    def _is_games_limit(self, cut: float, mean_turns: float) -> bool:
+        """Return whether episodes are too short for the share ``cut`` to have had `max_turns`."""
+        return mean_turns < cut * self._max_turns - _ROUNDING
 
     def _has_reward_above_zero(self) -> bool:
         return any(metrics.get("reward", 0.0) > 0 for metrics in self._last)

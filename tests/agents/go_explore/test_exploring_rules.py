@@ -157,7 +157,7 @@ def test_random_play_and_evaluation_share_their_environments(tmp_path, monkeypat
     pz_agents.train(
         algorithm="go-explore", env=f"{__name__}:Road", out=tmp_path, plan=False, **sizes
     )
-    assert len(players) == 2  # one collects, and one plays all held-out episodes
+    assert len(players) == 3  # for collecting, for the start, and for all other held-out episodes
 
 
 @pytest.mark.parametrize("algorithm", ["unizero", "priorzero", "graph"])

@@ -4,6 +4,7 @@ import json
 import random
 import shlex
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from scipy import stats
@@ -12,17 +13,23 @@ from typer.testing import CliRunner
 from pz_agents.cli import app
 from pz_agents.commands.train_console import show_result
 from pz_agents.policy_records.trained_tasks import count_trained, task_key
+from pz_agents.priorzero.trainer import PriorZeroTrainer
 from pz_agents.training.run import settings_of, train
-from pz_agents.training.verdict import Verdict, build_verdict, compare, read_verdict
+from pz_agents.training.trainer import Trainer
+from pz_agents.training.verdict import Verdict, build_verdict, compare, judge, read_verdict
 from pz_agents.training.verdict.advice import Advice
 from pz_agents.training.verdict.causes import find_cause
 from pz_agents.training.verdict.judge import count_episodes, gives_verdict
 from pz_agents.training.verdict.measures import tabulate
 from pz_agents.training.verdict.samples import estimate, paired_sign
+from pz_agents.training.verdict.start import can_rebuild
+from pz_agents.training.verdict.warning_signs import Warnings
+from pz_envs.textenv import Outcome, TextEnv
 from tests.support.errands import ERRANDS
 
 LINE = "pz/NumberLine-v0"
 SMALL = {"steps": 2, "max_turns": 3, "eval_episodes": 0}
+IMPROVING = {"preset": "recommended", "model": "tiny", "episodes_per_step": 4, "max_updates": 1}
 LANGUAGE = {"groups_per_step": 2, "group_size": 2, "max_new_tokens": 8, "choose": True}
 
 
@@ -122,6 +129,83 @@ def test_a_verdict_changes_no_byte_of_the_training_and_survives_a_resume(tmp_pat
             assert (
                 path.read_bytes() == (policy.parent / path.relative_to(plain.parent)).read_bytes()
             )
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"algorithm": "grpo", **LANGUAGE, "learning_rate": 0.01},
+        {"algorithm": "drrn", "turns_per_step": 12},
+        pytest.param({"algorithm": "priorzero", **IMPROVING}, marks=pytest.mark.slow),
+    ],
+    ids=lambda given: given["algorithm"],
+)
+def test_rebuilt_start_plays_like_the_first(tmp_path, given, monkeypatch, no_plots):
+    def run(folder):
+        def read(*unused):
+            stored.append(json.loads((folder / "verdict.json").read_text()))
+
+        stored = []
+        train(settings, folder, on_progress=read)
+        read()
+        return stored[0], stored[-1]
+
+    settings = settings_of({"env": LINE, **SMALL, **given, "verdict_episodes": 12})
+    early, late = run(tmp_path / "last")
+    assert not early.keys() & {"before", "random", "model_before"}
+    monkeypatch.setattr(judge, "can_rebuild", lambda *unused: False)
+    early, first = run(tmp_path / "first")
+    assert early["before"] == late["before"]
+    for player in ("after", "random", "model_before", "model_after"):
+        assert first.get(player) == late.get(player)
+
+
+def test_users_model_is_not_rebuilt(micro):
+    assert can_rebuild(settings_of({"env": LINE, "model": "mini"}), Trainer)
+    assert not can_rebuild(settings_of({"env": LINE, "model": str(micro)}), Trainer)
+
+
+def test_frozen_model_plays_alone_once(tmp_path, no_plots):
+    values = {"algorithm": "priorzero", **IMPROVING, "wm_llm_ratio": 1.0, "verdict_episodes": 2}
+    play = PriorZeroTrainer.play_model_alone
+    with patch.object(PriorZeroTrainer, play.__name__, autospec=True, side_effect=play) as spy:
+        alone = train(settings_of({"env": LINE, **SMALL, **values}), tmp_path).verdict.model_alone
+    assert spy.call_count == 1
+    assert alone["before"] == alone["after"]
+
+
+class OneTurn(TextEnv):
+    def _start(self, seed, options):
+        self._task_id = str(seed)
+        return Outcome(f"Door {seed}.", 0.0, admissible_commands=("wait",))
+
+    def _advance(self, command):
+        return Outcome("Too late.", 0.0, truncated=True, admissible_commands=("wait",))
+
+
+@pytest.mark.parametrize("max_turns", [1, 5])
+def test_games_limit_is_not_called_max_turns(tmp_path, max_turns, no_plots):
+    values = {"algorithm": "graph", "env": f"{__name__}:OneTurn", "turns_per_step": 4}
+    settings = settings_of(values | SMALL | {"max_turns": max_turns, "verdict_episodes": 8})
+    text = str(train(settings, tmp_path).verdict)
+    assert "The game's own limit (at turn 1" in text
+    assert f"max_turns={2 * max_turns}" not in text
+
+
+@pytest.mark.parametrize("turns", [4, 20])
+def test_warning_blames_max_turns_only_if_reached(turns):
+    warnings = Warnings(max_turns=20)
+    warnings.observe({"truncated_turns": 1.0, "turns": turns, "groups": 40, "usable_groups": 0})
+    assert warnings.has_said("max_turns") == (turns == 20)
+
+
+def test_plateau_at_random_gets_no_more_steps():
+    lines = [{"reward": reward, "reward_std": 0.1} for reward in (0.0, 0.5, 0.5)]
+    settings = settings_of({"env": LINE, "algorithm": "learn"})
+    verdict = Verdict(3, (compare(LINE, wins(0), wins(20), wins(20)),))
+    cause = find_cause(verdict, settings, Advice(settings), lines, [])
+    assert cause.text.endswith("not clearly in the last third. Try another model or method.")
+    assert not cause.command
 
 
 def test_a_run_that_learns_says_so_and_an_extended_one_is_measured_again(
