@@ -18,6 +18,10 @@ from startup import fork_server
 _REPOSITORY = Path(__file__).resolve().parents[1]
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
+# Kernels are named by their sources, so tests share the user's, whichever PZ_CACHE they set.
+_CACHES = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+_USERS_CACHE = Path(os.environ.get("PZ_CACHE") or _CACHES / "pz").expanduser().absolute()
+os.environ.setdefault("NUMBA_CACHE_DIR", str(_USERS_CACHE / "kernels"))
 # One cache for all runs of this checkout. Never the user's: it may hold downloaded data sets.
 os.environ["PZ_CACHE"] = str(_REPOSITORY / ".pytest_cache" / "pz")
 # Else every process that a test starts compiles all that it imports of pz.

@@ -3,8 +3,6 @@
 Numba's own loops neither keep a tile of sums in registers nor vectorize ``exp``. These vectors are
 LLVM's, so they compile for any CPU. Memory is given as a contiguous array or as an address, and an
 offset counts numbers. No bounds are checked.
-
-Numba's cache does not notice a change in this file: also touch the files that import it.
 """
 
 from __future__ import annotations

@@ -2,9 +2,7 @@
 
 A tree's nodes lie in ``nodes_per_tree`` slots, its root first; the edges of all nodes lie one after
 another in growing pool, so that no node has a limit on its actions. A node without actions is a
-leaf for ever: passing it again backs its value up again, unless the model closed it. All kernels
-stay in this one file, because numba's cache on disk knows of changes in a kernel's own file only.
-Compiled at the first call.
+leaf for ever: passing it again backs its value up again, unless the model closed it.
 """
 
 from __future__ import annotations
@@ -52,12 +50,13 @@ _MIX_1 = np.uint64(0xBF58476D1CE4E5B9)
 _MIX_2 = np.uint64(0x94D049BB133111EB)
 
 _compiled = compile_kernel(nogil=False)
+_helper = compile_kernel(nogil=False, is_helper=True)
 
-_compiled_finite = compile_kernel("nnan", "nsz", nogil=False)
+_finite_helper = compile_kernel("nnan", "nsz", nogil=False, is_helper=True)
 """For numbers that are known to be finite, which lets minima and maxima be vectors."""
 
 
-@_compiled
+@_helper
 def _draw(tree: np.void, below: int) -> int:
     """Return a number below ``below`` from the tree's own splitmix64 stream."""
     tree["random"] += _GOLDEN
@@ -68,21 +67,21 @@ def _draw(tree: np.void, below: int) -> int:
     return int(bits >> np.uint64(33)) % below
 
 
-@_compiled
+@_helper
 def _of(node: np.void, pool: Floats, what: int) -> Floats:
     """Return the node's PRIOR, Q, VISITS or SHARE of all its edges; a node's four lie together."""
     begin = 4 * node["edges"] + what * node["count"]
     return pool[begin : begin + node["count"]]
 
 
-@_compiled
+@_helper
 def _copy(source: Floats, target: Floats) -> None:
     """Fill ``target`` from the start of ``source``; assigning a slice takes seconds to compile."""
     for at in range(len(target)):
         target[at] = source[at]
 
 
-@_compiled_finite
+@_finite_helper
 def _highest(values: Floats) -> float:
     top: float = values[0]
     for number in range(len(values)):
@@ -90,7 +89,7 @@ def _highest(values: Floats) -> float:
     return top
 
 
-@_compiled
+@_helper
 def _open(node: np.void, pool: Floats, child: Integers) -> bool:
     """Put a node's edges in order when it is first descended from; False if its logits are not."""
     prior, share = _of(node, pool, PRIOR), _of(node, pool, SHARE)
@@ -109,7 +108,7 @@ def _open(node: np.void, pool: Floats, child: Integers) -> bool:
     return math.isfinite(total)
 
 
-@_compiled_finite
+@_finite_helper
 def _puct(
     node: np.void,
     tree: np.void,
@@ -146,7 +145,7 @@ def _puct(
     return best
 
 
-@_compiled
+@_helper
 def _completed(node: np.void, pool: Floats, scores: Floats) -> None:
     """Write sigma(completed q) of a node's actions into ``scores`` (mctx's ``qtransforms.py``).
 
@@ -174,7 +173,7 @@ def _completed(node: np.void, pool: Floats, scores: Floats) -> None:
         scores[action] = (scores[action] - low) * scale
 
 
-@_compiled
+@_helper
 def _improve(node: np.void, pool: Floats, scores: Floats) -> None:
     """Turn sigma(completed q) in ``scores`` into the policy softmax(log prior + sigma)."""
     prior = _of(node, pool, PRIOR)
@@ -187,7 +186,7 @@ def _improve(node: np.void, pool: Floats, scores: Floats) -> None:
         scores[action] /= total
 
 
-@_compiled
+@_helper
 def _gumbel_inside(node: np.void, pool: Floats, scores: Floats) -> int:
     """Return the action whose share of visits lags most behind the improved policy."""
     _completed(node, pool, scores)
@@ -200,7 +199,7 @@ def _gumbel_inside(node: np.void, pool: Floats, scores: Floats) -> int:
     return best
 
 
-@_compiled
+@_helper
 def _gumbel_root(
     node: np.void, pool: Floats, perturbed: Floats, scores: Floats, considered: float
 ) -> int:
@@ -214,7 +213,7 @@ def _gumbel_root(
     return max(best, 0)
 
 
-@_compiled
+@_helper
 def _back_up(nodes: Records, tree: np.void, at: int, pool: Floats, value: float) -> None:
     """Add a leaf's value to it and to every node above, discounted and with rewards."""
     node = nodes[at]
@@ -239,7 +238,7 @@ def _back_up(nodes: Records, tree: np.void, at: int, pool: Floats, value: float)
         node = parent
 
 
-@_compiled
+@_helper
 def _close(nodes: Records, at: int, pool: Floats) -> None:
     """Keep PUCT from a node, and from those above that have no other actions left."""
     node = nodes[at]
@@ -280,7 +279,7 @@ def plant(
     child[:used] = -1
 
 
-@_compiled
+@_helper
 def _attach(
     nodes: Records,
     trees: Records,

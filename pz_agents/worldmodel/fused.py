@@ -138,7 +138,7 @@ def _linear(rows: Singles, matrix: Singles) -> Singles:
     return out
 
 
-@compile_kernel()
+@compile_kernel(is_helper=True)
 def _add(rows: Singles, others: Singles) -> Singles:
     """Return ``rows`` [M, E] plus ``others`` [M or 1, E]; numba's own sum is slow to compile."""
     out = np.empty(rows.shape, np.float32)
@@ -149,7 +149,7 @@ def _add(rows: Singles, others: Singles) -> Singles:
     return out
 
 
-@compile_kernel()
+@compile_kernel(is_helper=True)
 def _top(logits: Singles, count: int) -> tuple[NDArray[np.float64], _Integers]:
     """Return each row's ``count`` highest logits and their columns. It overwrites ``logits``."""
     highest, columns = np.empty((len(logits), count)), np.empty((len(logits), count), np.int64)

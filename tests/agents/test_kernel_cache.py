@@ -28,17 +28,34 @@ def load(tmp_path, monkeypatch):
     """Returns the kernel that adds ``term``, as a new process would have it."""
     monkeypatch.setattr(numba.config, "CACHE_DIR", str(tmp_path / "cache"))
     monkeypatch.setattr(kernel_cache._OptionalCache, "_warned", False)
-    source = tmp_path / "kernel.py"
 
-    def run(term):
-        if not source.exists() or source.read_text() != SOURCE.format(term):
-            source.write_text(SOURCE.format(term))
-        module = ModuleType("kernel")
-        monkeypatch.setitem(sys.modules, "kernel", module)
+    def run(term, folder="one", name="kernel", **imported):
+        source = tmp_path / folder / f"{name}.py"
+        source.parent.mkdir(exist_ok=True)
+        source.write_text(SOURCE.format(term))
+        module = ModuleType(name)
+        vars(module).update(imported, __file__=str(source))
+        monkeypatch.setitem(sys.modules, name, module)
         exec(compile(source.read_text(), str(source), "exec"), vars(module))
         return module.add
 
     return run
+
+
+def test_installations_share_the_users_cache(load, tmp_path, monkeypatch):
+    monkeypatch.setattr(numba.config, "CACHE_DIR", "")
+    monkeypatch.setenv("PZ_CACHE", str(tmp_path / "user"))
+    assert (load(1, "one")(1), load(5, "two")(1)) == (2, 6)
+    again = load(1, "three")
+    assert again(1) == 2
+    assert again.stats.cache_hits
+    assert again.stats.cache_path.startswith(str(tmp_path / "user" / "kernels"))
+
+
+def test_kernel_follows_what_it_imports(load):
+    for term, constant in ((1, 10), (2, 10), (2, 20)):
+        kernel = load("inner(SHIFT)", inner=load(term, name="inner"), SHIFT=constant)
+        assert kernel(0) == term + constant
 
 
 @pytest.mark.parametrize("suffix", ["nbi", "nbc"])

@@ -20,15 +20,14 @@ _QUERIES = 32  # that attend together
 _KEYS = 4 * LANES  # whose weights stay in the first-level cache during the backward pass
 
 
-@compile_kernel()
 def _zeros(height: int, width: int) -> Singles:
     """Return a matrix of zeros that begins at a cache line."""
     room = np.zeros(height * width + LANES, np.float32)
-    start = -_address(room, 0) // 4 % LANES
+    start = -room.ctypes.data // 4 % LANES
     return room[start : start + height * width].reshape(height, width)
 
 
-@compile_kernel()
+@compile_kernel(is_helper=True)
 def _multiply(
     left: tuple[int, int, int],
     right: tuple[int, int],
