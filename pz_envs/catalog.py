@@ -31,6 +31,7 @@ import gymnasium
 from gymnasium.envs.registration import EnvSpec, load_env_creator
 
 from pz_envs._arguments import read_texts
+from pz_envs._info_sources import source_of
 from pz_envs._purpose import Request, default_kwargs, passing_on
 from pz_envs._wrapped import as_text_env
 from pz_envs.errors import ConfigError, EnvError, PzError, did_you_mean, install_command
@@ -209,7 +210,10 @@ def make_env(
         DataError: a data file that the environment needs is not here.
         EnvError: what is named makes no ``gymnasium.Env``.
     """
-    return as_text_env(_make_game(find(env_id), purpose, admissible_commands, kwargs)[0])
+    row = find(env_id)
+    env = as_text_env(_make_game(row, purpose, admissible_commands, kwargs)[0])
+    source_of(env).env_id = row.id
+    return env
 
 
 def _make_game(

@@ -25,6 +25,7 @@ from numpy.typing import NDArray
 
 from pz_envs._actions import Actions, name_toy_game
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
+from pz_envs._info_sources import source_of
 from pz_envs._legacy.added_fields import added_from
 from pz_envs._purpose import add_split
 from pz_envs._rendering import as_text, render_text, warn_of_lost_observation
@@ -569,6 +570,7 @@ class TextEnv(gymnasium.Env[str, str]):
             )
 
     def _info(self, outcome: Outcome, *, format_error: bool) -> Info:
+        extra = source_of(self).extra = dict(outcome.extra)
         return {
             "admissible_commands": outcome.admissible_commands,
             "score": outcome.score,
@@ -580,7 +582,7 @@ class TextEnv(gymnasium.Env[str, str]):
             "format_error": format_error,
             "task_id": self._task_id,
             "instruction": self._instruction,
-            "extra": dict(outcome.extra),
+            "extra": extra,
         }
 
 

@@ -24,6 +24,7 @@ from pz_agents.acting.root_prior import (
 )
 from pz_agents.acting.settings import PlaySettings
 from pz_agents.errors import AgentError
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.search.mcts import (
     root_notes,
 )
@@ -306,7 +307,7 @@ def prior_metrics(opinion: ActionScores, visits: Floats | None) -> dict[str, flo
     return metrics
 
 
-class ActorAgent:
+class ActorAgent(CallableAgent):
     """Plays with actors: all turns of a game are answered with one search.
 
     Args:

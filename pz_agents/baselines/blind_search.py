@@ -6,12 +6,13 @@ from collections.abc import Sequence
 
 from pz_agents.errors import AgentError
 from pz_agents.pretraining._teachers import search_countdown
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Turn
 from pz_envs.errors import ConfigError
 from pz_envs.seeding import generator
 
 
-class BlindSearchAgent:
+class BlindSearchAgent(CallableAgent):
     """Tries expressions with distinct values in random order, until one hits the target.
 
     It is the teacher of the recipe ``countdown``, but does not give up.

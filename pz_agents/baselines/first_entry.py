@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from typing import ClassVar
 
 from pz_agents.errors import AgentError
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Turn
 from pz_envs.textenv import known_commands
 
 
-class FirstEntryAgent:
+class FirstEntryAgent(CallableAgent):
     """Plays the first of ``info["admissible_commands"]``, or ``look`` where the list is empty."""
 
     needs_admissible_commands: ClassVar[bool] = True

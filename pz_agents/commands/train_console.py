@@ -188,7 +188,9 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
     if not find_decay(settings):
         yield "train on", f"pz-agents train --out {run} --steps {2 * settings.steps}"
     if agent in BUILT_IN:
-        yield "in Python", f"pz_agents.sdk.load_agent({str(folder)!r})"
+        yield "in Python", f"agent = pz_agents.load_agent({str(folder)!r})"
+        if not datasets:
+            yield "each turn", "obs, reward, ended, cut, info = env.step(agent(obs, info))"
 
 
 @contextlib.contextmanager

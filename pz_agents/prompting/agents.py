@@ -49,6 +49,7 @@ from pz_agents.prompting.conversation import (
     user_text,
     write_reply,
 )
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Ids, Sample, Trajectory, Turn
 from pz_envs._thoughts import drop_thoughts
 from pz_envs.catalog import find, make_env, missing, rows
@@ -81,7 +82,7 @@ _EXAMPLE_SEEDS = 8
 _logger = logging.getLogger(__name__)
 
 
-class ZeroShot:
+class ZeroShot(CallableAgent):
     """Asks the model for one reply a turn.
 
     Args:

@@ -18,6 +18,7 @@ from pz_agents.prompting.reflection import sample_reflections
 from pz_agents.rollout.episode import EpisodeSpec, Limits, MakeEnv
 from pz_agents.rollout.loop import run_episodes
 from pz_agents.rollout.request_log import add_requests
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Ids, Step, Trajectory, Turn
 from pz_envs._thoughts import drop_thoughts
 from pz_envs.errors import ConfigError, InfraError
@@ -39,7 +40,7 @@ You have tried this task before and did not succeed. You wrote then:
 Use it in this attempt."""
 
 
-class Reflexion:
+class Reflexion(CallableAgent):
     """Tries an instance several times and reflects in words in between.
 
     An episode of this agent is up to ``attempts`` attempts at one instance, each from its

@@ -21,6 +21,7 @@ from pz_agents.models.protocol import (
     training_sample,
 )
 from pz_agents.prompting._prompt_templates import Exchange, PromptTemplates, turn_variables
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Trajectory, Turn
 from pz_envs.errors import ConfigError
 
@@ -39,7 +40,7 @@ class _Question(NamedTuple):
     request: GenerateRequest
 
 
-class TemplatedAgent:
+class TemplatedAgent(CallableAgent):
     """Asks the model for one reply a turn, with messages from Jinja templates.
 
     A prompt that does not fit the model's context loses the older half of its past turns.

@@ -27,6 +27,7 @@ from typing import IO, Any, ClassVar
 from pz_agents.errors import AgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk._external import PREFIX, command_words
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.proxy import Recording, RecordingProxy
 from pz_agents.sdk.recording import Sampling
 from pz_agents.types import Action, Sample, Trajectory, Turn
@@ -54,7 +55,7 @@ def external(command: str) -> Callable[..., ExternalAgent]:
     return make
 
 
-class ExternalAgent:
+class ExternalAgent(CallableAgent):
     """Plays through a program, one process an episode; the top of this file has its protocol.
 
     Args:

@@ -30,6 +30,7 @@ from pz_agents.models.protocol import LanguageModel
 from pz_agents.protocols import PlaysEpisodes
 from pz_agents.rollout.episode import EpisodeSpec
 from pz_agents.sdk.agent_state import match_own_modules, seed_global_generators
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.loading import _construct, _is_factory, load_agent, load_object
 from pz_agents.sdk.recording import Sampling
 from pz_agents.sdk.trainee import _parameters, _RecordingModel, _Strand, act_alone
@@ -148,7 +149,7 @@ def _own_class_containers(agent: Any) -> None:
                 own[name] = copy.copy(value)
 
 
-class FrozenAgent:
+class FrozenAgent(CallableAgent):
     """Plays each episode with a copy of its own. A ``SharingWatch`` sets itself as ``watch``."""
 
     def __init__(self, learner: Learner, state: Path, training: bool) -> None:

@@ -25,6 +25,7 @@ from pz_agents.protocols import Agent, AgentFunction
 from pz_agents.sdk._external import PREFIX as PREFIX
 from pz_agents.sdk._external import PROGRAM, command_prefix
 from pz_agents.sdk.arguments import convert_arguments
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.commands import reads_commands
 from pz_agents.types import Action, Turn
 from pz_envs import catalog
@@ -98,6 +99,8 @@ def load_agent(
     kwargs: Mapping[str, Any] | None = None,
 ) -> Agent:
     """Return the agent that ``spec`` names.
+
+    Unless it is of your own class, it is also a function: ``env.step(agent(observation, info))``.
 
     Args:
         spec: a name of ``agent_names()``, ``"package.module:Name"``, ``"path/file.py:Name"``, or
@@ -198,7 +201,7 @@ def needs_model(spec: str) -> bool:
     return parameter is not None and parameter.default is parameter.empty
 
 
-class RandomAgent:
+class RandomAgent(CallableAgent):
     """Plays uniformly at random, each turn from the stream named by ``turn.seed``.
 
     It chooses among ``info["admissible_commands"]``; where there are none it asks the environment
@@ -224,7 +227,7 @@ class RandomAgent:
         return str(commands[int(rng.integers(len(commands)))])
 
 
-class ExpertAgent:
+class ExpertAgent(CallableAgent):
     """Plays what the environment's expert says (a walkthrough, a solver).
 
     Where the expert has nothing to say in the middle of an episode, because the game left its path,
@@ -253,7 +256,7 @@ class ExpertAgent:
         return Action(action or "", notes={"off_path": action is None})
 
 
-class _FunctionAgent:
+class _FunctionAgent(CallableAgent):
     """A plain function as an agent; it may have the optional attributes of an ``Agent``."""
 
     def __init__(self, function: AgentFunction) -> None:

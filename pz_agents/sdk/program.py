@@ -22,6 +22,7 @@ from typing import Any, ClassVar
 from pz_agents.errors import AgentError, RequestFailedError, WrongAgentError
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.sdk._external import PROGRAM, command_words
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.exchanges import policy_calls
 from pz_agents.sdk.launchers import CommandLauncher, CrashError, FunctionLauncher, Job
 from pz_agents.sdk.proxy import Recording, RecordingProxy, TooManyCallsError
@@ -35,7 +36,7 @@ _SHARED_CLIENT = (
 )
 
 
-class ProgramAgent:
+class ProgramAgent(CallableAgent):
     """Plays through a program that calls ``model`` by OpenAI's or Anthropic's API.
 
     Args:

@@ -27,6 +27,7 @@ from pz_agents.models.protocol import (
     render_with_tools,
 )
 from pz_agents.models.remote import Batcher
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.exchanges import RequestLog
 from pz_agents.sdk.recording import row_of
 from pz_agents.sdk.tools import (
@@ -83,7 +84,7 @@ class _Chat:
         self.messages.append({**message, "content": str(result)})
 
 
-class ToolAgent:
+class ToolAgent(CallableAgent):
     """Lets the model call tools. To a question, its first reply without a call is the answer.
 
     Args:

@@ -22,6 +22,7 @@ import numpy as np
 
 from pz_agents.config import parse_settings
 from pz_agents.errors import AgentError
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.search.mcts import (
     Expansion,
     Leaves,
@@ -49,7 +50,7 @@ _BREADTH = 8.0
 so most steps look for what else there is."""
 
 
-class MctsAgent:
+class MctsAgent(CallableAgent):
     """Monte Carlo tree search over environment snapshots, for scores.
 
     It plays the first command of the path with the greatest discounted gain in score, and among

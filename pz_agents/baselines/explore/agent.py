@@ -13,6 +13,7 @@ from typing import Any
 
 from pz_agents.baselines.explore.explorer import Explorer
 from pz_agents.errors import AgentError
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.types import Action, Trajectory, Turn
 from pz_envs.errors import ConfigError
 from pz_envs.files import write_atomic
@@ -21,7 +22,7 @@ from pz_envs.textenv import TextEnv
 _SAVE_SECONDS = 60.0
 
 
-class ExploreAgent:
+class ExploreAgent(CallableAgent):
     """Explores an episode before its first command, then plays the best script that was found.
 
     A script may be longer than an episode's limit of turns: allow a few hundred.

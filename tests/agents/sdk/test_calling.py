@@ -1,0 +1,108 @@
+"""A loaded agent is a function of an observation and its info."""
+
+import copy
+
+import gymnasium
+import pytest
+
+from pz_agents import load_agent, play_held_out, train
+from pz_agents.errors import AgentError
+from pz_agents.rollout import Limits
+from pz_agents.sdk.calling import CallableAgent
+from pz_agents.sdk.loading import BUILT_IN, load_object
+from pz_envs import make_env
+from pz_envs.seeding import evaluation_seed
+
+LINE = "pz/NumberLine-v0"
+TURNS = 5
+LANGUAGE = {"preset": "smoke", "model": "tiny", "choose": True, "eval_temperature": 2.0}
+SEARCH = {"preset": "recommended", "episodes_per_step": 2, "max_updates": 1}
+METHODS = {
+    **dict.fromkeys(("grpo", "opmd", "raft", "r3l"), LANGUAGE),
+    "unizero": SEARCH,
+    "priorzero": SEARCH,
+    "priorzero-ppo": {"preset": "smoke"},
+    "go-explore": {"preset": "smoke"},
+}
+
+
+class Recorder(CallableAgent):
+    def __init__(self):
+        self.turns, self.ended = [], []
+
+    def act(self, turns):
+        self.turns += turns
+        return ["wait"]
+
+    def end(self, trajectory):
+        self.ended.append(trajectory.key)
+
+
+def assert_plays_as_in_eval(name, env_id=LINE):
+    agent = load_agent(name)
+    env = gymnasium.wrappers.TimeLimit(make_env(env_id, purpose="eval"), TURNS)
+    played = play_held_out(load_agent(name), env_id, 4, limits=Limits(turns=TURNS))
+    for number, episode in enumerate(sorted(played, key=lambda episode: episode.key)):
+        observation, info = env.reset(seed=evaluation_seed(env_id, number))
+        commands, done = [], False
+        while not done:
+            commands.append(agent(observation, info))
+            observation, _, terminated, truncated, info = env.step(commands[-1])
+            done = terminated or truncated
+        assert commands == [step.action for step in episode.steps]
+
+
+@pytest.mark.parametrize("name", ["random", "expert"])
+@pytest.mark.parametrize("env_id", [LINE, "pz/Countdown-v0"])
+def test_built_in_plays_as_in_eval(name, env_id):
+    assert_plays_as_in_eval(name, env_id)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", METHODS)
+def test_run_plays_as_in_eval(method, tmp_path, no_plots):
+    sizes = {"steps": 1, "max_turns": 3, "eval_episodes": 0, "verdict_episodes": 0}
+    train(algorithm=method, env=LINE, out=tmp_path, **sizes, **METHODS[method])
+    assert_plays_as_in_eval(tmp_path)
+
+
+@pytest.mark.slow
+def test_every_built_in_class_is_callable():
+    classes = [kind for kind in map(load_object, BUILT_IN) if isinstance(kind, type)]
+    assert [kind for kind in classes if not issubclass(kind, CallableAgent)] == []
+
+
+def test_interleaved_games_stay_apart():
+    agent, envs = Recorder(), [gymnasium.make(LINE), gymnasium.make(LINE)]
+    for env in envs:
+        first = env.reset(seed=3)
+        assert agent(*first) == agent(*first)
+    for env in envs:
+        observation, reward, _, _, info = env.step("wait")
+        agent(observation, dict(info))
+        turn = agent.turns[-1]
+        assert (turn.episode.env, turn.episode.env_id, turn.reward) == (env, LINE, reward)
+    agent(*envs[1].reset(seed=3))
+    played = [f"{turn.episode.key}:{turn.index}" for turn in agent.turns]
+    assert (played, agent.ended) == (["0:0", "1:0", "0:1", "1:1", "2:0"], ["1"])
+
+
+def test_abandoned_games_are_forgotten():
+    agent = Recorder()
+    for _ in range(66):
+        env = make_env(LINE)
+        agent(*env.reset(seed=0))
+    assert agent.ended == ["0", "1"]
+
+
+def test_copied_info_warns_once(caplog):
+    agent, env = load_agent("random"), make_env(LINE)
+    for _ in range(2):
+        observation, info = copy.deepcopy(env.reset(seed=0))
+        assert agent(observation, info) in info["admissible_commands"]
+    assert caplog.text.count("cannot see its game") == 1
+
+
+def test_foreign_info_is_refused():
+    with pytest.raises(AgentError, match="make_env"):
+        load_agent("random")("A hall.", {})
