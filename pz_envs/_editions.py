@@ -24,6 +24,9 @@ Edition = _Edition
 _log = logging.getLogger(__name__)
 _told: set[Edition] = set()
 
+OTHER_DATA = " (other data)"
+"""Follows the name of a published set whose files were not recognised."""
+
 
 def edition_of(
     env_id: str, kwargs: Kwargs | None = None, data_hashes: Mapping[str, str] | None = None
@@ -79,7 +82,7 @@ def find_played_edition(
     if not names:
         return edition
     return Edition(
-        f"{edition.name if edition else find(env_id).title} (other data)",
+        f"{edition.name if edition else find(env_id).title}{OTHER_DATA}",
         f"Not recognised as the published data: {', '.join(names)}.",
         "To play the published set, move that away and see: pz-envs data list",
     )

@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
+import operator
 import os
 import subprocess
 import sys
@@ -18,7 +19,7 @@ import tempfile
 import threading
 import time
 import traceback
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from types import FrameType
 from typing import Any, Literal, NamedTuple
@@ -139,7 +140,7 @@ def start_journal(journal: Path, packages: Iterable[str] = ()) -> None:
     and what they have read may be cached.
     """
     global _recorder
-    _install_hook()
+    _point_hook_at(_audit)
     earlier, _recorder = _recorder, None
     recorder = _Recorder(journal.absolute(), packages)
     for (kind, path), digest in earlier.seen.items() if earlier else ():
@@ -157,6 +158,8 @@ def join_journal() -> None:
 def stop_journal() -> None:
     """Record nothing more."""
     global _recorder
+    if _recorder is not None:
+        _point_hook_at(operator.is_)
     _recorder = None
     os.environ.pop(JOURNAL_VARIABLE, None)
 
@@ -308,8 +311,19 @@ _thread = threading.local()
 
 
 @functools.cache
-def _install_hook() -> None:
-    sys.addaudithook(_audit)
+def _install_hook() -> Any:
+    hook = functools.partial(_audit)
+    sys.addaudithook(hook)
+    return hook
+
+
+def _point_hook_at(function: Callable[[str, tuple[Any, ...]], object]) -> None:
+    """Let the audit hook call ``function``.
+
+    A hook cannot be removed, and every ``id()`` calls it: one in Python makes ``deepcopy`` nearly
+    twice as slow. So between two journals it is a built-in function without an effect.
+    """
+    _install_hook().__setstate__((function, (), None, None))
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:

@@ -183,6 +183,10 @@ class _ModuleBuiltins(dict[str, Any]):
     def __contains__(self, name: object) -> bool:
         return name in vars(builtins)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle without the entries; ``exec`` leaves this object among a program's variables."""
+        return type(self), (self["__import__"],)
+
 
 class _Loader(SourceFileLoader):
     """Runs a module with an ``__import__`` that looks into ``folder`` first."""

@@ -17,10 +17,11 @@ def check_environment(name: str, settings: PlannerSettings) -> None:
     made = make_env(name, purpose="train", **{"admissible_commands": True, **settings.env_kwargs})
     with contextlib.closing(made) as env:
         if known_commands(env.reset(seed=0)[1]) is None:
+            command = advise_command(select_tasks(settings), has_no_list=True)
             raise ConfigError(
                 f"the planner chooses from a list of commands, and {name} lists none. "
                 "Return them as `admissible_commands` at every turn, or train a language model, "
-                f"which writes its replies: {shlex.join(advise_command(select_tasks(settings)))}"
+                f"which writes its replies: {shlex.join(command)}"
             )
         if settings.search == "environment":
             check_searchable(env, settings)

@@ -17,6 +17,7 @@ import contextvars
 import gc
 import logging
 import os
+import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import partial
@@ -144,6 +145,8 @@ def _train_metered(
         for model in list_models(settings):  # once, before any worker starts
             fetch_model(model)
     with _alone_in(folder), pin_algorithm(settings.algorithm), contextlib.ExitStack() as stack:
+        if torch := sys.modules.get("torch"):  # a trainer sets `threads`, which is 1 by default
+            stack.callback(torch.set_num_threads, torch.get_num_threads())
         forget_refusal(folder)
         if resume == "never":  # set the old run aside before the new logs are there
             with explain_full_disk(folder):

@@ -2,16 +2,22 @@
 
 import errno
 import hashlib
+import inspect
 import json
+import pickle
 from dataclasses import replace
+from functools import partial
 
 import gymnasium
 import pytest
+import torch
 
+import pz_bench
 from pz_agents import train
 from pz_agents.acting.root_prior import ActionScores
 from pz_agents.errors import WrongModelError
 from pz_agents.llm_rl import rehearsal
+from pz_agents.training.configure.advised_command import advise_command
 from pz_agents.training.run import settings_of
 from pz_agents.training.verdict import read_verdict
 from pz_agents.tune import _list_node_checks
@@ -21,10 +27,11 @@ from pz_bench._legacy import matrices
 from pz_bench.cell import identity
 from pz_bench.matrix import load_matrix
 from pz_bench.matrix.expansion import _expand
-from pz_envs import datasets
+from pz_envs import _file_journal, datasets
 from pz_envs.families import DataFile, Dataset
 from pz_envs.jericho._stories import find_or_fetch_story
 from pz_envs.jericho.games import find_game
+from pz_envs.user_modules import run_file
 from tests.agents.experience.test_copies import AGENTS, MORE
 
 GAME = "pz/NumberLine-v0"
@@ -147,3 +154,36 @@ def test_story_wins_over_the_grids_release():
     game = find_game("zork1")
     path, md5 = find_or_fetch_story(game)
     assert find_or_fetch_story(game, path, release=119) == (path, md5)
+
+
+def test_variables_of_exec_can_be_pickled(tmp_path):
+    (tmp_path / "coder.py").write_text("variables = {}\nexec('move = 3', variables)")
+    variables = pickle.loads(pickle.dumps(run_file(tmp_path / "coder.py").variables))
+    assert eval("abs(move)", variables) == 3
+
+
+def test_hint_makes_no_game(tmp_path):
+    (tmp_path / "paid.py").write_text("def Game():\n    open('made', 'w').close()")
+    assert "recommended" in advise_command({"algorithm": "priorzero", "env": "./paid.py:Game"})
+    assert not (tmp_path / "made").exists()
+
+
+@pytest.mark.slow
+def test_page_finds_other_data_by_its_name(tmp_path, monkeypatch):
+    (tmp_path / "math").mkdir()
+    (tmp_path / "math/aime25.jsonl").write_text('{"problem": "1 + 1?", "answer": "2"}\n')
+    monkeypatch.setenv("PZ_DATA", str(tmp_path))
+    rows = [{"algorithms": ["expert"], "environments": ["pz/AIME25-v0"], "episodes": 1}]
+    page = {"question": "How many?", "answer": "{expert @ AIME25} %."}
+    tables = [{"title": "Math", "columns": ["AIME25"]}]
+    board = pz_bench.run({"name": "m", "rows": rows, "tables": tables, **page}, jobs=1).board
+    assert board.answer.startswith("100.0 %. AIME25: Not recognised")
+    assert len(board.parts) == 1
+
+
+def test_train_leaves_the_process_fast(no_plots, request):
+    request.addfinalizer(partial(torch.set_num_threads, torch.get_num_threads()))
+    torch.set_num_threads(2)
+    train(algorithm="drrn", env=GAME, preset="smoke", steps=1, out="run")
+    assert torch.get_num_threads() == 2
+    assert inspect.isbuiltin(_file_journal._install_hook().func)

@@ -1,17 +1,20 @@
 """Writes the `train` commands with the preset `recommended` that hints and refusals advise.
 
-Where the preset would ask for a model, the command downloads one and names it.
+Where the preset would ask for a model, the command downloads one and names it. No game is played
+to find that out, since its turns may cost money.
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from pz_agents.algorithms import TRAINERS
 from pz_agents.methods import select_trainer
 from pz_agents.policy_records.play import spell_setting
+from pz_agents.training.configure.env_probe import GameTraits, declared_traits
 from pz_agents.training.configure.origins import (
     USER,
     SettingPath,
@@ -36,10 +39,13 @@ _FLAGS = {
 }
 
 
-def advise_command(given: Mapping[str, Any], flags: Sequence[str] = ()) -> list[str]:
+def advise_command(
+    given: Mapping[str, Any], flags: Sequence[str] = (), *, has_no_list: bool = False
+) -> list[str]:
     """Return the words of the command for the settings ``given``, followed by ``flags``.
 
-    A `preset` among the settings must include `recommended`.
+    A `preset` among the settings must include `recommended`. ``has_no_list`` says that the game
+    was seen without admissible commands.
     """
     values = {"algorithm": "grpo", **given}
     preset = values.pop("preset", RECOMMENDED)
@@ -47,7 +53,7 @@ def advise_command(given: Mapping[str, Any], flags: Sequence[str] = ()) -> list[
     for path, value in flatten_settings(values):
         words += _spell_option(path, value)
     words += ["--preset", preset]
-    if _needs_model({**values, "preset": preset}):
+    if _needs_model({**values, "preset": preset}, has_no_list):
         words += ["--model", _FREE_TEXT_MODEL]
     return [*words, *flags]
 
@@ -80,13 +86,20 @@ def _spell_option(path: SettingPath, value: Any) -> list[str]:
     return ["--set", spell_setting(".".join(path), value)]
 
 
-def _needs_model(given: Mapping[str, Any]) -> bool:
+def _needs_model(given: Mapping[str, Any], has_no_list: bool) -> bool:
+    def find_traits(env: str, env_kwargs: Mapping[str, Any]) -> GameTraits:
+        traits = declared_traits(env)
+        is_hidden = env_kwargs.get("admissible_commands") is False
+        return replace(traits, lists_commands=False) if has_no_list or is_hidden else traits
+
     if given.get("model"):
         return False
-    with contextlib.suppress(Exception):  # the probe plays a user's game; a hint must not end a run
+    with contextlib.suppress(Exception):  # a hint must not end a run
         given = select_trainer(given)
         trainer = given["algorithm"] if given["algorithm"] in TRAINERS else ""
         presets = list_preset_sources(preset_names(given["preset"], trainer), trainer, given)
         named = [preset for preset in presets if preset.origin.kind == "preset"]
-        return lacks_model(merge_sources([*named, Source(USER, given)]).values, trainer)
+        return lacks_model(
+            merge_sources([*named, Source(USER, given)]).values, trainer, find_traits
+        )
     return False

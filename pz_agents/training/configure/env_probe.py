@@ -87,18 +87,28 @@ class GameTraits:
     lists_commands: bool
 
 
+def declared_traits(env: str) -> GameTraits:
+    """Return the traits that a game's catalogue row suggests; the game is not made."""
+    if env in (DATA_ENV, QUESTIONS_ENV):
+        return GameTraits(is_fixed=False, lists_commands=False)
+    row = catalog.find(env)
+    family = catalog.find_family(row.family)
+    has_splits = bool(row.train_kwargs or row.eval_kwargs)
+    return GameTraits(family.has_rooms and not has_splits, family.lists_commands)
+
+
 def probe_traits(env: str, env_kwargs: Mapping[str, Any]) -> GameTraits:
     """Return a game's traits: from its catalogue row where that says enough, else by playing.
 
     Raises:
         ConfigError: there is no such environment, or it does not take these arguments.
     """
+    declared = declared_traits(env)
     if env in (DATA_ENV, QUESTIONS_ENV):
-        return GameTraits(is_fixed=False, lists_commands=False)
+        return declared
     row = catalog.find(env)
     family = catalog.find_family(row.family)
     has_splits = bool(row.train_kwargs or row.eval_kwargs)
-    declared = GameTraits(family.has_rooms and not has_splits, family.lists_commands)
     # An adventure's arguments may name one story in place of its splits.
     is_declared = row.family in catalog.families() and has_splits != family.has_rooms
     if is_declared or catalog.missing(row) is not None:

@@ -282,7 +282,8 @@ def _check_model(known: Mapping[str, Any], given: Mapping[str, Any], trainer: st
     """Refuse `recommended` where no bundled model fits; the advice keeps what was ``given``."""
     if lacks_model(known, trainer):
         tasks = {name: known[name] for name in ("env", "env_kwargs") if known.get(name)}
-        command = advise_command(given if known.get("datasets") else merge_settings(tasks, given))
+        kept = given if known.get("datasets") else merge_settings(tasks, given)
+        command = advise_command(kept, has_no_list=True)
         raise ConfigError(
             "these tasks list no commands, and no bundled model can write replies to them. Name a "
             f"pretrained model, e.g.: {shlex.join(command)}"

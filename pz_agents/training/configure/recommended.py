@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import functools
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -176,17 +176,21 @@ def _suits_recipe(model: str, given: Mapping[str, Any], presets: set[str]) -> bo
     return count_parameters(model) >= LARGE_MODEL
 
 
-def lacks_model(given: Mapping[str, Any], trainer: str) -> bool:
+def lacks_model(
+    given: Mapping[str, Any],
+    trainer: str,
+    find_traits: Callable[[str, Mapping[str, Any]], GameTraits] = probe_traits,
+) -> bool:
     """Return whether no model is named, and a bundled one would face free text that is new to it.
 
-    The arguments are those of ``recommend``. Imitation and trials can do with any model.
+    The first arguments are those of ``recommend``. Imitation and trials can do with any model.
     """
     if _find_model(given, trainer) != "" or imitates(str(given.get("algorithm", "grpo"))):
         return False
     games = _list_games(given, trainer)
     if _find_start(games) or _TRIALS.intersection(preset_names(str(given.get("preset")), trainer)):
         return False
-    traits = [probe_traits(env, kwargs) for env, kwargs in games]
+    traits = [find_traits(env, kwargs) for env, kwargs in games]
     if trainer and traits and all(game.is_fixed for game in traits):
         return False
     return not any(game.lists_commands for game in traits)

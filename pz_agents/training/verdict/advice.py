@@ -102,7 +102,7 @@ class Advice:
         for name, value in getattr(settings, "options", {}).items():
             if settings.origin_of("options", name).kind == "user":
                 given.setdefault("options", {})[name] = value
-        return advise_command(given)
+        return advise_command(given, has_no_list=self.lists_commands is False)
 
     def _planner_command(self) -> list[str]:
         algorithm = getattr(self._settings, "own_algorithm", "")

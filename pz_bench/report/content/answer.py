@@ -135,7 +135,7 @@ class _Figures:
     def _find_columns(self, place: str, rows: Sequence[Row]) -> list[Environment]:
         every = self._board.columns
         named = [column for column in every if place in (column.short, column.name)]
-        named += [column for column in every if place == column.label]
+        named += [column for column in every if place in column._aliases]
         played = [c for c in named if all(c.name in finished(row) for row in rows)]
         named = (played or named)[:1]
         if named and named[0].stand_in and place not in (named[0].short, named[0].name):

@@ -16,6 +16,7 @@ from pz_bench.scores import Comparison, Metric, Score
 from pz_bench.scores.returns import ReturnRange
 from pz_bench.stats import Aggregate, Standing
 from pz_bench.store import CellResult
+from pz_envs._editions import OTHER_DATA
 
 THRESHOLDS = tuple(round(0.02 * step, 2) for step in range(51))
 """Scores at which a performance profile is taken."""
@@ -64,9 +65,14 @@ class Environment:
     max_points: float | None = None
     label: str = ""
 
+    @property
+    def _aliases(self) -> tuple[str, str]:
+        """What a matrix may call the column, whichever data was played."""
+        return self.label or self.short, self.short.replace(OTHER_DATA, "")
+
     def is_named(self, pattern: str) -> bool:
         """Return whether ``pattern`` is the column's heading, label or name, or a glob over one."""
-        names = (self.short, self.name, self.label or self.short)
+        names = (self.short, self.name, *self._aliases)
         return pattern in names or any(fnmatch.fnmatchcase(name, pattern) for name in names)
 
 

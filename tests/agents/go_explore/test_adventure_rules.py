@@ -4,7 +4,6 @@ import re
 
 import numpy as np
 import pytest
-from tests.agents.unizero.test_frontier_exploring import TO_GOLD, Manor, record
 
 from pz_agents.go_explore.adventure_edits import AdventureEditor, ReplanningFollower
 from pz_agents.go_explore.adventure_values import AdventureValues
@@ -15,6 +14,7 @@ from pz_agents.go_explore.states import State
 from pz_agents.go_explore.values import ActionValues
 from pz_agents.go_explore.visits import Visit
 from pz_agents.unizero.sections import ExploreSettings
+from tests.agents.baselines.test_frontier_exploring import TO_GOLD, Manor, record
 
 with_and_without = pytest.mark.parametrize("has_rules", [True, False])
 

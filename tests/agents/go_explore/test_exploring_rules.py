@@ -4,7 +4,6 @@ import json
 
 import numpy as np
 import pytest
-from tests.agents.unizero.test_frontier_exploring import TO_GOLD, follow, record
 
 import pz_agents
 from pz_agents.acting.actor import BaseActor
@@ -21,6 +20,7 @@ from pz_agents.training.metrics import read_metrics
 from pz_agents.unizero.sections import ExploreSettings
 from pz_agents.worldmodel.texts import Texts
 from pz_envs.textenv import Outcome, TextEnv
+from tests.agents.baselines.test_frontier_exploring import TO_GOLD, follow, record
 
 ROOMS, WAYS = ("hall", "attic", "tower", "crypt", "vault"), ("left", "right", "on")
 

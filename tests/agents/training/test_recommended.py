@@ -258,7 +258,9 @@ def test_advice_names_a_model_for_free_text(door):
     with pytest.raises(ConfigError) as planner:
         check_environment(door, build("planner", door, **given))
     refusals = unizero.explain_refusal(), str(planner.value)
-    for advice in (suggest_command(grpo), Advice(grpo).next_run(), *refusals):
+    after_play = Advice(grpo)
+    after_play.lists_commands = False
+    for advice in (after_play.next_run(), *refusals):
         assert ": pz-agents train" in advice
         assert "model = smollm2 (given)" in follow(advice)
 
