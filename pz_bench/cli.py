@@ -83,6 +83,7 @@ def _read_main_options(
     )
 )
 def run(
+    context: typer.Context,
     matrix: options.MatrixOption = None,
     agent: options.AgentOption = None,
     env: options.EnvOption = None,
@@ -121,11 +122,13 @@ def run(
     With --matrix, the options -a, -e and --model select a part of it; -a and -e add what it
     lacks. Freely licensed games that are missing are downloaded first, unless PZ_OFFLINE=1.
     """
+    from pz_agents.runtime._gpus import assume_gpus
     from pz_bench.commands import notes
     from pz_bench.commands.live import LiveWriter
     from pz_bench.commands.measuring import default_out, measure_selection
     from pz_bench.matrix.selection import read_options
 
+    context.with_resource(assume_gpus(gpus))
     selection = read_options(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
         seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, runs=runs,
@@ -165,6 +168,7 @@ def run(
 
 @app.command(epilog=examples("plan --matrix r3l --gpus 8x80"))
 def plan(
+    context: typer.Context,
     matrix: options.MatrixOption = None,
     agent: options.AgentOption = None,
     env: options.EnvOption = None,
@@ -196,8 +200,10 @@ def plan(
     No cell is started, and no weights are downloaded. A machine without GPUs plans for 8x80.
     With --rehearse, exit status 2 means that a problem was found.
     """
+    from pz_agents.runtime._gpus import assume_gpus
     from pz_bench.matrix.selection import read_options
 
+    context.with_resource(assume_gpus(gpus))
     selection = read_options(
         matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
         seeds=seeds, overrides=set_, suite=suite, prices=price, runs=runs,

@@ -41,6 +41,7 @@ GPU_PARTS = {
     "trl-script": (f"{_LANGUAGE}:train_by_trl", "trl"),
     "unizero": (f"{_WORLD_MODELS}:train_unizero", "trl"),
     "priorzero": (f"{_WORLD_MODELS}:train_priorzero", "trl"),
+    "recommended": (f"{_WORLD_MODELS}:train_recommended", "trl"),
     "actors": (f"{_MACHINE}:place_actors", "ray"),
 }
 """The function of each part of ``gpu``, and the package that stands for what it needs."""

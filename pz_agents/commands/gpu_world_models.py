@@ -13,8 +13,10 @@ import numpy as np
 import torch
 
 from pz_agents.acting.policy_files import load_weights
-from pz_agents.llm_rl.gpu_check import read_last_step
+from pz_agents.llm_rl.gpu_check import MOST_GAP, build_model, read_last_step
 from pz_agents.llm_rl.modes import train_both
+from pz_agents.models.network.candidates import score_whole
+from pz_agents.models.transformers import TransformersModel
 from pz_agents.search.mcts import Planner
 from pz_agents.training.run import settings_of
 from pz_agents.unizero.policy_files import make_world_model, read_policy
@@ -68,6 +70,28 @@ def train_priorzero(folder: Path) -> str:
     if (gap := read_last_step(folder).get("train/llm_engine_gap")) is None:
         raise InfraError("the run did not check that its engine has the learner's weights")
     return f"trained and resumed; its engine agrees with the learner to {gap:.2g} nats"
+
+
+def train_recommended(folder: Path) -> str:
+    """Train PriorZero as `recommended` does, with a rank; compare batched and single scores."""
+    model = build_model(folder)
+    _train_and_resume(
+        folder,
+        **{"algorithm": "priorzero", "preset": "recommended", "model": model, "max_updates": 4},
+        **{"engines": 1, "colocate_all": True, "learner_ranks": 0},
+    )
+    reader, rng = TransformersModel(model), generator(0)
+    requests = [
+        (rng.integers(9, 99, 32 + root, np.int32), list(rng.integers(9, 99, (4, 4), np.int32)))
+        for root in range(_ROOTS)
+    ]
+    batched = [states.log_probs for states in reader.read_hidden_states(requests)]
+    single = [score_whole(reader.network, *request) for request in requests]
+    gap = float(np.abs(np.array(batched) - np.array(single)).max())
+    text = f"batched scores differ from single ones by up to {gap:.2g} nats"
+    if not gap < MOST_GAP:
+        raise InfraError(f"{text}. Rounding gives less than {MOST_GAP:g}")
+    return f"trained on hidden states and resumed; {text}"
 
 
 def _train_and_resume(folder: Path, **settings: Any) -> Path:

@@ -37,7 +37,7 @@ LARGE_MODEL = "qwen2.5-0.5b"
 
 _SMALL = Shape(2, 128, 256, 128, 64, 1024, 4096, tied=True, heads=2)
 
-_MOST_GAP = 1.0
+MOST_GAP = 1.0
 """Nats between an engine's log-prob and the learner's. Rounding gives less, old weights more."""
 
 _MOST_GRADIENT_ERROR = 0.1  # relative; bfloat16 gives a few percent
@@ -63,7 +63,7 @@ def alternate(completions: Sequence[Any], **_: Any) -> list[float]:
 
 def compare_sampler(folder: Path) -> str:
     """Compare a sampler's log-probs with the learner's: sampled, scored, and under a grammar."""
-    model = _build_model(folder)
+    model = build_model(folder)
     sampler = load_model(f"vllm:{model}?memory=0.3&context=256" if vllm.available() else model)
     prompt = sampler.render([{"role": "user", "content": "1 + 1"}])
     grammar = Grammar.sequence("go ", OneOf(("north", "south", "east")))
@@ -83,8 +83,8 @@ def compare_sampler(folder: Path) -> str:
         gaps[name] = float(np.abs(expected - log_probs).max())
     listed = ", ".join(f"{gap:.2g} nats for {name}" for name, gap in gaps.items())
     text = f"the log-probs of {_name_sampler()} differ from the learner's by up to {listed}"
-    if not all(gap < _MOST_GAP for gap in gaps.values()):
-        raise InfraError(f"{text}. Rounding gives less than {_MOST_GAP:g}")
+    if not all(gap < MOST_GAP for gap in gaps.values()):
+        raise InfraError(f"{text}. Rounding gives less than {MOST_GAP:g}")
     return text
 
 
@@ -123,7 +123,7 @@ def train_by_trl(folder: Path) -> str:
 
 def measure_learner(folder: Path) -> str:
     """Time updates, put their memory and speed beside the plan's, and check a trie's gradients."""
-    learner = _make_learner(_build_model(folder))
+    learner = _make_learner(build_model(folder))
     plan = plan_memory(learner.settings, Machine.here())
     _time_updates(learner, [_ROW_TOKENS])  # makes the optimizer's state
     repeated = _time_updates(learner, [_ROW_TOKENS] * _TIMED_UPDATES)
@@ -162,7 +162,7 @@ def _name_sampler() -> str:
     return "vLLM" if vllm.available() else "transformers (vLLM is not installed)"
 
 
-def _build_model(folder: Path) -> str:
+def build_model(folder: Path) -> str:
     """Return the model, which all parts share. It lies beside ``folder``."""
     from transformers import AutoConfig, AutoModelForCausalLM
 
@@ -190,12 +190,12 @@ def _build_model(folder: Path) -> str:
 
 def _train(folder: Path, **layout: Any) -> str:
     """Train two steps. In the second, the engines must sample with the weights of the first."""
-    model = _build_model(folder)
+    model = build_model(folder)
     rate = 2.5 / shape_of(model).width  # so high that one update changes every answer
     settings = TrainSettings(**_RUN, **_COLOCATED | layout, model=model, learning_rate=rate)
     train_both(settings, folder)
     gap = read_last_step(folder)["engine_gap"]
-    if not gap < _MOST_GAP:
+    if not gap < MOST_GAP:
         raise InfraError(
             f"after new weights, a log-prob of an engine is {gap:.2f} nats from the learner's, so "
             "it does not sample with them"

@@ -275,6 +275,8 @@ class LanguageModelTrainer(Trainer):
         if self._has_own_rewards:
             metrics["env_reward"] = episode_metrics(self._played, self.policy.version)["reward"]
 
+        if self.learner.device.type != "cpu":
+            self.policy.clear_caches()  # the update outdates them, and needs their memory
         update_metrics = update_policy(self.learner, step, rows)
 
         self._is_committing = True

@@ -1,7 +1,7 @@
 """Adds a language model's pooled hidden states to its scores (`reader=hidden`).
 
-Where the model scores in this process, the same pass gives the states. Sampled replies, and what
-an engine or a user's prior has scored, take one pass of a local copy.
+One pass of the model in this process gives both, also beside engines, which then only sample.
+Sampled replies, and what a user's prior has scored, take a pass of their own.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from dataclasses import replace
 import numpy as np
 
 from pz_agents.acting.root_prior import ActionScores, PriorInput, RootPrior, Samples
+from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.hidden_states import HiddenStateModel, HiddenStates, first_tokens
 from pz_agents.priorzero.prior import LanguagePrior
@@ -19,6 +20,9 @@ from pz_agents.priorzero.sampling_prior import SamplingPrior
 from pz_agents.priorzero.settings import GuidedSettings
 from pz_agents.types import LogProbs
 from pz_agents.worldmodel.texts import PooledStates, Vectors
+
+_MOST_DENSE = 256
+"""Most commands that one matrix product pools; its cost grows with their square."""
 
 
 class HiddenStatePrior:
@@ -33,8 +37,9 @@ class HiddenStatePrior:
         """Return each state's scores with ``hidden``; where the prior has failed, without."""
         language = self._language
         scorer: object = language.model
+        has_same_weights = scorer is self._reader or isinstance(scorer, PooledModel)
         try:
-            language._batch_scorer = self._score if scorer is self._reader else None
+            language._batch_scorer = self._score if has_same_weights else None
             answers = self._inner.score_actions(moments)
             pairs = zip(moments, answers, strict=True)
             requests = [language._catch(self._make_request, *pair) for pair in pairs]
@@ -110,6 +115,14 @@ def _mean_by_owner(
     rows: Vectors, owners: np.ndarray, count: int, weights: Vectors | float = 1.0
 ) -> Vectors:
     """Return the weighted means [count, ...] of rows [N, ...]; zeros for an owner without any."""
+    if count > _MOST_DENSE:
+        blocks = []
+        for first in range(0, count, _MOST_DENSE):
+            size = min(_MOST_DENSE, count - first)
+            inside = (first <= owners) & (owners < first + size)
+            part = np.broadcast_to(weights, owners.shape)[inside]
+            blocks.append(_mean_by_owner(rows[inside], owners[inside] - first, size, part))
+        return np.concatenate(blocks)
     shares = np.zeros((count, len(rows)), np.float32)
     shares[owners, np.arange(len(rows))] = weights
     return np.tensordot(shares / (shares.sum(1, keepdims=True) + 1e-12), rows, 1)

@@ -13,11 +13,12 @@ import numpy as np
 from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.errors import ModelError
 from pz_agents.learner.devices import autocast_type
+from pz_agents.learner.memory import prefix_cache_bytes
 from pz_agents.llm_rl.publishing import Publisher
 from pz_agents.models import KINDS, find_hub_weights, load_model, untrainable
 from pz_agents.models.files.reference import write_reference
 from pz_agents.models.protocol import LanguageModel
-from pz_agents.models.transformers import HOST, TransformersModel
+from pz_agents.models.transformers import HOST, TransformersModel, default_device
 from pz_agents.policy_records.play import write_play_record
 from pz_agents.priorzero.engine_probe import EngineProbe
 from pz_agents.priorzero.language import LanguageLearner
@@ -56,7 +57,7 @@ class PriorTrainer:
 
     def __init__(self, settings: GuidedSettings, source: str, engines: PooledModel | None) -> None:
         self.settings, self.source, self.engines = settings, source, engines
-        self.model: LanguageModel = engines or load_model(source)
+        self.model: LanguageModel = engines or self._load()
         if isinstance(self.model, TransformersModel):
             precision = settings.training().precision
             if precision == "float32" or not self.model.is_mapped:
@@ -70,7 +71,14 @@ class PriorTrainer:
     @cached_property
     def local_model(self) -> LanguageModel:
         """The model in this process, for its hidden states; beside engines, a further copy."""
-        return load_model(self.source) if self.engines else self.model
+        return self._load() if self.engines else self.model
+
+    def _load(self) -> LanguageModel:
+        """Load the model on the default device, with the prefix cache that the plan allows."""
+        model = load_model(self.source)
+        if isinstance(model, TransformersModel) and default_device().type != "cpu":
+            model.cache_bytes = prefix_cache_bytes(self.settings)
+        return model
 
     def draw_examples(
         self,
@@ -132,9 +140,8 @@ class UpdatedPriorTrainer(PriorTrainer):
         factory: Callable[..., Sequence[Any]],
     ) -> None:
         super().__init__(settings, source, engines)
-        model = (
-            load_model(source, device=HOST if settings.sharded else None) if engines else self.model
-        )
+        is_idle = engines and settings.sharded and not settings.reads_hidden_states
+        model = load_model(source, device=HOST) if is_idle else self.local_model
         if not isinstance(model, TransformersModel):
             raise ModelError(f"{untrainable(model.name)}, or freeze it with wm_llm_ratio=1")
         self._target = load_target(settings.targets)
@@ -157,10 +164,8 @@ class UpdatedPriorTrainer(PriorTrainer):
         return {}
 
     def _updating(self) -> contextlib.AbstractContextManager[None]:
-        if self.engines:
-            return self.engines.updating()
         self._trained.clear_caches()  # the update outdates them, and needs their memory
-        return contextlib.nullcontext()
+        return self.engines.updating() if self.engines else contextlib.nullcontext()
 
 
 class SearchPriorTrainer(UpdatedPriorTrainer):

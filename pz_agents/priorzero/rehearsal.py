@@ -1,7 +1,8 @@
 """Adds the prompts of a search's prior to ``plan --rehearse``.
 
 One episode is played until the prior's history is full. Each state's prompt is written by the run's
-own prior, with the real tokenizer. Nothing is searched or scored.
+own prior, with the real tokenizer; without a list, it is the prompt that asks for commands. Nothing
+is searched or scored.
 """
 
 from __future__ import annotations
@@ -20,9 +21,13 @@ from pz_agents.learner.memory import PromptTokens
 from pz_agents.learner.workload import find_workload
 from pz_agents.llm_rl.rehearsal import Rehearser
 from pz_agents.llm_rl.rehearsal_report import Problem, Rehearsal
+from pz_agents.priorzero.prior import LanguagePrior
 from pz_envs.catalog import make_env
 from pz_envs.errors import PzError
 from pz_envs.seeding import generator
+
+_MOST_COMMANDS = 500
+"""Commands of a state from which scoring them takes most of a run's time."""
 
 
 class PriorRehearser(Rehearser):
@@ -44,9 +49,12 @@ class PriorRehearser(Rehearser):
         try:
             states = _play(settings.env, json.dumps(dict(settings.env_kwargs)), turns)
             priors = (settings.prior(model), settings.prior(unlimited))
-            lengths, uncut = ([len(prior._ask(state)) for state in states] for prior in priors)
+            lengths, uncut = ([_count_tokens(prior, state) for state in states] for prior in priors)
         except PzError as error:
             return rehearsal.add(*remarks, Problem.of_error(str(error)))
+        if (most := max(len(state.commands) for state in states)) > _MOST_COMMANDS:
+            text = f"The prior scores up to {most:,} commands a turn"
+            remarks = [*remarks, Problem(text, "--set env_kwargs.admissible_commands=false")]
         return Rehearsal(
             games=1,
             turns=len(states),
@@ -55,6 +63,10 @@ class PriorRehearser(Rehearser):
             overflows=sum(shown < whole for shown, whole in zip(lengths, uncut, strict=True)),
             longest_row=max(lengths),
         ).add(*remarks)
+
+
+def _count_tokens(prior: LanguagePrior, state: PriorInput) -> int:
+    return len(prior._ask(state) if state.commands else prior._request_proposal(state).prompt_ids)
 
 
 @functools.lru_cache(maxsize=8)
@@ -66,10 +78,12 @@ def _play(env_id: str, env_kwargs: str, turns: int) -> list[PriorInput]:
         observation, info = env.reset(seed=0, options={"expert": True})
         state = PriorInput("", info["instruction"], (), game=GameKind(env.family, env.reply_tag))
         for turn in range(turns):
-            commands = tuple(info["admissible_commands"] or ("look",))
+            commands = tuple(info["admissible_commands"] or ())
             state = replace(state, observation=observation, commands=commands, turn=turn)
             states.append(state)
-            command = env.expert_action() or commands[rng.integers(len(commands))]
+            command = env.expert_action()
+            if not command:
+                command = commands[rng.integers(len(commands))] if commands else "look"
             observation, reward, terminated, truncated, info = env.step(command)
             if terminated or truncated:
                 break

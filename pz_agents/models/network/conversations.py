@@ -21,10 +21,8 @@ import torch
 from torch import Tensor
 from transformers.cache_utils import DynamicCache
 
+from pz_agents.models._scoring import PREFIX_BYTES
 from pz_agents.types import Ids, shared_length
-
-MOST_BYTES = 2**31
-"""Memory for conversations that may go on; the one that was used longest ago goes first."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -74,7 +72,7 @@ class Conversations(Generic[_Prefix]):
         most_prefixes: how many are kept; None: as many as fit.
     """
 
-    def __init__(self, most_bytes: int = MOST_BYTES, most_prefixes: int | None = None) -> None:
+    def __init__(self, most_bytes: int = PREFIX_BYTES, most_prefixes: int | None = None) -> None:
         self._most = most_bytes
         self._most_prefixes = math.inf if most_prefixes is None else most_prefixes
         self._size = 0
@@ -175,7 +173,7 @@ def split(batch: Batch, row: int, ids: Ids) -> Prefix:
     """
     places = batch.mask[row].nonzero()[:, 0]
     new = torch.arange(batch.mask.shape[1], batch.mask.shape[1] + max(len(ids) - len(places), 0))
-    places = torch.cat([places, new])[: len(ids)]
+    places = torch.cat([places, new.to(places.device)])[: len(ids)]
     layers = [
         (layer.keys[row, :, places], layer.values[row, :, places]) for layer in batch.cache.layers
     ]

@@ -31,7 +31,7 @@ from pz_agents.models import _cpu
 from pz_agents.models._choices import Constraint, allowed_next
 from pz_agents.models._cpu.half_precision import HalfProducts
 from pz_agents.models._cpu.packed import Packed, packs
-from pz_agents.models._scoring import ScoreRequest
+from pz_agents.models._scoring import PREFIX_BYTES, ScoreRequest
 from pz_agents.models.chat.tokenizer import without_progress_bars
 from pz_agents.models.files.folders import ADAPTER_CONFIG, folder_label
 from pz_agents.models.files.origin import Origin as Origin
@@ -55,6 +55,7 @@ from pz_agents.models.protocol import (
     check_candidates,
     check_request,
 )
+from pz_agents.models.transformers.batches import group_requests, read_batch, scores_in_batches
 from pz_agents.models.transformers.hidden import read_behind_cache, read_candidates
 from pz_agents.models.transformers.prefixes import PrefixCache, reuses_prefixes
 from pz_agents.models.transformers.rounds import sample_in_rounds
@@ -119,6 +120,7 @@ class TransformersModel(ConstrainingModel):
         origin: what a folder of trained weights has from this one.
         vocabulary: how many token ids there are.
         autocast: the type of transformers' matrix products; None: that of the weights.
+        cache_bytes: the size of the prefix cache on a GPU, from the next ``clear_caches`` on.
         report_form: the form of R3L's report that the model was taught.
 
     Raises:
@@ -126,6 +128,7 @@ class TransformersModel(ConstrainingModel):
     """
 
     can_choose = True
+    cache_bytes = PREFIX_BYTES
     _mapped: MappedNetwork | None = None
     _half_products: HalfProducts | None = None
 
@@ -234,7 +237,7 @@ class TransformersModel(ConstrainingModel):
         return self._score_requests([(prefix_ids, candidates)])[0]
 
     def score_batch(self, requests: Sequence[ScoreRequest]) -> list[list[LogProbs]]:
-        """Return ``score`` of each prefix and its candidates; the CPU sampler reads all at once."""
+        """Return ``score`` of each prefix and its candidates; several may share a pass."""
         if type(self).score is not TransformersModel.score:  # a subclass scores in its own way
             return [self.score(*request) for request in requests]
         return self._score_requests(requests)
@@ -244,14 +247,29 @@ class TransformersModel(ConstrainingModel):
         self._check_requests(requests)
         if sampler := self._cpu_sampler():
             return sampler.read_hidden_states(requests)
+        if scores_in_batches(self._player):
+            return self._read_batches(requests, with_states=True)
         return (self._read_states(*request) for request in requests)
+
+    def _read_batches(
+        self, requests: Sequence[ScoreRequest], *, with_states: bool
+    ) -> Iterator[HiddenStates]:
+        self._refresh_prefixes()
+        network, cache = self._player, self._prefixes
+        for group, prefixes in group_requests(requests, cache, self._batch_tokens):
+            with self._products():
+                if keeps_conversations(network):
+                    states = read_batch(network, group, prefixes, cache, with_states=with_states)
+                else:
+                    states = read_candidates(network, group, self.autocast)
+            yield from states
 
     def _read_states(self, prefix: Ids, candidates: Sequence[Ids]) -> HiddenStates:
         self._refresh_prefixes()
         with self._products():
             if reuses_prefixes(self._player):
                 return read_behind_cache(self._player, prefix, candidates, self._prefixes.read)
-            return read_candidates(self._player, prefix, candidates, self.autocast)
+            return read_candidates(self._player, [(prefix, candidates)], self.autocast)[0]
 
     def _check_requests(self, requests: Sequence[ScoreRequest]) -> None:
         for prefix_ids, candidates in requests:
@@ -264,6 +282,11 @@ class TransformersModel(ConstrainingModel):
             return [[] for _ in requests]
         if sampler := self._cpu_sampler():
             return sampler.score(requests)
+        is_one_text = sum(len(candidates) for _, candidates in requests) == 1  # it needs no mask
+        if not is_one_text and scores_in_batches(self._player):
+            listed = [(prefix, candidates) for prefix, candidates in requests if len(candidates)]
+            read = self._read_batches(listed, with_states=False)
+            return [next(read).log_probs if len(candidates) else [] for _, candidates in requests]
         self._refresh_prefixes()
         with self._products():
             return [
@@ -372,7 +395,7 @@ class TransformersModel(ConstrainingModel):
         ]
 
     def _refresh_prefixes(self) -> None:
-        self._prefixes.refresh(self._player, (self.version, self.autocast))
+        self._prefixes.refresh(self._player, (self.version, self.autocast), self.cache_bytes)
 
     def _products(self) -> AbstractContextManager[Any]:
         if self.is_mapped and self._half_products is not None:

@@ -12,8 +12,9 @@ import torch
 from torch import Tensor
 
 from pz_agents.errors import ModelError
+from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models._trie_scores import Arithmetic, pick_targets, read_nodes
-from pz_agents.models.hidden_states import HiddenStates, first_tokens, middle_layer
+from pz_agents.models.hidden_states import HiddenStates, middle_layer
 from pz_agents.models.network.architecture import (
     decoder_layers,
     head_is_plain,
@@ -28,7 +29,7 @@ from pz_agents.models.network.candidates import (
     split_candidates,
     token_tree,
 )
-from pz_agents.models.network.reply_trees import TreeRow, reply_tree
+from pz_agents.models.network.reply_trees import ReplyTree, TreeRow, reply_tree
 from pz_agents.models.network.tries import merge_rows
 from pz_agents.types import Ids, LogProbs
 
@@ -38,13 +39,13 @@ def read_behind_cache(
     network: Any, prefix: Ids, candidates: Sequence[Ids], read: PrefixReader
 ) -> HiddenStates:
     """Return ``read_candidates`` of a network that takes a tree mask; ``read`` has the cache."""
-    with _record_layers(network, (0, -1)) as at_prefix:
+    with record_layers(network, (0, -1)) as at_prefix:
         first, cache = read(network, prefix)
     last = at_prefix[-1].float().cpu().numpy()
     log_probs: list[LogProbs] = []
     tokens = [np.empty((0, 3, len(last)), np.float32)]
     for chunk in split_candidates(candidates):
-        with _record_layers(network, 0) as at_nodes:
+        with record_layers(network, 0) as at_nodes:
             log_probs += score_chunk(network, len(prefix), first, cache, chunk)
         _, _, sources = token_tree(chunk)
         if nodes := [source - 1 for source in sources if source]:
@@ -54,32 +55,44 @@ def read_behind_cache(
 
 @torch.no_grad()
 def read_candidates(
-    network: Any, prefix: Ids, candidates: Sequence[Ids], autocast: torch.dtype | None
-) -> HiddenStates:
-    """Return the log-probs and the hidden states of ``candidates`` behind ``prefix``."""
+    network: Any, requests: Sequence[ScoreRequest], autocast: torch.dtype | None
+) -> list[HiddenStates]:
+    """Return the log-probs and the hidden states of all requests, from one trie and no cache."""
     arithmetic = Arithmetic(autocast)
-    tree = reply_tree(tuple(tuple(ids.tolist()) for ids in candidates))
-    row = TreeRow(prefix, [(len(prefix), tree)])
-    trie, [nodes] = merge_rows([row])
-    [columns] = row.node_columns()
-    states = read_nodes(network, partial(_read_layers, network), trie, nodes[columns], arithmetic)
-    width = 3 * network.config.get_text_config(decoder=True).hidden_size
+    trees = [reply_tree(tuple(tuple(ids.tolist()) for ids in listed)) for _, listed in requests]
+    rows = [
+        TreeRow(ids, [(len(ids), tree)]) for (ids, _), tree in zip(requests, trees, strict=True)
+    ]
+    trie, nodes = merge_rows(rows)
+    wanted = [path[row.node_columns()[0]] for row, path in zip(rows, nodes, strict=True)]
+    read = partial(_read_layers, network)
+    states = read_nodes(network, read, trie, np.concatenate(wanted), arithmetic)
+    parts = states.split_with_sizes([*map(len, wanted)])
     with arithmetic.products(network.device):
-        if head_is_plain(network):
-            head = network.get_output_embeddings()
-            final = states[:, width:].to(head.weight.dtype)
-            picked = pick_targets(head, final, tree.sources, tree.targets, logit_rows(network))
-            log_probs = np.split(picked.cpu().numpy(), np.cumsum([*map(len, candidates)])[:-1])
-        else:
-            log_probs = score_candidates(network, prefix, candidates)
+        return list(map(partial(_score_states, network), requests, trees, parts))
+
+
+def _score_states(
+    network: Any, request: ScoreRequest, tree: ReplyTree, states: Tensor
+) -> HiddenStates:
+    """Return a request's result, given ``_read_layers`` at the nodes of its tree."""
+    prefix, candidates = request
+    width = 3 * network.config.get_text_config(decoder=True).hidden_size
+    if head_is_plain(network):
+        head = network.get_output_embeddings()
+        final = states[:, width:].to(head.weight.dtype)
+        picked = pick_targets(head, final, tree.sources, tree.targets, logit_rows(network))
+        log_probs = np.split(picked.cpu().numpy(), np.cumsum([*map(len, candidates)])[:-1])
+    else:
+        log_probs = score_candidates(network, prefix, candidates)
     layers = states[:, :width].float().cpu().numpy().reshape(len(states), 3, -1)
-    tokens = layers[np.delete(tree.sources, first_tokens(log_probs))]
+    tokens = layers[tree.sources[tree.sources > 0]]
     return HiddenStates(log_probs, layers[0, -1], tokens)
 
 
 def _read_layers(network: Any, where: Any, input_ids: Tensor, **inputs: Tensor) -> Tensor:
     """Return the three layers of ``HiddenStates`` and the body's output, side by side."""
-    with _record_layers(network, where) as states:
+    with record_layers(network, where) as states:
         if network.base_model is network:  # it names no body, so its head is not run apart
             last_logits(network, input_ids, 1, use_cache=False, **inputs)
         else:
@@ -88,7 +101,7 @@ def _read_layers(network: Any, where: Any, input_ids: Tensor, **inputs: Tensor) 
 
 
 @contextmanager
-def _record_layers(network: Any, where: Any) -> Iterator[list[Tensor]]:
+def record_layers(network: Any, where: Any) -> Iterator[list[Tensor]]:
     """Yield a list that a pass fills with the three layers of ``HiddenStates`` at ``where``."""
     layers = decoder_layers(network.get_decoder())
     if not layers:

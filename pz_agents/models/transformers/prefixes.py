@@ -11,7 +11,7 @@ from torch import Tensor
 from pz_agents.models._cpu import LEAST_WIDTH, has_foreign_hook
 from pz_agents.models.network.architecture import CACHE, last_logits
 from pz_agents.models.network.candidates import keeps_conversations, read_prefix
-from pz_agents.models.network.conversations import MOST_BYTES, Conversations, Prefix, join
+from pz_agents.models.network.conversations import Conversations, Prefix, join
 from pz_agents.models.weights.stamps import stamp_weights
 from pz_agents.types import Ids
 
@@ -32,19 +32,23 @@ def reuses_prefixes(network: Any) -> bool:
 
 
 class PrefixCache:
-    """The keys and values of what a network has read with its present weights."""
+    """The keys and values of what a network has read with its present weights.
+
+    Attributes:
+        is_reused: the answer of ``reuses_prefixes`` at the last ``refresh``.
+    """
 
     def __init__(self) -> None:
         self._stamp: list[object] = []
-        self._cuts = False
+        self.is_reused = False
         self._prefixes: Conversations[Prefix] = Conversations()
 
-    def refresh(self, network: Any, version: object) -> None:
+    def refresh(self, network: Any, version: object, gpu_bytes: int) -> None:
         """Forget everything if the network's weights or ``version`` have changed."""
-        self._cuts = reuses_prefixes(network)
-        stamp = stamp_weights(network, version) if self._cuts else [version]
+        self.is_reused = reuses_prefixes(network)
+        stamp = stamp_weights(network, version) if self.is_reused else [version]
         if stamp != self._stamp:
-            size = CPU_BYTES if network.device.type == "cpu" else MOST_BYTES
+            size = CPU_BYTES if network.device.type == "cpu" else gpu_bytes
             self._stamp, self._prefixes = stamp, Conversations(size)
 
     def find(self, ids: Ids) -> Prefix | None:
@@ -62,7 +66,7 @@ class PrefixCache:
 
     def read(self, network: Any, ids: Ids) -> tuple[Tensor, Any]:
         """Return ``read_prefix``, reading only the tokens that are not cached."""
-        if not self._cuts:
+        if not self.is_reused:
             return read_prefix(network, ids)
         ids = np.array(ids, np.int32)
         batch = join([ids], [self.find(ids)], padding=0)
@@ -75,5 +79,5 @@ class PrefixCache:
     def _find_source(self, ids: Ids) -> tuple[Prefix | None, int]:
         whole = self._prefixes.find(ids)
         length = len(whole.ids) if whole else 0
-        closest, shared = self._prefixes.find_closest(ids) if self._cuts else (None, 0)
+        closest, shared = self._prefixes.find_closest(ids) if self.is_reused else (None, 0)
         return (closest, shared) if shared > length else (whole, length)

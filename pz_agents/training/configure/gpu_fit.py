@@ -31,8 +31,8 @@ from pz_agents.training.settings import TrainSettings, algorithm_options, change
 from pz_envs.catalog import load_object
 from pz_envs.errors import ConfigError
 
-_ADAPTER_RATE = 1e-5
-"""Ten times the rate of all weights, as in TRL's recipes for LoRA."""
+_ADAPTER_FACTOR = 10
+"""An adapter's rate, relative to the recipe's for all weights. 1e-5 is also TRL's for LoRA."""
 
 _COUNTS = ("learner_ranks", "engines", "workers")
 
@@ -46,23 +46,7 @@ _FEWEST_SLOTS = 4
 
 def fit_memory(settings: Any) -> Any:
     """Return ``settings`` with an adapter if all weights do not fit, and with slots that do."""
-    has_section = hasattr(settings, "language_learner")
-    learner = settings.language_learner if has_section else settings
-
-    def change_learner(reason: str, **values: Any) -> Any:
-        return _apply(
-            settings, depart(reason, {"language_learner": values} if has_section else values)
-        )
-
-    if learner is not None:
-        is_whole = not learner.lora_rank and not getattr(learner, "trained_layers", 0)
-        if is_whole and not _fits(_plan(spread_over_gpus(settings))):
-            rank = read_preset("gpu-lora")["lora_rank"]
-            settings = change_learner("all weights may not fit these GPUs", lora_rank=rank)
-            learner = settings.language_learner if has_section else settings
-        if learner.lora_rank and learner.learning_rate < _ADAPTER_RATE:
-            settings = change_learner("an adapter needs a higher rate", learning_rate=_ADAPTER_RATE)
-    return _fit_slots(settings)
+    return _fit_slots(_raise_rates(_choose_weights(settings)))
 
 
 def spread_over_gpus(settings: Any) -> Any:
@@ -85,6 +69,36 @@ def remove_layout(settings: Any) -> Any:
     names = (*_PLACEMENT, "engine_memory", "offload")
     paths = [(name,) for name in names if settings.origin_of(name).name == RECOMMENDED]
     return change_values(settings, dict.fromkeys(paths, ABSENT), dict.fromkeys(paths, DEFAULT))
+
+
+def _choose_weights(settings: Any) -> Any:
+    """Return ``settings`` with an adapter, unless all weights are known to fit."""
+    learner = getattr(settings, "language_learner", settings)
+    if learner is None or learner.lora_rank or getattr(learner, "trained_layers", 0):
+        return settings
+    if _fits(_plan(spread_over_gpus(settings))):
+        return settings
+    rank = {"lora_rank": read_preset("gpu-lora")["lora_rank"]}
+    return _change_learner(settings, "all weights may not fit these GPUs", rank)
+
+
+def _raise_rates(settings: Any) -> Any:
+    """Return ``settings`` with an adapter's rates, if they have one and the recipe's rates."""
+    learner = getattr(settings, "language_learner", settings)
+    if learner is None or not learner.lora_rank:
+        return settings
+    fields = type(learner).model_fields
+    rates = {
+        name: round(_ADAPTER_FACTOR * rate, 12)
+        for name, rate in learner
+        if name in ("learning_rate", "critic_learning_rate") and rate == fields[name].default
+    }
+    return _change_learner(settings, "an adapter needs a higher rate", rates)
+
+
+def _change_learner(settings: Any, reason: str, values: dict[str, Any]) -> Any:
+    has_section = values and hasattr(settings, "language_learner")
+    return _apply(settings, depart(reason, {"language_learner": values} if has_section else values))
 
 
 def _fit_slots(settings: Any) -> Any:

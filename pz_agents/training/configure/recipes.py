@@ -37,6 +37,13 @@ _ALL_WEIGHTS = WeightSettings().model_dump(include={"lora_rank", "learning_rate"
 _RULES = ("scoring", "simplifications", "admissible_commands")
 """The study's arguments of a game that a pretrained model gets on every machine."""
 
+_TUNED = (
+    *("network", "learner", "replay", "replay_ratio", "search", "root", "exploring", "reader"),
+    *("phase", "wm_llm_ratio", "rewards"),
+    *(f"language_learner.{name}" for name in ("sft_weight", "rft_weight", "critic")),
+)
+"""The settings of PriorZero that keep their values of `recommended`, unless named below."""
+
 _FROM_PAPER = ("eval_every", "language_learner.kl", "language_learner.weight_decay")
 
 _FROM_PAPER_IN_FIXED_GAME = (
@@ -143,10 +150,11 @@ def _follow_search(run: Run, trainer: str) -> Iterator[Source]:
     recipe = "paper" if trainer == "priorzero" else "standard"
     published = read_preset(recipe, trainer)
     addition = "directed exploration" if run.is_fixed else "policy improvement"
-    search = ("network", "learner", "replay", "search", "root", "phase", "wm_llm_ratio")
-    losses = (f"language_learner.{name}" for name in ("sft_weight", "rft_weight", "critic"))
-    tuned = _select(run.chosen, (*search, "replay_ratio", *losses)) | {"text_encoder": ""}
+    tuned = _select(run.chosen, _TUNED) | {"text_encoder": ""}
     yield depart(f"pz adds {addition}, which was tuned with this value", tuned)
+    pairs = list(flatten_settings(published))
+    same = (".".join(path) for path, value in flatten_settings(tuned) if (path, value) in pairs)
+    yield cite(recipe, _select(published, same))
     is_short = run.given.get("steps", run.chosen["steps"]) < run.chosen["steps"]
     follow = _follow_paper if trainer == "priorzero" else _follow_orz
     yield from follow(run, published, is_short=is_short)

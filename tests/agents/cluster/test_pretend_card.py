@@ -69,6 +69,9 @@ MORE_LAYOUTS = {
     "priorzero recommended ranks": world_model(
         "priorzero", "recommended", f"{IMPROVING} {ENGINE} learner_ranks=0"
     ),
+    "priorzero recommended ranks alone": world_model(
+        "priorzero", "recommended", f"{IMPROVING} learner_ranks=0 language_learner.kl=0.01"
+    ),
     "priorzero-ppo ranks": world_model("priorzero-ppo", "debug", f"{ORZ} learner_ranks=0"),
     "priorzero": world_model("priorzero", "debug", AUTO),
     "priorzero parked": world_model("priorzero", "paper,debug", f"{PAPER} offload=true"),
@@ -163,6 +166,21 @@ def test_a_card_without_bfloat16_trains_in_float32(train):
 
 def test_policy_and_critic_read_a_shared_prompt_once_on_the_card(card):
     assert card.call("share_prompts") == [[1, 1], []]
+
+
+def test_passes_follow_tokens_not_states(card):
+    passes, gaps, faults = card.call("count_passes", [[4, 100], [64, 100], [64, 200]])
+    # Each turn is read twice, and the second time its prompts are cached.
+    assert (passes, faults) == ([2, 2, 2, 2, 4, 2], [])
+    assert max(gaps) < 1e-4
+
+
+def test_states_are_read_once_and_on_the_card(card, tmp_path):
+    layout = MORE_LAYOUTS["priorzero recommended ranks"]
+    words = ["--env", "pz/NumberLine-v0", *layout]
+    run, places, scored_by_engines = card.call("train_and_place_readers", words, str(tmp_path))
+    assert not run["failed"], run["output"]
+    assert (places, scored_by_engines) == (["card"], 0)
 
 
 def test_offloaded_state_is_on_the_card_from_a_steps_first_update_to_its_last(card):

@@ -174,6 +174,18 @@ def test_a_priors_prompts_grow_with_its_history(lab):
     assert long.longest_row > short.longest_row > 0
 
 
+def test_recommended_prior_is_rehearsed_with_and_without_a_list(lab):
+    def rehearse_prior(**kwargs):
+        values = {"algorithm": "priorzero", "preset": "recommended", "env_kwargs": kwargs}
+        settings = settings_of(values | {"env": lab["env"], "model": lab["model"]})
+        return PriorRehearser().run(settings, Machine.parse("1x24"))
+
+    [problem] = rehearse_prior(listed=600).problems
+    assert problem.mend == "--set env_kwargs.admissible_commands=false"
+    mended = rehearse_prior(listed=600, admissible_commands=False)
+    assert (mended.problems, mended.has_plan, mended.turns) == ((), True, 2)
+
+
 def write_questions(folder, answer="{answer}", long=0):
     rows = [
         {

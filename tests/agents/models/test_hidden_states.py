@@ -41,7 +41,7 @@ def test_hidden_states_match_transformers(way, monkeypatch):
 @pytest.mark.parametrize("kind", ["llama4_text", "gemma3n_text"])
 def test_hidden_states_of_unusual_bodies(kind):
     network = AutoModelForCausalLM.from_config(tool().small_config(kind)).float().eval()
-    states = read_candidates(network, IDS[:5], [IDS[5:8], IDS[9:10]], None)
+    [states] = read_candidates(network, [(IDS[:5], [IDS[5:8], IDS[9:10]])], None)
     with torch.no_grad():
         layers = network(torch.tensor(IDS[None, :7]), output_hidden_states=True).hidden_states
     for index, layer in enumerate([layers[0], layers[len(layers) // 2]]):

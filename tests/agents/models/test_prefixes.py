@@ -49,7 +49,7 @@ def test_hidden_states_use_the_cache(model):
     counts = count_tokens(model)
     [states] = model.read_hidden_states([(EDITED, COMMANDS)])
     assert counts == [10, 3]
-    expected = read_candidates(model.network, EDITED, COMMANDS, None)
+    [expected] = read_candidates(model.network, [(EDITED, COMMANDS)], None)
     np.testing.assert_allclose(states.tokens, expected.tokens, atol=2e-5)
     np.testing.assert_allclose(states.prefix, expected.prefix, atol=2e-5)
     assert_right(model, EDITED, COMMANDS, states.log_probs)

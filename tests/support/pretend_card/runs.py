@@ -113,6 +113,49 @@ class Runs:
             updates = [updater.take_one(updater.step_rows(rows, targets)) for updater in updaters]
         return [[update["micro_batches"] for update in updates], device.record.faults]
 
+    def count_passes(self, shapes):
+        """Score turns of ``(states, prompt tokens)``; return their passes, gaps and the faults."""
+        import numpy as np
+        from learner_cases import wide_network
+
+        from pz_agents.models import load_model
+        from pz_agents.models.network.candidates import score_whole
+
+        model, rng = load_model("tiny"), np.random.default_rng(0)
+        model.network = wide_network("qwen2", model.vocabulary).to("cuda")
+        layer, passes, gaps = model.network.model.layers[0].mlp, [], []
+        commands = list(rng.integers(9, 99, (3, 3), np.int32))
+        model.score(commands[0], commands)  # makes the architecture's trials
+        with _recording():
+            for shape in shapes:
+                requests = [(ids, commands) for ids in rng.integers(9, 99, shape, np.int32)]
+                with mock.patch.object(layer, "forward", side_effect=layer.forward) as forward:
+                    *_, last = model.read_hidden_states(requests)
+                    passes.append(forward.call_count)
+                    forward.reset_mock()
+                    scores = model.score_batch(requests)
+                    passes.append(forward.call_count)
+                single = np.array(score_whole(model.network, *requests[-1]))
+                gaps.append(float(np.abs(single - [last.log_probs, scores[-1]]).max()))
+        return [passes, gaps, device.record.faults]
+
+    def train_and_place_readers(self, words, folder):
+        """Train a step; return where hidden states were read, and how often engines scored."""
+        from pz_agents.cluster.pooled_model import PooledModel
+        from pz_agents.models.transformers import TransformersModel
+
+        def spy(kind, name):
+            return mock.patch.object(kind, name, autospec=True, side_effect=getattr(kind, name))
+
+        with (
+            spy(TransformersModel, "read_hidden_states") as read,
+            spy(PooledModel, "score_batch") as score,
+            mock.patch("pz_agents.priorzero.trainer.PriorZeroTrainer.learn", return_value={}),
+        ):
+            run = self.train(words, folder, [1], {})
+        weights = (next(call.args[0].network.parameters()) for call in read.call_args_list)
+        return [run, sorted(set(map(device.place_of, weights))), score.call_count]
+
     def park(self, rank):
         """Update on one rank of eight, parked on the host in between; return where tensors were."""
         import torch.distributed

@@ -1,0 +1,174 @@
+"""On GPUs, `recommended` follows the published recipes and fits the cards."""
+
+import itertools
+import json
+
+import pytest
+from typer.testing import CliRunner
+
+from pz_agents.cli import app
+from pz_agents.commands.train_options import parse_assignments
+from pz_agents.learner.memory import Machine, check_plan, plan_memory, plan_text
+from pz_agents.llm_rl.default_engine import add_default_engine
+from pz_agents.priorzero.phases import plan_updates
+from pz_agents.training.configure.loading import build_settings
+from pz_agents.training.resuming import compare_values, write_settings
+from pz_bench.cli import app as bench
+from pz_envs.errors import ConfigError
+
+ZORK, SCIENCE, MATH = "pz/Zork1-v0", "pz/ScienceWorld-v0", "pz/DAPOMath-v0"
+HOUSE, COUNTDOWN, LINE = "pz/ALFWorld-v0", "pz/Countdown-v0", "pz/NumberLine-v0"
+GAMES = {
+    ZORK: "jericho",
+    HOUSE: "r3l-alfworld",
+    "pz/WebShop-v0": "r3l-webshop",
+    SCIENCE: "r3l-scienceworld",
+    COUNTDOWN: "r3l-countdown",
+    MATH: "r3l-math",
+}
+RL = ("grpo", "opmd", "raft", "r3l")
+SIZES = ("0.5B", "1.5B", "7B")
+
+DEPARTURES = {"verdict_episodes", "options.fill_groups"}
+OUTSIDE_THE_STUDY = {"template", "warmup_updates", "env_kwargs.admissible_mode"}
+
+
+def qwen(size):
+    return f"Qwen/Qwen2.5-{size}-Instruct"
+
+
+def build(algorithm, env=HOUSE, size="7B", gpus="8x80", folder=None, **given):
+    values = {"algorithm": algorithm, "env": env, "preset": "recommended", "preset_gpus": gpus}
+    return build_settings(values | {"model": qwen(size)} | given, "test", folder=folder)
+
+
+def plan(settings):
+    machine = Machine.parse(settings.preset_gpus)
+    return plan_memory(add_default_engine(settings, machine), machine)
+
+
+def differences(first, second):
+    names = {".".join(c.path) for c in compare_values(first.resolved(), second.resolved())}
+    return names - {"preset", "preset_gpus", "auto_chosen"}
+
+
+@pytest.mark.parametrize("env", GAMES)
+@pytest.mark.parametrize("method", ["unizero", "priorzero", "priorzero-ppo", *RL])
+def test_run_fits_or_gets_a_command_that_fits(method, env):
+    for size, gpus in itertools.product(SIZES, ("1x24", "8x80")):
+        planned = plan(build(method, env, size, gpus))
+        if (method, size, gpus) == ("priorzero-ppo", "7B", "1x24"):  # its critic is a second model
+            with pytest.raises(ConfigError, match="nearest settings that fit") as refusal:
+                check_plan(planned)
+            change = parse_assignments(str(refusal.value).split(" --set ")[1:], {})
+            planned = plan(build(method, env, size, gpus, **change))
+        assert (planned.problems, planned.fits_playing) == ((), True)
+        assert planned.gpus == planned.machine.gpus
+
+
+@pytest.mark.parametrize("env", GAMES)
+@pytest.mark.parametrize("method", [*RL, "opmd-reweight"])
+def test_eight_cards_get_the_study(method, env):
+    for size, nearest in zip(SIZES, ("1.5b", "1.5b", "7b"), strict=True):
+        presets = f"r3l-study,{GAMES[env]},qwen2.5-{nearest},8x80gb-{nearest}"
+        changed = differences(build(method, env, size, preset=presets), build(method, env, size))
+        assert changed <= DEPARTURES | (OUTSIDE_THE_STUDY if env == ZORK else set())
+
+
+def test_why_names_the_recipe_and_each_departure():
+    node, card = build("grpo"), build("grpo", gpus="1x24")
+    assert node.origin_of("format_penalty").reason == "as in r3l-alfworld"
+    assert node.origin_of("engines").reason == "as in 8x80gb-7b"
+    changed = differences(node, card) - node.free
+    assert changed == {"lora_rank", "learning_rate", "groups_per_step"}
+    assert all(card.origin_of(name).reason.startswith("unlike the recipe, ") for name in changed)
+
+
+def test_adventure_trains_its_prior_as_the_paper_does():
+    settings, paper = build("priorzero", ZORK), build("priorzero", ZORK, preset="paper")
+    updates = sum(due.language for due in plan_updates(settings))
+    assert updates > settings.language_learner.warmup_updates
+    assert (settings.guide.reduction, settings.wm_llm_ratio) == ("mean", paper.wm_llm_ratio)
+    assert not build("priorzero", ZORK, gpus="cpu").trains_language
+
+
+@pytest.mark.parametrize("gpus", ["cpu", "1x24"])
+def test_answers_get_more_tokens_than_commands(gpus):
+    for env, tokens in {"pz/Math-v0": 4096, LINE: 512}.items():
+        assert build("grpo", env, gpus=gpus).max_new_tokens == tokens
+        assert build("priorzero", env, gpus=gpus).language.max_new_tokens == tokens
+
+
+def test_scienceworld_gets_the_studys_rules():
+    rules = {"scoring": "best", "simplifications": "easy", "admissible_commands": False}
+    assert build("priorzero", SCIENCE, gpus="cpu").env_kwargs == rules
+    assert build("priorzero", "pz/ScienceWorld-Boil-v0").env_kwargs == rules
+    assert build("priorzero", SCIENCE, language={"propose": "never"}).has_list(SCIENCE)
+
+
+def test_slots_fit_the_prefix_cache():
+    fitted, given = build("priorzero", gpus="1x24"), build("priorzero", gpus="1x24", slots=64)
+    assert (fitted.slots, plan(fitted).cached_share) == (8, 1)
+    assert "Lower `slots`" in plan_text(plan(given))
+
+
+def test_plan_counts_the_reader_beside_ranks():
+    planned = plan(build("priorzero", MATH))
+    assert planned.playing["copies"] == 2 * planned.shape.parameters
+    assert not plan(
+        build("priorzero", MATH, engine_memory=0.7, preset="recommended,8x80gb-7b")
+    ).fits
+
+
+def test_users_layout_stays_and_idle_cards_are_named():
+    settings = build("grpo", size="1.5B", engines=2)
+    assert (settings.engines, settings.learner_ranks, settings.colocate_all) == (2, 1, False)
+    assert "GPUs 3 to 7 stay idle" in plan_text(plan(settings))
+
+
+@pytest.mark.parametrize(
+    ("method", "given"),
+    [
+        ("grpo", {"kl_reward": 0.1}),
+        ("grpo", {"choose": True}),
+        ("grpo", {"trained_layers": 2}),
+        ("grpo", {"preset": "recommended,smoke"}),
+        ("grpo", {"max_staleness": 1}),
+        ("opmd", {"options": {"form": "pairwise"}}),
+        ("ppo", {}),
+        ("priorzero", {"wm_llm_ratio": 1}),
+        ("priorzero", {"language_learner": None}),
+        ("priorzero-ppo", {"rl_algorithm": "grpo"}),
+    ],
+)
+def test_recipe_gives_way_to_other_settings(method, given):
+    assert plan(build(method, LINE, **given)).fits
+
+
+def test_resumed_run_keeps_its_values_on_more_cards(tmp_path):
+    began = build("grpo", gpus="1x24")
+    write_settings(tmp_path, began)
+    resumed = build("grpo", gpus="4x80", folder=tmp_path)
+    assert (resumed.identity(), resumed.learner_ranks) == (began.identity(), 4)
+
+
+def test_two_commands_share_no_card():
+    words = f"train --preset recommended --env {COUNTDOWN} --model {qwen('7B')} --print-config"
+    result = CliRunner().invoke(app, f"{words} --set preset_gpus=8x80 --mode explore".split())
+    assert not json.loads(result.stdout)["colocate_all"]
+
+
+def test_plan_chooses_for_the_described_cards():
+    words = f"plan --gpus 8x80 --preset recommended --env {COUNTDOWN} --model {qwen('7B')}"
+    assert "learner (8 x)" in CliRunner().invoke(app, words.split()).stdout
+
+
+def test_matrix_is_planned_for_the_described_cards(tmp_path):
+    words = f"plan -a grpo -e {COUNTDOWN} --model {qwen('7B')} --set train.preset=recommended"
+    result = CliRunner().invoke(bench, f"{words} --gpus 4x80 --json --runs {tmp_path}".split())
+    assert '"gpus": 4' in result.stdout
+
+
+def test_wrong_cards_are_refused():
+    with pytest.raises(ConfigError, match="COUNTxGIGABYTES"):
+        build("grpo", gpus="eight")
