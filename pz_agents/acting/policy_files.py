@@ -11,6 +11,7 @@ import torch
 from pz_agents._legacy.stored_runs import upgrade_rooms
 from pz_agents.algorithms import load_trainer
 from pz_agents.config import parse_settings
+from pz_agents.models.files.commits import name_commits, read_commits
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import check_json_format, read_versioned_json
 from pz_envs._formats import FORMAT_KEY, NewerFormatError
@@ -45,6 +46,7 @@ def read_settings(policy: Path) -> Any:
     """Return the settings of the run that trained a policy."""
     saved = upgrade_rooms(_read_versioned_part(policy, "config.json"))
     del saved[FORMAT_KEY]
+    saved = name_commits(saved, read_commits(policy))
     kind = load_trainer(saved.get("algorithm", "unizero")).Settings
     return parse_settings(kind, {**saved, "preset": ""}, str(policy))
 

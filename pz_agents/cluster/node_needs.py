@@ -19,7 +19,7 @@ from pz_agents.cluster.placement import Kind, resources_of
 from pz_agents.cluster.registrations import name_registrations, register_games
 from pz_agents.data.settings import DATA_ENV
 from pz_agents.models import fetch_model, is_hub_id, model_identity, starting_model
-from pz_agents.models.files.hub import cached_revision
+from pz_agents.models.files.commits import HubModel, find_commit
 from pz_agents.runtime import Runtime
 from pz_agents.runtime._interface import NodeCheck
 from pz_agents.runtime._nodes import COPY, Fact
@@ -130,9 +130,10 @@ class RunNeeds:
         """Return the hashes of the data, the models and the user's files."""
         facts = describe_data(self._games)
         for model in self._models:
-            if is_hub_id(model) and not cached_revision(model):
+            on_hub = HubModel.parse(model) if is_hub_id(model) else None
+            if on_hub and not find_commit(on_hub):
                 continue
-            fix = f"Run on both: hf download {model}" if is_hub_id(model) else COPY
+            fix = f"Run on both: {on_hub.download_command}" if on_hub else COPY
             with contextlib.suppress(PzError, OSError):
                 facts[f"the model {model}"] = Fact(model_identity(model), fix)
         for key, item in hash_texts(self._texts).items():

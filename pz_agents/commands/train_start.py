@@ -14,11 +14,12 @@ from pz_agents.commands.train_options import choose_settings, names_no_tasks
 from pz_agents.errors import WrongModelError
 from pz_agents.learner import memory
 from pz_agents.learner.workload import find_workload
+from pz_agents.models.files.commits import keep_commits
 from pz_agents.models.prices import parse_price
 from pz_agents.priorzero.served import is_served
 from pz_agents.training.configure.better_command import suggest_command
 from pz_agents.training.configure.remarks import list_remarks
-from pz_agents.training.inputs import find_working_folder
+from pz_agents.training.inputs import find_stored_commits, find_working_folder
 from pz_agents.training.settings import RunSettings
 from pz_agents.training.spending import check_priced, meter_run
 from pz_envs.errors import ConfigError
@@ -47,7 +48,9 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
             resume = resume if resume in ("auto", "never", "must") else os.path.abspath(resume)
             report(f"working in {home}, where the run's relative paths lead")
             stack.enter_context(contextlib.chdir(home))
-        settings, folder = choose_settings({**options, "resume": resume}, out, from_run)
+        with keep_commits(find_stored_commits(out, resume, from_run)):
+            settings, folder = choose_settings({**options, "resume": resume}, out, from_run)
+        stack.enter_context(keep_commits(find_stored_commits(folder, resume, from_run)))
         prices = dict(map(parse_price, options.get("prices") or ()))
         stack.enter_context(meter_run(folder, options.get("max_usd"), prices))
         suggestion = suggest_command(settings, _list_run_flags(options, folder))

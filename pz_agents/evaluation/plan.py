@@ -13,6 +13,8 @@ from typing import Any
 from pz_agents.algorithms import TRAINERS
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.evaluation import read_run
+from pz_agents.models import is_hub_id
+from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import holds_model
 from pz_agents.policy_records.play import (
     PlayRecord,
@@ -87,6 +89,8 @@ def _find_own_file(env: str, policy: str) -> str | None:
 
     Code in a downloaded run is run only on request. So the file must lie outside the run's folder.
     """
+    if is_hub_id(strip_backend(policy)):
+        return None
     path, _, name = env.rpartition(":")
     folder = Path(policy).expanduser().resolve()
     run = folder.parent if folder.name == "policy" else folder

@@ -27,6 +27,7 @@ from pz_agents.learner.workload import Workload, find_workload
 from pz_agents.models import find_hub_weights, find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._choices import CANNOT_CHOOSE
 from pz_agents.models._scoring import LOGITS, PASS_TOKENS, PREFIX_BYTES
+from pz_agents.models.files.adapter_base import read_base
 from pz_agents.models.files.folders import has_weights
 from pz_agents.prompting.conversation import TEMPLATES
 from pz_agents.runtime._gpus import Machine as Machine
@@ -183,8 +184,8 @@ def shape_of(model: str) -> Shape:
                 return shape
         raise
     try:
-        if (adapter := folder / "adapter_config.json").is_file():
-            return shape_of(json.loads(adapter.read_text("utf-8"))["base_model_name_or_path"])
+        if (folder / "adapter_config.json").is_file():
+            return shape_of(read_base(folder))
         return _read_shape(folder)
     except (OSError, KeyError, TypeError, ValueError) as error:
         raise WrongModelError(

@@ -1,7 +1,7 @@
 """Language models behind one protocol: from a short text to a model, and what its weights are.
 
 A spec is ``tiny``, ``mini`` or another name of ``NAMED``, a ``save_pretrained`` folder, a training
-run's folder, a ``.gguf`` file, ``recipe:NAME``, ``ORGANISATION/NAME`` on the Hugging Face hub,
+run's folder, a ``.gguf`` file, ``recipe:NAME``, ``ORG/NAME[@REVISION]`` on the Hugging Face hub,
 ``openai:MODEL@URL``, ``vllm:`` or ``supervised:`` before one of these, or ``scripted:REPLY|REPLY``.
 Arguments of the chat template follow a question mark: ``Qwen/Qwen3-8B?enable_thinking=false``.
 Importing this package imports neither torch nor transformers; loading a model does.
@@ -9,11 +9,12 @@ Importing this package imports neither torch nor transformers; loading a model d
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from urllib.parse import quote, unquote_plus
 
@@ -35,6 +36,8 @@ from pz_agents.models.chat.template_arguments import (
     read_template,
     split_arguments,
 )
+from pz_agents.models.files.adapter_base import BASE_KEY, read_base
+from pz_agents.models.files.commits import HubModel, find_commit, strip_backend
 from pz_agents.models.files.folders import (
     ADAPTER_CONFIG,
     FORMAT_FILE,
@@ -46,10 +49,9 @@ from pz_agents.models.files.folders import (
     read_config,
 )
 from pz_agents.models.files.hub import (
-    HubModel,
-    cached_revision,
     hub_folder,
     is_offline,
+    parse_own_snapshot,
     parse_snapshot,
 )
 from pz_agents.models.files.reference import read_reference
@@ -71,8 +73,6 @@ __all__ = [
 
 _TINY = "c6d536b8212b4ed3"
 """Identity of the weights in ``tiny_model``; other weights need another one."""
-
-_BASE = "base_model_name_or_path"
 
 
 @pause_gc()
@@ -125,12 +125,27 @@ def fetch_model(spec: str, *, weights: bool = True) -> None:
             return None
     if reference := read_reference(folder):
         hub_folder(reference, weights=weights or is_offline())
-    elif is_adapter(folder) and (base := read_config(folder / ADAPTER_CONFIG).get(_BASE)):
+    elif is_adapter(folder) and (base := read_base(folder)):
         try:
-            fetch_model(str(base), weights=weights)
+            fetch_model(base, weights=weights)
         except ModelError as error:
             raise type(error)(f"The adapter {name} belongs to `{base}`. {error}") from error
     return None
+
+
+def list_commits(specs: Iterable[str]) -> dict[str, str]:
+    """Return the commit of each fetched hub model among ``specs`` and their adapters' bases."""
+    commits = {}
+    for spec in specs:
+        name = strip_backend(spec)
+        if is_hub_id(name) and (commit := find_commit(HubModel.parse(name))):
+            commits[name] = commit
+        if is_hub_id(name) or os.path.isdir(os.path.expanduser(name)):
+            with contextlib.suppress(ModelError):  # loading reports it
+                folder = find_folder(name, weights=False, download=False)
+                if is_adapter(folder) and (base := read_base(folder, download=False)):
+                    commits |= list_commits([base])
+    return commits
 
 
 def check_model(spec: str) -> Path:
@@ -146,7 +161,7 @@ def check_model(spec: str) -> Path:
 def find_hub_weights(spec: str) -> HubModel | None:
     """Return the revision on the hub that has all weights of the local model ``spec``, if any."""
     folder = model_folder(follow_run_name(spec), weights=False)
-    return None if is_adapter(folder) else read_reference(folder) or parse_snapshot(folder)
+    return None if is_adapter(folder) else read_reference(folder) or parse_own_snapshot(folder)
 
 
 def name_model(spec: str) -> str:
@@ -197,7 +212,8 @@ def model_identity(spec: str) -> str:
     if recipe := find_recipe_model(name):
         return recipe.identity
     if is_hub_id(name):
-        return _hash("hub", name, cached_revision(name))
+        model = HubModel.parse(name)
+        return _hash("hub", model.name, find_commit(model))
     if name == "smollm2":
         from pz_agents.models.files import gguf
 
@@ -218,8 +234,9 @@ def _folder_hash(folder: Path) -> str:
     ]
     if is_adapter(folder):
         config = read_config(folder / ADAPTER_CONFIG)
-        base = config.pop(_BASE, None)
-        parts += [json.dumps(config, sort_keys=True), model_identity(str(base)) if base else ""]
+        config.pop(BASE_KEY, None)
+        base = read_base(folder, download=False)
+        parts += [json.dumps(config, sort_keys=True), model_identity(base) if base else ""]
     return _hash("folder", *parts)
 
 

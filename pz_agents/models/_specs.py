@@ -11,6 +11,7 @@ from pz_agents.config import AnySettings, parse_settings
 from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models._recipes import find_recipe_model
 from pz_agents.models.chat.template_arguments import separate_options, split_arguments
+from pz_agents.models.files.commits import HUB_SPEC, HubModel
 from pz_agents.models.files.folders import (
     bundled_name,
     find_policy,
@@ -18,7 +19,7 @@ from pz_agents.models.files.folders import (
     has_weights,
     is_run,
 )
-from pz_agents.models.files.hub import HUB_ID, HubModel, hub_folder, parse_snapshot
+from pz_agents.models.files.hub import hub_folder, parse_snapshot
 from pz_agents.models.files.reference import link_weights, read_reference
 from pz_envs.errors import ConfigError, did_you_mean
 
@@ -119,7 +120,7 @@ def is_hub_id(spec: str) -> bool:
     """Return whether ``spec`` names a model of the Hugging Face hub: of its form and no folder."""
     name = spec.partition("?")[0]
     is_file = name.endswith(".gguf")
-    return HUB_ID.fullmatch(name) is not None and not is_file and not Path(name).is_dir()
+    return HUB_SPEC.fullmatch(name) is not None and not is_file and not Path(name).is_dir()
 
 
 def is_named(name: str) -> bool:
@@ -171,9 +172,9 @@ def find_folder(spec: str, *, weights: bool = True, download: bool = True) -> Pa
             return gguf.smollm2_folder(weights=weights, download=download)
         return gguf.convert_gguf(Path(spec).expanduser())
     if is_hub_id(spec):
-        return hub_folder(HubModel(spec), weights=weights, download=download)
+        return hub_folder(HubModel.parse(spec), weights=weights, download=download)
     folder = Path(spec).expanduser()
-    # An adapter names its base by a folder in the hub's cache, perhaps that of another machine.
+    # An adapter may name its base by a folder in a hub cache, perhaps that of another machine.
     if (model := parse_snapshot(folder)) and not (has_weights if weights else has_config)(folder):
         return hub_folder(model, weights=weights, download=download)
     if is_run(folder):

@@ -11,6 +11,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -20,13 +21,15 @@ import pydantic
 from pz_agents.algorithms import ALGORITHMS, imitates
 from pz_agents.config import Settings, parse_settings
 from pz_agents.errors import ModelError
-from pz_agents.models import KINDS, find_recipe_model, model_folder
+from pz_agents.models import KINDS, find_recipe_model, is_hub_id, model_folder
 from pz_agents.models._choices import read_choose
 from pz_agents.models._specs import SPECIALISTS
+from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import read_config
 from pz_agents.sdk.object_names import is_stored_object
 from pz_agents.sdk.sources import source_hash
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
+from pz_envs._records.splits import warn_once
 from pz_envs.datasets import hash_content
 from pz_envs.errors import PzError
 from pz_envs.files import write_atomic
@@ -236,9 +239,39 @@ def read_play_record(model: str | Path | None) -> PlayRecord:
     if folder is None:
         return PlayRecord()
     if (folder / FILE).is_file():
-        return _read_file(folder / FILE)
+        record = _read_file(folder / FILE)
+        name = strip_backend(str(model))
+        return _drop_references(record, name) if is_hub_id(name) else record
     is_of_run = folder.name == "policy" or folder.name.startswith("merged-")
     return read_run_record(folder.parent) if is_of_run else PlayRecord()
+
+
+def _drop_references(record: PlayRecord, model: str) -> PlayRecord:
+    """Return a record from the hub without settings that could name code, a file or a server."""
+    environments, dropped = {}, []
+    for env, play in record.environments.items():
+        kwargs = {key: value for key, value in play.env_kwargs.items() if _is_plain(value)}
+        dropped += [f"`{key}` of {env}" for key in play.env_kwargs if key not in kwargs]
+        environments[env] = EnvPlay(env_kwargs=kwargs, max_turns=play.max_turns)
+    changes: dict[str, Any] = {"environments": environments}
+    if not _is_plain(record.template):
+        dropped.append("`template`")
+        changes["template"] = None
+    if dropped:
+        warn_once(
+            f"{model} was trained with {', '.join(dropped)}. A model from the hub may not choose "
+            "code, files or servers, so give these settings yourself"
+        )
+    return record.model_copy(update=changes)
+
+
+def _is_plain(value: Any) -> bool:
+    """Return whether a value is a number, a flag, a single word, or a list of these."""
+    if isinstance(value, list | tuple):
+        return all(map(_is_plain, value))
+    if isinstance(value, str):
+        return re.fullmatch(r"[\w-]*", value) is not None
+    return not isinstance(value, Mapping)
 
 
 def read_player_record(folder: str) -> PlayRecord:
@@ -269,10 +302,9 @@ def read_run_record(folder: str | Path) -> PlayRecord:
 
 def _find_folder(model: str) -> Path | None:
     """Return the folder that has a model's record; None for servers and most names."""
-    name = model.partition("?")[0]
-    while (kind := name.partition(":")[0]) in ("vllm", "supervised"):
-        name = name.removeprefix(f"{kind}:")
-    if name in SPECIALISTS or (name and kind not in KINDS and Path(name).expanduser().is_dir()):
+    name = strip_backend(model)
+    is_folder = name and name.partition(":")[0] not in KINDS and Path(name).expanduser().is_dir()
+    if name in SPECIALISTS or is_folder or is_hub_id(name):
         with contextlib.suppress(ModelError):  # loading the model reports it
             return model_folder(name, weights=False).resolve()
     return None

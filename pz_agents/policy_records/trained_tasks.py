@@ -8,6 +8,7 @@ of a user's environment by its id, its first observation and its instruction.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import hashlib
 import json
@@ -17,8 +18,10 @@ from typing import Any, NamedTuple
 
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.data.settings import DATA_ENV
-from pz_agents.models import change_folder, find_recipe_model, model_folder
-from pz_agents.models._specs import SPECIALISTS
+from pz_agents.errors import ModelError
+from pz_agents.models import change_folder, find_recipe_model, is_hub_id, model_folder
+from pz_agents.models._specs import SPECIALISTS, find_folder
+from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import read_config
 from pz_agents.types import Trajectory
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
@@ -114,6 +117,9 @@ def read_trained(model: str | Path | None) -> frozenset[str] | None:
         folders.append(recipe.folder)
     elif model in SPECIALISTS:
         folders.append(model_folder(model))
+    elif is_hub_id(name := strip_backend(model)):
+        with contextlib.suppress(ModelError):  # whoever plays it has fetched it
+            folders.append(find_folder(name, weights=False, download=False))
     elif model and not model.startswith("openai:"):  # its folder holds a tokenizer only
         change_folder(model, note)
     for folder in folders:

@@ -18,12 +18,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents._user_code import is_library_file, is_pz_module
-from pz_agents.models import is_named, model_identity
+from pz_agents.models import is_named, list_commits, model_identity
+from pz_agents.models.files.commits import read_commits, write_commits
 from pz_agents.sdk._external import command_prefix, command_words
 from pz_agents.sdk.command_files import reached_paths
 from pz_agents.sdk.live_modules import is_users
 from pz_agents.sdk.sources import named_paths, source_files, source_hash
 from pz_agents.training._run_files import read_json, write_json
+from pz_agents.training.checkpoint import candidates
 from pz_envs._file_journal import hash_if_present, is_below, list_accesses
 from pz_envs.datasets import hash_content
 from pz_envs.errors import PzError
@@ -51,13 +53,14 @@ class Inputs:
 
     def __init__(self, settings: Any) -> None:
         self._inputs = hash_texts(_texts(settings))
+        self._commits = list_commits(list_models(settings))
         places = [place for _, text in _texts(settings) if (place := _find_users_code(text))]
         self._sources = {str(file) for place in places for file in source_files(place)}
         # A script may have imported them before the run began.
         self._modules = {file: hash_if_present(file) for file in _list_modules()} if places else {}
 
     def write(self, checkpoint: Path) -> None:
-        """Write the hashes into a checkpoint's folder.
+        """Write the hashes, and the commits of hub models, into a checkpoint's folder.
 
         A file that code names and that changed while the run trained is output, and is left out.
         """
@@ -70,6 +73,7 @@ class Inputs:
         if files := self._list_files(checkpoint):
             values["files"] = files
         write_json(checkpoint / INPUTS, values, indent=1, sort_keys=True)
+        write_commits(checkpoint / "policy", self._commits)
 
     def _list_files(self, checkpoint: Path) -> dict[str, str]:
         """Return the hashes of the files that were read, beyond those that the settings name."""
@@ -146,6 +150,18 @@ def list_models(settings: Any) -> list[str]:
         if any(map(os.path.isfile, copies)):  # the run begins with that policy's model
             texts.pop("language.model", None)
     return [text for setting, text in texts.items() if setting in _LOADED_MODELS]
+
+
+def find_stored_commits(run: Path | None, resume: str, start: str | Path | None) -> dict[str, str]:
+    """Return the commits of hub models that a run began with, or else the run ``start``."""
+    policies = [folder / "policy" for folder in candidates(run, resume)] if run else []
+    if start:
+        policies += [Path(start, "policy").expanduser(), Path(start).expanduser()]
+    for policy in policies:
+        with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
+            if commits := read_commits(policy):
+                return commits
+    return {}
 
 
 def write_working_folder(run: Path, settings: Any) -> None:

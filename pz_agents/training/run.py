@@ -35,14 +35,15 @@ from pz_agents.errors import (
     is_out_of_memory,
 )
 from pz_agents.interrupt import Interrupt
-from pz_agents.models import fetch_model
+from pz_agents.models import fetch_model, list_commits
+from pz_agents.models.files.commits import keep_commits
 from pz_agents.rollout.failures import find_request_error
 from pz_agents.runtime import LostError
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import check_json_format
 from pz_agents.training.configure.loading import settings_of as settings_of
 from pz_agents.training.full_disk import explain_full_disk
-from pz_agents.training.inputs import Inputs, list_models, write_working_folder
+from pz_agents.training.inputs import Inputs, find_stored_commits, list_models, write_working_folder
 from pz_agents.training.metrics import log_to, plot_metrics, read_metrics
 from pz_agents.training.progress import Progress
 from pz_agents.training.resuming import check_stored, keep_stored_values
@@ -125,7 +126,8 @@ def train_with(
     With ``plays_ahead``, settings that allow stale episodes get a worker even if they name none.
     """
     checkpoint.check_formats(folder)
-    with meter_run(folder), record_files():
+    commits = find_stored_commits(folder, resume, getattr(settings, "start_from", None))
+    with meter_run(folder), record_files(), keep_commits(commits):
         return _train_metered(settings, folder, resume, on_progress, parts, plays_ahead)
 
 
@@ -147,6 +149,7 @@ def _train_metered(
     with _alone_in(folder), pin_algorithm(settings.algorithm), contextlib.ExitStack() as stack:
         if torch := sys.modules.get("torch"):  # a trainer sets `threads`, which is 1 by default
             stack.callback(torch.set_num_threads, torch.get_num_threads())
+        stack.enter_context(keep_commits(list_commits(list_models(settings))))
         forget_refusal(folder)
         if resume == "never":  # set the old run aside before the new logs are there
             with explain_full_disk(folder):

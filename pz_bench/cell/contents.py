@@ -32,6 +32,7 @@ from pz_agents._user_code import is_library_file, is_pz_module
 from pz_agents.algorithms import ALGORITHMS, TRAINERS
 from pz_agents.data import QUESTIONS_ENV
 from pz_agents.models import change_folder, is_hub_id, is_named, model_identity
+from pz_agents.models.files.commits import HubModel, find_commit
 from pz_agents.sdk.loading import agent_names
 from pz_agents.sdk.sources import entry_file, named_paths, source_hash
 from pz_bench.cell.outputs import note_output, note_path
@@ -94,11 +95,19 @@ def content(text: str, player: str = "") -> str:
     if re.search(r"\w", text) and os.path.exists(path) and not _is_built_in(text):
         digest = model_identity(str(path)) if _holds_model(path) else hash_content(path)
         return digest if _is_path(text) else f"{text} {digest}"
-    if _MODEL.fullmatch(text) or is_hub_id(text):
+    if _MODEL.fullmatch(text) or _follows_hub_cache(text):
         return f"{change_folder(text, lambda folder: '')} {model_identity(text)}"
     code = _CODE.fullmatch(text)
     source = _hash_code(code[1], player) if code else None
     return f"{source}:{code[2]}" if code and source else text
+
+
+def _follows_hub_cache(text: str) -> bool:
+    """Return whether ``text`` names a hub model, and leaves its commit to the cache."""
+    if not is_hub_id(text):
+        return False
+    model = HubModel.parse(text)
+    return model.revision is None or find_commit(model) not in ("", model.revision)
 
 
 def hash_source(source: str, player: str | None, user: str) -> str:

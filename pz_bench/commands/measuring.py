@@ -9,6 +9,8 @@ from pathlib import Path
 from rich.console import Console
 
 from pz_agents.learner.memory import Machine
+from pz_agents.models import list_commits
+from pz_agents.models.files.commits import keep_commits
 from pz_agents.runtime import Runtime, open_runtime, ray_runtime
 from pz_bench import runner, store
 from pz_bench.cell import CellSpec
@@ -22,7 +24,7 @@ from pz_bench.matrix.protocols import fetch_prompts
 from pz_bench.matrix.selection import Selection
 from pz_bench.matrix.suites import update_suite
 from pz_bench.runner.allowance import UNITS, Allowance
-from pz_bench.runner.downloads import fetch_hashed_weights, fetch_models, refuse_jobs
+from pz_bench.runner.downloads import fetch_hashed_weights, fetch_models, list_models, refuse_jobs
 from pz_bench.runner.job import Job
 from pz_bench.runner.limits import find_left, gate
 from pz_bench.runner.node import Node, find_node, fit_jobs
@@ -70,7 +72,9 @@ def measure_selection(
     # Limits are those of the whole matrix, whichever part of it runs.
     limited = matrix.limits.model_dump(exclude_none=True)
     counted = [*cells, *runner.plan(runs, others if limited else ())]
-    with _open_node(ray, gpus, runner.first_owed(cells, None)) as (node, cores, runtime):
+    pending = runner.first_owed(cells, None)
+    commits = list_commits({model for job in pending for model in list_models(job.spec)})
+    with keep_commits(commits), _open_node(ray, gpus, pending) as (node, cores, runtime):
         fit_jobs(cells, node.machine)
         wanted = [job.spec for job in runner.first_owed(cells, limit)]
         refuse_jobs(cells, fetch_models(wanted, weights=True))

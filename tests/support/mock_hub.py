@@ -12,7 +12,7 @@ class MockHub(ThreadingHTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
-        self.heads, self.commits = {}, {}
+        self.heads, self.commits, self.tags = {}, {}, {}
         self.gated, self.cut = set(), set()
         self.requests, self.sent = [], []
         self.before_file = lambda method, file: None
@@ -33,7 +33,9 @@ class _Handler(BaseHTTPRequestHandler):
         if name not in hub.heads:
             return self._send(401, b"", {"X-Error-Code": "RepoNotFound"})
         action, revision, *path = parts[2:] or ("revision", "main")
-        commit = hub.heads[name] if revision == "main" else revision
+        commit = hub.heads[name] if revision == "main" else hub.tags.get(revision, revision)
+        if commit not in hub.commits:
+            return self._send(404, b"", {"X-Error-Code": "RevisionNotFound"})
         files, file = hub.commits[commit], "/".join(path)
         if action == "revision":
             return self._send(200, json.dumps({"id": name, "sha": commit}).encode())

@@ -203,7 +203,7 @@ def describe_matrix(name):
         titles[spec.title] += 1
         with (
             mock.patch.dict(identity.__globals__, model_identity=str),
-            mock.patch("pz_agents.models.cached_revision", return_value=""),  # not downloaded
+            mock.patch("pz_agents.models.find_commit", return_value=""),  # not downloaded
         ):
             parts = identity(spec)
         parts["versions"] = sorted(parts["versions"])

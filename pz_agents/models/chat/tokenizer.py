@@ -31,6 +31,7 @@ from pz_agents.models.chat.template_arguments import (
     read_template,
 )
 from pz_agents.models.chat.tool_calls import ToolFormat
+from pz_agents.models.files.folders import read_config
 from pz_agents.types import Ids
 from pz_envs._thoughts import CHANNEL_MARKS, THOUGHT_TAGS, unify_thoughts
 
@@ -116,6 +117,9 @@ class ChatTokenizer:
             self.replacement = read_template(str(arguments.pop(TEMPLATE_ARGUMENT)))
             self.tokenizer.chat_template = self.replacement
             self.tokenizer.response_template = None  # the parser belongs to the old template
+        processor_file = Path(folder, "chat_template.json")  # tokenizers do not read it
+        if not self.tokenizer.chat_template and processor_file.is_file():
+            self.tokenizer.chat_template = read_config(processor_file).get("chat_template")
         if not self.tokenizer.chat_template:
             raise ModelError(
                 f"The tokenizer in {folder} has no chat template, so messages cannot be rendered. "

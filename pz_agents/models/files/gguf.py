@@ -15,9 +15,10 @@ import tempfile
 from pathlib import Path
 
 from pz_agents.errors import ModelError, WrongModelError
+from pz_agents.models.files.commits import HubModel
 from pz_agents.models.files.folders import FORMAT_FILE, read_config
 from pz_agents.models.files.gguf_positions import add_positions
-from pz_agents.models.files.hub import HubModel, download_model, is_offline
+from pz_agents.models.files.hub import download_model, is_offline
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs.datasets import cache_dir
 from pz_envs.errors import require

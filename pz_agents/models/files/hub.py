@@ -1,26 +1,29 @@
 """Models of the Hugging Face hub, downloaded into its cache when they are first needed.
 
 A model's configuration and tokenizer come first, and fix its revision. Its weights come later, from
-that revision, so a model has one identity before and after they arrive. A whole copy in the cache
-is used without a request, and is never updated. Code and weights of other formats are left out.
-The hub's client does the transfer, and locks each file against other processes.
+that revision, so a model has one identity before and after they arrive. A copy that another
+program has cached is completed once. After that it is used without a request, and never updated.
+Code and weights of other formats are left out. The hub's client does the transfer, and locks each
+file against other processes.
 """
 
 from __future__ import annotations
 
 import contextlib
+import glob
+import json
 import logging
 import os
 import re
 import shutil
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import NamedTuple
 
 from pz_agents.errors import WrongModelError
+from pz_agents.models.files.commits import HubModel, find_commit, repository_folder
 from pz_agents.models.files.folders import (
     ADAPTER_CONFIG,
     has_config,
@@ -30,8 +33,8 @@ from pz_agents.models.files.folders import (
     read_config,
 )
 from pz_envs import datasets
-
-HUB_ID = re.compile(r"[A-Za-z0-9][\w.-]*/[A-Za-z0-9][\w.-]*")
+from pz_envs.errors import PzError
+from pz_envs.files import write_atomic
 
 _CONFIGS = ("config.json", ADAPTER_CONFIG)
 _TEMPLATES = "additional_chat_templates"
@@ -57,18 +60,18 @@ _SNAPSHOT = re.compile(r"[/\\]models--([\w.-]+?)--([\w.-]+)[/\\]snapshots[/\\]([
 _TIMEOUT_SECONDS = 30.0
 _RETRY_SECONDS = 120.0
 
+# A copy that may be whole must not hold up a machine without a network for long, or often.
+_CHECK_TIMEOUT_SECONDS = 5.0
+_CHECK_RETRY_SECONDS = 3600.0
+
 _logger = logging.getLogger(__name__)
-
-
-class HubModel(NamedTuple):
-    """A model's id on the hub, and a commit. None: the one in the cache, or else the newest."""
-
-    name: str
-    revision: str | None = None
 
 
 _failures: dict[HubModel, tuple[float, str]] = {}
 """When and why a download failed. A plan asks for one configuration hundreds of times."""
+
+_checked: set[Path] = set()
+"""Copies that this process has compared with the hub, and for which it could write no note."""
 
 
 def is_offline() -> bool:
@@ -78,16 +81,22 @@ def is_offline() -> bool:
     return datasets.is_offline() or bool(constants.HF_HUB_OFFLINE)
 
 
-def cached_revision(name: str) -> str:
-    """Return the commit of a model's copy in the cache; empty without a copy."""
-    reference = _repository_folder(name) / "refs" / "main"
-    return reference.read_text("ascii").strip() if reference.is_file() else ""
-
-
 def parse_snapshot(folder: Path) -> HubModel | None:
     """Return the model of a folder in any machine's hub cache; the folder need not exist."""
     match = _SNAPSHOT.search(str(folder))
     return HubModel(f"{match[1]}/{match[2]}", match[3]) if match else None
+
+
+def parse_own_snapshot(folder: Path) -> HubModel | None:
+    """Return the model of a folder in the user's own hub cache, or of pz's links to it.
+
+    Its id would not find a folder in another cache offline.
+    """
+    model = parse_snapshot(folder)
+    if model is None:
+        return None
+    homes = (_snapshot_folder(model), datasets.cache_dir() / "models")
+    return model if any(folder.resolve().is_relative_to(home.resolve()) for home in homes) else None
 
 
 def hub_folder(model: HubModel, *, weights: bool = True, download: bool = True) -> Path:
@@ -97,35 +106,76 @@ def hub_folder(model: HubModel, *, weights: bool = True, download: bool = True) 
         WrongModelError: files are missing, and cannot or may not be downloaded.
     """
     folder = _snapshot_folder(model)
-    lack = _describe_lack(model.name, folder, weights)
     if download and not is_offline():
-        if lack:
+        if has_config(folder) and _is_check_due(folder):
+            _complete_copy(model, folder)
+        if _describe_lack(model, folder, weights):
             folder = download_model(model, weights=weights)
-            lack = _describe_lack(model.name, folder, weights)
-        elif not (has_tokenizer(folder) or is_adapter(folder)):
-            with contextlib.suppress(WrongModelError):  # a critic needs none
-                download_model(model, weights=False)
-    if lack:
-        revision = f" --revision {model.revision}" if model.revision else ""
-        raise WrongModelError(f"{lack} Get it: hf download {model.name}{revision}")
+        elif weights and not _has_loadable_weights(folder):
+            with contextlib.suppress(WrongModelError):  # vLLM reads further formats
+                download_model(model)
+    if lack := _describe_lack(model, folder, weights):
+        raise WrongModelError(f"{lack} Get it: {model.download_command}")
     if not has_weights(folder):
         _refuse_remote_code(model.name, folder)
     return folder
 
 
-def _repository_folder(name: str) -> Path:
-    from huggingface_hub import constants
-
-    return Path(constants.HF_HUB_CACHE) / f"models--{name.replace('/', '--')}"
-
-
 def _snapshot_folder(model: HubModel) -> Path:
-    revision = model.revision or cached_revision(model.name) or "main"
-    return _repository_folder(model.name) / "snapshots" / revision
+    revision = find_commit(model) or model.revision or "main"
+    return repository_folder(model.name) / "snapshots" / revision
 
 
-def _describe_lack(name: str, folder: Path, weights: bool) -> str:
+def _has_loadable_weights(folder: Path) -> bool:
+    return has_weights(folder) and any((folder / file).is_file() for file in _WEIGHT_FILES)
+
+
+def _note_path(snapshot: Path) -> Path:
+    """Return where pz notes the small files of a commit; null if the hub did not list them."""
+    return datasets.cache_dir() / "hub" / f"{snapshot.parents[1].name}--{snapshot.name}.json"
+
+
+def _write_note(snapshot: Path, files: list[str] | None) -> None:
+    try:
+        _note_path(snapshot).parent.mkdir(parents=True, exist_ok=True)
+        write_atomic(_note_path(snapshot), json.dumps({"files": files}))
+    except (OSError, PzError):
+        _checked.add(snapshot)
+
+
+def _is_check_due(snapshot: Path) -> bool:
+    """Return whether to ask the hub for small files that a copy may lack."""
+    if snapshot in _checked:
+        return False
+    note = _note_path(snapshot)
+    try:
+        files = read_config(note).get("files")
+    except WrongModelError:
+        return True
+    if files is None:
+        is_usable = has_tokenizer(snapshot) or is_adapter(snapshot)
+        wait = _CHECK_RETRY_SECONDS if is_usable else _RETRY_SECONDS
+        return time.time() - note.stat().st_mtime > wait
+    return not all((snapshot / file).is_file() for file in files)
+
+
+def _complete_copy(model: HubModel, snapshot: Path) -> None:
+    try:
+        _download(model, weights=False, timeout=_CHECK_TIMEOUT_SECONDS)
+    except Exception as error:  # as in download_model
+        _write_note(snapshot, None)
+        _logger.warning(
+            "Using the cached files of %s without checking that they are complete (%s). "
+            "PZ_OFFLINE=1 skips the check",
+            *(model, _first_line(error)),
+        )
+
+
+def _describe_lack(model: HubModel, folder: Path, weights: bool) -> str:
     """Describe the part of a model that the cache lacks; empty if it is whole."""
+    name = model.name
+    if not folder.is_dir() and (revision := find_commit(model) or model.revision):
+        return f"The Hugging Face cache lacks revision {revision} of {name}."
     if not folder.is_dir():
         return (
             f"No folder {name}, and no model of that name in the Hugging Face cache. "
@@ -151,18 +201,18 @@ def download_model(model: HubModel, *, weights: bool = True) -> Path:
     try:
         _download(model, weights)
     except Exception as error:  # the hub's client passes on errors of several libraries
-        reason = _explain_failure(model.name, error)
+        reason = _explain_failure(model, error)
         _failures[model] = time.monotonic() + _RETRY_SECONDS, reason
         raise WrongModelError(reason) from error
     return _snapshot_folder(model)
 
 
-def _download(model: HubModel, weights: bool) -> None:
-    from huggingface_hub import HfApi, hf_hub_download
+def _download(model: HubModel, weights: bool, timeout: float = _TIMEOUT_SECONDS) -> None:
+    from huggingface_hub import HfApi
 
-    name, pinned = model.name, model.revision or cached_revision(model.name) or None
-    revision = str(HfApi().model_info(name, revision=pinned, timeout=_TIMEOUT_SECONDS).sha)
-    sizes = _list_files(name, revision)
+    name, revision = model.name, find_commit(model) or model.revision
+    commit = str(HfApi().model_info(name, revision=revision, timeout=timeout).sha)
+    sizes = _list_files(name, commit)
     config = next((file for file in reversed(_CONFIGS) if file in sizes), None)
     entry = next((file for file in _WEIGHT_FILES if file in sizes), None)
     if config is None or entry is None:
@@ -171,21 +221,32 @@ def _download(model: HubModel, weights: bool) -> None:
         lacking = "weights" if config else "config.json"
         raise WrongModelError(f"{name} on the hub has no {lacking} for transformers.{advice}")
 
+    folder = _snapshot_folder(HubModel(name, commit))
     is_sharded = entry.endswith(".index.json")
-    small = {file for file in sizes if any(fnmatchcase(file, glob) for glob in _SMALL_FILES)}
-    if is_sharded:
-        small.add(entry)
-    folder = _snapshot_folder(HubModel(name, revision))
-    with _progress_bars(shown=False):
-        for file in sorted(small - set(_CONFIGS)):
-            hf_hub_download(name, file, revision=revision)
-        # Last, since it marks the others as whole. Without a revision it also sets the cache's.
-        hf_hub_download(name, config, revision=pinned)
-    if weights and not has_weights(folder):
+    small = [
+        file
+        for file in sizes
+        if file not in _CONFIGS and any(fnmatchcase(file, pattern) for pattern in _SMALL_FILES)
+    ]
+    index = [entry] if is_sharded and not _has_loadable_weights(folder) else []
+    if absent := [file for file in (*small, *index) if not (folder / file).is_file()]:
+        _fetch(name, commit, absent)
+    _write_note(folder, small)
+    if not (has_config(folder) and find_commit(model)):
+        # Last, so that a cut download passes for no model. This also sets the cache's reference.
+        _fetch(name, revision, [config])
+    if weights and not _has_loadable_weights(folder):
         _refuse_remote_code(name, folder)
         shards = read_config(folder / entry)["weight_map"].values() if is_sharded else [entry]
-        absent = {file: sizes.get(file, 0) for file in shards if not (folder / file).is_file()}
-        _download_weights(name, folder, absent)
+        due = {file: sizes.get(file, 0) for file in shards if not (folder / file).is_file()}
+        _download_weights(name, folder, due)
+
+
+def _fetch(name: str, revision: str | None, files: Iterable[str], *, bars: bool = False) -> None:
+    from huggingface_hub import snapshot_download
+
+    with _progress_bars(shown=bars):
+        snapshot_download(name, revision=revision, allow_patterns=list(map(glob.escape, files)))
 
 
 def _list_files(name: str, revision: str) -> dict[str, int]:
@@ -201,9 +262,7 @@ def _list_files(name: str, revision: str) -> dict[str, int]:
 
 
 def _download_weights(name: str, snapshot: Path, sizes: Mapping[str, int]) -> None:
-    from huggingface_hub import hf_hub_download
-
-    cache = _repository_folder(name).parent
+    cache = repository_folder(name).parent
     total, free = sum(sizes.values()), shutil.disk_usage(cache).free
     if total > free:
         raise WrongModelError(
@@ -213,12 +272,7 @@ def _download_weights(name: str, snapshot: Path, sizes: Mapping[str, int]) -> No
     _logger.warning(
         "Downloading %s (%.0f MB) to %s. PZ_OFFLINE=1 turns downloads off", name, total / 1e6, cache
     )
-    has_terminal = sys.stderr.isatty()
-    with _progress_bars(shown=has_terminal):
-        for number, file in enumerate(sorted(sizes), start=1):
-            hf_hub_download(name, file, revision=snapshot.name)
-            if not has_terminal and len(sizes) > 1:
-                _logger.warning("Downloaded %d of %d files of %s", number, len(sizes), name)
+    _fetch(name, snapshot.name, sizes, bars=sys.stderr.isatty())
 
 
 @contextlib.contextmanager
@@ -252,11 +306,15 @@ def _refuse_remote_code(name: str, folder: Path) -> None:
             )
 
 
-def _explain_failure(name: str, error: Exception) -> str:
+def _explain_failure(model: HubModel, error: Exception) -> str:
     from huggingface_hub import constants, errors
 
     if isinstance(error, WrongModelError):
         return str(error)
+    name = model.name
+    if isinstance(error, errors.RevisionNotFoundError):
+        revision = find_commit(model) or model.revision
+        return f"{name} has no commit, branch or tag `{revision}` on the Hugging Face hub."
     if isinstance(error, errors.GatedRepoError):
         return (
             f"{name} is gated. Ask for access at {constants.ENDPOINT}/{name}, then log in with "
@@ -273,8 +331,12 @@ def _explain_failure(name: str, error: Exception) -> str:
             f"No folder {name}, and no such model on the Hugging Face hub. Check the spelling. "
             f"A private model needs `hf auth login`, and an API's is written openai:{name}@URL."
         )
-    cause = str(error).strip().partition("\n")[0][:200] or type(error).__name__
     return (
-        f"No folder {name}, and its download from the Hugging Face hub failed ({cause}). "
-        "Run the command again: finished files are kept. HF_ENDPOINT names a mirror."
+        f"No folder {name}, and its download from the Hugging Face hub failed "
+        f"({_first_line(error)}). Run the command again: finished files are kept. HF_ENDPOINT "
+        "names a mirror, which may also need HF_HUB_DISABLE_XET=1."
     )
+
+
+def _first_line(error: Exception) -> str:
+    return str(error).strip().partition("\n")[0][:200] or type(error).__name__

@@ -23,6 +23,7 @@ from transformers.utils import (
 )
 
 from pz_agents.models.chat.template_arguments import ARGUMENTS_FILE, dump_arguments
+from pz_agents.models.files.adapter_base import make_portable
 from pz_agents.models.files.folders import (
     ADAPTER_CONFIG,
     FORMAT_FILE,
@@ -144,6 +145,8 @@ class Origin:
             rounds = self._may_round(files, usual)
             text = self._config_for(config.read_bytes(), usual)
             config.write_bytes(text if rounds else _name_float32(text))
+        elif (folder / ADAPTER_CONFIG).is_file():
+            make_portable(folder, "CAUSAL_LM" if network.can_generate() else "SEQ_CLS")
         for file in files if rounds else ():
             self._retype(file, usual)
         index = folder / SAFE_WEIGHTS_INDEX_NAME

@@ -9,14 +9,14 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import re
 import shutil
 import tempfile
 from pathlib import Path
 
 from pz_agents.errors import WrongModelError
+from pz_agents.models.files.commits import COMMIT, HUB_ID, HubModel
 from pz_agents.models.files.folders import read_config
-from pz_agents.models.files.hub import HUB_ID, HubModel, hub_folder
+from pz_agents.models.files.hub import hub_folder
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION, check_format
 from pz_envs.datasets import cache_dir, hash_content
 
@@ -42,7 +42,7 @@ def read_reference(folder: Path) -> HubModel | None:
     record = read_config(path)
     check_format(record.get(FORMAT_KEY), path)
     name, revision = str(record.get("model")), str(record.get("revision"))
-    if not (HUB_ID.fullmatch(name) and re.fullmatch("[0-9a-f]{40}", revision)):
+    if not (HUB_ID.fullmatch(name) and COMMIT.fullmatch(revision)):
         raise WrongModelError(f"{path} needs a `model` of the hub, and a commit as `revision`")
     return HubModel(name, revision)
 
@@ -58,7 +58,7 @@ def link_weights(folder: Path, model: HubModel) -> Path:
     except WrongModelError as error:
         raise WrongModelError(f"{folder} refers to the weights of {model.name}. {error}") from error
     digest = hashlib.sha256(f"{snapshot} {hash_content(folder)}".encode()).hexdigest()
-    # An adapter stores this path as its base. Its end names the revision, wherever it is missing.
+    # The end of this path tells an adapter which revision it belongs to.
     linked = cache_dir().joinpath("models", f"linked-{digest[:16]}", *snapshot.parts[-3:])
     if linked.is_dir():
         return linked

@@ -311,8 +311,8 @@ class TransformersModel(ConstrainingModel):
         """Write a folder that ``load_model`` takes; of a model with an adapter, the adapter alone.
 
         Weights have the types that they were given in, and all other files are those of the folder
-        that the model was loaded from. The adapter's folder has the path of the weights it belongs
-        to, which must stay there.
+        that the model was loaded from. The adapter's folder names the weights it belongs to: a
+        commit on the hub, or else a path, where they must stay.
         """
         mapped = self._mapped if self.is_mapped and self._mapped and self._mapped.is_exact else None
         network = mapped.network if mapped else self.network

@@ -10,7 +10,8 @@ from pz_agents.errors import ModelError, WrongModelError
 from pz_agents.models._specs import model_folder
 from pz_agents.models.chat.template_arguments import read_arguments, split_arguments
 from pz_agents.models.chat.tokenizer import ChatTokenizer
-from pz_agents.models.files.folders import ADAPTER_CONFIG, has_tokenizer, is_adapter, read_config
+from pz_agents.models.files.adapter_base import read_base
+from pz_agents.models.files.folders import ADAPTER_CONFIG, has_tokenizer, is_adapter
 
 
 class LoadedTokenizer(NamedTuple):
@@ -60,13 +61,13 @@ def base_folder(folder: Path, *, weights: bool = True) -> Path:
     """
     if not is_adapter(folder):
         return folder
-    base = read_config(folder / ADAPTER_CONFIG).get("base_model_name_or_path")
+    base = read_base(folder)
     if not base:
         raise WrongModelError(
             f"{folder / ADAPTER_CONFIG} names no model. Set `base_model_name_or_path` there"
         )
     try:
-        return model_folder(str(base), weights=weights)
+        return model_folder(base, weights=weights)
     except WrongModelError as error:
         raise WrongModelError(
             f"The adapter in {folder} belongs to `{base}` (`base_model_name_or_path` in "

@@ -12,9 +12,10 @@ import torch
 from safetensors.torch import load_file, save_file
 from transformers import LlamaConfig, LlamaForCausalLM
 
-from pz_agents.models import is_hub_id, is_named, load_model, model_folder
+from pz_agents.models import is_named, load_model, model_folder
 from pz_agents.models._cpu import uses_bfloat16
 from pz_agents.models.chat.tokenizer import without_progress_bars
+from pz_agents.models.files.adapter_base import make_portable
 from pz_agents.models.files.folders import ADAPTER_CONFIG, MERGE_FILE, is_adapter, read_config
 from pz_agents.models.protocol import LanguageModel
 from pz_agents.models.transformers import TransformersModel
@@ -172,12 +173,12 @@ def _teach_adapter(lessons: Sequence[Lesson], recipe: PriorRecipe, folder: Path,
     with without_progress_bars():
         network.save_pretrained(folder)
     (folder / "generation_config.json").unlink(missing_ok=True)
-    is_portable = is_named(recipe.model) or is_hub_id(recipe.model)
     config = read_config(folder / ADAPTER_CONFIG) | {
-        "base_model_name_or_path": recipe.model if is_portable else str(base.resolve()),
+        "base_model_name_or_path": recipe.model if is_named(recipe.model) else str(base.resolve()),
         "target_modules": lora["target_modules"],
     }
     write_atomic(folder / ADAPTER_CONFIG, json.dumps(config, indent=1) + "\n")
+    make_portable(folder)
     write_atomic(folder / MERGE_FILE, json.dumps({FORMAT_KEY: FORMAT_VERSION}) + "\n")
 
 

@@ -8,22 +8,34 @@ import threading
 
 import network
 import pytest
-from huggingface_hub import constants
+from huggingface_hub import constants, snapshot_download
 from mock_hub import MockHub
 
 import pz_agents
 import pz_bench
 from pz_agents.algorithms import load_trainer
 from pz_agents.errors import WrongModelError
+from pz_agents.evaluation.plan import default_env
 from pz_agents.learner.memory import Machine, plan_memory
-from pz_agents.models import fetch_model, load_model, model_folder, model_identity, tiny_folder
+from pz_agents.models import (
+    fetch_model,
+    find_hub_weights,
+    load_model,
+    model_folder,
+    model_identity,
+    tiny_folder,
+)
 from pz_agents.models.files import gguf
+from pz_agents.models.files.commits import name_commits, read_commits
 from pz_agents.models.weights.adapters import add_adapter
-from pz_agents.models.weights.loading import base_folder
+from pz_agents.models.weights.loading import base_folder, load_tokenizer
+from pz_agents.policy_records.play import read_play_record
+from pz_agents.policy_records.trained_tasks import read_trained
 from pz_agents.training.configure.loading import build_settings
 from pz_bench import runner
 from pz_bench.cell import CellSpec
 from pz_bench.runner.downloads import fetch_models
+from pz_envs.errors import ConfigError
 
 NAME, WEIGHTS = "org/tiny", "model.safetensors"
 TINY = {path.name: path.read_bytes() for path in tiny_folder().iterdir()}
@@ -76,6 +88,7 @@ def test_cut_download_fetches_the_rest_next_time(hub):
     ("name", "message"),
     [
         (NAME, "is gated. Ask for access"),
+        (f"{NAME}@v9", "no commit, branch or tag `v9`"),
         ("org/tinny", "Check the spelling"),
         ("openai/gpt-4.1", "Write openai:gpt-4.1@URL"),
         ("org/quantized", "Name one of its .gguf files"),
@@ -222,3 +235,88 @@ def test_recommended_takes_an_encoder_that_can_be_downloaded(hub):
     given = {"algorithm": "priorzero", "env": GAME, "model": f"openai:m@{hub.url}"}
     assert build_settings(given | {"preset": "recommended"}, "test").text_encoder == encoder
     assert WEIGHTS not in hub.sent
+
+
+def test_revision_names_a_commit_or_a_tag(hub, monkeypatch):
+    first = hub.tags["v1"] = hub.heads[NAME]
+    hub.publish(NAME, TINY | {WEIGHTS: b"newer"})
+    specs = [f"{NAME}@{first}", f"{NAME}@v1", NAME]
+    for _ in ("online", "offline"):
+        assert [model_folder(spec).name for spec in specs] == [first, first, hub.heads[NAME]]
+        monkeypatch.setenv("PZ_OFFLINE", "1")
+    assert model_identity(specs[0]) == model_identity(specs[1]) != model_identity(NAME)
+
+
+@pytest.mark.parametrize("absent", ["chat_template.jinja", WEIGHTS])
+def test_copy_of_another_program_is_completed_once(hub, absent):
+    snapshot_download(NAME, ignore_patterns=[absent, "*.bin"])
+    assert (model_folder(NAME) / absent).read_bytes() == TINY[absent]
+    hub.requests.clear()
+    model_folder(NAME)
+    assert not hub.requests
+
+
+def test_copy_is_used_when_its_check_fails(hub, caplog):
+    snapshot_download(NAME)
+    commit = hub.heads.pop(NAME)
+    assert [model_folder(NAME).name for _ in range(2)] == [commit] * 2
+    assert caplog.text.count("without checking") == 1
+
+
+def test_template_of_a_processor_is_read(hub):
+    files = dict(TINY)
+    template = files.pop("chat_template.jinja").decode()
+    files["chat_template.json"] = json.dumps({"chat_template": template}).encode()
+    hub.publish(NAME, files)
+    assert load_tokenizer(NAME).chat.tokenizer.chat_template == template
+
+
+def test_records_come_with_the_model(hub):
+    records = {"pz_play.json": b'{"choose": true}', "trained_tasks.json": b'{"tasks": ["a"]}'}
+    hub.publish(NAME, TINY | records)
+    assert read_play_record(f"vllm:{NAME}").choose
+    assert read_trained(f"vllm:{NAME}") == {"a"}
+
+
+def test_record_from_the_hub_names_no_code(hub):
+    game = f"{__file__}:Game"
+    games = {game: {"env_kwargs": {"size": 5, "scorer": "mine:score"}}}
+    hub.publish(NAME, TINY | {"pz_play.json": json.dumps({"environments": games}).encode()})
+    record = read_play_record(NAME)
+    assert record.environments[game].env_kwargs == {"size": 5}
+    with pytest.raises(ConfigError, match="--env"):
+        default_env(record, NAME)
+
+
+def test_only_the_own_cache_stands_for_the_hub(hub, tmp_path):
+    own = model_folder(NAME)
+    shared = shutil.copytree(own, tmp_path.joinpath("shared", *own.parts[-3:]))
+    assert find_hub_weights(str(own)) == (NAME, hub.heads[NAME])
+    assert find_hub_weights(str(shared)) is None
+
+
+@pytest.mark.parametrize(("revision", "number"), [(f"{1:040x}", 1), ("v1", 1), ("a-tool", 2)])
+def test_adapter_gets_the_revision_of_its_base(hub, tmp_path, revision, number):
+    hub.tags["v1"] = hub.heads[NAME]
+    hub.publish(NAME, TINY)
+    config = {"base_model_name_or_path": NAME, "revision": revision}
+    (tmp_path / "adapter_config.json").write_text(json.dumps(config))
+    assert base_folder(tmp_path).name == f"{number:040x}"
+
+
+@pytest.mark.slow
+def test_run_keeps_its_commit_when_main_moves(hub, tmp_path, monkeypatch):
+    peft = pytest.importorskip("peft")
+    given = {"algorithm": "sft", "env": GAME, "preset": "smoke", "model": NAME, "lora_rank": 2}
+    given |= {"schedule": "constant", "verdict_episodes": 0, "out": tmp_path / "run"}
+    pz_agents.train(steps=1, **given)
+    first = hub.heads[NAME]
+    hub.publish(NAME, TINY | {"config.json": b"{}"})
+    snapshot_download(NAME, allow_patterns="config.json")
+    monkeypatch.setenv("PZ_OFFLINE", "1")
+    policy = pz_agents.train(steps=2, **given)
+    config = peft.PeftConfig.from_pretrained(str(policy))
+    assert (config.base_model_name_or_path, config.revision) == (NAME, first)
+    assert config.task_type == "CAUSAL_LM"
+    assert name_commits(given, read_commits(policy))["model"] == f"{NAME}@{first}"
+    assert model_folder(NAME, weights=False).name == hub.heads[NAME]
