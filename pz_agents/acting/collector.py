@@ -24,7 +24,7 @@ from pz_agents.acting.settings import PlaySettings
 from pz_agents.config import EpisodeCount
 from pz_agents.policy_records.trained_tasks import episode_key, task_key
 from pz_agents.rollout import Limits
-from pz_agents.rollout.activity import count_episode, count_turn
+from pz_agents.rollout.activity import count_episode, count_turn, note_reward
 from pz_agents.rollout.episode import EnvSlot, Finished, KeptSlots
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.types import Trajectory
@@ -314,6 +314,7 @@ class Collector:
         live.score, live.paid = info["score"], live.paid + float(reward)
         final = (terminated or truncated) and info["admissible_commands"] is None
         shown = {**info, "admissible_commands": ()} if final else info
+        note_reward(max(reward, live.rewards[-1]))
         command = live.choices[-1].command
         live.position = self.actor.position(place, observation, shown, command)
         goes_on = self.actor.arrive(live.position, terminated=terminated, won=bool(info["success"]))

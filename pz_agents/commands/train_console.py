@@ -5,10 +5,8 @@ from __future__ import annotations
 import contextlib
 import logging
 import shlex
-import statistics
 import sys
 import time
-from collections import deque
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -25,7 +23,7 @@ from pz_agents.methods import LEARN, method_name
 from pz_agents.policy_records.play import spell_setting
 from pz_agents.sdk.loading import BUILT_IN
 from pz_agents.training.metrics import epoch_text, last_evaluation, step_line
-from pz_agents.training.progress import format_seconds, show_status
+from pz_agents.training.progress import describe_time_left, show_status
 from pz_agents.training.resuming import find_decay
 from pz_agents.training.run_notes import WARNINGS, read_rollouts, read_warnings
 from pz_agents.training.spending import read_bill
@@ -64,7 +62,6 @@ class StepConsole:
         )
         method = method_name(settings.resolved())
         self._task = self._bar.add_task(method, total=settings.steps, line="")
-        self._seconds: deque[float] = deque(maxlen=20)
         self._shown = time.monotonic()
         self._idle_steps = 0
         self._step_line = ""
@@ -89,9 +86,7 @@ class StepConsole:
             line += f" ({self._settings.eval_episodes} {kind})"
         if "usd" in metrics:
             line += f" | ${metrics['usd']:,.4f} so far"
-        self._seconds.append(metrics.get("seconds", 0.0))
-        if (left := statistics.fmean(self._seconds) * (total - step)) >= 60:
-            line += f" | {format_seconds(left)} left"
+        line += describe_time_left()
         epoch = epoch_text(metrics, step, total)
         self._step_line = epoch + line
         self._bar.live.transient = False
@@ -142,7 +137,7 @@ def print_progress(settings: Any) -> Iterator[OnProgress]:
     def show_step(step: int, total: int, metrics: Mapping[str, float]) -> None:
         nonlocal figures
         figures = step_line(metrics, imitates=imitates(settings.algorithm))
-        show(f"step {step}/{total}")
+        show(f"step {step}/{total}{describe_time_left()}")
 
     token = show_status.set(show)
     try:

@@ -20,6 +20,7 @@ class Activity:
         live_turns: turns of the episodes that have not ended.
         invalid: turns whose action the environment refused.
         replies, cut_replies: a language model's replies, and those that ended at the token limit.
+        has_reward: whether a turn has earned a positive reward.
     """
 
     on_turn: Callable[[Activity], None] | None = None
@@ -29,6 +30,7 @@ class Activity:
     invalid: int = 0
     replies: int = 0
     cut_replies: int = 0
+    has_reward: bool = False
 
 
 current: contextvars.ContextVar[Activity | None] = contextvars.ContextVar("activity", default=None)
@@ -46,6 +48,12 @@ def count_turn(*, valid: bool = True, replies: int = 0, cut_replies: int = 0) ->
     activity.cut_replies += cut_replies
     if activity.on_turn is not None:
         activity.on_turn(activity)
+
+
+def note_reward(reward: float) -> None:
+    """Note what a turn has earned."""
+    if reward > 0 and (activity := current.get()) is not None:
+        activity.has_reward = True
 
 
 def count_episode(turns: int) -> None:

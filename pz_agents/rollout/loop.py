@@ -32,7 +32,7 @@ from pz_agents._user_code import describe_error
 from pz_agents.errors import AgentError, Failure, FailureBudgetError, RequestFailedError
 from pz_agents.protocols import Agent, EndsEpisodes, PlaysEpisodes, StartsEpisodes
 from pz_agents.rollout._cache_budget import CacheBudget
-from pz_agents.rollout.activity import count_episode, count_turn
+from pz_agents.rollout.activity import count_episode, count_turn, note_reward
 from pz_agents.rollout.episode import (
     EnvSlot,
     EpisodeSpec,
@@ -374,6 +374,7 @@ class _Rollout:
         live.record(observation, reward, info)
         live.cut_by_game = bool(cut)
         step = live.steps[-1]
+        note_reward(step.reward)
         count_turn(valid=step.valid, replies=step.replies, cut_replies=step.cut_replies)
         truncated: Truncation = ""
         if not terminated:
@@ -464,6 +465,7 @@ class _Rollout:
         scores = {"score": reward, "max_score": 1.0, "score_norm": min(max(reward, 0.0), 1.0)}
         live.record("", reward, {**live.info, **scores, "success": reward >= 1})
         step = live.steps[-1]
+        note_reward(step.reward)
         count_turn(valid=step.valid, replies=step.replies, cut_replies=step.cut_replies)
         return self._end(live, terminated=True, truncated=stop_of(step.notes))
 

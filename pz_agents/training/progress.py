@@ -1,7 +1,8 @@
-"""Says what a run is doing within a step, and how much time is left.
+"""Says what a run is doing within a step, how much time is left, and whether it gets rewards.
 
 A thread writes the line, so it also comes while one long call samples or learns. The thread only
-reads counters: nothing that is trained depends on it.
+reads counters: nothing that is trained depends on it. Estimates begin with the first turns. They
+leave out compilation and the verdict, and assume that the run takes all its steps.
 """
 
 from __future__ import annotations
@@ -12,11 +13,10 @@ import logging
 import statistics
 import threading
 import time
-from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
-from pz_agents.cpu.compiling import is_compiling
+from pz_agents.cpu.compiling import is_compiling, working_time
 from pz_agents.rollout import activity
 from pz_agents.rollout.activity import Activity
 from pz_agents.training.metrics import STEPS
@@ -32,20 +32,52 @@ show_status: contextvars.ContextVar[Callable[[str], None] | None] = contextvars.
 )
 """Gets the status line of a run, from another thread. None: it is logged at level INFO."""
 
+PLAYING = "playing"
+"""The phase that begins a step."""
+
+_current: contextvars.ContextVar[Progress | None] = contextvars.ContextVar("run", default=None)
+
 _RECENT_STEPS = 20
+
+_NEW_PACE = 4.0
+"""Play that takes so many times the longest recent step begins a slower part of the run."""
+
+_REWARD_METRICS = ("reward", "success", "collector_iter/reward_max")
 
 _logger = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Phase:
-    """A part of a run. It belongs to ``step``, or to none (0), and plays about ``episodes``."""
+    """A part of a run. It belongs to ``step``, or to none (0), and plays about ``episodes``.
+
+    ``began`` is wall time. ``work_began`` and ``last_turn`` are ``working_time``.
+    """
 
     name: str
     step: int
     episodes: int
     activity: Activity
     began: float
+    work_began: float
+    last_turn: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class StepPlan:
+    """What a step plays, in all its games.
+
+    Attributes:
+        episodes: about so many.
+        turns: exactly so many; 0 if episodes are counted.
+        has_rewards: the run learns from rewards, and does not imitate.
+        has_turn_rewards: these are the game's, so each turn shows them.
+    """
+
+    episodes: int = 0
+    turns: int = 0
+    has_rewards: bool = False
+    has_turn_rewards: bool = False
 
 
 class Progress:
@@ -53,11 +85,17 @@ class Progress:
 
     def __init__(self, steps: int, max_turns: int) -> None:
         self._steps, self._max_turns = steps, max_turns
+        self._plan = StepPlan()
         self._phase: _Phase | None = None
         self._last_seconds: dict[str, float] = {}
-        self._step_seconds: deque[float] = deque(maxlen=_RECENT_STEPS)
-        self._seconds_left: float | None = None
-        self._step_ended = 0.0
+        self._step_seconds: tuple[float, ...] = ()
+        self._step_began: float | None = None
+        self._done = 0
+        self._has_reward: bool | None = None
+
+    def begin(self, done: int, plan: StepPlan) -> None:
+        """Note that the run goes on after ``done`` steps."""
+        self._done, self._plan = done, plan
 
     @contextlib.contextmanager
     def shown(self) -> Iterator[Progress]:
@@ -67,9 +105,11 @@ class Progress:
             target=self._tick, args=(stop, show_status.get()), name="pz-progress", daemon=True
         )
         thread.start()
+        token = _current.set(self)
         try:
             yield self
         finally:
+            _current.reset(token)
             stop.set()
             thread.join()
 
@@ -82,48 +122,101 @@ class Progress:
         on_turn: Callable[[Activity], None] | None = None,
     ) -> Iterator[None]:
         """Name what this block does; ``on_turn`` gets the counts after each turn that it plays."""
-        phase = self._phase = _Phase(name, step, episodes, Activity(on_turn), time.monotonic())
+
+        def note_turn(played: Activity) -> None:
+            phase.last_turn = working_time()
+            if name == PLAYING and self._plan.has_turn_rewards:
+                self._has_reward = self._has_reward or played.has_reward
+            if on_turn is not None:
+                on_turn(played)
+
+        phase = _Phase(name, step, episodes, Activity(note_turn), time.monotonic(), working_time())
+        if name == PLAYING:
+            self._step_began = phase.work_began
+        self._phase = phase
         token = activity.current.set(phase.activity)
         try:
             yield
         finally:
             activity.current.reset(token)
             self._phase = None
-            self._last_seconds[name] = time.monotonic() - phase.began
+            seconds = self._last_seconds[name] = working_time() - phase.work_began
+            if phase.activity.has_reward and name == PLAYING and self._plan.has_turn_rewards:
+                self._has_reward = True
+            if name == PLAYING and self._is_new_pace(seconds):
+                self._step_seconds = ()
 
-    def end_step(self, step: int, seconds: float) -> None:
-        """Note how long a step took."""
-        self._step_seconds.append(seconds)
-        self._step_ended = time.monotonic()
-        self._seconds_left = statistics.fmean(self._step_seconds) * (self._steps - step)
+    def note_rewards(self, metrics: Mapping[str, float | None]) -> None:
+        """Note the rewards in a step's metrics, which include those of workers."""
+        if values := [metrics[name] or 0.0 for name in _REWARD_METRICS if name in metrics]:
+            self._has_reward = self._has_reward or any(value > 0 for value in values)
+
+    def end_step(self, step: int) -> None:
+        """Note how long a step took, unless it was played before a resume."""
+        if self._step_began is not None:
+            seconds = working_time() - self._step_began
+            self._step_seconds = (*self._step_seconds, seconds)[-_RECENT_STEPS:]
+        self._done, self._step_began = step, None
 
     def describe(self) -> str:
         """Return the status line; empty between two phases."""
         if (phase := self._phase) is None:
             return ""
-        now, played = time.monotonic(), phase.activity
-        spent, text = now - phase.began, phase.name
-        expected = self._last_seconds.get(phase.name)
+        played, text = phase.activity, phase.name
         if played.turns:
             total = f" of {phase.episodes:,}" if played.episodes < phase.episodes else ""
             text += f": {played.episodes:,}{total} episodes, {played.turns:,} turns"
-            done = played.episodes + played.live_turns / self._max_turns
-            if expected is None and 0 < done < phase.episodes:
-                expected = spent * phase.episodes / done
         if is_compiling():
             text += "; compiling kernels, once"
-        clock = format_seconds(spent)
-        if expected is not None and expected - spent >= 1:
-            clock += f", about {format_seconds(expected - spent)} left"
-        if not phase.step:
-            return f"{text} | {clock}"
-        line = f"step {phase.step}/{self._steps} | {text} | {clock}"
-        if self._seconds_left is not None:
-            left = self._seconds_left - (now - self._step_ended)
-        else:  # the first step, of which only the phases so far are known
-            known = self._last_seconds.get("playing", expected or 0.0)
-            left = known * (self._steps - phase.step)
-        return f"{line} | run: about {format_seconds(left)} left" if left >= 1 else line
+        clock = format_seconds(time.monotonic() - phase.began)
+        expected = self._expect_seconds(phase)
+        if (left := expected - (working_time() - phase.work_began)) >= 1:
+            clock += f", about {format_seconds(left)} left"
+        step = f"step {phase.step}/{self._steps}" if phase.step else ""
+        parts = (step, text, clock, self._describe_run(phase, expected), self._describe_rewards())
+        return " | ".join(filter(None, parts))
+
+    def seconds_left(self) -> float:
+        """Return the time of the steps that have not ended, at the recent steps' pace."""
+        return statistics.fmean(self._step_seconds or [0.0]) * (self._steps - self._done)
+
+    def _is_new_pace(self, play_seconds: float) -> bool:
+        return play_seconds > _NEW_PACE * max(self._step_seconds, default=0.0)
+
+    def _expect_seconds(self, phase: _Phase) -> float:
+        """Return how long a phase takes: as it did last time, or else by its turns; 0: unknown."""
+        last = self._last_seconds.get(phase.name, 0.0)
+        played = phase.activity
+        if last > working_time() - phase.work_began or not (phase.last_turn and phase.episodes):
+            return last
+        share = (played.episodes + played.live_turns / self._max_turns) / phase.episodes
+        if phase.name == PLAYING and self._plan.turns:
+            share = played.turns / self._plan.turns
+        # Turns come in batches, so the time since the last one belongs to turns not yet counted.
+        return (phase.last_turn - phase.work_began) / min(share, 1.0)
+
+    def _describe_run(self, phase: _Phase, expected: float) -> str:
+        """Return the run's time left, given the ``expected`` seconds of its current phase."""
+        began, steps = self._step_began, self._steps - self._done
+        spent = 0.0 if began is None else working_time() - began
+        if phase.name == PLAYING:
+            play = expected
+        elif phase.step:
+            play = self._last_seconds.get(PLAYING, 0.0)
+        elif phase.episodes and not self._step_seconds:  # the untrained policy is evaluated
+            play = expected / phase.episodes * self._plan.episodes
+        else:
+            return ""
+        if self._is_new_pace(play):
+            left, rest = play * steps - min(spent, play), ", plus learning"
+        else:
+            left, rest = self.seconds_left() - spent, ""
+        return f"run: about {format_seconds(left)} left{rest}" if left >= 1 else ""
+
+    def _describe_rewards(self) -> str:
+        if self._has_reward is None or not self._plan.has_rewards or self._step_began is None:
+            return ""
+        return "has seen a reward" if self._has_reward else "no positive reward yet"
 
     def _tick(self, stop: threading.Event, show: Callable[[str], None] | None) -> None:
         logged = time.monotonic()
@@ -137,6 +230,13 @@ class Progress:
                 logged = time.monotonic()
                 is_heard = show is None and _logger.isEnabledFor(logging.INFO)
                 (_logger if is_heard else STEPS).info("%s", line)
+
+
+def describe_time_left() -> str:
+    """Return the end of a step's line for the run in this thread; empty under a minute."""
+    run = _current.get()
+    left = run.seconds_left() if run else 0.0
+    return f" | {format_seconds(left)} left" if left >= 60 else ""
 
 
 def format_seconds(seconds: float) -> str:

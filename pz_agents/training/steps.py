@@ -25,7 +25,7 @@ from pz_agents.policy_records.trained_tasks import count_trained, read_trained, 
 from pz_agents.training import checkpoint
 from pz_agents.training.inputs import Inputs, starting_models
 from pz_agents.training.metrics import STEPS, MetricsLog, metrics_text, read_metrics
-from pz_agents.training.progress import Progress
+from pz_agents.training.progress import PLAYING, Progress, StepPlan
 from pz_agents.training.run_notes import NO_UPDATE, WarningLog
 from pz_agents.training.schedules import Stopper
 from pz_agents.training.spending import check_no_refusal, forget_replies, has_limit, read_bill
@@ -86,7 +86,9 @@ class Steps:
             imitates=is_imitation, advice=advice, given=warning_log.texts, max_turns=turns
         )
         self.warnings.recall(lines)
-        self.progress = progress
+        self.progress, self._plan = progress, _plan_step(settings)
+        for line in lines:
+            progress.note_rewards(line)
         self.judge = Judge(settings, folder, trainer, self.done, progress, advice, self.warnings)
         self.began = self.collected = self.learned = time.monotonic()
         self._is_learning = self._save_failed = self._warned_of_overlap = False
@@ -108,6 +110,7 @@ class Steps:
             if self.pending is not None:
                 after_step(self.done, dict(self.pending))
             if not self._ends() and self.done < last:
+                self.progress.begin(self.done, self._plan)
                 with self.interrupt.allowed():
                     self.judge.begin(self.done, has_parts=has_parts)
                 self.trainer.take_steps(self.done + 1, last, self._collect, after_step, self._learn)
@@ -148,8 +151,8 @@ class Steps:
 
     def _collect(self, step: int) -> None:
         self.began, self.warning_log.step = time.monotonic(), step
-        episodes, watch = episodes_per_step(self.settings), self.warnings.observe_turns
-        with self.progress.phase("playing", step, episodes, watch), self.interrupt.allowed():
+        episodes, watch = self._plan.episodes, self.warnings.observe_turns
+        with self.progress.phase(PLAYING, step, episodes, watch), self.interrupt.allowed():
             self.trainer.collect(step)
         check_no_refusal(self.folder)
         self.collected = time.monotonic()
@@ -190,7 +193,8 @@ class Steps:
         metrics["rollout_seconds"] = self.collected - self.began
         metrics["learn_seconds"] = self.learned - self.collected
         self.metrics.write(metrics)
-        self.progress.end_step(step, metrics["seconds"])
+        self.progress.note_rewards(metrics)
+        self.progress.end_step(step)
         self.pending = None
         self.warnings.observe(metrics)
         if saves or stops:
@@ -252,6 +256,17 @@ class Steps:
         self.inputs.write(folder)
         if self.trained is not None:
             write_trained(folder / "policy", self.trained)
+
+
+def _plan_step(settings: Any) -> StepPlan:
+    games = len(getattr(settings, "games", ())) or 1  # a method that searches plays each in full
+    own_rewards = (getattr(settings, name, "") for name in ("reward_function", "reward_model"))
+    return StepPlan(
+        episodes=games * episodes_per_step(settings),
+        turns=games * getattr(settings, "turns_per_step", 0),
+        has_rewards=not imitates(settings.algorithm),
+        has_turn_rewards=not any(own_rewards),
+    )
 
 
 def _read_earlier_tasks(settings: Any, resumed: Path | None) -> set[str] | None:

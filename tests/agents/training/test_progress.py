@@ -7,7 +7,8 @@ import pytest
 
 import pz_agents
 from pz_agents.commands.train_console import StepConsole
-from pz_agents.rollout.activity import count_episode, count_turn
+from pz_agents.cpu.compiling import note_compilation
+from pz_agents.rollout.activity import count_episode, count_turn, note_reward
 from pz_agents.training import progress
 from pz_agents.training.metrics import step_line
 from pz_agents.training.run import settings_of, train
@@ -18,19 +19,62 @@ LINE = "pz/NumberLine-v0"
 NO_SIGNAL = {"groups": 40, "usable_groups": 0}
 
 
-def test_the_time_left_follows_from_the_turns_played(monkeypatch):
-    now = [0.0]
-    monkeypatch.setattr(progress.time, "monotonic", lambda: now[0])
+@pytest.fixture
+def now(monkeypatch):
+    clock = [0.0]
+    monkeypatch.setattr(progress.time, "monotonic", lambda: clock[0])
+    monkeypatch.setattr("pz_agents.cpu.compiling._past_seconds", 0.0)
+    return clock
+
+
+@pytest.fixture
+def run():
     run = progress.Progress(steps=10, max_turns=5)
+    run.begin(0, progress.StepPlan(episodes=4, has_rewards=True, has_turn_rewards=True))
+    return run
+
+
+def test_the_time_left_follows_from_the_turns_played(now, run):
     with run.phase("playing", 1, episodes=4):
+        now[0] = 60.0
         for _ in range(7):
             count_turn()
         count_episode(2)
-        now[0] = 60.0
         assert run.describe() == (
             "step 1/10 | playing: 1 of 4 episodes, 7 turns | 60 s, about 60 s left | "
-            "run: about 18 min left"
+            "run: about 19 min left, plus learning | no positive reward yet"
         )
+        note_reward(0.5)
+        count_turn()
+        assert run.describe().endswith("has seen a reward")
+
+
+def test_time_left_leaves_out_compilation(now, run):
+    with run.phase("playing", 1):
+        with note_compilation(), note_compilation():
+            now[0] += 100
+        now[0] += 2
+    run.end_step(1)
+    assert run.seconds_left() == 18
+
+
+def test_time_left_comes_before_the_first_step(now, run):
+    with run.phase("trying the start", episodes=2):
+        now[0] += 36
+        count_turn()
+        assert run.describe().endswith("run: about 2.0 h left, plus learning")
+
+
+def test_time_left_follows_a_slower_pace_at_once(now, run):
+    with run.phase("playing", 1, episodes=4):
+        now[0] += 1
+    run.end_step(1)
+    with run.phase("playing", 2, episodes=4):
+        now[0] += 60
+        count_turn()
+        assert "run: about 3.0 h left" in run.describe()
+    run.end_step(2)
+    assert run.seconds_left() == 8 * 60
 
 
 def test_a_line_comes_while_nothing_returns(monkeypatch):
@@ -112,8 +156,10 @@ def test_steps_without_a_usable_group_do_not_fill_the_console(capsys):
 def test_narrow_terminal_cuts_nothing_off_the_bar(capsys, monkeypatch):
     monkeypatch.setenv("TTY_COMPATIBLE", "1")
     monkeypatch.setenv("COLUMNS", "60")
-    with StepConsole(settings_of({"env": LINE, "steps": 30})).opened() as console:
-        console.show_step(1, 30, {"reward": 0.5, "success": 0.5, "usd": 1.0, "seconds": 600})
+    monkeypatch.setattr(progress.Progress, "seconds_left", lambda _: 17400)
+    console = StepConsole(settings_of({"env": LINE, "steps": 30}))
+    with console.opened(), progress.Progress(30, 5).shown():
+        console.show_step(1, 30, {"reward": 0.5, "success": 0.5, "usd": 1.0})
     printed = capsys.readouterr().err
     assert printed.count("left") >= 2
     assert "…" not in printed
