@@ -178,8 +178,9 @@ def load_algorithm(name: str) -> Algorithm:
 
         return _pinned.get(name) or load_user_algorithm(name_algorithm(name))
     names = (*ALGORITHMS, *METHODS, LEARN)
+    nearest = did_you_mean(name.lower(), names)
     raise ConfigError(
-        f"No algorithm `{name}`.{did_you_mean(name, names)} Known: {', '.join(names)}; or name "
+        f"No algorithm `{name}`.{nearest} Known: {', '.join(names)}; or name "
         "your own as path/file.py:Name or package.module:Name"
     )
 

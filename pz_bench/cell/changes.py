@@ -20,9 +20,11 @@ from typing import Any, NamedTuple, Protocol
 from pz_agents._legacy.failures import warned_of_temperature, was_taken_for_context
 from pz_agents.algorithms import base_name, imitates
 from pz_agents.errors import ModelError
-from pz_agents.models import find_recipe_model
+from pz_agents.models import find_recipe_model, is_hub_id
 from pz_agents.models._specs import find_folder
+from pz_agents.models.files.commits import strip_backend
 from pz_agents.models.files.folders import read_config
+from pz_agents.policy_records.play import FILE as PLAY_FILE
 from pz_agents.sdk._external import PROGRAM
 from pz_agents.training.settings import TrainSettings, algorithm_options
 from pz_bench.cell.contents import find_own_file
@@ -278,6 +280,25 @@ def _had_think_switch(cell: _Stored) -> bool:
     return False
 
 
+def _may_have_marked_commands(cell: _Stored) -> bool:
+    """Return whether a prior wrote lists, or may have proposed commands."""
+    language = cell.identity.get("spec", {}).get("train", {}).get("language") or {}
+    if not language or cell.spec.algorithm not in ("priorzero", "priorzero-ppo"):
+        return False
+    is_served = str(language.get("model")).startswith("openai:")
+    is_hidden = cell.spec.env_kwargs.get("admissible_commands") is False
+    proposes = is_hidden or language.get("propose") == "always"
+    return is_served or language.get("kind") == "rank" or proposes
+
+
+def _lost_hub_record(cell: _Stored) -> bool:
+    """Return whether a cell's model is on the hub, with a record of how it plays."""
+    if is_hub_id(model := strip_backend(cell.spec.model or "")):
+        with suppress(ModelError, OSError):  # it is no longer here
+            return (find_folder(model, weights=False, download=False) / PLAY_FILE).is_file()
+    return False
+
+
 MARK, EVALUATE, UNRANK, NEW_ID, OTHER_TASKS = Effect
 
 # Add rows at the end: ids hold the names in this order.
@@ -375,5 +396,11 @@ CHANGES = (
     Change("echoed-format", "0.8.0", MARK,
            "a reply that repeated the prompt's format, if any did, was played as `...`",
            stored=_may_have_echoed),
+    Change("marked-commands", "0.9.0", MARK,
+           "PriorZero could misread a command that its model wrote in quotes or with emphasis",
+           stored=_may_have_marked_commands),
+    Change("hub-records", "0.9.0", MARK,
+           "a trained model from the hub did not play with the settings of its training",
+           stored=_lost_hub_record),
 )
 # fmt: on

@@ -7,14 +7,15 @@ computed presets need validated settings, so each adds sources, and the list is 
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import logging
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from pz_agents.algorithms import TRAINERS, Algorithm, load_trainer, name_algorithm
+from pz_agents.algorithms import TRAINERS, Algorithm, load_algorithm, load_trainer, name_algorithm
 from pz_agents.config import has_place, merge_settings, parse_settings, set_nested
 from pz_agents.methods import LEARN, METHODS, method_name, select_trainer
 from pz_agents.models import merge_adapter
@@ -133,9 +134,11 @@ def build_settings(
     def merge(*fitted: Source) -> Any:
         merged = merge_sources(list_with(recommended=recommended, fitted=fitted))
         _check_tasks(merged.values)
-        return parse_merged(kind, merged, source)
+        with _blame_unknown_algorithm(given):
+            return parse_merged(kind, merged, source)
 
-    named = [preset for preset in list_with() if preset.origin.kind == "preset"]
+    with _blame_unknown_algorithm(given):
+        named = [preset for preset in list_with() if preset.origin.kind == "preset"]
     has_rules, has_recipe = names_auto(given.get("preset")), False
     if names_recommended(given.get("preset")):
         known = merge_sources([*named, *implied, Source(USER, given), *start]).values
@@ -156,6 +159,18 @@ def build_settings(
     if folder is not None:
         settings = keep_stored_values(settings, folder, resume)
     return spread_over_gpus(settings) if has_recipe else settings
+
+
+@contextlib.contextmanager
+def _blame_unknown_algorithm(given: Mapping[str, Any]) -> Iterator[None]:
+    """Report a misspelt algorithm in place of the settings and presets that it makes unknown."""
+    try:
+        yield
+    except ConfigError:
+        name = given.get("algorithm")
+        if isinstance(name, str) and name not in TRAINERS:
+            load_algorithm(name)
+        raise
 
 
 def _fit_to_model(
@@ -268,7 +283,8 @@ def parse_run_settings(values: Mapping[str, Any], source: str) -> Any:
     values = name_objects(values)
     _check_tasks(values)
     kind = load_trainer(str(values.get("algorithm", ""))).Settings
-    return parse_settings(kind, values, source)
+    with _blame_unknown_algorithm(values):
+        return parse_settings(kind, values, source)
 
 
 def _check_tasks(values: Mapping[str, Any]) -> None:

@@ -10,12 +10,13 @@ from typer.testing import CliRunner
 from pz_agents.cli import app
 from pz_agents.commands.train_options import choose_settings, explain_unknown_word
 from pz_agents.training.configure import auto
-from pz_agents.training.configure.loading import parse_run_settings
+from pz_agents.training.configure.loading import build_settings, parse_run_settings
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.resuming import check_resumable, keep_stored_values
 from pz_agents.training.run import settings_of, write_settings
 from pz_bench.cell import training_settings
 from pz_bench.matrix import expand, load_matrix
+from pz_envs.errors import ConfigError
 
 LINE, BOXES, SUMS = "pz/NumberLine-v0", "pz/Sokoban-v0", "pz/Countdown-v0"
 FLAGS = ("algorithm", "env", "model", "seed", "preset")
@@ -170,3 +171,9 @@ def test_a_resumed_run_does_not_choose_again(tmp_path, monkeypatch):
     assert by_command(values, tmp_path).resolved() == began.resolved()
     assert keep_stored_values(automatic(), tmp_path, "auto").resolved() == began.resolved()
     assert by_command(values | {"steps": 99}, tmp_path).steps == 99
+
+
+@pytest.mark.parametrize("more", [{"loop_penalty": 0}, {"preset": "exploring"}])
+def test_misspelt_algorithm_is_blamed_before_its_settings(more):
+    with pytest.raises(ConfigError, match="Did you mean `priorzero`"):
+        build_settings({"algorithm": "PRIORZERO", "env": "pz/NumberLine-v0", **more}, "test")
