@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import atexit
 import collections
+import contextlib
 import enum
 import functools
 import gc
@@ -34,6 +35,7 @@ from pz_agents.commands.shared import (
     interruptible,
     say,
 )
+from pz_agents.commands.waiting import show_wait
 from pz_agents.evaluation.cli import evaluate
 from pz_agents.pretraining.cli import pretrain, teach_prior
 
@@ -51,7 +53,7 @@ app = typer.Typer(
 )
 
 _ALGORITHM_HELP = (
-    "The method, e.g. planner, unizero, go-explore or grpo, or your own: ./mine.py:MINE; see "
+    "The method, e.g. priorzero, grpo, planner or unizero, or your own: ./mine.py:MINE; see "
     "`pz-agents agents`."
 )
 
@@ -139,6 +141,7 @@ def _options(
     context_settings={"allow_extra_args": True, "ignore_unknown_options": True},
     **_help(
         "Train a model, or resume a run.",
+        "train --algorithm priorzero --preset recommended --env pz/ALFWorld-v0",
         "train --algorithm planner --env pz/Sokoban-v0 --out runs/sokoban",
         "train --out runs/sokoban --steps 60",
         "train --algorithm grpo --env pz/Math-v0 --preset recommended",
@@ -219,6 +222,8 @@ def train(
 
     Settings come from presets, then --config, then the other options, then --set; the last wins.
     """
+    waiting = context.with_resource(contextlib.ExitStack())
+    waiting.enter_context(show_wait("starting: loading the libraries, and choosing the settings"))
     from pz_agents.algorithms import load_trainer
     from pz_agents.commands.train_options import choose_settings, explain_unknown_word
     from pz_agents.commands.train_start import check_memory, choose_run
@@ -237,6 +242,7 @@ def train(
     place = add_default_engine if mode is Mode.both else remove_layout
     chosen = place(chosen)
     trainer = load_trainer(chosen.algorithm)
+    waiting.close()
     if why:
         say("\n".join(explain_settings(chosen, folder)))
         return
@@ -251,14 +257,16 @@ def train(
 
             for line in describe_data(chosen, evaluates=bool(chosen.eval_episodes)):
                 say(line, err=True)
-        trainer.check(chosen, plays=mode in (Mode.both, Mode.explore))
+        with show_wait("checking the run"):
+            trainer.check(chosen, plays=mode in (Mode.both, Mode.explore))
         if mode is Mode.bench:
             _bench(chosen, folder)
         elif mode is Mode.explore:
             _explore(chosen, folder)
         else:
             if not no_plan:
-                check_memory(chosen, report, override="--no-plan", plays=mode is Mode.both)
+                with show_wait("planning the memory"):
+                    check_memory(chosen, report, override="--no-plan", plays=mode is Mode.both)
             typer.echo(_start_line(chosen, folder), err=True)
             is_asked = resume == "auto" and sys.stdin.isatty() and sys.stderr.isatty()
             if is_asked and _begins_anew(folder, chosen.steps):

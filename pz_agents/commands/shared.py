@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -41,7 +42,10 @@ class PresetListingCommand(TyperCommand):
         # Read here, because `training.presets` takes a second to import.
         text = (Path(__file__).parents[1] / "training/presets.toml").read_text("utf-8")
         table = tomllib.loads(text)
-        rows = [("auto", "chooses the settings; without --model and --algorithm, the planner")]
+        rows = [
+            ("recommended", "begin here: working settings for any method, game and model"),
+            ("auto", "chooses the settings; without --model and --algorithm, the planner"),
+        ]
         rows += [(layer, ", ".join(presets)) for layer, presets in table.pop("common").items()]
         rows.append(("for every method", ", ".join(table.pop("methods")["length"])))
         for algorithm, layers in table.items():
@@ -56,7 +60,8 @@ def say(text: object, *, err: bool = False) -> None:
     """Print text that may come from a file or a model, with control characters spelled out."""
     from pz_envs._terminal import printable
 
-    typer.echo(printable(str(text)), err=err)
+    # With `err=`, typer would write past a live display.
+    typer.echo(printable(str(text)), sys.stderr if err else None)
 
 
 @contextlib.contextmanager

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import shlex
-import sys
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -19,6 +17,7 @@ from rich.text import Text
 
 from pz_agents.algorithms import imitates
 from pz_agents.commands.shared import say
+from pz_agents.commands.waiting import log_above
 from pz_agents.methods import LEARN, method_name
 from pz_agents.policy_records.play import spell_setting
 from pz_agents.sdk.loading import BUILT_IN
@@ -71,7 +70,7 @@ class StepConsole:
         """Show the run that this block trains."""
         token = show_status.set(self.show_status)
         try:
-            with self._bar, _warnings_above():
+            with self._bar, log_above():
                 yield self
                 self._bar.update(self._task, line=self._step_line)
         finally:
@@ -186,20 +185,3 @@ def _list_next_steps(settings: Any, folder: Path) -> Iterator[tuple[str, str]]:
         yield "in Python", f"agent = pz_agents.load_agent({str(folder)!r})"
         if not datasets:
             yield "each turn", "obs, reward, ended, cut, info = env.step(agent(obs, info))"
-
-
-@contextlib.contextmanager
-def _warnings_above() -> Iterator[None]:
-    """Let the log write to what standard error is now: above a bar, not into it."""
-    handlers = [
-        handler
-        for handler in logging.getLogger().handlers
-        if isinstance(handler, logging.StreamHandler) and handler.stream is sys.__stderr__
-    ]
-    for handler in handlers:
-        handler.setStream(sys.stderr)
-    try:
-        yield
-    finally:
-        for handler in handlers:
-            handler.setStream(sys.__stderr__)

@@ -20,7 +20,7 @@ def say(text: str, *, err: bool = False) -> None:
     """Print a line. Control characters from users' files and agents are spelled out."""
     from pz_envs._terminal import printable
 
-    typer.echo(printable(text), err=err)
+    typer.echo(printable(text), sys.stderr if err else None)  # `err=` would bypass a live display
 
 
 def warn(lines: Iterable[str]) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from rich.console import Console
 
+from pz_agents.commands.waiting import show_wait
 from pz_agents.models.prices import override_prices, without_address
 from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.training.run_notes import read_rollouts
@@ -47,6 +48,7 @@ def find_run(runs: Path, reference: str) -> Path | None:
     return Path(name).expanduser()
 
 
+@show_wait("playing held-out episodes")
 def play(
     reference: str,
     episodes: int,

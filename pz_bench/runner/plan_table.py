@@ -32,6 +32,9 @@ from pz_bench.runner.protocol_tokens import PROTOCOL_ASSUMPTIONS, estimate_token
 from pz_bench.runner.refusals import explain_refusal
 from pz_envs.catalog import find
 
+_START_SECONDS, _TORCH_START_SECONDS = 2, 15
+"""The imports of a cell without and with a network, on a Xeon of 2 GHz."""
+
 _MOST_LISTED = 20
 """Cells of a published protocol that a plan lists one by one."""
 
@@ -62,6 +65,15 @@ class Line:
         return expected(self.job.spec, self.estimate, self.price, gpu_price).usd + self.served_usd
 
 
+def _add_start(job: Job, guess: Estimate) -> Estimate:
+    """Add the start of its process to the time of a cell on a CPU; small cells take little else."""
+    if guess.hours is None or guess.measured or guess.gpus:
+        return guess
+    loads_torch = job.spec.is_trained or job.spec.model is not None
+    seconds = _TORCH_START_SECONDS if loads_torch else _START_SECONDS
+    return replace(guess, hours=guess.hours + seconds / 3600)
+
+
 def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[Line]:
     """Return the plan's lines in the order of ``jobs``; ``prices`` are those of a matrix."""
     known = sisters([(job.spec, job.measured_seconds) for job in jobs if job.measured_seconds > 0])
@@ -76,6 +88,7 @@ def lines(jobs: Sequence[Job], node: Node, prices: Mapping[str, Price]) -> list[
         )
         for job in jobs
     }
+    guesses = {job.id: _add_start(job, guesses[job.id]) for job in jobs}
     bookings = _book(jobs, guesses, node)
     return [
         Line(

@@ -67,9 +67,9 @@ def headline(episode: EpisodeRecord) -> str:
 
 
 def describe_results(episodes: Sequence[EpisodeRecord]) -> str:
-    """Return how episodes went: their mean score in a game with points, and else their failures."""
+    """Return how episodes went: their mean score in a game with points, and else their wins."""
     if not any(map(has_points, episodes)):
-        return f"{sum(map(has_failed, episodes))} of {len(episodes)} episodes had no success"
+        return f"won {len(episodes) - sum(map(has_failed, episodes))} of {len(episodes)} episodes"
     scored = select_scored(episodes)
     mean = statistics.fmean(episode.score if episode.status == "ok" else 0 for episode in scored)
     maxima = {episode.max_score for episode in episodes if episode.status == "ok"}

@@ -168,7 +168,7 @@ def test_the_viewer_says_why_episodes_failed_and_what_the_model_was_asked(tmp_pa
     assert "expert solves, random does not: 1task-01 of 1 against 0 of 1" in contrast
     assert (instruction, prompt) == ("instructionFind the exit.", "Rules.\nAgain.")
     assert rollout.startswith("reward +1 · advantage -0.5")
-    assert failed.startswith("random on Detective: 1 of 1 episodes had no success")
+    assert failed.startswith("random on Detective: won 0 of 1 episodes")
     assert "game over, no score1" in failed
 
 

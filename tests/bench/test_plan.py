@@ -207,3 +207,9 @@ def test_a_matrix_without_models_is_expanded_without_torch():
         "sys.exit('torch' in sys.modules)"
     )
     subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_plan_counts_the_start_of_a_small_cell(tmp_path, capsys):
+    words = ["plan", "-a", "zeroshot", "--model", "tiny", "-e", "pz/Countdown-v0", "-n", "1"]
+    assert cli.main([*words, "--seeds", "0", "--runs", str(tmp_path), "--json"]) == 0
+    assert 10 < 3600 * json.loads(capsys.readouterr().out)["left"]["core_hours"] < 30

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from pz_agents.algorithms import base_name
-from pz_agents.algorithms.ppo import CriticSettings
 from pz_agents.config import merge_settings, set_nested
 from pz_agents.prompting.conversation import NATIVE
 from pz_agents.training.configure.auto import choose_native_limit, thinks_first
@@ -184,6 +183,8 @@ def _follow_paper(run: Run, paper: Mapping[str, Any], *, is_short: bool) -> Iter
 
 def _follow_orz(run: Run, orz: Mapping[str, Any], *, is_short: bool) -> Iterator[Source]:
     """Yield how `priorzero-ppo` trains its model. A short run keeps its adapter and rates."""
+    from pz_agents.algorithms.ppo import CriticSettings  # imports torch
+
     values = _select(orz, _FROM_ORZ) | CriticSettings().model_dump()
     if is_short:
         del values["critic_learning_rate"]

@@ -126,6 +126,7 @@ def test_a_bare_word_is_answered_with_its_option(word, option):
 def test_help_lists_the_presets():
     shown = CliRunner().invoke(app, ["train", "--help"]).stdout
     assert all(name in shown for name in ("auto", "gpu-16gb", "tiny-countdown", "frontier"))
+    assert shown.partition("of each line):")[2].split()[0] == "recommended"
 
 
 def automatic(**values):

@@ -1,0 +1,63 @@
+"""Time the README's commands with this checkout and with another, in CPU seconds.
+
+A training is timed until its first step has ended, and `add` until it returns. Each runs twice:
+with an empty cache and store, and again with full ones. The trainings need ALFWorld's data.
+
+    git worktree add ../pz-0.8.0 4be7ee3
+    python benchmarks/speed/first_answer.py ../pz-0.8.0 grpo priorzero add
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+TRAIN = "pz_agents.cli train --preset recommended --env pz/ALFWorld-v0 --resume never --algorithm"
+COMMANDS = {
+    "grpo": f"{TRAIN} grpo --model mini",
+    "priorzero": f"{TRAIN} priorzero",
+    "add": "pz_bench.cli add ./mine.py -e Countdown --seeds 0",
+}
+
+
+def time_command(checkout: Path, folder: str, name: str) -> float:
+    """Return a command's CPU seconds, and print the line of its first step."""
+    Path(folder, "mine.py").write_text("def mine(observation, info):\n    return '1'\n", "utf-8")
+    caches = {"PZ_CACHE": f"{folder}/cache", "NUMBA_CACHE_DIR": f"{folder}/cache/kernels"}
+    variables = os.environ | caches | {"PYTHONPATH": str(checkout.resolve())}
+    command = [sys.executable, "-m", *COMMANDS[name].split()]
+    streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    began, line = os.times(), ""
+    with subprocess.Popen(command, cwd=folder, env=variables, **streams) as process:
+        for line in process.stdout:
+            if line.startswith("step 1/") and "reward" in line:
+                process.kill()
+                print(line, end="")
+                break
+    if process.returncode > 0:
+        raise SystemExit(f"{name} failed in {checkout}: {line}")
+    ended = os.times()
+    return ended.children_user + ended.children_system - began.children_user - began.children_system
+
+
+def main() -> None:
+    """Print both checkouts' times and their ratios."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("other", type=Path, help="a checkout of another release")
+    parser.add_argument("names", nargs="+", choices=COMMANDS)
+    options = parser.parse_args()
+    for name in options.names:
+        with tempfile.TemporaryDirectory() as there, tempfile.TemporaryDirectory() as here:
+            for cache in ("empty", "full"):
+                before = time_command(options.other, there, name)
+                now = time_command(Path(__file__).parents[2], here, name)
+                times = f"{before:.1f} s there, {now:.1f} s here"
+                print(f"{name}, {cache} cache: {times}, ratio {now / before:.2f}", flush=True)
+
+
+if __name__ == "__main__":
+    main()
