@@ -21,6 +21,8 @@ import typer
 
 from pz_agents._legacy.run_names import follow_run_name
 from pz_agents.commands.repeated_options import WarningGroup
+from pz_agents.commands.waiting import show_wait
+from pz_agents.cpu.heap import collect_garbage_rarely
 from pz_bench._legacy.cli import add_old_commands, add_old_status_keys
 from pz_bench.commands import options
 from pz_bench.commands.inspecting import compare, view
@@ -123,16 +125,18 @@ def run(
     lacks. Freely licensed games that are missing are downloaded first, unless PZ_OFFLINE=1.
     """
     from pz_agents.runtime._gpus import assume_gpus
-    from pz_bench.commands import notes
-    from pz_bench.commands.live import LiveWriter
-    from pz_bench.commands.measuring import default_out, measure_selection
-    from pz_bench.matrix.selection import read_options
 
-    context.with_resource(assume_gpus(gpus))
-    selection = read_options(
-        matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
-        seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, runs=runs,
-    )  # fmt: skip
+    with show_wait("reading the matrix"):
+        from pz_bench.commands import notes
+        from pz_bench.commands.live import LiveWriter
+        from pz_bench.commands.measuring import default_out, measure_selection
+        from pz_bench.matrix.selection import read_options
+
+        context.with_resource(assume_gpus(gpus))
+        selection = read_options(
+            matrix=matrix, agents=agent, envs=env, data=data, episodes=episodes, models=model,
+            seeds=seeds, overrides=set_, suite=suite, prices=price, max_usd=max_usd, runs=runs,
+        )  # fmt: skip
     chosen = selection.matrix
     out, console = out or default_out(runs, chosen.name), open_console(err=as_json)
     with LiveWriter(runs, chosen, out, console) as page:
@@ -324,40 +328,41 @@ def add(
     Only your row is measured, on the table's tasks and seeds. Columns whose data or engine is
     missing are left out and named; the same command adds them later.
     """
-    from dataclasses import asdict
+    with show_wait("opening the table"):
+        from dataclasses import asdict
 
-    from pz_bench.commands import adding, notes
-    from pz_bench.commands.measuring import measure_selection
-    from pz_bench.matrix.published_table import keep_other_rows, open_table
-    from pz_bench.texttable import fit_table
+        from pz_bench.commands import adding, notes
+        from pz_bench.commands.added_table import write_table
+        from pz_bench.commands.measuring import measure_selection
+        from pz_bench.matrix.published_table import keep_other_rows, open_table
 
-    agent, model = adding.read_player(agent, model)
-    suite = open_table(table, runs, replaces=runs == options.PUBLISHED_RUNS)
-    row = adding.choose_row(
-        runs, suite, agent, model, warn, name=label, envs=env or (), seeds=seeds,
-        overrides=set_ or (), prices=price, max_usd=max_usd,
-    )  # fmt: skip
+        agent, model = adding.read_player(agent, model)
+        suite = open_table(table, runs, replaces=runs == options.PUBLISHED_RUNS)
+        row = adding.choose_row(
+            runs, suite, agent, model, warn, name=label, envs=env or (), seeds=seeds,
+            overrides=set_ or (), prices=price, max_usd=max_usd,
+        )  # fmt: skip
     if only_plan:
         _print_plan(row.selection, runs, retry_failed=retry_failed, fresh=fresh, as_json=as_json)
         return
     out, console = out or runs / options.OUT, open_console(err=as_json)
-    with keep_other_rows(runs, suite.name, row.label, row.specs):
+    with keep_other_rows(runs, suite.name, row.label, row.specs, warn):
         cells = measure_selection(
             row.selection, runs, console, warn, workers=jobs, retry_failed=retry_failed,
             fresh=fresh or (),
         )  # fmt: skip
-    problems, written = _publish(runs, [suite.name], out, show=not as_json, details=details)
-    lines = [] if problems else adding.compare_row(runs, suite.name, row.label)
-    if lines:
-        written.append(str(adding.write_tests(out, suite.name, lines)))
+    lines, written, problems = write_table(
+        runs, suite.name, row.label, out, show=not as_json, details=details
+    )
+    warn(problems)
     if as_json:
         listed = [{"id": cell.id, "title": cell.title, "state": cell.state} for cell in cells]
         result = {"row": row.label, "cells": listed, "comparisons": list(map(asdict, lines))}
         print_json(result | {"suite": suite.name, "written": written, "problems": problems})
-    elif lines:
-        shown = adding.make_table(lines if details else adding.select_lines(lines))
-        console.print(fit_table(f"Paired tests of A: {row.label}   (percent)", shown, always=7))
-        say(f"against every row: {written[-1]}")
+    elif written:
+        if lines:
+            say(f"against every row: {written[-1]}")
+        say(f"open: {out / f'{suite.name}.html'}")
     warn([*notes.list_stale(cells), *notes.list_problems(runs, cells), *row.lacks])
     if not as_json:
         say(f"next: {notes.suggest_next(runs, cells)}")
@@ -623,7 +628,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     before = signal.signal(signal.SIGTERM, terminate)
     try:
-        app(args=name_the_matrix(words), prog_name="pz-bench")
+        with collect_garbage_rarely():  # a table has a million objects
+            app(args=name_the_matrix(words), prog_name="pz-bench")
     except SystemExit as end:
         if end.code == INTERRUPTED:
             say("interrupted; the same command goes on from here", err=True)
@@ -676,7 +682,10 @@ def _publish(
         problems = report.differences(runs, names, out)
     elif not problems:
         for name in names:
-            with hold_suite(runs, name, read_only=True):
+            with (
+                show_wait("writing the table and its plots"),
+                hold_suite(runs, name, read_only=True),
+            ):
                 board = report.load(runs, name)
                 files = [str(path) for path in report.write(board, out)]
             warn(report.list_missing_letters(board))

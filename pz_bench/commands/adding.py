@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 import shlex
 from collections.abc import Callable, Iterable, Sequence
@@ -110,7 +111,7 @@ def choose_row(
             data=None, episodes=None, models=None, seeds=seeds, overrides=overrides, suite=None,
             prices=prices, max_usd=max_usd,
         )  # fmt: skip
-        return replace(selection, by_hand=True)
+        return replace(selection, by_hand=True, joins_published=True)
 
     columns = published_table.list_columns(runs, suite)
     headings = {column.heading for column in columns}
@@ -136,16 +137,28 @@ def choose_row(
             f"pz-bench run --matrix {suite.name} -a {agent}"
         )
     listed = store.read_suite(runs, suite.name).cells
+
+    def list_specs(row_label: str) -> list[CellSpec]:
+        earlier = {cell.spec.env for cell in listed if cell.row_label == row_label}
+        return select([c for c in columns if c in chosen or c.spec.env in earlier]).cells
+
+    def has_other_settings(row_label: str) -> bool:
+        specs = list_specs(row_label)
+        earlier = (cell.spec for cell in listed if cell.added and cell.row_label == row_label)
+        return not all(published_table.is_among(spec, specs) for spec in earlier)
+
     if not (name := (name or "").strip()):
         spec = select(chosen).cells[-1]
         name = _name_row(spec, model)
         _check_namesakes(name, spec, model, [c for c in listed if c.added and c.row_label == name])
+        if has_other_settings(usual := name):
+            numbered = (f"{usual} ({number})" for number in itertools.count(2))
+            name = next(itertools.filterfalse(has_other_settings, numbered))
+            warn([f"`{usual}` has other settings, so this row is `{name}`. To name it: --label"])
     if any(cell.row_label == name for cell in suite.cells):
         raise ConfigError(f"the table has a row `{name}` already; name yours with --label")
-    earlier = {c.spec.env for c in listed if c.row_label == name}
-    played = [c for c in columns if c in chosen or c.spec.env in earlier]
     return NewRow(
-        name, select(chosen, name), select(played).cells, lines if any(lacks.values()) else ()
+        name, select(chosen, name), list_specs(name), lines if any(lacks.values()) else ()
     )
 
 
@@ -201,14 +214,14 @@ def _name_row(spec: CellSpec, model: str | None) -> str:
     return short if spec.algorithm == scores.STARTING_POINT else f"{player} · {short}"
 
 
-def compare_row(runs: Path, suite: str, name: str) -> list[compare.Line]:
+def compare_row(results: Sequence[store.CellResult], name: str) -> list[compare.Line]:
     """Return the row against each other row in each column, with one Holm correction over all.
 
     Cells that are unfinished or have too many failed episodes are not compared.
     """
     cells = [
         cell
-        for cell in choose_fullest(store.load_suite(runs, suite))[0]
+        for cell in choose_fullest(results)[0]
         if not (is_open(cell) or cell.superseded)
         if count_failures(cell.episodes) <= MAX_FAILURES * len(cell.episodes)
     ]

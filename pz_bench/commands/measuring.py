@@ -8,6 +8,7 @@ from pathlib import Path
 
 from rich.console import Console
 
+from pz_agents.commands.waiting import show_wait
 from pz_agents.learner.memory import Machine
 from pz_agents.models import list_commits
 from pz_agents.models.files.commits import keep_commits
@@ -61,21 +62,24 @@ def measure_selection(
     close_abandoned_records(runs)
     selection.fetch_data()
     warn(list(fetch_prompts(matrix)))
-    warn(notes.list_left_out(selection, has_fetched=True))
-    specs, others = selection.split_cells()
-    warn(notes.list_added(selection.added, matrix))
-    warn(selection.list_unused(specs))
-    warn(api_notes.list_prices(matrix, [*specs, *others]))
+    with show_wait("choosing the settings"):
+        warn(notes.list_left_out(selection, has_fetched=True))
+        specs, others = selection.split_cells()
+        warn(notes.list_added(selection.added, matrix))
+        warn(selection.list_unused(specs))
+        warn(api_notes.list_prices(matrix, [*specs, *others]))
     fetch_hashed_weights(specs)
-    cells = selection.plan_jobs(runs, specs, retry_failed, fresh)
-    warn(list_missing_data(selection, cells))
-    # Limits are those of the whole matrix, whichever part of it runs.
-    limited = matrix.limits.model_dump(exclude_none=True)
-    counted = [*cells, *runner.plan(runs, others if limited else ())]
+    with show_wait("looking for finished cells"):
+        cells = selection.plan_jobs(runs, specs, retry_failed, fresh)
+        warn(list_missing_data(selection, cells))
+        # Limits are those of the whole matrix, whichever part of it runs.
+        limited = matrix.limits.model_dump(exclude_none=True)
+        counted = [*cells, *runner.plan(runs, others if limited else ())]
     pending = runner.first_owed(cells, None)
     commits = list_commits({model for job in pending for model in list_models(job.spec)})
     with keep_commits(commits), _open_node(ray, gpus, pending) as (node, cores, runtime):
-        fit_jobs(cells, node.machine)
+        with show_wait("planning the memory"):
+            fit_jobs(cells, node.machine)
         wanted = [job.spec for job in runner.first_owed(cells, limit)]
         refuse_jobs(cells, fetch_models(wanted, weights=True))
         owed = runner.first_owed(cells, limit)
@@ -120,10 +124,11 @@ def _list_in_suite(
     """List the cells in their suite. A renewed one that is not begun gets its old result back."""
 
     def write(jobs: Sequence[Job]) -> None:
-        with hold_suite(runs, selection.matrix.name):
+        with show_wait("listing the cells"), hold_suite(runs, selection.matrix.name):
             update_suite(
                 runs, selection.matrix, jobs, others, by_hand=selection.by_hand,
                 reference=selection.reference, absent=notes.describe_absent(selection.matrix),
+                is_published=selection.joins_published,
             )  # fmt: skip
 
     write(cells)

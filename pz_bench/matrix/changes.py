@@ -11,7 +11,7 @@ from pathlib import Path
 from pz_agents.models.transport import drop_transport
 from pz_bench import store
 from pz_bench.cell import CellSpec, identity, short_model
-from pz_bench.cell.changes import Effect, find_change, list_changes, task_set
+from pz_bench.cell.changes import CHANGES, Effect, find_change, is_before, list_changes, task_set
 from pz_bench.cell.given import (
     PARENTS,
     REVISION,
@@ -127,7 +127,12 @@ def list_file_warnings(runs: Path, jobs: Sequence[Job], measured: Sequence[Job])
 
 
 def mark_cells(
-    runs: Path, cells: Iterable[store.SuiteCell], jobs: Iterable[Job], others: Iterable[CellSpec]
+    runs: Path,
+    cells: Iterable[store.SuiteCell],
+    jobs: Iterable[Job],
+    others: Iterable[CellSpec],
+    *,
+    is_published: bool = False,
 ) -> list[store.SuiteCell]:
     """Return a suite's cells, each with the marks that it has today.
 
@@ -136,6 +141,8 @@ def mark_cells(
         cells: of the suite.
         jobs: the cells of this run, which planning has examined.
         others: the part of the matrix that the run does not select.
+        is_published: cells that were not added are examined only if a later correction needs it.
+            Examining a trained cell imports torch.
     """
     planned = {job.id: job for job in jobs}
     unselected = {spec.model_dump_json() for spec in others}
@@ -149,7 +156,10 @@ def mark_cells(
         elif store.peek_status(runs, listed.id) == "done":
             cell = store.read_cell(store.cell_folder(runs, listed.id))
             in_matrix = listed.spec.model_dump_json() in unselected
-            if not task_set(cell) and (in_matrix or cell.release != VERSION):
+            is_old = cell.release != VERSION
+            if is_published and not listed.added:
+                is_old = _needs_examination(cell.release)
+            if not task_set(cell) and (in_matrix or is_old):
                 parents[cell.id] = {cell.identity["spec"].get(key) for key in PARENTS}
                 listed = _mark(runs, files, listed, cell, in_matrix=in_matrix)
         with contextlib.suppress(PzError):  # its game is not on this machine
@@ -159,6 +169,12 @@ def mark_cells(
     while later := {key for key, ids in parents.items() if ids & superseded} - superseded:
         superseded |= later
     return [replace(listed, superseded=listed.id in superseded) for listed in marked]
+
+
+def _needs_examination(release: str) -> bool:
+    """Return whether a later change is more than a warning that tables find by themselves."""
+    later = (change for change in CHANGES if is_before(release, change.release))
+    return any(change.effect is not Effect.MARK or not change.stored for change in later)
 
 
 def _mark_game(

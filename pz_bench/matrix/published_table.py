@@ -7,9 +7,11 @@ changed since. A published cell is never measured, replaced or relabelled.
 from __future__ import annotations
 
 import contextlib
+import filecmp
 import fnmatch
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -20,14 +22,16 @@ from pz_agents.sdk.loading import is_run
 from pz_bench import runner, store
 from pz_bench.cell import CellSettings, CellSpec, is_trained, uses_model
 from pz_bench.cell.data import normalize_data
+from pz_bench.cell.places import plain_slot
 from pz_bench.matrix.labels import tasks_of
 from pz_bench.matrix.loading import find_published_store, matrix_names
 from pz_bench.matrix.names import covers_env
 from pz_bench.matrix.suites import find_suite
 from pz_bench.scores import STARTING_POINT
-from pz_bench.store.merge import merge
+from pz_bench.store.merge import _merge_suite, merge
 from pz_bench.store.pack import unpack
 from pz_bench.store.sharing import hold_suite
+from pz_bench.texttable import count
 from pz_envs._data_identity import identify_data
 from pz_envs.catalog import find
 from pz_envs.errors import ConfigError, DataError, PzError, did_you_mean
@@ -92,7 +96,11 @@ def open_table(table: str, runs: Path, *, replaces: bool) -> store.Suite:
             )
         suite = store.read_suite(Path(scratch), names[0])
         earlier = find_suite(runs, suite.name)
-        conflicts = merge(runs, Path(scratch)).conflicts
+        conflicts: Sequence[str] = ()
+        if _has_cells(runs, Path(scratch)):
+            _merge_suite(runs, suite)
+        else:
+            conflicts = merge(runs, Path(scratch)).conflicts
     if conflicts:
         raise DataError(
             f"{runs} has other results for {len(conflicts)} published cells, such as "
@@ -105,6 +113,13 @@ def open_table(table: str, runs: Path, *, replaces: bool) -> store.Suite:
             added = (cell for cell in listed if cell.added and cell.id not in ids)
             store.write_suite(runs, replace(suite, cells=(*suite.cells, *added)))
     return suite
+
+
+def _has_cells(runs: Path, other: Path) -> bool:
+    """Return whether ``runs`` has every result of the store ``other``, byte for byte."""
+    patterns = (f"*/{store.CELL}", f"*/{store.EPISODES}")
+    names = [str(path.relative_to(other)) for pattern in patterns for path in other.glob(pattern)]
+    return bool(names) and filecmp.cmpfiles(runs, other, names, shallow=False)[0] == names
 
 
 def list_columns(runs: Path, suite: store.Suite) -> list[Column]:
@@ -186,10 +201,17 @@ def make_row(column: Column, agent: str, model: str | None) -> dict[str, Any]:
 
 
 @contextlib.contextmanager
-def keep_other_rows(runs: Path, name: str, label: str, specs: Sequence[CellSpec]) -> Iterator[None]:
+def keep_other_rows(
+    runs: Path,
+    name: str,
+    label: str,
+    specs: Sequence[CellSpec],
+    warn: Callable[[Iterable[str]], None] = lambda lines: None,
+) -> Iterator[None]:
     """Around the run of a row: keep every other row, and drop this row's outdated cells.
 
-    A run alone would replace an earlier version of the agent, even under another label.
+    A run alone would replace an earlier version of the agent, even under another label. ``warn``
+    is told of the results that a row loses.
     """
     before = store.read_suite(runs, name).cells
     try:
@@ -209,6 +231,12 @@ def keep_other_rows(runs: Path, name: str, label: str, specs: Sequence[CellSpec]
                 for table in suite.tables
             )
             store.write_suite(runs, replace(suite, cells=cells, tables=tables))
+        kept = {(cell.id, cell.row_label) for cell in cells}
+        lost = Counter(cell.row_label for cell in before if (cell.id, cell.row_label) not in kept)
+        warn(
+            f"this replaces {count(number, 'earlier result')} of the row `{row}` in the table"
+            for row, number in lost.items()
+        )
 
 
 def _new_labels(rows: Sequence[str], cells: Sequence[store.SuiteCell]) -> list[str]:
@@ -217,12 +245,18 @@ def _new_labels(rows: Sequence[str], cells: Sequence[store.SuiteCell]) -> list[s
     return [label for label in labels if label not in rows] if rows else []
 
 
+def is_among(cell: CellSpec, specs: Sequence[CellSpec]) -> bool:
+    """Return whether one of ``specs`` has the cell's player, settings and game, with any seed."""
+    return any(
+        plain_slot(spec.model_copy(update={"seed": cell.seed})) == plain_slot(cell)
+        and (spec.algorithm, spec.max_tokens) == (cell.algorithm, cell.max_tokens)
+        for spec in specs
+    )
+
+
 def _is_current(runs: Path, cell: store.SuiteCell, specs: Sequence[CellSpec]) -> bool:
     """Return whether the row, as ``specs`` has it in all columns, still means this cell."""
-    seeded = (spec.model_copy(update={"seed": cell.spec.seed}) for spec in specs)
-    if cell.spec.slot not in {
-        spec.slot for spec in seeded if spec.algorithm == cell.spec.algorithm
-    }:
+    if not is_among(cell.spec, specs):
         return False
     try:
         return runner.plan(runs, [cell.spec])[0].id == cell.id

@@ -67,6 +67,8 @@ class Selection:
     """The name of the built-in matrix, unless an override may change how it trains."""
     is_old: bool = False
     """The matrix is an earlier release's, and so not that of the published table."""
+    joins_published: bool = False
+    """The cells are added to a published table."""
 
     @cached_property
     def cells(self) -> list[CellSpec]:

@@ -33,6 +33,7 @@ def update_suite(
     by_hand: bool,
     reference: Reference | None = None,
     absent: Sequence[str] = (),
+    is_published: bool = False,
 ) -> None:
     """Write which cells the suite's table has.
 
@@ -47,6 +48,7 @@ def update_suite(
         by_hand: the cells were named on the command line, not by a matrix.
         reference: the matrix's leaderboard. Its table keeps the models of earlier runs.
         absent: a sentence on each optional environment that is left out.
+        is_published: the suite's own cells are not compared with today's defaults.
     """
     labels = label_cells(matrix)
     cells = tuple(
@@ -75,7 +77,8 @@ def update_suite(
         else cell
         for cell in suite.cells
     )
-    suite = replace(suite, cells=_share_column_labels(mark_cells(runs, labelled, jobs, others)))
+    marked = mark_cells(runs, labelled, jobs, others, is_published=is_published)
+    suite = replace(suite, cells=_share_column_labels(marked))
     ids, keys = {cell.id for cell in suite.cells}, {table_key(cell.spec) for cell in suite.cells}
     earlier = (
         cell

@@ -37,7 +37,12 @@ def load(runs: Path, name: str) -> Leaderboard:
         ConfigError: the store has no such suite.
         DataError: a file of it is broken.
     """
-    results, suite = store.load_suite(runs, name), store.read_suite(runs, name)
+    return build_suite(runs, name, store.load_suite(runs, name))
+
+
+def build_suite(runs: Path, name: str, results: Sequence[store.CellResult]) -> Leaderboard:
+    """Return a suite's leaderboard from the ``results`` that ``store.load_suite`` has read."""
+    suite = store.read_suite(runs, name)
     steps = {cell.id: read_training(store.cell_folder(runs, cell.id)) for cell in results}
     return build(
         results,

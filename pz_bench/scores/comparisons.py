@@ -10,6 +10,7 @@ import numpy as np
 
 from pz_bench import stats
 from pz_bench.cell import canonical
+from pz_bench.cell.changes import Effect, list_changes
 from pz_bench.scores.instances import (
     ANCHORS,
     FEWEST_SEEDS,
@@ -226,11 +227,20 @@ def is_same_code(*rows: Sequence[CellResult]) -> bool:
     """Return whether the same code of pz measured these rows' cells.
 
     Random play and the expert depend on the tasks alone, and those are compared one by one.
+    A row of ``pz-bench add`` hardly ever has the table's commit, so its code counts only if a
+    later correction affects one of the cells.
     """
+    players = [cells for cells in rows if cells[0].spec.algorithm not in ANCHORS]
+    published = [cells for cells in players if not cells[0].needs_all_columns]
+    if _has_one_code(players):
+        return True
+    changes = (list_changes(cell, *Effect) for cells in players for cell in cells if cell.episodes)
+    return _has_one_code(published) and not any(changes)
+
+
+def _has_one_code(rows: Sequence[Sequence[CellResult]]) -> bool:
     codes = {
-        frozenset(code for cell in cells if cell.episodes for code in cell.code)
-        for cells in rows
-        if cells[0].spec.algorithm not in ANCHORS
+        frozenset(code for cell in cells if cell.episodes for code in cell.code) for cells in rows
     }
     return len(codes - {frozenset()}) < 2
 

@@ -1,8 +1,10 @@
 """`pz-bench add`, on a small table that is measured and packed here."""
 
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -12,6 +14,9 @@ from pz_bench.cli import main
 from pz_bench.commands.adding import find_prompting
 from pz_bench.matrix.loading import find_published_store
 from pz_bench.matrix.published_table import Column, keep_other_rows, make_row, open_table
+from pz_bench.report import plots
+from pz_bench.report.drawings import reuse_drawings
+from pz_bench.scores.comparisons import is_same_code
 from pz_bench.store.sharing import SHARED
 from pz_envs.files import is_taken
 
@@ -92,13 +97,60 @@ def test_row_is_paired_and_completed_later(add, monkeypatch):
 def test_edit_replaces_the_row_unless_relabelled(add):
     add("./mine.py")
     write_agent("-1")
-    add("./mine.py", "-e", "Line")
+    assert "replaces 2 earlier results of the row `mine`" in add("./mine.py", "-e", "Line").err
     assert list_added() == [("mine", "Line")]
     write_agent("1 - 2")
     lines = json.loads(add("./mine.py", "-e", "Line", "--label", "v2").out)["comparisons"]
     assert {line["against"] for line in lines} == {"mine", "random"}
     Path("other.py").write_text(Path("mine.py").read_text())
     assert "`mine` is another player's" in add("./other.py", code=2).err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("setting", ["agent_kwargs.say=x", "max_tokens=77"])
+def test_other_settings_make_another_row(add, setting):
+    Path("mine.py").write_text("def mine(say='+'):\n    return lambda observation, info: say")
+    add("./mine.py:mine", "-e", "Line")
+    for _ in range(2):
+        assert "--label" in add("./mine.py:mine", "-e", "Cards", "--set", setting).err
+    assert list_added() == [("mine", "Line"), ("mine (2)", "Cards")]
+
+
+@pytest.mark.slow
+def test_repeated_add_computes_nothing(add, monkeypatch):
+    first, page = add("first").out, RUNS / "leaderboards/small.html"
+    with monkeypatch.context() as patch:
+        patch.delattr(store, "load_suite")
+        assert add("first").out == first
+    page.unlink()
+    add("first")
+    highlighted = re.findall(r'class="label lead strong" data-sort="(\w+)', page.read_text())
+    assert set(highlighted) == {"first"}
+
+
+@pytest.mark.slow
+def test_only_changed_plots_are_drawn(make_cell, tmp_path):
+    trained = make_cell("grpo", "pz/NumberLine-v0", [1, 0], model="tiny")
+    steps = {trained.id: [{"step": step, "success": step / 4} for step in (1, 2, 3)]}
+    first, added = (make_cell(name, "pz/NumberLine-v0", [1, 1]) for name in ("a.py:A", "b.py:B"))
+    for cells, figures in (([trained, first], 2), ([trained, first, added], 1)):
+        board = report.build(cells, "s", training=steps)
+        with (
+            reuse_drawings(tmp_path, ""),
+            mock.patch.object(plots, "_save", wraps=plots._save) as save,
+        ):
+            files = plots.files(board)
+        assert save.call_count == figures
+    assert files == plots.files(board)
+    assert len(list(tmp_path.iterdir())) == len(files)
+
+
+@pytest.mark.parametrize("changes", [(), ("think-switch",)])
+def test_other_code_needs_a_correction(make_cell, changes):
+    cell = replace(make_cell("first", "pz/NumberLine-v0", [1]), release="0.8.0")
+    published = replace(cell, code=("old",), changes=changes)
+    added = replace(cell, code=("new",), needs_all_columns=True)
+    assert is_same_code([added], [published]) == (not changes)
 
 
 def test_added_row_is_ranked_only_with_every_column(make_cell):

@@ -110,6 +110,12 @@ def first_table(board: Leaderboard, part: Part | None = None) -> Table:
     return turn(table) if len(columns) > MOST_COLUMNS else table
 
 
+def _is_added(board: Leaderboard, row: Row) -> bool:
+    """Return whether ``pz-bench add`` has put the row into a published table."""
+    line = board.origin.lines.get(row.label, {}) if board.origin else {}
+    return any(cells[0].needs_all_columns for cells in line.values())
+
+
 def headline(
     board: Leaderboard, columns: Sequence[Environment] | None = None, part: Part | None = None
 ) -> Table:
@@ -148,7 +154,7 @@ def headline(
     lines = (
         (
             _rank(row, ranks),
-            replace(row_label(row), text=row.name),
+            replace(row_label(row), text=row.name, strong=_is_added(board, row)),
             *cells,
             *(make_cell(row, column) for column in columns),
         )

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from matplotlib.figure import Figure
@@ -20,12 +21,14 @@ from matplotlib.ticker import FixedLocator, FuncFormatter, NullLocator
 from pz_bench.report.content.board import Environment, Leaderboard, Row
 from pz_bench.report.content.cells import metric_name, points_text, unit_name, write_share
 from pz_bench.report.content.headline import headline_columns
+from pz_bench.report.drawings import draw_once
 from pz_bench.report.plots import canvas
-from pz_bench.report.plots.canvas import INK, MOST_PANELS, MOST_ROWS, Panel, colours, finish
+from pz_bench.report.plots.canvas import INK, MOST_PANELS, MOST_ROWS, Panel, Plot, colours, finish
 from pz_bench.report.plots.curves import (
     evaluated_environments,
     evaluation_figure,
     evaluation_panels,
+    plot_curves,
     training_figure,
     training_panels,
     training_sheets,
@@ -44,6 +47,7 @@ __all__ = [
     "training_panels",
 ]
 
+_FORMATS = ("svg", "png", "pdf")
 _MARKERS = "os^vP"
 _BAR_LINE = 0.24
 """Inches from one bar to the next."""
@@ -54,13 +58,19 @@ Group = Environment | str | None
 
 def files(board: Leaderboard) -> dict[str, bytes]:
     """Return file name -> bytes of every plot, as SVG, PNG and PDF."""
-    contents = {}
-    with canvas.style(board.suite, canvas.fonts_of(board).families):
-        for name, figure in _figures(board):
-            contents[f"{board.suite}-{name}.svg"] = canvas.svg(figure)
-            contents[f"{board.suite}-{name}.png"] = canvas.png(figure)
-            contents[f"{board.suite}-{name}.pdf"] = canvas.pdf(figure)
+    contents, fonts = {}, canvas.fonts_of(board).families
+    with canvas.style(board.suite, fonts):
+        for name, plot in _list_plots(board):
+            stem = f"{board.suite}-{name}"
+            saved = draw_once((stem, fonts, plot.content), partial(_save, plot), len(_FORMATS))
+            for suffix, content in zip(_FORMATS, saved, strict=True):
+                contents[f"{stem}.{suffix}"] = content
     return contents
+
+
+def _save(plot: Plot) -> list[bytes]:
+    figure = plot.draw()
+    return [canvas.svg(figure), canvas.png(figure), canvas.pdf(figure)]
 
 
 def plotted_environments(board: Leaderboard) -> Sequence[Environment]:
@@ -68,20 +78,35 @@ def plotted_environments(board: Leaderboard) -> Sequence[Environment]:
     return board.environments if len(board.environments) <= MOST_PANELS else headline_columns(board)
 
 
-def _figures(board: Leaderboard) -> Iterator[tuple[str, Figure]]:
+def _list_plots(board: Leaderboard) -> Iterator[tuple[str, Plot]]:
     columns = plotted_environments(board)
     groups: list[Group] = [None] if len(board.shared) > 1 else []
     groups += [*board.averaged_families, *columns]
     if scored := [group for group in groups if _bars(board, group)]:
-        yield "scores", _bars_figure(board, scored)
+        yield "scores", _plot_bars(_bars_figure, board, scored)
     if sampled := [column for column in columns if _points(board, column)]:
-        yield "cost", _cost_figure(board, sampled)
+        yield "cost", _plot_bars(_cost_figure, board, sampled)
     if _profiled(board):
-        yield "profiles", _profile_figure(board)
+        yield "profiles", _plot_profiles(board)
     for number, sheet in enumerate(training_sheets(board), start=1):
-        yield "training" if number == 1 else f"training-{number}", training_figure(board, sheet)
+        name = "training" if number == 1 else f"training-{number}"
+        yield name, plot_curves(training_figure, board, sheet)
     if evaluated := evaluated_environments(board):
-        yield "evaluations", evaluation_figure(board, evaluated)
+        yield "evaluations", plot_curves(evaluation_figure, board, evaluated)
+
+
+def _plot_bars(draw: Callable[..., Figure], board: Leaderboard, groups: Sequence[Group]) -> Plot:
+    """Return the plot that ``draw`` makes of the scores in these groups."""
+    panels = [(group, _title(board, group), _bars(board, group)) for group in groups]
+    labels = {bar.label for *_, bars in panels for bar in bars}
+    return Plot(partial(draw, board, groups), (panels, canvas.describe_rows(board, labels)))
+
+
+def _plot_profiles(board: Leaderboard) -> Plot:
+    rows = _profiled(board)
+    profiles = {row.label: row.profile for row in rows}
+    content = _profile_title(rows), profiles, canvas.describe_rows(board, profiles)
+    return Plot(partial(_profile_figure, board), content)
 
 
 def score_panel(board: Leaderboard, group: Group) -> Panel | None:
@@ -92,7 +117,7 @@ def score_panel(board: Leaderboard, group: Group) -> Panel | None:
     words = ", ".join(f"{bar.label} {bar.text}" for bar in bars)
     alt = f"{_title(board, group)}: {words}"
     salt = f"{board.suite} {group} bars"
-    return canvas.panel(salt, alt, lambda: _bars_figure(board, [group]))
+    return canvas.panel(salt, alt, _plot_bars(_bars_figure, board, [group]))
 
 
 def family_panels(board: Leaderboard) -> list[Panel]:
@@ -109,7 +134,7 @@ def cost_panel(board: Leaderboard, environment: Environment) -> Panel | None:
     words = ", ".join(f"{bar.label} {bar.text} with {amount(bar.tokens)} tokens" for bar in points)
     alt = f"{_title(board, environment)} by sampled tokens: {words}"
     salt = f"{board.suite} {environment.name} cost"
-    return canvas.panel(salt, alt, lambda: _cost_figure(board, [environment]))
+    return canvas.panel(salt, alt, _plot_bars(_cost_figure, board, [environment]))
 
 
 def profile_panel(board: Leaderboard) -> Panel | None:
@@ -119,7 +144,7 @@ def profile_panel(board: Leaderboard) -> Panel | None:
         return None
     words = ", ".join(row.label for row in rows)
     alt = f"{_profile_title(rows)}: share of runs above each score of {words}"
-    return canvas.panel(f"{board.suite} profiles", alt, lambda: _profile_figure(board))
+    return canvas.panel(f"{board.suite} profiles", alt, _plot_profiles(board))
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,9 +13,9 @@ import math
 import re
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import matplotlib
 from matplotlib.figure import Figure
@@ -24,6 +24,7 @@ from matplotlib.text import Text
 from rich.cells import cell_len
 
 from pz_bench.report.content.board import Leaderboard, Row
+from pz_bench.report.drawings import draw_once
 from pz_bench.report.plots.fonts import FAMILY, Fonts, choose_fonts
 from pz_envs._terminal import printable
 
@@ -75,10 +76,25 @@ class Panel:
     is_wide: bool = False
 
 
-def panel(salt: str, alt: str, draw: Callable[[], Figure]) -> Panel:
-    """Return the figure that ``draw`` makes as a part of a page; ``salt`` keeps its ids apart."""
+class Plot(NamedTuple):
+    """What draws a figure, and plain values that are equal only if the figure is."""
+
+    draw: Callable[[], Figure]
+    content: object
+
+
+def describe_rows(board: Leaderboard, labels: Container[str]) -> list[object]:
+    """Return all that plots take from these rows but their scores, in the table's order."""
+    ink = colours(board)
+    rows = (row for row in board.rows if row.label in labels)
+    return [(row.label, row.name, row.control, ink[row.label]) for row in rows]
+
+
+def panel(salt: str, alt: str, plot: Plot) -> Panel:
+    """Return a plot as a part of a page; ``salt`` keeps its ids apart."""
     with style(salt):
-        return Panel(element(draw()), alt)
+        [text] = draw_once((salt, plot.content), lambda: [element(plot.draw()).encode()])
+    return Panel(text.decode(), alt)
 
 
 def drawable(text: str) -> str:

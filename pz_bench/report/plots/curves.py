@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -74,6 +74,21 @@ def is_crowded(board: Leaderboard, environment: str) -> bool:
     return not board.held_out_curves and len(_curves(board, environment)) > _MOST_IN_A_PANEL
 
 
+def plot_curves(
+    draw: Callable[[Leaderboard, Sequence[str]], Figure],
+    board: Leaderboard,
+    environments: Sequence[str],
+) -> canvas.Plot:
+    """Return the plot that ``draw`` makes of the curves in these environments."""
+    every = board.held_out_curves or board.curves
+    curves = [curve for curve in every if curve.environment in environments]
+    # The dashes of a held-out curve depend on all rows.
+    labels = board.row_names if board.held_out_curves else {curve.row for curve in curves}
+    columns = [(board.short_names[name], _random_levels(board, name)) for name in environments]
+    content = columns, curves, canvas.describe_rows(board, labels)
+    return canvas.Plot(functools.partial(draw, board, environments), content)
+
+
 def sheet_panels(board: Leaderboard, environments: Sequence[str]) -> list[canvas.Panel]:
     """Return the learning curves of each of these environments, as parts of a page."""
     panels = []
@@ -82,8 +97,8 @@ def sheet_panels(board: Leaderboard, environments: Sequence[str]) -> list[canvas
         if not board.held_out_curves:
             measure = MEASURES[_curves(board, name)[0].measure].format("training")
         alt = f"{board.short_names[name]}: {measure}: {', '.join(_labels(board, name))}"
-        draw = functools.partial(training_figure, board, [name])
-        panel = canvas.panel(f"{board.suite} {name} training", alt, draw)
+        plot = plot_curves(training_figure, board, [name])
+        panel = canvas.panel(f"{board.suite} {name} training", alt, plot)
         panels.append(replace(panel, is_wide=is_crowded(board, name)))
     return panels
 
@@ -118,8 +133,8 @@ def evaluation_panels(board: Leaderboard) -> list[canvas.Panel]:
     for name in evaluated_environments(board):
         labels = ", ".join(curve.row for curve in _evaluated(board, name))
         alt = f"{board.short_names[name]}: evaluations during training: {labels}"
-        draw = functools.partial(evaluation_figure, board, [name])
-        panels.append(canvas.panel(f"{board.suite} {name} evaluations", alt, draw))
+        plot = plot_curves(evaluation_figure, board, [name])
+        panels.append(canvas.panel(f"{board.suite} {name} evaluations", alt, plot))
     return panels
 
 
