@@ -117,7 +117,7 @@ def read_trained(model: str | Path | None) -> frozenset[str] | None:
         folders.append(recipe.folder)
     elif model in SPECIALISTS:
         folders.append(model_folder(model))
-    elif is_hub_id(name := strip_backend(model)):
+    elif is_hub_id(name := strip_backend(model or "")):
         with contextlib.suppress(ModelError):  # whoever plays it has fetched it
             folders.append(find_folder(name, weights=False, download=False))
     elif model and not model.startswith("openai:"):  # its folder holds a tokenizer only

@@ -276,6 +276,7 @@ def test_records_come_with_the_model(hub):
     hub.publish(NAME, TINY | records)
     assert read_play_record(f"vllm:{NAME}").choose
     assert read_trained(f"vllm:{NAME}") == {"a"}
+    assert read_trained(None) is None
 
 
 def test_record_from_the_hub_names_no_code(hub):
