@@ -21,6 +21,7 @@ from typing import Any
 from pz_agents.cluster.engine_pool import CHECK_SECONDS, POLL_SECONDS, Engines
 from pz_agents.cluster.node_needs import check_nodes, describe_data, list_games
 from pz_agents.cluster.placement import reserve_resources, resources_of, worker_count
+from pz_agents.cluster.pooled_model import PooledModel
 from pz_agents.cluster.registrations import name_registrations
 from pz_agents.cluster.weights import Sender, Weights
 from pz_agents.rollout.store import decode
@@ -173,6 +174,13 @@ class Fleet:
         """Play batch ``number`` of the run and wait for all of it; sorted by group and attempt."""
         self.request(number)
         return self.collect()
+
+    def pool_engines(self) -> PooledModel:
+        """Return the engines as one model that answers with the newest weights."""
+        assert self._weights is not None
+        model = PooledModel(self._settings, self.runtime, engines=self._engines)
+        model.version = model.wanted = self._weights.version
+        return model
 
     def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play held-out episodes with the newest weights and wait for them, in any order.

@@ -54,15 +54,22 @@ def route_prompts(prompts: Sequence[Ids], cached: Sequence[Sequence[Ids]]) -> li
 class PooledModel(RemoteModel):
     """Starts the engines that ``settings`` name, and waits until they are ready.
 
-    ``context`` is as for ``engine_model``. ``close`` ends the engines, and not the runtime.
+    ``context`` is as for ``engine_model``. With ``engines`` that run already, it starts none.
+    ``close`` ends the engines, and not the runtime.
     """
 
     shares_batches = False
 
-    def __init__(self, settings: TrainSettings, runtime: Runtime, context: int = 0) -> None:
+    def __init__(
+        self,
+        settings: TrainSettings,
+        runtime: Runtime,
+        context: int = 0,
+        engines: Engines | None = None,
+    ) -> None:
         self._runtime, self._seconds = runtime, settings.worker_seconds
         self.chat = load_tokenizer(settings.model).chat
-        self.engines = Engines(settings, runtime, context, self._seconds)
+        self.engines = engines or Engines(settings, runtime, context, self._seconds)
         self.takes_broadcasts = self.engines.take_broadcasts
         self._cached: list[list[Ids]] = [[] for _ in range(settings.engines)]
         self._weights_lock = threading.RLock()

@@ -428,7 +428,7 @@ class _Run:
     def prefix_cache(self) -> tuple[int, float]:
         """Return the bytes of the first GPU's prefix caches, and the share of slots that they hold.
 
-        A prior's cache takes the room that is left, up to what its slots need.
+        A prior's cache takes the room that is left, up to twice what its slots are assumed to need.
         """
         if not (playing := self.playing()):
             return 0, 1.0
@@ -437,7 +437,7 @@ class _Run:
         prompt = self.sampler(min(self.prompts.first, self.shape.context), 0)["KV cache"]
         needed = self.load.slots * prompt
         room = max(self.machine.usable - sum(playing.values()), prompt)
-        return min(max(needed, PREFIX_BYTES), room), min(room / needed, 1.0)
+        return min(max(2 * needed, PREFIX_BYTES), room), min(room / needed, 1.0)
 
     def learner(self, tokens: int) -> dict[str, int]:
         """Return what the first rank's device holds: the rank, and models that play or judge."""

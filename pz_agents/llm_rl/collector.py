@@ -273,8 +273,11 @@ class Player:
         self,
         episodes: int | Literal["all"],
         play: Callable[[Sequence[int]], list[Trajectory]] | None = None,
+        scorer: Any = None,
     ) -> dict[str, float]:
         """Play ``episodes`` held-out episodes of each environment; ``play`` does so elsewhere.
+
+        ``scorer`` is a model that computes the held-out loss in place of the policy.
 
         Returns:
             What ``summarize`` says of them, and what ``eval_metrics`` measured. A run that
@@ -287,7 +290,7 @@ class Player:
         if self._recites:
             from pz_agents.data.imitation import are_questions, measure_loss
 
-            loss = measure_loss(self.policy, self._mixture("eval"), counts[0])
+            loss = measure_loss(scorer or self.policy, self._mixture("eval"), counts[0])
             if not are_questions(self._mixture("eval")):
                 return dict(loss)
         numbers = [i * MAX_EPISODES + n for i, count in enumerate(counts) for n in range(count)]

@@ -330,9 +330,8 @@ class LanguageModelTrainer(Trainer):
             self._evaluated = [episode_key(episode) for episode in played]
             return played
 
-        if self._recited_rows is not None and not self.learner.plays:
-            self.learner.fetch_weights()  # this process computes the held-out loss
-        metrics = self.collector.evaluate(self.settings.eval_episodes, play)
+        scorer = None if self._recited_rows is None else self._held_out_scorer()
+        metrics = self.collector.evaluate(self.settings.eval_episodes, play, scorer)
         if self._recited_rows is not None and not self._evaluated:
             rows = run_mixture(self.settings, "eval")
             draws = range(min(int(metrics["episodes"]), len(rows)))
@@ -344,6 +343,16 @@ class LanguageModelTrainer(Trainer):
         """Return who plays held-out episodes: the engines if there are any, else this process."""
         self._publish_start()  # a run may begin with an evaluation
         return self.fleet if self.fleet and self.settings.engines else self.collector
+
+    def _held_out_scorer(self) -> Any:
+        """Return who computes held-out losses: the engines, if a GPU run's copy is on the host."""
+        is_idle = self.settings.sharded and self.settings.engines
+        if self.fleet and is_idle and self.learner.device.type != "cpu":
+            self._publish_start()
+            return self.fleet.pool_engines()
+        if not self.learner.plays:
+            self.learner.fetch_weights()
+        return self.policy
 
     def play_held_out(self, numbers: Sequence[int]) -> list[Trajectory]:
         """Play held-out episodes greedily, and pay them; of a data set each row at most once."""
@@ -367,9 +376,7 @@ class LanguageModelTrainer(Trainer):
         """Return the key and the mean loss per token of held-out chats."""
         from pz_agents.data.imitation import row_losses
 
-        if not self.learner.plays:
-            self.learner.fetch_weights()
-        rows = list(row_losses(self.policy, run_mixture(self.settings, "eval"), count))
+        rows = list(row_losses(self._held_out_scorer(), run_mixture(self.settings, "eval"), count))
         self.policy.clear_caches()
         return [(chat_key(row.chat.messages), row.total / max(row.tokens, 1)) for row in rows]
 

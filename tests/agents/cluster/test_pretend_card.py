@@ -183,6 +183,18 @@ def test_states_are_read_once_and_on_the_card(card, tmp_path):
     assert (places, scored_by_engines) == (["card"], 0)
 
 
+def test_held_out_loss_is_computed_on_the_card(card, micro, tmp_path):
+    rows = ({"question": f"{n} + 1", "answer": str(n + 1)} for n in range(40))
+    (tmp_path / "sums.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    words = ["--algorithm", "sft", "--preset", "debug", "--model", str(micro)]
+    words += ["--data", str(tmp_path / "sums.jsonl")]
+    words += sets(f"{ENGINE} learner_ranks=0 max_new_tokens=3 learning_rate=0.01 warmup_updates=0")
+    run, places = card.call("train_and_place_scorers", words, str(tmp_path / "run"))
+    assert_trained(run)
+    assert places == ["card"]
+    assert run["metrics"][1]["eval_loss"] < run["metrics"][0]["eval_loss"]
+
+
 def test_offloaded_state_is_on_the_card_from_a_steps_first_update_to_its_last(card):
     assert card.call("park", 7) == [[["card"], ["host"]] * 2, []]
 

@@ -102,6 +102,15 @@ def test_value_does_not_see_its_own_episode():
     assert CrossValidatedRidge(rows, np.arange(10), 0.01).predict(targets) == pytest.approx(4.5)
 
 
+def test_long_list_is_pooled_like_its_parts():
+    rng = np.random.default_rng(0)
+    log_probs = list(-rng.random((600, 3), np.float32))
+    tokens = rng.normal(size=(1200, 3, 8)).astype(np.float32)
+    whole = pool_states(HiddenStates(log_probs, tokens[0, 0], tokens))
+    end = pool_states(HiddenStates(log_probs[500:], tokens[0, 0], tokens[1000:]))
+    np.testing.assert_allclose(whole.commands[500:], end.commands, atol=1e-5)
+
+
 def test_head_fits_a_width_of_4096():
     rng = np.random.default_rng(0)
     is_good, direction = rng.random(200) < 0.5, rng.normal(size=4096)

@@ -144,17 +144,21 @@ class Runs:
         from pz_agents.cluster.pooled_model import PooledModel
         from pz_agents.models.transformers import TransformersModel
 
-        def spy(kind, name):
-            return mock.patch.object(kind, name, autospec=True, side_effect=getattr(kind, name))
-
         with (
-            spy(TransformersModel, "read_hidden_states") as read,
-            spy(PooledModel, "score_batch") as score,
+            _spy(TransformersModel, "read_hidden_states") as read,
+            _spy(PooledModel, "score_batch") as score,
             mock.patch("pz_agents.priorzero.trainer.PriorZeroTrainer.learn", return_value={}),
         ):
             run = self.train(words, folder, [1], {})
-        weights = (next(call.args[0].network.parameters()) for call in read.call_args_list)
-        return [run, sorted(set(map(device.place_of, weights))), score.call_count]
+        return [run, _place_models(read), score.call_count]
+
+    def train_and_place_scorers(self, words, folder):
+        """Train two steps; return the run, and where the models were that scored."""
+        from pz_agents.models.transformers import TransformersModel
+
+        with _spy(TransformersModel, "_score_requests") as score:
+            run = self.train(words, folder, [2], {})
+        return [run, _place_models(score)]
 
     def park(self, rank):
         """Update on one rank of eight, parked on the host in between; return where tensors were."""
@@ -186,6 +190,15 @@ class Runs:
             return [places, device.record.faults]
         finally:
             torch.distributed.destroy_process_group()
+
+
+def _spy(kind, name):
+    return mock.patch.object(kind, name, autospec=True, side_effect=getattr(kind, name))
+
+
+def _place_models(spy):
+    weights = (next(call.args[0].network.parameters()) for call in spy.call_args_list)
+    return sorted(set(map(device.place_of, weights)))
 
 
 @contextlib.contextmanager
