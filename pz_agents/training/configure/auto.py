@@ -48,6 +48,9 @@ _UNEVEN_PIECES = 0.5
 _PLAIN_REPLY = 512
 """Tokens of a command under `native`, for a model that does not think first."""
 
+_CPU_ANSWER = 1024
+"""Tokens of its answer on a CPU. With 4,096, the plan of a 0.5 B model exceeds 16 GB."""
+
 _FEWEST_TURNS = 10
 _USUAL_TURNS = 30
 _WARMUP_UPDATES = 5
@@ -124,7 +127,7 @@ def choose_automatically(settings: TrainSettings, fixed: Mapping[str, Any]) -> d
     is_answer = is_answer and not probe_traits(settings.env, settings.env_kwargs).lists_commands
     is_long = is_answer and template.by_family and model.parameters >= LARGE_MODEL
     if (template.name == NATIVE or is_long) and not restricts:
-        tokens = choose_native_limit(settings.model, is_answer=is_answer)
+        tokens = choose_native_limit(settings.model, is_answer=is_answer, has_gpu=card > 0)
     elif template.by_family and not restricts:
         tokens = 512 if card else 256
     else:
@@ -182,15 +185,18 @@ def suits_native(model: str) -> bool:
     return _look_at_model(model).template.by_family
 
 
-def choose_native_limit(name: str, *, is_answer: bool = False) -> int:
+def choose_native_limit(name: str, *, is_answer: bool = False, has_gpu: bool = True) -> int:
     """Return the token limit of a reply in training under `native`; memory is planned by it.
 
     A reply ``is_answer`` where it solves a problem, and is no command of a game.
     """
     model = _look_at_model(name)
     limit = find_template(NATIVE).reply_limit(model.context)
-    is_long = model.thinks or (is_answer and model.parameters >= LARGE_MODEL)
-    return limit if is_long else min(limit, _PLAIN_REPLY)
+    if model.thinks:
+        return limit
+    if is_answer and model.parameters >= LARGE_MODEL:
+        return limit if has_gpu else min(limit, _CPU_ANSWER)
+    return min(limit, _PLAIN_REPLY)
 
 
 def thinks_first(name: str) -> bool:

@@ -134,7 +134,7 @@ def recommend(given: Mapping[str, Any], trainer: str, record: PlayRecord | None)
     if model and trainer and suits_native(model):
         sources.append(_read_case("chat_prior", trainer, given))
     if model and trainer in _GUIDED_MCTS and not has_size:
-        sources += _fit_prior(model, trainer, given, traits)
+        sources += _fit_prior(model, trainer, given, traits, has_gpu=gpus > 0)
         if gpus and not is_fixed:
             sources.append(_read_case("prior_on_gpu", trainer, given))
         if start.is_new and not is_fixed and model in (*PRETRAINED, *TAUGHT_PRIORS):
@@ -336,7 +336,7 @@ def _choose_text_encoder() -> Source:
 
 
 def _fit_prior(
-    model: str, trainer: str, given: Mapping[str, Any], traits: list[GameTraits]
+    model: str, trainer: str, given: Mapping[str, Any], traits: list[GameTraits], *, has_gpu: bool
 ) -> Iterator[Source]:
     """Yield what a served or a large prior needs in place of a bundled one's settings."""
     is_fixed = all(game.is_fixed for game in traits)
@@ -360,6 +360,6 @@ def _fit_prior(
         yield _read_case("long_replies", trainer, given)
     if not is_fixed and suits_native(model):
         is_answer = not all(game.lists_commands for game in traits)
-        limit = {"max_new_tokens": choose_native_limit(model, is_answer=is_answer)}
+        limit = {"max_new_tokens": choose_native_limit(model, is_answer=is_answer, has_gpu=has_gpu)}
         limits = {"language": limit} if has_section else {"language": limit, **limit}
         yield _explain("the limit of this model's replies in RL", limits)

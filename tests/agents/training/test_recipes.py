@@ -92,9 +92,9 @@ def test_adventure_trains_its_prior_as_the_paper_does():
     assert not build("priorzero", ZORK, gpus="cpu").trains_language
 
 
-@pytest.mark.parametrize("gpus", ["cpu", "1x24"])
-def test_answers_get_more_tokens_than_commands(gpus):
-    for env, tokens in {"pz/Math-v0": 4096, LINE: 512}.items():
+@pytest.mark.parametrize(("gpus", "answer"), [("cpu", 1024), ("1x24", 4096)])
+def test_answers_get_more_tokens_than_commands(gpus, answer):
+    for env, tokens in {"pz/Math-v0": answer, LINE: 512}.items():
         assert build("grpo", env, gpus=gpus).max_new_tokens == tokens
         assert build("priorzero", env, gpus=gpus).language.max_new_tokens == tokens
 
