@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -34,7 +35,7 @@ def time_command(checkout: Path, folder: str, name: str) -> float:
     began, line = os.times(), ""
     with subprocess.Popen(command, cwd=folder, env=variables, **streams) as process:
         for line in process.stdout:
-            if line.startswith("step 1/") and "reward" in line:
+            if re.match(r"step 1/.* reward -?\d", line):
                 process.kill()
                 print(line, end="")
                 break
