@@ -14,7 +14,8 @@ def show_wait(text: str) -> Iterator[None]:
 
     A pipe gets nothing, and neither does a terminal that has such a display already.
     """
-    if sys.stderr is None or sys.stderr is not sys.__stderr__ or not sys.stderr.isatty():
+    is_terminal = sys.__stderr__ is not None and sys.__stderr__.isatty()
+    if not is_terminal or sys.stderr is not sys.__stderr__:
         yield
         return
     from rich.console import Console

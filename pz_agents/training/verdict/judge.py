@@ -342,8 +342,8 @@ class Judge:
         if not all(comparison.random for comparison in verdict.comparisons):
             cause = "with a reward function" if self._has_own_rewards else "without listed commands"
             yield f"Random play is not defined {cause}."
-        failed = [c.env for c in verdict.comparisons if not (c.learned or c.was_solved)]
-        if played and not all(env.startswith("pz/") for env in failed):
+        unlearned = [c.env for c in verdict.comparisons if not (c.learned or c.was_solved)]
+        if played and not all(env.startswith("pz/") for env in unlearned):
             for model in SMALL_BUNDLED.intersection(starting_models(self._settings)):
                 yield f"Before this run, `{model}` had seen only tasks that come with pz."
 
