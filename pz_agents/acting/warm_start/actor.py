@@ -1,0 +1,138 @@
+"""The warm start at play: as the prior of a search, and as an actor of its own."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from types import SimpleNamespace
+from typing import Any
+
+import numpy as np
+
+from pz_agents.acting.actor import BaseActor, Choice, Position
+from pz_agents.acting.choice_notes import describe_parts
+from pz_agents.acting.root_prior import ActionScores, PriorInput
+from pz_agents.acting.settings import PlaySettings
+from pz_agents.acting.warm_start.features import EpisodeReader, TurnFeatures
+from pz_agents.acting.warm_start.instruction import Instruction
+from pz_agents.acting.warm_start.learner import SampledTurn
+from pz_agents.acting.warm_start.policy import WarmPolicy
+from pz_agents.search.tree import Floats
+from pz_agents.worldmodel.texts import Texts
+
+WARM_START_NOTE = "warm_start"
+"""The note of a turn that has the warm start's probabilities."""
+
+_NO_TARGET = np.zeros(0)
+
+
+class WarmPrior:
+    """A ``RootPrior``. It keeps a reader for each slot, so that a turn is read only once."""
+
+    settings = SimpleNamespace(history=sys.maxsize, reasoning=False)
+
+    def __init__(self, policy: WarmPolicy) -> None:
+        self._policy = policy
+        self._readers: dict[int, tuple[EpisodeReader, PriorInput]] = {}
+
+    def score_actions(self, moments: Sequence[PriorInput]) -> list[ActionScores]:
+        """Return the log-probs of each state's commands."""
+        return [ActionScores(np.log(self.predict(state))) for state in moments]
+
+    def predict(self, state: PriorInput) -> Floats:
+        """Return the probabilities [A] of a state's commands."""
+        _, features = self.read(state)
+        return self._policy.predict(features, penalizes=self._policy.loop_trial.penalizes)
+
+    def read(self, state: PriorInput) -> tuple[EpisodeReader, TurnFeatures]:
+        """Return a state's reader and features. Turns that nobody asked about are read first."""
+        known = self._readers.get(state.slot)
+        if known and _continues(state, known[1]):
+            reader, done = known[0], known[1].turn
+            _, command, gain = state.history[done]
+            reader.play(command, gain)
+        else:
+            reader = EpisodeReader(Instruction(state.instruction, self._policy.boilerplates))
+            done = -1
+        for turn in range(done + 1, state.turn):
+            observation, command, gain = state.history[turn]
+            reader.read(observation, state.past_lists[turn])
+            reader.play(command, gain)
+        self._readers[state.slot] = reader, state
+        return reader, reader.read(state.observation, state.commands)
+
+    def clear_caches(self) -> None:
+        """Drop the readers."""
+        self._readers.clear()
+
+
+def _continues(state: PriorInput, earlier: PriorInput) -> bool:
+    """Return whether the episode of ``state`` went through ``earlier``."""
+    turn = earlier.turn
+    return (
+        state.turn > turn
+        and state.instruction == earlier.instruction
+        and state.history[:turn] == earlier.history
+        and state.history[turn][0] == earlier.observation
+        and state.past_lists[: turn + 1] == (*earlier.past_lists, earlier.commands)
+    )
+
+
+class WarmActor(BaseActor):
+    """Plays the warm start's likeliest command, without a search."""
+
+    def __init__(
+        self, policy: WarmPolicy, texts: Texts, settings: PlaySettings, slots: int
+    ) -> None:
+        super().__init__(texts, settings, slots, WarmPrior.settings.history)
+        self._policy, self._prior = policy, WarmPrior(policy)
+
+    def position(
+        self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
+    ) -> Position:
+        """Add a turn to the slot's episode. Texts get numbers only once they are played."""
+        return Position(slot, 0, (), before, self._moment(slot, observation, info, before))
+
+    def choose(
+        self, positions: Sequence[Position], streams: Sequence[np.random.Generator]
+    ) -> list[Choice]:
+        """Return a command for each position."""
+        return list(map(self._choose, (position.moment for position in positions), streams))
+
+    def _choose(self, state: PriorInput, rng: np.random.Generator) -> Choice:
+        probs = self._prior.predict(state)
+        played = int(rng.choice(np.flatnonzero(probs == probs.max())))
+        notes = describe_parts(state, ActionScores(), {WARM_START_NOTE: probs}, [played])
+        notes["no_search"] = "the warm start plays alone"
+        return Choice(self._texts.intern(state.commands[played]), _NO_TARGET, 0.0, notes=notes)
+
+
+class SamplingActor(WarmActor):
+    """Plays the warm start's training episodes. A choice's ``root`` is its ``SampledTurn``."""
+
+    plays_inline = True
+
+    def __init__(
+        self, policy: WarmPolicy, texts: Texts, settings: PlaySettings, slots: int
+    ) -> None:
+        super().__init__(policy, texts, settings, slots)
+        self._penalizes = [True] * slots
+
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+        """Draw whether the episode penalizes repeats."""
+        self._penalizes[position.slot] = self._policy.loop_trial.draw(stream)
+
+    def _choose(self, state: PriorInput, rng: np.random.Generator) -> Choice:
+        reader, features = self._prior.read(state)
+        penalizes = self._penalizes[state.slot]
+        probs = self._policy.predict(features, penalizes=penalizes)
+        played = int(probs[:-1].cumsum().searchsorted(rng.random()))
+        command = reader.describe(state.commands[played])
+        turn = SampledTurn(
+            features=features,
+            penalizes=penalizes,
+            played=played,
+            probability=float(probs[played]),
+            goal_shape=command.shape if command.target else "",
+        )
+        return Choice(self._texts.intern(state.commands[played]), _NO_TARGET, 0.0, root=turn)
