@@ -224,7 +224,7 @@ def train(
     """
     waiting = context.with_resource(contextlib.ExitStack())
     waiting.enter_context(show_wait("starting: loading the libraries, and choosing the settings"))
-    from pz_agents.algorithms import load_trainer
+    from pz_agents.algorithms import find_trainer
     from pz_agents.commands.train_options import choose_settings, explain_unknown_word
     from pz_agents.commands.train_start import check_memory, choose_run
     from pz_agents.llm_rl.default_engine import add_default_engine
@@ -241,7 +241,7 @@ def train(
     chosen, folder, resume = context.with_resource(choose_run(context.params, report))
     place = add_default_engine if mode is Mode.both else remove_layout
     chosen = place(chosen)
-    trainer = load_trainer(chosen.algorithm)
+    trainer = find_trainer(chosen)
     waiting.close()
     if why:
         say("\n".join(explain_settings(chosen, folder)))

@@ -39,7 +39,7 @@ METHODS: Mapping[str, Method] = {
         "priorzero-planner",
     ),
     "unizero": Method("MCTS in a latent world model", "unizero", "priorzero"),
-    "priorzero": Method("unizero with a language model's prior", "priorzero", "priorzero"),
+    "priorzero": Method("a search in a learned model, guided by a prior", "priorzero", "priorzero"),
     "priorzero-ppo": Method(
         "priorzero whose language model learns by PPO", "priorzero-ppo", "priorzero-ppo"
     ),
@@ -73,6 +73,12 @@ TRAINER_PLACES: Mapping[str, str] = {
     LEARN: "pz_agents.experience.trainer:LearnTrainer",
 }
 """Where each ``Trainer`` is."""
+
+TEXT_PRIORZERO = "priorzero-planner"
+"""The trainer of `priorzero` with `world_model=text`."""
+
+WARM_TEXT_TRAINER = "pz_agents.priorzero.text.from_rewards:WarmPlannerTrainer"
+"""Its subclass for a run with a warm start."""
 
 LATENT_METHODS: Mapping[str, str] = {
     "unizero": "pz_agents.unizero.method:UniZero",
@@ -115,6 +121,13 @@ def select_trainer(given: Mapping[str, Any], *, has_prior: bool = False) -> dict
         named = [preset for preset in _presets(given) if preset not in (method.presets[0], "none")]
         values["preset"] = ",".join([method.presets[0], *named])
     return values
+
+
+def trainer_name(settings: Mapping[str, Any]) -> str:
+    """Return the name of the trainer that has these settings: their `algorithm`, as a rule."""
+    algorithm = str(settings.get("algorithm", ""))
+    is_text = algorithm == "priorzero" and settings.get("world_model") == "text"
+    return TEXT_PRIORZERO if is_text else algorithm
 
 
 def method_name(settings: Mapping[str, Any]) -> str:

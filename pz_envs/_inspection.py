@@ -58,19 +58,29 @@ def find_turn_limit(env_id: str, kwargs: Mapping[str, Any] | None = None) -> int
 
         own = count_most_turns(row.kwargs["name"], kwargs.get("settings") or {})
         return max(row.max_turns, own)
+    return _find_limits(row, kwargs)[0]
+
+
+def find_declared_limit(env_id: str, kwargs: Mapping[str, Any]) -> int:
+    """Return the turns that a game's ``TimeLimit`` allows; 0 without one."""
+    return _find_limits(catalog.find(env_id), kwargs)[1]
+
+
+def _find_limits(row: EnvRow, kwargs: Mapping[str, Any]) -> tuple[int, int]:
+    """Return the results of ``find_turn_limit`` and ``find_declared_limit``."""
     file = row.id.rpartition(":")[0]
     edited = os.stat(file).st_mtime_ns if os.path.isfile(file) else 0
     return _read_limit(row.id, json.dumps(dict(kwargs), sort_keys=True, default=str), edited)
 
 
 @functools.lru_cache(maxsize=256)
-def _read_limit(env_id: str, kwargs: str, edited: int) -> int:
+def _read_limit(env_id: str, kwargs: str, edited: int) -> tuple[int, int]:
     row = catalog.find(env_id)
     with contextlib.suppress(Exception):  # foreign code: playing the game reports its fault
         if catalog._may_wrap(row):
             with open_game(env_id, json.loads(kwargs)) as (env, request):
-                return _limit_of(row, env, request)
-    return row.max_turns
+                return _limit_of(row, env, request), _read_clock(env)
+    return row.max_turns, 0
 
 
 class GameMaker:
@@ -103,8 +113,12 @@ class GameMaker:
         return as_text_env(env)
 
 
-def _limit_of(row: EnvRow, env: gymnasium.Env[Any, Any], request: Request) -> int:
+def _read_clock(env: gymnasium.Env[Any, Any]) -> int:
     clocks = [layer for layer in list_wrappers(env) if isinstance(layer, TimeLimit)]
-    if clocks:
-        return max(row.max_turns, min(clock._max_episode_steps for clock in clocks))
+    return min((clock._max_episode_steps for clock in clocks), default=0)
+
+
+def _limit_of(row: EnvRow, env: gymnasium.Env[Any, Any], request: Request) -> int:
+    if turns := _read_clock(env):
+        return max(row.max_turns, turns)
     return request.made.get(id(env.unwrapped), row).max_turns

@@ -57,7 +57,13 @@ RUNS: dict[str, dict[str, Any]] = {
         "rewards": {"search": 1.0},
     },
     # Long enough for the advantage head to earn trust.
-    "recommended": {"env": "pz/ALFWorld-v0", "preset": "recommended", "steps": 5, "max_updates": 2},
+    "recommended": {
+        "env": "pz/ALFWorld-v0",
+        "preset": "recommended",
+        "steps": 5,
+        "max_updates": 2,
+        "loop_trial": False,
+    },
     "learned": {**TASKS, "preset": "cpu", "turns_per_step": 0, "language": LEARNED},
     "guided-planner": {"algorithm": "priorzero-planner", "env": "pz/NumberLine-v0", "updates": 4},
 }

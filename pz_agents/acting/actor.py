@@ -12,6 +12,7 @@ import numpy as np
 
 from pz_agents._legacy.old_rooms import OldRooms
 from pz_agents.acting._rooms import Rooms
+from pz_agents.acting.returns import RewardScore
 from pz_agents.acting.root_prior import (
     OFFER,
     ActionScores,
@@ -109,6 +110,9 @@ class BaseActor:
 
     proposer: ListProposer | None = None
 
+    plays_inline: ClassVar[bool] = False
+    """Whether it gains nothing from batches, so that one episode after another is faster."""
+
     def __init__(self, texts: Texts, settings: PlaySettings, slots: int, history: int = 0) -> None:
         self._texts, self._play, self._history = texts, settings, history
         # What each slot's episode was like so far, and its last observation with its score.
@@ -117,6 +121,7 @@ class BaseActor:
         self._lists: list[list[tuple[str, ...]]] = [[] for _ in range(slots)]
         self._rooms = [Rooms() for _ in range(slots)]
         self._visits: list[Counter[object]] = [Counter() for _ in range(slots)]
+        self._reward_scores: dict[int, RewardScore] = {}
         self.game = GameKind()
 
     @property
@@ -141,6 +146,17 @@ class BaseActor:
 
     def note_step(self, slot: int, env: TextEnv | None, reward: float) -> None:
         """Note a slot's environment and its last reward, before ``position`` is called."""
+
+    def keep_score(
+        self, slot: int, info: Mapping[str, Any], reward: float, *, is_first: bool
+    ) -> Mapping[str, Any]:
+        """Return a turn's ``info`` for ``position``, with the score that `learns_from` means."""
+        if self._play.learns_from == "score":
+            return info
+        if is_first:
+            self._reward_scores[slot] = RewardScore(info)
+            return info
+        return self._reward_scores[slot].add(reward, info)
 
     def position(
         self, slot: int, observation: str, info: Mapping[str, Any], before: int | None
@@ -220,6 +236,7 @@ class BaseActor:
             past_lists=tuple(lists[first:-1]),
             game=self.game,
             offer=info.get(OFFER),
+            slot=slot,
         )
 
 
@@ -339,17 +356,12 @@ class ActorAgent(CallableAgent):
             asked = [turn for turn in turns if turn.episode.env_id == env]
             if (live := asked[0].episode.env) is not None:
                 actor.game = GameKind(live.family, live.reply_tag)
-            for turn in asked:
-                actor.note_step(self._slot_of(turn.episode.key), turn.episode.env, turn.reward)
-            positions = [
-                actor.position(
-                    self._slot_of(turn.episode.key),
-                    turn.observation,
-                    info,
-                    self._before.get(turn.episode.key),
-                )
-                for turn, info in zip(asked, self._infos(actor, asked), strict=True)
-            ]
+            positions = []
+            for turn, info in zip(asked, self._infos(actor, asked), strict=True):
+                slot, before = self._slot_of(turn.episode.key), self._before.get(turn.episode.key)
+                actor.note_step(slot, turn.episode.env, turn.reward)
+                scored = actor.keep_score(slot, info, turn.reward, is_first=before is None)
+                positions.append(actor.position(slot, turn.observation, scored, before))
             choices = actor.choose(positions, [generator(turn.seed, "search") for turn in asked])
             for turn, position, choice in zip(asked, positions, choices, strict=True):
                 self._before[turn.episode.key] = choice.command

@@ -7,10 +7,11 @@ slot gets a new environment, and the other episodes go on.
 
 from __future__ import annotations
 
+import itertools
 import logging
 import math
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from queue import Empty
@@ -25,10 +26,9 @@ from pz_agents.config import EpisodeCount
 from pz_agents.policy_records.trained_tasks import episode_key, task_key
 from pz_agents.rollout import Limits
 from pz_agents.rollout.activity import count_episode, count_turn, note_reward
-from pz_agents.rollout.episode import EnvSlot, Finished, KeptSlots
+from pz_agents.rollout.episode import EnvSlot, Finished, InlineSlot, KeptSlots
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.types import Trajectory
-from pz_agents.worldmodel.texts import Texts
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, InfraError
 from pz_envs.seeding import derive_seed, generator
@@ -56,7 +56,7 @@ class Played:
     """A collected episode; a failed one has a reason in ``error`` and nothing else.
 
     positions: [L + 1], whose ``moment`` has the texts. choices: [L].
-    rewards: [L] the gains in score. values: [L] what the search expected.
+    rewards: [L] as `learns_from` says. values: [L] what the search expected.
     reward: their sum or, in a game without a score, the sum of the game's rewards.
     env, env_seed: the game's id and what decided the episode.
     success: None where the environment tells no maximum.
@@ -88,6 +88,7 @@ class _Live:
     key: str
     env_seed: int
     turns: int
+    explores: bool
     position: Position | None = None
     score: float = 0.0
     paid: float = 0.0
@@ -98,12 +99,16 @@ class _Live:
 
 
 class _Quota:
-    """Hands out the episodes of a step, or with `turns_per_step` its turns."""
+    """Hands out the ``episodes`` of a step or, unless they are 0, its ``turns``."""
 
-    def __init__(self, settings: PlaySettings, max_turns: int) -> None:
-        self.most_episodes = settings.turns_per_step or settings.episodes_per_step
-        self._counts_turns, self._max_turns = settings.turns_per_step > 0, max_turns
+    def __init__(self, episodes: int, turns: int, max_turns: int) -> None:
+        self.most_episodes = turns or episodes
+        self._counts_turns, self._max_turns = turns > 0, max_turns
         self._left = self.most_episodes
+
+    def deduct(self, episodes: Sequence[Played]) -> None:
+        """Count episodes that the step has played already."""
+        self._left -= sum(len(one.choices) if self._counts_turns else 1 for one in episodes)
 
     def reserve(self, *, is_alone: bool) -> int:
         """Return the turn limit of a new episode, or 0 where none may begin now.
@@ -134,7 +139,8 @@ class Collector:
         name: its short name, for metrics.
         actor: plays while collecting.
         held_out: the environments that evaluations keep open.
-        collected_tasks, evaluated_tasks: the keys of the last collection's and evaluation's tasks.
+        collected_tasks: the keys of the training tasks that were played since it was cleared.
+        evaluated_tasks: those of the last evaluation.
     """
 
     def __init__(
@@ -142,14 +148,13 @@ class Collector:
         env: str,
         number: int,
         settings: PlaySettings,
-        texts: Texts,
         make_actor: MakeActor,
         commands: Sequence[int],
     ) -> None:
         row = catalog.find(env)
         self.env, self.name = row.id, row.id.rpartition("/")[2].partition("-v")[0]
         self.metric = row.metric
-        self._number, self._settings, self._texts = number, settings, texts
+        self._number, self._settings = number, settings
         kwargs = {"admissible_commands": True, **settings.env_kwargs}
         self._make_env = partial(catalog.make_env, purpose="train", **kwargs)
         self._collecting, self.held_out = KeptSlots(), KeptSlots()
@@ -193,20 +198,42 @@ class Collector:
         )
         return sorted(played, key=lambda trajectory: int(trajectory.key))
 
-    def collect(self, step: int) -> list[Played]:
-        """Play the episodes of a step and return them in their order."""
-        settings, slots = self._settings, self._collecting.idle
-        quota, self.collected_tasks = _Quota(settings, self.actor.training_turns), set()
-        while len(slots) < min(settings.slots, quota.most_episodes):
-            slots.append(self._new_slot())
+    def collect(
+        self, step: int, actor: BaseActor | None = None, spent: Sequence[Played] = ()
+    ) -> list[Played]:
+        """Play the episodes of a step and return them in their order.
+
+        Args:
+            step: decides the tasks.
+            actor: plays in place of the game's own.
+            spent: episodes that have used a part of the step's budget.
+        """
+        settings, actor = self._settings, actor or self.actor
+        quota = _Quota(settings.episodes_per_step, settings.turns_per_step, actor.training_turns)
+        quota.deduct(spent)
+        tasks = (
+            (f"step{step}/episode{task}", derive_seed(settings.seed, "collect", step, task) % 2**31)
+            for task in itertools.count(self._number * quota.most_episodes)
+        )
+        return self._play(actor, quota, tasks, explores=True)
+
+    def play_tasks(self, actor: BaseActor, seeds: Sequence[int]) -> list[Played]:
+        """Play the training tasks with these seeds as an evaluation would, without exploration."""
+        quota = _Quota(len(seeds), 0, actor.turn_limit)
+        return self._play(actor, quota, ((f"task{seed}", seed) for seed in seeds), explores=False)
+
+    def _play(
+        self, actor: BaseActor, quota: _Quota, tasks: Iterator[tuple[str, int]], *, explores: bool
+    ) -> list[Played]:
+        """Play ``tasks``, each a key and the game's seed, until the ``quota`` is used up."""
+        settings, slots = self._settings, self._open_slots(actor, quota.most_episodes)
         played: list[Played] = []
         live: dict[int, _Live] = {}
         while True:
             for place, slot in enumerate(slots):
                 if place not in live and (turns := quota.reserve(is_alone=not live)):
-                    task = self._number * quota.most_episodes + len(played)
-                    env_seed = derive_seed(settings.seed, "collect", step, task) % 2**31
-                    live[place] = _Live(len(played), f"step{step}/episode{task}", env_seed, turns)
+                    key, env_seed = next(tasks)
+                    live[place] = _Live(len(played), key, env_seed, turns, explores)
                     played.append(Played())
                     slot.begin(self.env, env_seed, None)
             if not live:
@@ -214,10 +241,10 @@ class Collector:
                     return [replace(episode, reward=sum(episode.rewards)) for episode in played]
                 return played
             answers = self._gather(live)
-            answers |= self._add_proposals(live, answers)
+            answers |= self._add_proposals(actor, live, answers)
             for place, episode in sorted(live.items()):
                 reserved = episode.turns
-                ended = self._take(place, episode, answers[place])
+                ended = self._take(actor, place, episode, answers[place])
                 quota.give_back(reserved - episode.turns)
                 if ended is not None:
                     played[live.pop(place).number] = ended
@@ -227,12 +254,25 @@ class Collector:
             streams = [
                 generator(settings.seed, episode.key, len(episode.choices)) for episode in ready
             ]
-            choices = self.actor.choose(positions, streams)
+            choices = actor.choose(positions, streams)
             for episode, position, choice in zip(ready, positions, choices, strict=True):
                 episode.positions.append(choice.position or position)
                 episode.choices.append(choice)
-                slots[position.slot].step(self._texts.string(choice.command))
+                slots[position.slot].step(actor.texts.string(choice.command))
                 count_turn()
+
+    def _open_slots(self, actor: BaseActor, episodes: int) -> list[EnvSlot]:
+        """Return the slots in which ``actor`` plays so many ``episodes``."""
+        slots = self._collecting.idle
+        # A user's game may hang, or wait for a server, so it keeps its threads.
+        is_inline = actor.plays_inline and self.env.startswith("pz/")
+        if slots and isinstance(slots[0], InlineSlot) != is_inline:
+            self._collecting.close()
+        if is_inline and not slots:
+            slots.append(InlineSlot(self._make_env, self._collecting.outbox))
+        while not is_inline and len(slots) < min(self._settings.slots, episodes):
+            slots.append(self._new_slot())
+        return slots
 
     def _new_slot(self) -> EnvSlot:
         return EnvSlot(self._make_env, self._collecting.outbox)
@@ -259,10 +299,10 @@ class Collector:
         return answers
 
     def _add_proposals(
-        self, live: Mapping[int, _Live], answers: Mapping[int, Finished | None]
+        self, actor: BaseActor, live: Mapping[int, _Live], answers: Mapping[int, Finished | None]
     ) -> dict[int, Finished]:
         """Return the answers that did not fail, with the actor's proposals in their lists."""
-        if self.actor.proposer is None:
+        if actor.proposer is None:
             return {}
         whole = {n: one for n in sorted(live) if (one := answers[n]) and one.error is None}
         arrivals = []
@@ -273,18 +313,18 @@ class Collector:
                 # A game that lists its commands need not do so after its last turn.
                 had_list = live[place].positions[-1].moment.offer is None
                 has_ended |= truncated and had_list and info["admissible_commands"] is None
-                command = self._texts.string(choices[-1].command)
+                command = actor.texts.string(choices[-1].command)
             else:
                 observation, info, _ = answer.value
             arrivals.append(Arrival(place, answer.slot.env, observation, info, command, has_ended))
-        for arrival, info in zip(
-            arrivals, self.actor.proposer.complete_lists(arrivals), strict=True
-        ):
+        for arrival, info in zip(arrivals, actor.proposer.complete_lists(arrivals), strict=True):
             value = [info if part is arrival.info else part for part in whole[arrival.slot].value]
             whole[arrival.slot] = replace(whole[arrival.slot], value=value)
         return whole
 
-    def _take(self, place: int, live: _Live, answer: Finished | None) -> Played | None:
+    def _take(
+        self, actor: BaseActor, place: int, live: _Live, answer: Finished | None
+    ) -> Played | None:
         """Note what came of the last turn; returns the episode when it is over.
 
         The episode's ``turns`` shrink to what it uses. A failed one keeps them, so a step ends.
@@ -300,29 +340,33 @@ class Collector:
             task = task_key(self.env, str(info["task_id"]), observation, info["instruction"])
             self.collected_tasks.add(task)
             if (env := answer.slot.env) is not None:
-                self.actor.game = GameKind(env.family, env.reply_tag)
+                actor.game = GameKind(env.family, env.reply_tag)
+            info = actor.keep_score(place, info, 0.0, is_first=True)
             live.score = info["score"]
-            self.actor.note_step(place, env, 0.0)
-            live.position = self.actor.position(place, observation, info, None)
-            stream = generator(self._settings.seed, live.key, "begin")
-            self.actor.begin(live.position, live.turns, stream)
+            actor.note_step(place, env, 0.0)
+            live.position = actor.position(place, observation, info, None)
+            if live.explores:
+                stream = generator(self._settings.seed, live.key, "begin")
+                actor.begin(live.position, live.turns, stream)
             live.partial_lists += has_partial_list(info)
             return None
         observation, reward, terminated, truncated, info = answer.value
-        self.actor.note_step(place, answer.slot.env, reward)
+        actor.note_step(place, answer.slot.env, reward)
+        info = actor.keep_score(place, info, reward, is_first=False)
         live.rewards.append(float(info["score"] - live.score))
         live.score, live.paid = info["score"], live.paid + float(reward)
         final = (terminated or truncated) and info["admissible_commands"] is None
         shown = {**info, "admissible_commands": ()} if final else info
         note_reward(max(reward, live.rewards[-1]))
         command = live.choices[-1].command
-        live.position = self.actor.position(place, observation, shown, command)
-        goes_on = self.actor.arrive(live.position, terminated=terminated, won=bool(info["success"]))
+        live.position = actor.position(place, observation, shown, command)
+        goes_on = actor.arrive(live.position, terminated=terminated, won=bool(info["success"]))
         if goes_on and not (terminated or truncated) and len(live.choices) < live.turns:
             live.partial_lists += has_partial_list(info)
             return None
         live.turns = len(live.choices)
-        self.actor.finish(live.position)
+        if live.explores:
+            actor.finish(live.position)
         return self._finish(live, live.position, info, terminated)
 
     def _finish(
@@ -352,8 +396,8 @@ def shows_score(env: str, scores: Sequence[float]) -> bool:
 
 def count_episodes(
     counters: dict[str, int], episodes: Sequence[Played], step: int, *, is_last: bool = False
-) -> list[Played]:
-    """Add a step's episodes to a run's ``COUNTERS``, and return the whole ones.
+) -> None:
+    """Add a step's episodes to a run's ``COUNTERS``.
 
     Raises:
         InfraError: several collections in a row had no whole episode, or the whole run had none
@@ -379,7 +423,6 @@ def count_episodes(
             "episode went on with the commands found by then. `env_kwargs.timeout_s` sets the time",
             *(counters[PARTIAL_LISTS], counters["env_steps"]),
         )
-    return whole
 
 
 def merge_means(

@@ -9,7 +9,7 @@ from typing import Any
 import torch
 
 from pz_agents._legacy.stored_runs import upgrade_rooms
-from pz_agents.algorithms import load_trainer
+from pz_agents.algorithms import find_trainer
 from pz_agents.config import parse_settings
 from pz_agents.models.files.commits import name_commits, read_commits
 from pz_agents.training import checkpoint
@@ -47,7 +47,7 @@ def read_settings(policy: Path) -> Any:
     saved = upgrade_rooms(_read_versioned_part(policy, "config.json"))
     del saved[FORMAT_KEY]
     saved = name_commits(saved, read_commits(policy))
-    kind = load_trainer(saved.get("algorithm", "unizero")).Settings
+    kind = find_trainer({"algorithm": "unizero", **saved}).Settings
     return parse_settings(kind, {**saved, "preset": ""}, str(policy))
 
 

@@ -66,6 +66,7 @@ class Arrival(NamedTuple):
     has_ended: bool = False
 
 
+@added_from("slot")
 @dataclass(frozen=True, slots=True, eq=False)
 class PriorInput:
     """The state at the root of a search, as a prior sees it.
@@ -78,6 +79,7 @@ class PriorInput:
     past_lists: the admissible commands at each turn of ``history``; empty where they are unknown.
     game: the kind of the environment.
     offer: where a language model proposes commands in this state, what is known of them.
+    slot: tells apart the episodes that an actor plays at once.
     """
 
     observation: str
@@ -89,6 +91,7 @@ class PriorInput:
     past_lists: tuple[tuple[str, ...], ...] = ()
     game: GameKind = _ANY_GAME
     offer: Offer | None = None
+    slot: int = 0
 
     @property
     def idle(self) -> Floats:

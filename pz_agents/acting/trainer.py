@@ -17,6 +17,7 @@ from pz_agents.acting.collector import (
 )
 from pz_agents.acting.evaluation import evaluate
 from pz_agents.acting.settings import PlaySettings
+from pz_agents.acting.warm_start.phase import WarmStart
 from pz_agents.policy_records.play import record_of_settings, write_play_record
 from pz_agents.rollout.episode import KeptSlots
 from pz_agents.training._run_files import read_json, write_json
@@ -33,9 +34,11 @@ class CollectingTrainer(Trainer):
 
     Attributes:
         played: the last collection of each game.
+        warm_start: where the run has one, it takes the first steps.
     """
 
     settings: PlaySettings
+    warm_start: WarmStart | None = None
 
     def __init__(self) -> None:
         self.games: list[Collector] = []
@@ -62,7 +65,50 @@ class CollectingTrainer(Trainer):
 
         An interruption changes only the order of new texts, which is not saved.
         """
-        self.played = [(game, game.collect(step)) for game in self.games]
+        for game in self.games:
+            game.collected_tasks.clear()
+        if self.warm_start is None:
+            collected = [game.collect(step) for game in self.games]
+        else:
+            collected = self.warm_start.collect(self.games, step, self._build_search)
+        self.played = list(zip(self.games, collected, strict=True))
+
+    def learn(self, step: int) -> dict[str, float]:
+        """Learn from the step's episodes, and return the counters and the metrics."""
+        collected = [played for _, played in self.played]
+        if self.warm_start is None:
+            metrics = self._learn(step)
+        elif self.warm_start.is_learning:
+            _, metrics = self._count_collection(step)
+            metrics |= self.warm_start.learn(collected, step)
+        else:
+            metrics = self._learn(step) | self.warm_start.judge_search(collected)
+        return {**self.counters, **metrics}
+
+    def play_warm_start(self, numbers: Sequence[int]) -> list[Trajectory]:
+        """Play held-out episodes by the warm start alone."""
+        if self.warm_start is None:
+            return []
+        build = self.warm_start.build_actor
+        return [episode for game in self.games for episode in game.play_held_out(build(), numbers)]
+
+    def list_caveats(self) -> list[str]:
+        """Say so if the warm start plays in place of the search."""
+        return self.warm_start.list_caveats() if self.warm_start else []
+
+    def _learn(self, step: int) -> dict[str, float]:
+        """Train the method itself, and return its metrics."""
+        raise NotImplementedError
+
+    def _build_search(self, game: Collector) -> BaseActor:
+        """Build the actor that a warm start is compared with. It changes nothing that is saved."""
+        raise NotImplementedError
+
+    def _choose_player(self, search: BaseActor) -> BaseActor:
+        """Return the actor of held-out episodes: ``search``, unless a warm start plays alone."""
+        if self.warm_start and self.warm_start.policy.plays_alone:
+            return self.warm_start.build_actor()
+        return search
 
     def learned_tasks(self) -> Iterable[str]:
         """Return the keys of the tasks of the last collection."""
@@ -93,7 +139,9 @@ class CollectingTrainer(Trainer):
         """Add the last collection to the counters; return its whole episodes, and its metrics."""
         self._is_unchanged = True
         is_last = step == self.settings.steps
-        whole = count_episodes(self.counters, self._played, step, is_last=is_last)
+        validated = self.warm_start.validated if self.warm_start else []
+        count_episodes(self.counters, self._played + validated, step, is_last=is_last)
+        whole = [episode for episode in self._played if episode.error is None]
         self._is_unchanged = False
         metrics = collection_metrics(self._played)
         for game, played in self.played if len(self.games) > 1 else ():
@@ -116,17 +164,16 @@ class ActingTrainer(CollectingTrainer):
             for text in state["texts"]:
                 texts.intern(text)
         self.games = [
-            Collector(env, number, settings, texts, self._actor, ())
+            Collector(env, number, settings, self._actor, ())
             for number, env in enumerate(settings.games)
         ]
         self._whole_texts = len(texts)  # an interrupted step must not change their numbers
 
-    def learn(self, step: int) -> dict[str, float]:
-        """Learn from the whole episodes and return the metrics."""
+    def _learn(self, step: int) -> dict[str, float]:
         whole, metrics = self._count_collection(step)
         metrics |= self._learn_from(whole, step)
         self._whole_texts = len(self.texts)
-        return {**self.counters, **metrics}
+        return metrics
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Play the held-out episodes."""

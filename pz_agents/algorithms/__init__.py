@@ -11,10 +11,17 @@ import contextlib
 import importlib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pz_agents.algorithms.parts import Algorithm, Credit, CriticRule, Estimate
-from pz_agents.methods import LEARN, METHODS, TRAINER_PLACES
+from pz_agents.methods import (
+    LEARN,
+    METHODS,
+    TEXT_PRIORZERO,
+    TRAINER_PLACES,
+    WARM_TEXT_TRAINER,
+    trainer_name,
+)
 from pz_envs.errors import ConfigError, PzError, did_you_mean
 from pz_envs.imports import pause_gc
 
@@ -190,4 +197,15 @@ def load_trainer(name: str) -> type[Trainer]:
     """Return what a run of the algorithm ``name`` is made with; see ``pz_agents.training.run``."""
     module, attribute = TRAINERS.get(name, _LANGUAGE_MODELS).split(":")
     trainer: type[Trainer] = getattr(importlib.import_module(module), attribute)
+    return trainer
+
+
+def find_trainer(settings: Any) -> type[Trainer]:
+    """Return the trainer of a run, given its settings or their plain values."""
+    from pz_envs.catalog import load_object
+
+    values = dict(settings)
+    trainer = load_trainer(trainer_name(values))
+    if trainer_name(values) == TEXT_PRIORZERO and values.get("warm_start"):
+        trainer = load_object(WARM_TEXT_TRAINER)
     return trainer

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents.acting.settings import PlaySettings
-from pz_agents.algorithms import load_trainer
+from pz_agents.algorithms import find_trainer
 from pz_agents.commands.train_options import choose_settings, names_no_tasks
 from pz_agents.errors import WrongModelError
 from pz_agents.learner import memory
@@ -58,7 +58,7 @@ def choose_run(options: Mapping[str, Any], report: Callable[[str], None]) -> Ite
             report(suggestion)
         for remark in list_remarks(settings):
             report(remark)
-        if schedule := load_trainer(settings.algorithm).describe_schedule(settings):
+        if schedule := find_trainer(settings).describe_schedule(settings):
             report(schedule)
         yield Run(settings, folder, resume)
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pz_agents.algorithms import ALGORITHMS, TRAINERS, load_trainer
+from pz_agents.algorithms import ALGORITHMS, TRAINERS, find_trainer
 from pz_agents.evaluation.plan import _find_own_file, accepted_kwargs
 from pz_agents.methods import LEARN
 from pz_agents.models import load_model
@@ -44,7 +44,7 @@ def load_trained(folder: str, model: LanguageModel | None = None, **kwargs: Any)
         raise ConfigError(f"{folder} holds no run. Name a folder that was given to --out")
     if settings["algorithm"] not in TRAINERS:
         return _load_language_agent(folder, settings, model, kwargs)
-    trainer = load_trainer(settings["algorithm"])
+    trainer = find_trainer(settings)
     if settings["algorithm"] == LEARN and "agent" not in kwargs:
         kwargs["agent"] = find_learner(folder)
         if kwargs["agent"] is None:

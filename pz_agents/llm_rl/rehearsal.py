@@ -17,7 +17,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from pz_agents.algorithms import imitates, load_trainer
+from pz_agents.algorithms import find_trainer, imitates
 from pz_agents.cluster.placement import FEWER_CPUS, count_cpus, describe_cpu_shortage, worker_count
 from pz_agents.data.checks import find_long_questions, load_reader
 from pz_agents.data.mixture import run_mixture
@@ -112,7 +112,7 @@ class Rehearser:
         games = (settings.env, *getattr(settings, "envs", ()))
         try:
             # The device may be one of another machine.
-            load_trainer(settings.algorithm).check(settings.model_copy(update={"device": "auto"}))
+            find_trainer(settings).check(settings.model_copy(update={"device": "auto"}))
         except PzError as error:
             return Rehearsal().add(Problem.of_error(str(error)))
         lists = settings.algorithm != LEARN and not settings.proposes

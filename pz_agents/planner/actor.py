@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 
 from pz_agents.acting.actor import Choice, Position, PriorActor, prior_metrics
+from pz_agents.acting.returns import learned_reward
 from pz_agents.acting.root_prior import ActionScores, RootPrior
 from pz_agents.errors import AgentError
 from pz_agents.planner.checks import check_searchable
@@ -32,7 +33,6 @@ from pz_agents.planner.search import (
     Root,
     expand_in_environment,
     expand_in_model,
-    learned_reward,
     search,
     search_breadth_first,
 )

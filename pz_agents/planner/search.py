@@ -12,6 +12,7 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from pz_agents.acting.returns import learned_reward
 from pz_agents.planner.graph import Edge, Graph, Node, discount_for
 from pz_agents.planner.policy import Policy
 from pz_agents.planner.reader.memory import History, State
@@ -134,11 +135,6 @@ def expand_in_environment(policy: Policy, tried: Sequence[Expansion]) -> list[Ed
             reward = min(reward, 0.0)
         edges.append(Edge(reward, child))
     return edges
-
-
-def learned_reward(reward: float, score_gain: float) -> float:
-    """Return a step's reward or, where that is 0, its gain in score: some games give only one."""
-    return float(reward or score_gain)
 
 
 def _add_edges(policy: Policy, tried: Sequence[Expansion], expand: Expand) -> list[Root]:

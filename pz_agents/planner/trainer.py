@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 
 import torch
 
+from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.trainer import ActingTrainer
@@ -133,7 +134,7 @@ class PlannerTrainer(ActingTrainer):
         self.greedy_wins = replay.get("greedy_wins", [])
         self._update_kept_graph()
 
-    def _actor(self, *, explore: bool, **unused: Any) -> PlannerActor:
+    def _actor(self, *, explore: bool, **unused: Any) -> BaseActor:
         texts = self.texts if explore else Texts()  # an evaluation changes nothing that is saved
         actor = self._new_actor(texts, explore=explore)
         if explore:

@@ -254,6 +254,9 @@ class EnvSlot:
         self.env_id = ""
         self._make_env = make_env
         self._outbox = outbox
+        self._start()
+
+    def _start(self) -> None:
         self._inbox: SimpleQueue[Callable[[], Any] | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._work, name=_THREAD_NAME, daemon=True)
         self._thread.start()
@@ -269,11 +272,11 @@ class EnvSlot:
 
         The value that comes of it is (observation, info, whether it began at ``resume``).
         """
-        self._inbox.put(partial(self._begin, env_id, env_seed, options, resume))
+        self._submit(partial(self._begin, env_id, env_seed, options, resume))
 
     def step(self, text: str) -> None:
         """Ask for one step."""
-        self._inbox.put(partial(self._step, text))
+        self._submit(partial(self._step, text))
 
     def retire(self) -> None:
         """Ask the thread to close the environment and end, after what it is doing now."""
@@ -284,19 +287,25 @@ class EnvSlot:
         self._thread.join(max(timeout, 0.0))
         return not self._thread.is_alive()
 
+    def _submit(self, operation: Callable[[], Any]) -> None:
+        self._inbox.put(operation)
+
     def _work(self) -> None:
         while (operation := self._inbox.get()) is not None:
-            started = time.perf_counter()
-            try:
-                with collect_records(from_threads=False) as noted:
-                    value = operation()
-            except Exception as error:  # an environment's fault is its episode's alone
-                seconds, made = time.perf_counter() - started, self.env is not None
-                self._close_env()
-                self._outbox.put(Finished(self, seconds, error=error, made=made))
-            else:
-                self._outbox.put(Finished(self, time.perf_counter() - started, value, noted=noted))
+            self._run(operation)
         self._close_env()
+
+    def _run(self, operation: Callable[[], Any]) -> None:
+        started = time.perf_counter()
+        try:
+            with collect_records(from_threads=False) as noted:
+                value = operation()
+        except Exception as error:  # an environment's fault is its episode's alone
+            seconds, made = time.perf_counter() - started, self.env is not None
+            self._close_env()
+            self._outbox.put(Finished(self, seconds, error=error, made=made))
+        else:
+            self._outbox.put(Finished(self, time.perf_counter() - started, value, noted=noted))
 
     def _open(self, env_id: str) -> None:
         if self.env is None or self.env_id != env_id:
@@ -334,6 +343,27 @@ class EnvSlot:
             env.close()
         except Exception:  # closing is the last thing we ask of it
             _logger.warning("%s: close() raised", type(env).__name__, exc_info=True)
+
+
+class InlineSlot(EnvSlot):
+    """A slot that works in its caller's thread, for a player that is faster than a thread switch.
+
+    Nothing ends an operation that hangs, except a signal.
+    """
+
+    def retire(self) -> None:
+        """Close the environment."""
+        self._close_env()
+
+    def join(self, timeout: float) -> bool:
+        """Return True, since there is no thread to wait for."""
+        return True
+
+    def _start(self) -> None:
+        """Start no thread."""
+
+    def _submit(self, operation: Callable[[], Any]) -> None:
+        self._run(operation)
 
 
 class KeptSlots:

@@ -174,6 +174,8 @@ _UNLESS_ZERO = {
     "trust/head": "head trust {trust/head:.2f}",
     "trust/tree": "tree trust {trust/tree:.2f}",
     "train/memory": "(memory)",
+    "warm_start/learning": "(warm start)",
+    "validation/search_lead": "lead over the warm start {validation/search_lead:+.2f}",
 }
 _END = (
     *("{speed:.0f} tok/s", "eval {eval_success:.3f}", "eval {evaluator_step/reward_mean:.2f}"),

@@ -15,14 +15,16 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pz_agents._legacy.stored_runs import guess_origins, upgrade_run
-from pz_agents.algorithms import short_name
+from pz_agents.algorithms import find_trainer, short_name
 from pz_agents.config import accepted_names, parse_settings
+from pz_agents.methods import trainer_name
 from pz_agents.models.transport import is_equivalent
 from pz_agents.training import checkpoint
 from pz_agents.training._run_files import read_json, read_versioned_json, write_json
 from pz_agents.training.configure.origins import (
     ABSENT,
     DEFAULT,
+    Merged,
     Origin,
     Origins,
     SettingPath,
@@ -31,7 +33,7 @@ from pz_agents.training.configure.origins import (
 )
 from pz_agents.training.configure.presets import CPU, split_names
 from pz_agents.training.moves import align_paths, find_moved
-from pz_agents.training.settings import RunSettings, SomeSettings, change_values
+from pz_agents.training.settings import RunSettings, SomeSettings, change_values, parse_merged
 from pz_envs.errors import ConfigError, PzError
 
 ORIGINS = "origins.json"
@@ -111,6 +113,8 @@ def keep_stored_values(settings: SomeSettings, folder: Path, resume: str) -> Som
     for config in configs:
         with contextlib.suppress(PzError):  # a damaged checkpoint is reported later
             stored = _read_aligned(config, settings, folder)
+            if config.parent != folder:
+                settings = _keep_world_model(stored, settings)
             return _keep_values(stored, settings, has_checkpoint=config.parent != folder)
     return settings
 
@@ -140,6 +144,30 @@ def find_decay(settings: RunSettings) -> str | None:
 def _read_aligned(config: Path, settings: RunSettings, run: Path) -> StoredRun:
     stored = read_stored_run(config, run)
     return stored._replace(values=align_paths(stored.values, settings.resolved(), run))
+
+
+def _keep_world_model(stored: StoredRun, settings: SomeSettings) -> SomeSettings:
+    """Return the stored settings with the user's, if a preset now chooses another world model."""
+    is_other = stored.values.get("algorithm") == settings.algorithm and _has_other_trainer(
+        stored, settings
+    )
+    if not is_other or settings.origin_of("world_model").kind != "preset":
+        return settings
+    kind = find_trainer(stored.values).Settings
+    values = {name: value for name, value in stored.values.items() if name in kind.model_fields}
+    origins = {path: origin._replace(is_stored=True) for path, origin in stored.origins.items()}
+    kept: SomeSettings = parse_merged(kind, Merged(values, origins), "the stored run")
+    given = {
+        path: value
+        for path, value in flatten_settings(settings.resolved())
+        if settings.origin_of(*path).kind == "user"
+    }
+    return change_values(kept, given, {path: settings.origin_of(*path) for path in given})
+
+
+def _has_other_trainer(stored: StoredRun, settings: RunSettings) -> bool:
+    values = {**stored.values, "algorithm": settings.algorithm}
+    return trainer_name(values) != trainer_name(dict(settings))
 
 
 def _keep_values(
@@ -240,6 +268,9 @@ def _list_changes(stored: StoredRun, settings: RunSettings, source: str) -> list
     kind, algorithm = type(settings), stored.values.get("algorithm")
     if short_name(str(algorithm)) != short_name(settings.algorithm):  # a file may move
         return [_Change(("algorithm",), algorithm, settings.algorithm)]
+    if _has_other_trainer(stored, settings):
+        old, new = stored.values.get("world_model", "latent"), dict(settings)["world_model"]
+        return [_Change(("world_model",), old, new)]
     known = {*kind.model_fields, *accepted_names(kind.own_algorithm)}
     values = {name: value for name, value in stored.values.items() if name in known}
     then = parse_settings(kind, values | {"preset": "", "algorithm": settings.algorithm}, source)

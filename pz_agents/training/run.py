@@ -24,7 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pz_agents.algorithms import load_trainer, pin_algorithm
+from pz_agents.algorithms import find_trainer, pin_algorithm
 from pz_agents.errors import (
     AgentError,
     EngineMemoryError,
@@ -139,8 +139,8 @@ def _train_metered(
     parts: Mapping[str, Any],
     plays_ahead: bool,
 ) -> PolicyPath:
-    trainer = load_trainer(settings.algorithm)
     settings = keep_stored_values(settings, folder, resume)
+    trainer = find_trainer(settings)
     trainer.check_folder(settings, folder, resume, **parts)
     _check_resume(settings, folder, resume)
     if resume != "auto" or not checkpoint.has_ended(folder, settings.steps):

@@ -171,7 +171,10 @@ class RunSettings(Settings):
         if origins is None and names_recommended(values.get("preset")) and not is_stored:
             # Its probes build on this module, so they are loaded by name.
             build = load_object("pz_agents.training.configure.loading:build_settings")
-            built = build({"algorithm": cls.own_algorithm or "grpo", **values}, "settings")
+            kind = {"algorithm": cls.own_algorithm or "grpo"}
+            if "world_model" in cls.model_fields:
+                kind["world_model"] = cls.model_fields["world_model"].default
+            built = build({**kind, **values}, "settings")
             values = {name: getattr(built, name) for name in built.model_fields_set}
             origins = built.origins
         if origins is None:

@@ -127,7 +127,7 @@ class Steps:
                 "stopped early after step %d: %s", self.done, self.settings.early_stopping
             )
         elif self.done < last and self.trainer.has_converged():
-            _logger.warning("stopped after step %d: %s", self.done, self.trainer.STOP_REASON)
+            _logger.warning("stopped after step %d: %s", self.done, self.trainer.explain_stop())
         elif self.interrupt.requested and self.done < last:
             raise self.interrupt.requested
         if reason := self.trainer.explain_no_update():

@@ -167,6 +167,10 @@ class Trainer:
         """
         return []
 
+    def play_warm_start(self, numbers: Sequence[int]) -> list[Trajectory]:
+        """Play the episodes of ``play_held_out`` by the warm start alone; none without one."""
+        return []
+
     def has_frozen_model(self) -> bool:
         """Return whether ``play_model_alone`` plays the same before and after training."""
         return False
@@ -190,6 +194,10 @@ class Trainer:
     def has_converged(self) -> bool:
         """Return whether the run is to end after the last step that was learned."""
         return False
+
+    def explain_stop(self) -> str:
+        """Return why ``has_converged`` has ended the run."""
+        return self.STOP_REASON
 
     def can_interrupt(self) -> bool:
         """Return whether ``undo_step`` would succeed if ``learn`` were interrupted just now."""

@@ -19,7 +19,9 @@ from pz_agents.acting.actor import (
     prior_metrics,
 )
 from pz_agents.acting.choice_notes import describe_parts
+from pz_agents.acting.loop_trial import LoopTrial
 from pz_agents.acting.root_prior import ActionScores, RootPrior
+from pz_agents.acting.warm_start.actor import WARM_START_NOTE
 from pz_agents.search.mcts import (
     Planner,
     Roots,
@@ -35,6 +37,9 @@ from pz_agents.worldmodel.network import WorldModel
 from pz_agents.worldmodel.search_records import SearchRecord
 from pz_agents.worldmodel.texts import Texts
 
+LOOP_PENALTY = "loop_penalty"
+"""Among the statistics of a training turn with a loop trial: 1 if the penalty counted."""
+
 
 class Actor(SearchActor):
     """Chooses the commands of many episodes, each in a slot, with one search over all of them.
@@ -45,6 +50,7 @@ class Actor(SearchActor):
         commands: the commands, by number, that may be offered below a root from the beginning.
         prior: the language model's; None: the world model plays alone.
         alone: the language model plays alone.
+        loop_trial: decides in which episodes `loop_penalty` counts; None: in all.
     """
 
     def __init__(
@@ -58,10 +64,13 @@ class Actor(SearchActor):
         commands: Sequence[int] = (),
         prior: RootPrior | None = None,
         alone: bool = False,
+        loop_trial: LoopTrial | None = None,
     ) -> None:
         super().__init__(texts, settings, slots, prior)
         self._settings, self._explore, self._alone = settings, explore, alone
         self._root_policy = make_root_policy(settings)
+        self._loop_trial = loop_trial
+        self._penalizes = [loop_trial is None or loop_trial.penalizes] * slots
         self._planner = Planner(settings.search)
         self.imagination = Imagination(
             model,
@@ -77,6 +86,11 @@ class Actor(SearchActor):
     def commands(self) -> tuple[int, ...]:
         """The commands that its searches know."""
         return self.imagination.commands
+
+    def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
+        """Draw whether a training episode has the loop penalty."""
+        if self._loop_trial:
+            self._penalizes[position.slot] = self._loop_trial.draw(stream)
 
     def watch(self, positions: Sequence[Position]) -> None:
         """Add positions to the world model's context of their episodes; ``choose`` does so too."""
@@ -113,6 +127,10 @@ class Actor(SearchActor):
         )
         counts = counts or [GraphCounts()] * len(positions)
         inputs = list(map(self._root_input, positions, answers, policies, predicted.values, counts))
+        inputs = [
+            root if self._penalizes[position.slot] else _allow_repeats(root)
+            for position, root in zip(positions, inputs, strict=True)
+        ]
         roots = list(map(self._root_policy.start, inputs, streams))
         self.imagination.add_bonuses([root.bonus for root in roots])
         is_noiseless = self._settings.search.rule == "gumbel" and not self._explore
@@ -185,6 +203,11 @@ class Actor(SearchActor):
             if selection.reason and answer.scores is not None:
                 favourite = position.moment.commands[int(np.argmax(answer.scores))]
                 notes |= {"overruled": favourite, "overruled_by": selection.reason}
+            if self._settings.warm_start and "llm_prior" in notes:
+                notes[WARM_START_NOTE] = notes.pop("llm_prior")
+        statistics = root_statistics(prior, visits) | prior_metrics(answer, visits)
+        if self._explore and self._loop_trial:
+            statistics[LOOP_PENALTY] = float(self._penalizes[position.slot])
         record = _record_search(answer, root, search)
         lists = self._lists[position.slot]  # empty where a wrapping actor reads the positions
         if lists and not lists[-1]:
@@ -194,12 +217,22 @@ class Actor(SearchActor):
             policy=selection.policy_target,
             value=float(result.values[tree]),
             search=record,
-            statistics=root_statistics(prior, visits) | prior_metrics(answer, visits),
+            statistics=statistics,
             thoughts=self._thoughts(answer),
             notes=notes,
             position=replace(position, text=None),  # hidden states are large
             root=self._record_root(position.slot, root, search, selection),
         )
+
+
+def _allow_repeats(root: RootInput) -> RootInput:
+    """Lift the loop penalty from a trusted prior's favourite, or else from all commands.
+
+    A head that has learned to wait may also wait for ever, against its prior.
+    """
+    if root.scores is None or root.trust.prior < 1:
+        return replace(root, repeats=0 * root.repeats)
+    return replace(root, repeats=root.repeats * (root.scores < np.max(root.scores)))
 
 
 def _record_search(answer: ActionScores, root: RootInput, search: SearchOutput) -> SearchRecord:

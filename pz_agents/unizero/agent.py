@@ -6,7 +6,7 @@ from pz_agents.unizero.trained_agent import TrainedAgent
 
 
 class UniZeroAgent(TrainedAgent):
-    """Plays the most visited command of each search, by the world model alone."""
+    """Plays the most visited command of each search, without a language model."""
 
     def __init__(self, *, folder: str, simulations: int | None = None, slots: int = 64) -> None:
-        super().__init__(folder=folder, mode="wm", simulations=simulations, slots=slots)
+        super().__init__(folder=folder, simulations=simulations, slots=slots)

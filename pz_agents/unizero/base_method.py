@@ -98,6 +98,9 @@ class LatentMethod:
         """Take over what ``save`` wrote and returned, and restore the texts."""
         texts.restore(state["texts"], None)
 
+    def start_from(self, policy: Path) -> None:
+        """Take over what another run's policy has besides the network's weights."""
+
     def load_policy(self, policy: Path) -> None:
         """Read what the method's actor needs of a policy's folder, besides the weights."""
 

@@ -45,9 +45,11 @@ def make_world_model(settings: LatentSettings) -> tuple[WorldModel, Texts]:
 
 
 def load_start(model: WorldModel, policy: Path, settings: LatentSettings) -> None:
-    """Read the weights of `start_from`, unless only one of the two runs reads hidden states."""
+    """Read the weights of `start_from`, unless its world model reads something else."""
     before = read_settings(policy) if (policy / "config.json").is_file() else None
-    if (
+    if getattr(before, "warm_start", None) and not isinstance(before, LatentSettings):
+        _logger.warning("the latent world model starts anew: that in %s is of text", policy)
+    elif (
         isinstance(before, LatentSettings)
         and before.reads_hidden_states != settings.reads_hidden_states
     ):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, Literal, Self
 
 import pydantic
 
@@ -12,6 +12,7 @@ from pz_agents._legacy.run_settings import (
     flatten_loss_section,
 )
 from pz_agents.acting.settings import PlaySettings
+from pz_agents.acting.warm_start.settings import OptionalWarmStart
 from pz_agents.search.mcts import PriorSettings, SearchSettings
 from pz_agents.training.settings import RunSettings
 from pz_agents.unizero.sections import (
@@ -35,13 +36,30 @@ class LatentSettings(PlaySettings):
 
     own_algorithm: ClassVar[str] = "unizero"
 
-    free: ClassVar[frozenset[str]] = RunSettings.free | {"device"}
+    free: ClassVar[frozenset[str]] = RunSettings.free | {"device", "stop_early"}
+
+    world_model: Literal["latent"] = "latent"
+    """UniZero's `latent` world model. With `text`, `priorzero` takes the planner's, and has the
+    settings of `priorzero-planner`."""
+
+    warm_start: OptionalWarmStart = None
+    """A prior that learns from rewards in the first steps, in place of a language model."""
+
+    stop_early: bool = False
+    """Whether a run with a warm start, of at most 80 steps, ends once it has stopped gaining."""
 
     envs: tuple[str, ...] = ()
     """Further games that the same models play and learn."""
 
     start_from: str = ""
     """The folder of another run, whose weights this one begins with; its game may be another."""
+
+    inherit_heads: bool = False
+    """Whether `start_from` also gives the heads of `root.mode=improve`, and their window."""
+
+    normalize_rewards: bool = False
+    """Whether each game's rewards are divided by its largest return so far, so that the games of
+    `envs` count alike."""
 
     max_env_steps: int = pydantic.Field(default=0, ge=0)
     """End the run after the step in which `env_steps` reaches this; 0: only `steps` ends it."""
@@ -102,6 +120,10 @@ class LatentSettings(PlaySettings):
     """Nats that a command loses at the root, for each time that the episode has played it after the
     same observation without a gain. Above 0, the root also breaks ties at random."""
 
+    loop_trial: bool = False
+    """Whether some training episodes do without `loop_penalty`. It is dropped if their returns are
+    clearly higher, as in a game in which waiting pays."""
+
     root_policy: str = ""
     """Your subclass of `RootPolicy`, as `path/file.py:Name`; empty: that of `root.mode`."""
 
@@ -130,6 +152,15 @@ class LatentSettings(PlaySettings):
                 f"`learner.{terms[0]}` has no effect with `tasks`, which has its own loss; "
                 "leave it out"
             )
+        return self
+
+    @pydantic.model_validator(mode="after")
+    def _check_warm_start(self) -> Self:
+        for name in ("exploring", "frontier", "tasks", "overlap", "language"):
+            if self.warm_start and getattr(self, name, None):
+                raise ConfigError(f"`warm_start` cannot go with `{name}`. Set warm_start=none")
+        if self.loop_trial and getattr(self, "overlap", False):
+            raise ConfigError("`loop_trial` cannot go with `overlap`. Set loop_trial=false")
         return self
 
     @pydantic.model_validator(mode="after")

@@ -8,6 +8,8 @@ from typing import get_args
 from pz_agents.acting.actor import ActorAgent, BaseActor, Mode
 from pz_agents.acting.policy_files import load_weights, policy_folder
 from pz_agents.acting.root_prior import RootPrior
+from pz_agents.acting.warm_start.actor import WarmActor, WarmPrior
+from pz_agents.acting.warm_start.policy import WarmPolicy
 from pz_agents.config import parse_settings
 from pz_agents.unizero.base_method import make_method
 from pz_agents.unizero.policy_files import make_world_model, read_policy
@@ -24,8 +26,8 @@ class TrainedAgent(ActorAgent):
 
     Args:
         folder: of a run, finished or not, or of its policy.
-        mode: ``both``: the search with the language model's prior, where there is one; ``wm``: the
-            search alone; ``llm``: the command that the language model scores highest.
+        mode: ``both``: as in the run's evaluations; ``wm``: the search without a prior; ``llm`` or
+            ``prior``: the command that the language model, or the warm start, scores highest.
         simulations: of each search; None: as many as in training; 1: the policy head alone.
         slots: most episodes alive at once.
         reader, root_policy: where the run has parts of yours, their names from here.
@@ -48,9 +50,28 @@ class TrainedAgent(ActorAgent):
     ) -> None:
         if slots < 1:
             raise ConfigError(f"slots must be at least 1; got {slots}")
+        mode = "llm" if mode == "prior" else mode
         if mode not in get_args(Mode):
             raise ConfigError(f"priorzero: mode is {', '.join(get_args(Mode))}; got `{mode}`")
-        policy = policy_folder(Path(folder))
+        self._open(
+            policy_folder(Path(folder)),
+            mode=mode,
+            simulations=simulations,
+            slots=slots,
+            reader=reader,
+            root_policy=root_policy,
+        )
+
+    def _open(
+        self,
+        policy: Path,
+        *,
+        mode: str,
+        simulations: int | None,
+        slots: int,
+        reader: str,
+        root_policy: str,
+    ) -> None:
         settings, self._commands = read_policy(policy)
         parts = {
             "reader": reader or settings.reader,
@@ -60,7 +81,7 @@ class TrainedAgent(ActorAgent):
         make_root_policy(settings)  # a missing file is reported now, and not in the first episode
         if simulations is not None and settings.tasks:
             raise ConfigError(
-                f"the run in {folder} searches to `tasks.depth`; leave `simulations` out"
+                f"the run in {policy.parent} searches to `tasks.depth`; leave `simulations` out"
             )
         if simulations is not None:
             values = settings.model_dump()
@@ -75,8 +96,12 @@ class TrainedAgent(ActorAgent):
         self._method.load_policy(policy)
         self._most, self._alone = slots, mode == "llm"
         self._prior = self._load_prior(settings, policy, mode)
+        self._warm_policy = None
+        if settings.warm_start and mode != "wm":
+            self._warm_policy = WarmPolicy.load(policy)
+            self._prior = WarmPrior(self._warm_policy)
         if self._prior is None and mode == "llm":
-            raise ConfigError(f"the run in {folder} has no language model; take mode=wm")
+            raise ConfigError(f"the run in {policy.parent} has no language model; take mode=wm")
         super().__init__(texts, self._actor_of, slots=slots)
 
     def _load_prior(self, settings: LatentSettings, policy: Path, mode: str) -> RootPrior | None:
@@ -85,6 +110,8 @@ class TrainedAgent(ActorAgent):
 
     def _actor_of(self, env: str) -> BaseActor:
         """Return who plays a game; a game that was not trained on has no commands yet."""
+        if self._warm_policy and (self._alone or self._warm_policy.plays_alone):
+            return WarmActor(self._warm_policy, self._texts, self._method.settings, self._most)
         moved = (stored for stored in self._commands if _has_moved(stored, env))
         commands = self._commands.get(env) or self._commands.get(next(moved, env), ())
         return self._method.actor(

@@ -20,8 +20,11 @@ from pz_agents.acting.actor import BaseActor
 from pz_agents.acting.collector import PARTIAL_LISTS, Collector, mean
 from pz_agents.acting.evaluation import evaluate
 from pz_agents.acting.policy_files import policy_folder
+from pz_agents.acting.reward_scales import RewardScales
 from pz_agents.acting.root_prior import RootPrior
 from pz_agents.acting.trainer import CollectingTrainer
+from pz_agents.acting.warm_start.actor import WarmPrior
+from pz_agents.acting.warm_start.phase import WarmStart
 from pz_agents.training._run_files import read_json, write_json, write_tensors
 from pz_agents.types import Trajectory
 from pz_agents.unizero.base_method import make_method
@@ -58,8 +61,6 @@ class LatentTrainer(CollectingTrainer):
 
     Settings: ClassVar[Any] = LatentSettings
 
-    STOP_REASON = "it has played `max_env_steps`"
-
     settings: LatentSettings
 
     def __init__(
@@ -77,9 +78,13 @@ class LatentTrainer(CollectingTrainer):
             torch.manual_seed(derive_seed(settings.seed, "weights"))
             model, self.texts = make_world_model(settings)
         start = policy_folder(Path(settings.start_from)) if settings.start_from else None
+        self.method = make_method(settings)
         if start and not resumed:
             load_start(model, start, settings)
-        self.method = make_method(settings)
+            self.method.start_from(start)
+        if settings.warm_start:
+            self.warm_start = WarmStart(settings, settings.warm_start, resumed, start)
+        self._scales = RewardScales()
         self.learner = self.method.learner(model, settings.learner)
         self.replay = Replay(self.texts, settings.replay)
         self.delayed = DelayedBatches(self.texts, settings.off_policy)
@@ -94,7 +99,7 @@ class LatentTrainer(CollectingTrainer):
             for number, env in enumerate(settings.games):
                 known = commands.get(find(env).id, ())
                 collecting = partial(self._collecting_actor, find(env).id, prior=prior)
-                game = Collector(env, number, settings, self.texts, collecting, known)
+                game = Collector(env, number, settings, collecting, known)
                 stack.callback(game.close)
                 self.games.append(game)
             self._opened = stack.pop_all()
@@ -117,23 +122,32 @@ class LatentTrainer(CollectingTrainer):
         """Return the agent that plays what was learned, from a run's or a policy's folder."""
         return TrainedAgent(folder=str(folder), **kwargs)
 
-    def learn(self, step: int) -> dict[str, float]:
+    def _learn(self, step: int) -> dict[str, float]:
         """Add the episodes to the replay, take the updates that are due and return the metrics."""
         metrics = self._store(step) if self.played else {}
         metrics |= self._update(step)
         self.method.after_step(self.replay)
         self._remember_order()
-        return {**self.counters, **metrics}
+        return metrics
 
     def has_converged(self) -> bool:
-        """Return whether the run has played its `max_env_steps`."""
+        """Return whether the run has played its `max_env_steps`, or has stopped gaining."""
+        has_ended = self.warm_start is not None and self.warm_start.has_search_ended
+        return self._is_spent or (has_ended and self.settings.stop_early)
+
+    def explain_stop(self) -> str:
+        """Return why ``has_converged`` has ended the run."""
+        return "it has played `max_env_steps`" if self._is_spent else super().explain_stop()
+
+    @property
+    def _is_spent(self) -> bool:
         return self.counters["env_steps"] >= self.settings.max_env_steps > 0
 
     def evaluate(self) -> tuple[dict[str, float], float]:
         """Play held-out episodes; with a prior, also with each model alone."""
         metrics, score = evaluate(
             self.games,
-            self._actor,
+            lambda **kwargs: self._choose_player(self._actor(**kwargs)),
             self.prior,
             mixed=self.searches_with_prior,
             eval_metrics=self.settings.eval_metrics,
@@ -147,15 +161,17 @@ class LatentTrainer(CollectingTrainer):
         """Play held-out episodes of each game; the run's texts stay as they are."""
         played = []
         for game in self.games:
-            texts = self.texts.blank()
-            actor = self._actor(
-                texts,
-                explore=False,
-                commands=[texts.intern(self.texts.string(number)) for number in game.commands],
-                prior=self.prior if self.searches_with_prior else None,
-            )
-            played += game.play_held_out(actor, numbers)
+            played += game.play_held_out(self._choose_player(self._build_search(game)), numbers)
         return played
+
+    def _build_search(self, game: Collector) -> BaseActor:
+        texts = self.texts.blank()
+        return self._actor(
+            texts,
+            explore=False,
+            commands=[texts.intern(self.texts.string(number)) for number in game.commands],
+            prior=self.prior if self.searches_with_prior else None,
+        )
 
     def close(self) -> None:
         """Close the environments, and end what ``_start_prior`` started."""
@@ -168,16 +184,23 @@ class LatentTrainer(CollectingTrainer):
 
     def _actor(self, texts: Texts | None = None, **kwargs: Any) -> BaseActor:
         texts = self.texts if texts is None else texts
-        return self.method.actor(self.learner.player, texts, slots=self.settings.slots, **kwargs)
+        return self.method.actor(self.learner.player, texts, **self._complete(kwargs))
 
     def _collecting_actor(self, env: str, **kwargs: Any) -> BaseActor:
-        return self.method.collecting_actor(
-            self.learner.player, self.texts, env, slots=self.settings.slots, **kwargs
-        )
+        player = self.learner.player
+        return self.method.collecting_actor(player, self.texts, env, **self._complete(kwargs))
+
+    def _complete(self, kwargs: dict[str, Any]) -> dict[str, Any]:
+        """Return an actor's arguments with its slots, and with the warm start as its prior."""
+        if self.warm_start:
+            kwargs = kwargs | {"prior": WarmPrior(self.warm_start.policy)}
+        return kwargs | {"slots": self.settings.slots}
 
     def _store(self, step: int) -> dict[str, float]:
         """Remember the whole episodes and return metrics of them all."""
         whole, metrics = self._count_collection(step)
+        if self.settings.normalize_rewards:
+            whole = self._scales.normalize_episodes([played for _, played in self.played])
         segments = list(map(make_segment, whole))
         if self.prior is not None:
             self.counters["failed_priors"] += sum(episode.failed_priors for episode in whole)
@@ -230,6 +253,10 @@ class LatentTrainer(CollectingTrainer):
             "texts": self.texts.strings()[:count],
             "commands": commands,
         }
+        if self.settings.normalize_rewards:
+            state["reward_scales"] = self._scales.largest
+        if self.warm_start:
+            self.warm_start.save(folder)
         write_json(folder / "run.json", state | self.method.save(folder, self.texts, count))
         policy = folder / "policy"
         write_json(policy / "config.json", self.settings.resolved(), indent=1)
@@ -252,5 +279,6 @@ class LatentTrainer(CollectingTrainer):
             self.delayed.load_state(waiting, renamed)
         names = [*self.counters, *({PARTIAL_LISTS} & state["counters"].keys())]
         self.counters |= {name: state["counters"][name] for name in names}
+        self._scales = RewardScales(state.get("reward_scales", []))
         self.schedule.load_state(state["owed"])
         return {game: state["commands"][stored] for stored, game in renamed.items()}

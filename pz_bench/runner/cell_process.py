@@ -237,7 +237,7 @@ def _build_model(spec: CellSpec, progress: Progress) -> float:
 
 def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     """Train, and put the policy of the best checkpoint beside that of the last."""
-    from pz_agents.algorithms import load_trainer
+    from pz_agents.algorithms import find_trainer
     from pz_agents.llm_rl.default_engine import add_default_engine
     from pz_agents.llm_rl.modes import train_both
     from pz_agents.training.run import draws_plots
@@ -265,7 +265,7 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
         best = last
 
     def write(target: Path) -> None:
-        load_trainer(settings.algorithm).copy_policy(best, target)
+        find_trainer(settings).copy_policy(best, target)
         steps = {"best_step": checkpoint.step_of(best), "planned_steps": settings.steps}
         write_atomic(target / _STEPS, json.dumps(steps))
 
@@ -330,7 +330,7 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
     if spec.is_trained:
         import torch
 
-        from pz_agents.algorithms import load_trainer
+        from pz_agents.algorithms import find_trainer
         from pz_agents.cluster.engine import engine_model
         from pz_agents.llm_rl.collector import load_run_agent, take_precision
         from pz_agents.runtime import Resources
@@ -346,7 +346,7 @@ def _player(spec: CellSpec, folder: Path) -> tuple[Agent, LanguageModel | None]:
         if spec.model is not None and (settings.agent != "zeroshot" or settings.agent_kwargs):
             take_precision(trained_model := load_model(str(policy)), settings)
             return load_run_agent(settings, trained_model, kwargs), trained_model
-        agent = load_trainer(settings.algorithm).player(policy, **kwargs)
+        agent = find_trainer(settings).player(policy, **kwargs)
         trained = getattr(agent, "model", None)
         if spec.model is not None:
             take_precision(trained, settings)

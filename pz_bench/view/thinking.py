@@ -14,6 +14,7 @@ from pz_bench.view.requests import describe_requests
 
 _COLUMNS = {
     "llm_prior": "language model",
+    "warm_start": "warm start",
     "policy": "policy",
     "prior": "prior",
     "mixed_prior": "mixed prior",
@@ -96,6 +97,8 @@ def read_thinking(notes: Mapping[str, Any], command: str, next_observation: str)
     options = _list_options(columns, command)
     left = [visits[name] for name in visits.keys() - {option.command for option in options}]
     title = "values of the commands" if "values" in columns else "search"
+    if columns.keys() == {"warm_start"}:
+        title = "the warm start's probabilities"
     imagined = _text(notes.get("imagined"))
     return Thinking(
         f"search, {sum(visits.values())} visits" if visits else title,
@@ -118,18 +121,22 @@ def read_thinking(notes: Mapping[str, Any], command: str, next_observation: str)
 
 def _describe_overruling(notes: Mapping[str, Any]) -> str:
     favourite, reason = _text(notes.get("overruled")), _text(notes.get("overruled_by"))
+    prior = "warm start" if "warm_start" in notes else "model"
     return (
-        f"the search overruled the model's `{favourite}`: {reason}" if favourite and reason else ""
+        f"the search overruled the {prior}'s `{favourite}`: {reason}"
+        if favourite and reason
+        else ""
     )
 
 
 def _list_options(columns: Mapping[str, Mapping[str, float]], command: str) -> list[Option]:
     """Return the commands to show; ``columns`` are the notes that have any number."""
-    leading = next((name for name in ("search_policy", "visits", "values") if name in columns), "")
+    rankings = "search_policy", "visits", "values", "warm_start"
+    leading = next((name for name in rankings if name in columns), "")
     if not leading:
         return []
     sizes = columns[leading]
-    priors = [columns[note] for note in ("llm_prior", "policy") if note in columns]
+    priors = [columns[note] for note in ("llm_prior", "warm_start", "policy") if note in columns]
     names = dict.fromkeys(name for column in (sizes, *priors) for name in column)
     ranked = sorted(names, key=lambda name: [-column.get(name, 0) for column in (sizes, *priors)])
     kept = {command, *ranked[:_MOST_OPTIONS], *(max(one, key=one.__getitem__) for one in priors)}

@@ -85,6 +85,7 @@ def recommended(**changes):
         "preset": "recommended",
         "env": f"{__name__}:Lamps",
         "reader": "hidden",
+        "warm_start": "none",
         "steps": 2,
         "episodes_per_step": 6,
         "max_turns": 4,

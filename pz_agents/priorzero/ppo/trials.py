@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, Protocol
 
+from pz_agents.acting.returns import learned_reward
 from pz_agents.acting.root_prior import PriorInput
 from pz_agents.config import Settings
 from pz_agents.models._choices import Choices
@@ -46,6 +47,10 @@ class TrialSettings(PromptSettings, Protocol):
     @property
     def env_kwargs(self) -> Mapping[str, Any]:
         """Arguments of the games."""
+
+    @property
+    def learns_from(self) -> str:
+        """Whether a turn earns its `score` or its `reward`."""
 
     @property
     def max_turns(self) -> int:
@@ -252,9 +257,9 @@ class Trials:
                 env.restore(saved)
             elif number:
                 _reach(env, state)
-            observation, _, terminated, truncated, after = env.step(command)
+            observation, reward, terminated, truncated, after = env.step(command)
             self.turns += 1
-            gain = float(after["score"] - info["score"])
+            gain = self._earn(reward, after["score"] - info["score"])
             counts = command.casefold() in searched or gain != 0 or env.state_key() != key
             valid = command.casefold() in listed or (bool(after["valid"]) and counts)
             outcome = Outcome(observation, gain, after, terminated, valid)
@@ -268,6 +273,12 @@ class Trials:
         outcomes[None] = outcomes[None]._replace(task_return=lowest)
         return outcomes
 
+    def _earn(self, reward: float, score_gain: float) -> float:
+        """Return a turn's gain as `learns_from` means it."""
+        if self._settings.learns_from == "reward":
+            return learned_reward(reward, score_gain)
+        return float(score_gain)
+
     def _play_on(self, env: TextEnv, moment: PriorInput, command: str, outcome: Outcome) -> float:
         """Play greedily from the ``outcome`` of ``command``; return the later, discounted gains."""
         total = 0.0
@@ -276,9 +287,10 @@ class Trials:
             command = self._choose_greedily(moment)
             if not command:
                 break
-            observation, _, terminated, truncated, info = env.step(command)
+            observation, reward, terminated, truncated, info = env.step(command)
             self.turns += 1
-            outcome = Outcome(observation, info["score"] - outcome.info["score"], info, terminated)
+            gain = self._earn(reward, info["score"] - outcome.info["score"])
+            outcome = Outcome(observation, gain, info, terminated)
             total += self._settings.learner.discount**turn * outcome.gain
             if terminated or truncated:
                 break

@@ -21,15 +21,17 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, ClassVar, Self
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 import numpy as np
-from pydantic import Field, NonNegativeFloat, model_validator
+from pydantic import BeforeValidator, Field, NonNegativeFloat, model_validator
 
 from pz_agents.acting.actor import Position, PriorActor
 from pz_agents.acting.collector import Played
 from pz_agents.acting.policy_files import policy_folder, read_settings
 from pz_agents.acting.root_prior import ActionScores
+from pz_agents.acting.warm_start.actor import WarmPrior
+from pz_agents.acting.warm_start.settings import OptionalWarmStart
 from pz_agents.models import load_model
 from pz_agents.planner.actor import PlannerActor, Play
 from pz_agents.planner.agent import PlannerAgent
@@ -65,8 +67,8 @@ _UNIFORM_SHARE, _LEARNED_UNIFORM_SHARE = 0.05, 0.001
 _FAILURE_PENALTY = 10.0
 """Nats that a learned prior takes from a command for each time it has failed in this episode."""
 
-_WEIGHTS = "prior_weights.json"
-_MODES = ("both", "prior", "llm")
+WEIGHTS_FILE = "prior_weights.json"
+_MODES = ("both", "prior", "llm", "wm")
 
 
 class GuidedPlannerSettings(PlannerSettings):
@@ -77,8 +79,16 @@ class GuidedPlannerSettings(PlannerSettings):
     algorithm: str = "priorzero-planner"
     """The training algorithm."""
 
-    language: LanguageSettings = LanguageSettings(model="mini", kind="own")
-    """The language model, and how it is asked."""
+    world_model: Literal["text"] = "text"
+    """The planner's world model of `text`. With `latent`, `priorzero` takes UniZero's."""
+
+    language: Annotated[
+        LanguageSettings | None, BeforeValidator(lambda value: None if value == "none" else value)
+    ] = LanguageSettings(model="mini", kind="own")
+    """The language model, and how it is asked; `none`: the warm start is the prior."""
+
+    warm_start: OptionalWarmStart = None
+    """A prior that learns from rewards in the first steps, in place of a language model."""
 
     prior_temperature: float = Field(default=2.0, gt=0, allow_inf_nan=False)
     """The prior is the softmax of the language model's scores at this temperature."""
@@ -95,11 +105,33 @@ class GuidedPlannerSettings(PlannerSettings):
         """Whether the language model learns at all."""
         return self.language_learner is not None
 
+    def identity(self) -> dict[str, Any]:
+        """Return what weights depend on; `warm_start` only if it is set, so that ids stay."""
+        values = super().identity()
+        del values["world_model"]
+        if self.warm_start is None:
+            del values["warm_start"]
+        return values
+
+    @model_validator(mode="after")
+    def _check_prior(self) -> Self:
+        if self.warm_start and (self.language or self.language_learner):
+            raise ConfigError(
+                "`warm_start` takes the place of a language model. Set language=none or "
+                "warm_start=none"
+            )
+        if not (self.warm_start or self.language):
+            raise ConfigError(
+                "this run has neither a language model nor a `warm_start`. For the world model of "
+                "text without a prior, take --algorithm planner"
+            )
+        return self
+
     @model_validator(mode="after")
     def _check_teaching(self) -> Self:
         if self.trains_language and len(self.games) > 1:
             raise ConfigError("`language_learner` teaches one game. Leave `envs` out")
-        if self.language.propose == "always":
+        if self.language and self.language.propose == "always":
             raise ConfigError("the planner takes no proposals. Take --algorithm priorzero")
         return self
 
@@ -205,37 +237,53 @@ class GuidedPlannerAgent(PlannerAgent):
         prior_weight: in place of the weight that the run measured; with 0 the model is not asked
             for scores.
         mode: ``both``: the search with the prior; ``prior``: the prior alone; ``llm``: the command
-            that the language model scores highest, with the weights that the run has taught it.
+            that the language model scores highest, with the weights that the run has taught it;
+            ``wm``: the search without the prior.
+        simulations: the latent model's name for ``expansions``; 1: no search.
 
     Raises:
         ConfigError: the run is of another algorithm, the weight is negative, or the mode unknown.
     """
 
     def __init__(
-        self, *, folder: str, prior_weight: float | None = None, mode: str = "both", **kwargs: Any
+        self,
+        *,
+        folder: str,
+        prior_weight: float | None = None,
+        mode: str = "both",
+        simulations: int | None = None,
+        **kwargs: Any,
     ) -> None:
+        if mode == "wm":
+            mode, prior_weight = "both", 0.0
+        if simulations is not None:
+            kwargs |= {"search": "none"} if simulations == 1 else {"expansions": simulations}
         place = policy_folder(Path(folder))
         stored = read_settings(place)
         if not isinstance(stored, GuidedPlannerSettings):
             raise ConfigError(f"the run in {folder} is of {stored.algorithm}, and has no prior")
         if mode not in _MODES:
             raise ConfigError(f"mode is {', '.join(_MODES)}; got `{mode}`")
-        state = read_json(place / _WEIGHTS)
+        state = read_json(place / WEIGHTS_FILE)
         if prior_weight is None:
             prior_weight = PriorWeights(stored.prior_weights, state).best
         if not 0 <= prior_weight < np.inf:
             raise ConfigError(f"prior_weight is a number from 0; got {prior_weight}")
         self._weights, self._mode = PriorWeights((prior_weight,)), mode
+        self._load_prior(stored, place, state)
+        super().__init__(folder=folder, **kwargs | ({"search": "none"} if mode != "both" else {}))
+
+    def _load_prior(self, stored: GuidedPlannerSettings, place: Path, state: Any) -> None:
         self._prior: LanguagePrior | None = None
+        mode = self._mode
         language, taught = _with_kind(stored, state), trained_model(place)
         if mode == "llm" or (taught and language.kind == "own"):
             self._prior = load_own_prior(str(taught or language.model))
         elif language.is_learned:
             self.text_prior = learned = LearnedPrior(language)
             learned.load_policy(place)
-        elif prior_weight or mode == "prior":
+        elif self._weights.best or mode == "prior":
             self._prior = make_prior(load_model(language.model), language)
-        super().__init__(folder=folder, **kwargs | ({"search": "none"} if mode != "both" else {}))
 
     def _new_actor(self, policy: Policy, settings: Any, slots: int) -> Any:
         if self._prior and self._mode != "both":
@@ -260,15 +308,23 @@ class GuidedPlannerTrainer(PlannerTrainer):
 
     settings: GuidedPlannerSettings
     _collecting: list[GuidedPlannerActor]  # type: ignore[assignment]
+    prior: LanguagePrior | LearnedPrior | WarmPrior
+    language: LanguageSettings | None = None
+    _teacher: Teacher | None = None
     _collected_tokens = 0
 
     def __init__(self, settings: GuidedPlannerSettings, folder: Path, resumed: Path | None) -> None:
-        state = read_json(resumed / "policy" / _WEIGHTS) if resumed else None
+        state = read_json(resumed / "policy" / WEIGHTS_FILE) if resumed else None
         self.weights = PriorWeights(settings.prior_weights, state)
+        self._start_prior(settings, resumed, state)
+        super().__init__(settings, folder, resumed)
+
+    def _start_prior(
+        self, settings: GuidedPlannerSettings, resumed: Path | None, state: Any
+    ) -> None:
         language = self.language = _with_kind(settings, state)
-        teaching = settings.language_learner
-        self._teacher = teaching and Teacher(language.model, teaching, settings.seed)
-        self.prior: LanguagePrior | LearnedPrior
+        if teaching := settings.language_learner:
+            self._teacher = Teacher(language.model, teaching, settings.seed)
         if language.is_learned:
             self.text_prior = self.prior = LearnedPrior(language)
             if resumed:
@@ -281,7 +337,6 @@ class GuidedPlannerTrainer(PlannerTrainer):
             self.prior = make_prior(load_model(language.model), language)
         if self._teacher and resumed:
             self._teacher.load(resumed)
-        super().__init__(settings, folder, resumed)
 
     @staticmethod
     def player(folder: Path, **kwargs: Any) -> GuidedPlannerAgent:
@@ -306,9 +361,8 @@ class GuidedPlannerTrainer(PlannerTrainer):
     def save(self, folder: Path) -> None:
         """Also write what was measured of the prior's weights, and what the models have learned."""
         super().save(folder)
-        write_json(
-            folder / "policy" / _WEIGHTS, self.weights.state() | {"kind": self.language.kind}
-        )
+        kind = {"kind": self.language.kind} if self.language else {}
+        write_json(folder / "policy" / WEIGHTS_FILE, self.weights.state() | kind)
         if isinstance(self.prior, LearnedPrior):
             self.prior.save(folder)
         if self._teacher:
@@ -342,6 +396,7 @@ class GuidedPlannerTrainer(PlannerTrainer):
 def _with_kind(settings: GuidedPlannerSettings, state: dict[str, Any] | None) -> LanguageSettings:
     """Return the prior's settings; `auto` becomes the kind in ``state``, or a new choice."""
     language = settings.language
+    assert language is not None
     if language.kind != AUTO:
         return language
     kind = state["kind"] if state else choose_kind(language, settings)

@@ -57,6 +57,6 @@ def _play(prior: RootPrior | None, settings: PlaySettings) -> np.ndarray:
     """Return the rewards of the prior's favourites, or of random commands, in training tasks."""
     short = settings.model_copy(update={"episodes_per_step": _EPISODES, "turns_per_step": 0})
     actor = PriorActor(Texts(), short, short.slots, prior)
-    game = Collector(short.env, 0, short, actor.texts, lambda **_: actor, ())
+    game = Collector(short.env, 0, short, lambda **_: actor, ())
     with contextlib.closing(game):
         return np.array([episode.reward for episode in game.collect(0)])

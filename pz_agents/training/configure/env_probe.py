@@ -32,6 +32,8 @@ _EXPERT_TURNS = 60
 _COMPARED_TURNS = 10
 """Turns in which a game has to answer alike under every seed, to count as fixed."""
 
+_SHAPED_TURNS = 4
+
 _LISTED_TURNS = 3
 """Turns of each episode whose commands are listed beside an expert; listing can be slow."""
 
@@ -81,10 +83,12 @@ class GameTraits:
     Attributes:
         is_fixed: every episode is the same task, so that a path can be replayed.
         lists_commands: it has admissible commands.
+        is_shaped: several turns of one random episode paid other than their gain in score.
     """
 
     is_fixed: bool
     lists_commands: bool
+    is_shaped: bool = False
 
 
 def declared_traits(env: str) -> GameTraits:
@@ -137,18 +141,23 @@ def _probe_traits(env_id: str, env_kwargs: str, edited: int) -> GameTraits:
             observation, info = env.reset(seed=derive_seed(0, "probe", number) % 2**31)
             lists_commands = info["admissible_commands"] is not None
             transcript = [info["task_id"], info["instruction"], observation]
+            shaped_turns = 0
             for _ in range(_COMPARED_TURNS):
                 if not (commands := sorted(info["admissible_commands"] or ())):
                     break
                 command = commands[rng.integers(len(commands))]
+                score = info["score"]
                 observation, reward, terminated, truncated, info = env.step(command)
+                shaped_turns += reward not in (0, info["score"] - score)
                 transcript += [observation, reward]
                 if terminated or truncated:
                     break
             transcripts.add(tuple(transcript))
             if len(transcripts) > 1:
                 break
-    return GameTraits(len(transcripts) == 1, lists_commands)
+    return GameTraits(
+        len(transcripts) == 1, lists_commands, is_shaped=shaped_turns >= _SHAPED_TURNS
+    )
 
 
 @functools.lru_cache(maxsize=64)

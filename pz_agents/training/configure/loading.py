@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from pz_agents.algorithms import TRAINERS, Algorithm, load_algorithm, load_trainer, name_algorithm
+from pz_agents.algorithms import TRAINERS, Algorithm, find_trainer, load_algorithm, name_algorithm
 from pz_agents.config import has_place, merge_settings, parse_settings, set_nested
 from pz_agents.methods import LEARN, METHODS, method_name, select_trainer
 from pz_agents.models import merge_adapter
@@ -50,6 +50,7 @@ from pz_agents.training.configure.presets import (
 from pz_agents.training.configure.recommended import explain_rule, lacks_model, recommend
 from pz_agents.training.configure.remarks import list_remarks
 from pz_agents.training.configure.sources import list_sources, resolve
+from pz_agents.training.configure.world_model import choose_world_model
 from pz_agents.training.resuming import keep_stored_values, read_stored_run
 from pz_agents.training.settings import (
     RunSettings,
@@ -64,6 +65,7 @@ from pz_envs.errors import ConfigError
 _logger = logging.getLogger(__name__)
 
 _CODE = ("env", "agent", "reward_function", "eval_metrics")
+_WRONG_TYPES = (TypeError, ValueError, LookupError, AttributeError)
 _AUTO, _FROM = Origin("preset", AUTO), Origin("user", "--from")
 
 
@@ -108,7 +110,7 @@ def build_settings(
     """
     own = name_objects(given)
     given = choose_algorithm(own, from_run)
-    kind: type[RunSettings] = load_trainer(str(given.get("algorithm", ""))).Settings
+    kind: type[RunSettings] = find_trainer(given).Settings
     method = Origin("method", str(own.get("algorithm", AUTO)))
     implied = [Source(method, {name: given.pop(name) for name in list(given) if name not in own})]
     start = []
@@ -118,6 +120,14 @@ def build_settings(
     elif "model" in given and has_place(kind, "language.model"):
         model = given.pop("model")  # PriorZero has two models
         given = merge_settings(given, {"language": {"model": model}})
+    is_open = names_recommended(given.get("preset")) and "world_model" not in given
+    if is_open and given.get("algorithm") == "priorzero":
+        with contextlib.suppress(*_WRONG_TYPES):  # validation names the setting
+            choice = choose_world_model(
+                merge_sources([*implied, Source(USER, given), *start]).values
+            )
+            implied.append(choice)
+            kind = find_trainer({**given, **choice.values}).Settings
     given = kind._read_given(given)
     list_with = functools.partial(
         list_sources,
@@ -146,7 +156,7 @@ def build_settings(
         try:
             _check_model(known, own, kind.own_algorithm)
             choices, has_rules, has_recipe = recommend(known, kind.own_algorithm, record)
-        except (TypeError, ValueError, LookupError, AttributeError):
+        except _WRONG_TYPES:
             merge()  # names the setting, if one of the wrong type is the cause
             raise
         recommended += [Source(why, subtract_settings(values, known)) for why, values in choices]
@@ -282,7 +292,7 @@ def parse_run_settings(values: Mapping[str, Any], source: str) -> Any:
     """
     values = name_objects(values)
     _check_tasks(values)
-    kind = load_trainer(str(values.get("algorithm", ""))).Settings
+    kind = find_trainer(values).Settings
     with _blame_unknown_algorithm(values):
         return parse_settings(kind, values, source)
 
@@ -401,7 +411,7 @@ def _read_start(run: Path, given: Mapping[str, Any]) -> tuple[Source, Source]:
         )
     if "model" in given:
         raise ConfigError(f"--from {run} and the model {given['model']} are given; leave one out")
-    kind = load_trainer(str(given.get("algorithm", ""))).Settings
+    kind = find_trainer(given).Settings
     places = ("model", "language.model") if isinstance(before, TrainSettings) else ("start_from",)
     place = next((place for place in places if has_place(kind, place)), None)
     if place is None:

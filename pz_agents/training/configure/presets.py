@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from pz_agents.algorithms import Algorithm, base_name, name_algorithm
 from pz_agents.config import merge_settings as merge_settings
 from pz_agents.config.files import read_settings_file
-from pz_agents.methods import METHODS
+from pz_agents.methods import METHODS, trainer_name
 from pz_agents.training.configure._trinity import explain_trinity_file
 from pz_agents.training.configure.default_rate import imitation_rate
 from pz_agents.training.configure.origins import USER, Origin, Source, merge_sources
@@ -194,10 +194,11 @@ def list_preset_sources(
         sources.append(Source(origin, {k: v for k, v in preset.items() if k not in _CONDITIONS}))
     values = merge_sources(sources).values
     known = {**values, **given}
+    trainer = trainer_name({**known, "algorithm": name_algorithm(known.get("algorithm", "grpo"))})
     for origin, preset in presets:
         for name, settings in preset.get("with", {}).items():
             is_preset = name in names and name not in layers()["algorithm"]
-            if is_preset or name == name_algorithm(known.get("algorithm", "grpo")):
+            if is_preset or name == trainer:
                 sources.append(Source(origin, settings))
     trained_by = known.get("rl_algorithm", "ppo") if algorithm else known.get("algorithm", "grpo")
     for origin, preset in presets:

@@ -14,13 +14,14 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pz_agents.algorithms import base_name, imitates
+from pz_agents.algorithms import base_name, imitates, load_trainer
 from pz_agents.config import merge_settings
 from pz_agents.errors import ModelError
-from pz_agents.methods import METHODS
+from pz_agents.methods import METHODS, TEXT_PRIORZERO
 from pz_agents.models import check_model
 from pz_agents.models._specs import PRETRAINED, SPECIALISTS, TAUGHT_PRIORS
 from pz_agents.policy_records.play import PlayRecord, read_play_record
+from pz_agents.policy_records.runs import read_run_settings
 from pz_agents.runtime._gpus import Machine, describe_gpus
 from pz_agents.training.configure.auto import (
     LARGE_MODEL,
@@ -38,10 +39,12 @@ from pz_agents.training.configure.presets import (
     layers,
     list_preset_sources,
     preset_names,
+    split_names,
 )
 from pz_agents.training.configure.recipes import STUDY, Run, choose_game_rules, follow_recipe
 from pz_agents.training.settings import RunSettings, TrainSettings
 from pz_envs import catalog
+from pz_envs._inspection import find_declared_limit
 
 _COMMON = "common"
 _GUIDED_MCTS = ("priorzero", "priorzero-ppo")
@@ -104,10 +107,17 @@ def recommend(given: Mapping[str, Any], trainer: str, record: PlayRecord | None)
         sources.append(_explain("full lists of commands are slow", {"env_kwargs": start.lists}))
 
     names = set(preset_names(str(given.get("preset")), trainer))
-    # Half of one size's settings and half of another's do not go together.
-    has_size = any(names & layers(trainer).get(layer, {}).keys() for layer in ("size", "method"))
+    has_size = _has_size(given, trainer)
     if not has_size:
         sources.append(_read_case("fixed_game" if is_fixed else "new_tasks", trainer, given))
+    is_warm = not explain_no_warm_start(given, trainer)
+    if is_warm:
+        sources += _plan_warm_start(given, trainer)
+        model = None
+    if is_warm or trainer in _MCTS:
+        sources += [
+            _read_case(case, trainer, given) for case in _list_cases(given, trainer, traits)
+        ]
     if names & _TRIALS:
         sources.append(_explain("a trial has no verdict", {"verdict_episodes": 0}))
 
@@ -117,12 +127,20 @@ def recommend(given: Mapping[str, Any], trainer: str, record: PlayRecord | None)
         values = {"language": {"model": model}} if trainer else {"model": model}
         sources.append(_explain(reason, values))
 
-    if start.max_turns:
+    if start.max_turns and is_warm:
+        turns = max(catalog.find(env).max_turns for env, _ in games)
+        sources.append(_explain("the game's own limit", {"max_turns": turns}))
+    elif start.max_turns:
         turns = max(start.max_turns, *(int(kwargs.get("tries", 1)) for _, kwargs in games))
         if trainer or not read_play_record(model).in_env(given["env"]).max_turns:
             sources.append(_explain("the usual limit in this game", {"max_turns": turns}))
-    elif trainer in _MCTS and not is_fixed and "max_turns" not in given:
-        turns = max(choose_turn_limit(probe_environment(*game)) for game in games)
+    elif "max_turns" not in given and len(games) == 1 and (turns := find_declared_limit(*games[0])):
+        sources.append(_explain("the game's own limit", {"max_turns": turns}))
+    elif (is_warm or trainer in _MCTS) and not is_fixed and "max_turns" not in given:
+        turns = max(
+            find_declared_limit(*game) or choose_turn_limit(probe_environment(*game))
+            for game in games
+        )
         sources.append(_explain(REASONS["max_turns"], {"max_turns": turns}))
 
     gpus = 0
@@ -166,6 +184,79 @@ def recommend(given: Mapping[str, Any], trainer: str, record: PlayRecord | None)
         if merge_sources(sources).values.keys() >= {"max_new_tokens", "max_turns", "learning_rate"}:
             needs_rules = False
     return Recommendation(sources, needs_rules, has_recipe)
+
+
+def explain_no_warm_start(given: Mapping[str, Any], trainer: str) -> str:
+    """Return why a run gets no warm start; empty if it gets one. See ``recommend``."""
+    if trainer not in ("unizero", "priorzero", TEXT_PRIORZERO):
+        return "the method has none"
+    if "warm_start" in given:
+        return "`warm_start` is off" if given["warm_start"] in (None, "none") else ""
+    if _has_size(given, trainer) or given.keys() & {"exploring", "frontier", "tasks", "overlap"}:
+        return "a preset or a setting names the search"
+    root = dict(given.get("root") or {})
+    if given.get("root_policy") or root.get("llm_prior_weight") == 0 or root.get("mode") == "off":
+        return "the settings decide how the root plays"
+    model = _find_model(given, trainer)
+    if model or (model == "" and _asks_for_model(given)):
+        return "the settings ask for a language model"
+    before = read_run_settings(str(given["start_from"])) if given.get("start_from") else None
+    if before is not None and not before.get("warm_start"):
+        return "the run that it starts from has no warm start"
+    if tasks := _narrow_tasks(given, model):
+        given = {**given, "env_kwargs": tasks}
+    games = _list_games(given, trainer)
+    traits = [probe_traits(env, kwargs) for env, kwargs in games]
+    is_hidden = given.get("env_kwargs", {}).get("admissible_commands") is False
+    if is_hidden or not all(game.lists_commands for game in traits):
+        return "the game lists no commands"
+    if all(game.is_fixed for game in traits):
+        return "every episode is the same game"
+    if model == "" and before is None and (start := _find_start(games)) and not start.is_new:
+        return "a bundled model knows the game"
+    return ""
+
+
+def _asks_for_model(given: Mapping[str, Any]) -> bool:
+    """Return whether a setting is given that only means something with a language model."""
+    guided, plain = (load_trainer(name).Settings.model_fields for name in ("priorzero", "unizero"))
+    names = (guided.keys() - plain.keys()) & given.keys()
+    lengths = layers("priorzero")["length"].keys() & split_names(given.get("preset"))
+    for _, values in list_preset_sources(lengths, "priorzero", given)[1:]:
+        names -= {name for name in values if values[name] == given.get(name)}
+    if given.get("wm_llm_ratio") == 1:  # only freezes it
+        names.discard("wm_llm_ratio")
+    return bool(names) or given.get("reader") == "hidden" or given["algorithm"] == TEXT_PRIORZERO
+
+
+def _has_size(given: Mapping[str, Any], trainer: str) -> bool:
+    """Return whether a size is named. Half of its settings and half of ours would not fit."""
+    names = set(preset_names(str(given.get("preset")), trainer))
+    return any(names & layers(trainer).get(layer, {}).keys() for layer in ("size", "method"))
+
+
+def _plan_warm_start(given: Mapping[str, Any], trainer: str) -> Iterator[Source]:
+    yield (case := _read_case("from_rewards", trainer, given))
+    if "steps" in given:
+        steps = min(int(given["steps"]) // 2, case.values["warm_start"]["steps"])
+        yield _explain("at most half of the given steps", {"warm_start": {"steps": steps}})
+    else:
+        yield _explain("`steps` is not given", {"stop_early": True})
+
+
+def _list_cases(given: Mapping[str, Any], trainer: str, traits: list[GameTraits]) -> Iterator[str]:
+    """Yield the cases of the table that say what a search learns from."""
+    is_own = not all(
+        catalog.find(env).id.startswith("pz/") for env, _ in _list_games(given, trainer)
+    )
+    # Go-Explore tells states apart by their score, so shaping would make each one new.
+    if is_own and not any(game.is_fixed and game.is_shaped for game in traits):
+        yield "own_rewards"
+    if trainer in _MCTS and not all(game.is_fixed for game in traits):
+        if len(traits) > 1:
+            yield "several_games"
+        if given.get("start_from"):
+            yield "started_from"
 
 
 def _suits_recipe(model: str, given: Mapping[str, Any], presets: set[str]) -> bool:
@@ -230,6 +321,10 @@ def _read_case(name: str, trainer: str, given: Mapping[str, Any]) -> Source:
         _foundation, *sources = list_preset_sources([preset], owner or trainer, given)
         for source in reversed(sources):
             values = merge_settings(source.values, values)
+    if dict(given.get("root") or {}).get("mode", "improve") != "improve":
+        values.pop("improve", None)
+    if given.get("overlap"):
+        values.pop("loop_trial", None)
     return _explain(case["why"], values)
 
 

@@ -71,7 +71,7 @@ def describe_language_model(settings: RunSettings) -> str:
     """Return the name of a run's language model, and whether the run trains it."""
     values = settings.resolved()
     if not (model := (values.get("language") or values).get("model")):
-        return "language model none"
+        return "language model none" + (", warm start" if values.get("warm_start") else "")
     is_trained = getattr(settings, "trains_language", isinstance(settings, TrainSettings))
     return f"language model {model}, {'trained' if is_trained else 'frozen'}"
 
@@ -79,7 +79,7 @@ def describe_language_model(settings: RunSettings) -> str:
 def list_remarks(settings: RunSettings) -> list[str]:
     """Return what to tell the user about settings that they did not give."""
     if names_recommended(settings.preset):
-        lines = [_describe_recommended(settings)]
+        lines = [_describe_recommended(settings), _describe_world_model(settings)]
     elif isinstance(settings, TrainSettings):
         lines = [describe_choices(settings), describe_low_rate(settings)]
     elif method_name(settings.resolved()) in ("unizero", "priorzero"):
@@ -99,6 +99,13 @@ def _describe_recommended(settings: RunSettings) -> str:
         if settings.origin_of(*path).name == RECOMMENDED and value
     ]
     return f"preset {RECOMMENDED} chose: {' '.join(words)}" if words else ""
+
+
+def _describe_world_model(settings: RunSettings) -> str:
+    """Return a line with the world model that `recommended` has chosen for PriorZero, and why."""
+    if not (reason := settings.origin_of("world_model").reason):
+        return ""
+    return f"world_model={dict(settings)['world_model']}: {reason}"
 
 
 def describe_toy(settings: RunSettings) -> str:

@@ -28,6 +28,7 @@ from pz_agents.training.verdict.samples import (
     paired_sign,
 )
 from pz_envs._formats import FORMAT_KEY, FORMAT_VERSION
+from pz_envs._legacy.added_fields import added_from
 
 VERDICT = "verdict.json"
 
@@ -158,6 +159,7 @@ class Comparison:
         return "" if episodes == self.after[self.measure].episodes else f"  ({episodes} episodes)"
 
 
+@added_from("warm_start")
 @dataclass(frozen=True, slots=True)
 class Verdict:
     """Whether a run learned. ``print`` shows it as the command line does.
@@ -169,12 +171,14 @@ class Verdict:
         model_alone: where a language model guides a search, its play without the search, under
             "before" and "after" training. In these comparisons, ``before`` is the model alone and
             ``after`` is the trained search.
+        warm_start: likewise for the trained warm start alone, in a run that has one.
     """
 
     step: int
     comparisons: tuple[Comparison, ...]
     notes: tuple[str, ...] = ()
     model_alone: Mapping[str, tuple[Comparison, ...]] = field(default_factory=dict)
+    warm_start: tuple[Comparison, ...] = ()
 
     @property
     def learned(self) -> bool:
@@ -192,10 +196,11 @@ class Verdict:
             }
             for name, mean in {**comparison.shares, **estimated}.items():
                 means.setdefault(f"verdict/{name}", []).append(mean)
-        for when, comparisons in self.model_alone.items():
+        alone = {f"model_{when}": comparisons for when, comparisons in self.model_alone.items()}
+        for player, comparisons in (alone | {"warm_start": self.warm_start}).items():
             for comparison in comparisons:
                 for name, value in comparison.before.items():
-                    means.setdefault(f"verdict/model_{when}_{name}", []).append(value.mean)
+                    means.setdefault(f"verdict/{player}_{name}", []).append(value.mean)
         figures = {name: statistics.fmean(values) for name, values in means.items()}
         return {"verdict/learned": float(self.learned), **figures}
 
@@ -210,7 +215,16 @@ class Verdict:
                 *comparison.table(),
             ]
             for when, comparisons in self.model_alone.items():
-                lines += [_describe_alone(when, c) for c in comparisons if c.env == comparison.env]
+                lines += [
+                    _describe_alone(f"model alone, {when:<7}", "the trained search", alone)
+                    for alone in comparisons
+                    if alone.env == comparison.env
+                ]
+            lines += [
+                _describe_alone("warm start alone  ", "the whole agent", alone)
+                for alone in self.warm_start
+                if alone.env == comparison.env
+            ]
         return "\n".join((*lines, *(f"  {note}" for note in self.notes)))
 
 
@@ -261,10 +275,11 @@ def build_verdict(stored: Mapping[str, Any], run: Path) -> Verdict | None:
         for when in ("before", "after")
         if (key := f"model_{when}") in stored
     }
+    warm_start = tuple(compare_with("warm_start", env, {}) for env in stored.get("warm_start", ()))
     notes = list(stored.get("notes", ()))
     if command := stored.get("command"):
         notes.append(f"Try: {shlex.join(word.replace(RUN, str(run)) for word in command)}")
-    return Verdict(stored["step"], comparisons, tuple(notes), model_alone)
+    return Verdict(stored["step"], comparisons, tuple(notes), model_alone, warm_start)
 
 
 def _find_columns(by_env: Mapping[str, Columns], env: str) -> Columns:
@@ -356,14 +371,14 @@ def solves(player: Mapping[str, Estimate]) -> bool:
     return "reward" not in player and "success" in player and player["success"].mean >= _SOLVED
 
 
-def _describe_alone(when: str, comparison: Comparison) -> str:
-    """Return the line of a language model without its search, with the trained search's lead."""
+def _describe_alone(label: str, whole: str, comparison: Comparison) -> str:
+    """Return the line of a prior without its search, with the lead of the ``whole`` agent."""
     measure = comparison.measure
     alone = comparison.before[measure]
     gain = comparison.after[measure].mean - alone.mean
     amount = f"{100 * gain:+z.1f} %" if measure in SHARES else f"{gain:+z.3g}"
     return (
-        f"  model alone, {when:<7}{_format(measure, alone):<26}  the trained search: {amount}"
+        f"  {label}{_format(measure, alone):<26}  {whole}: {amount}"
         f" ({'clear' if comparison.over_start else 'not clear'})"
     )
 

@@ -157,6 +157,7 @@ class Judge:
             with self._progress.phase("evaluating the result", 0, self._count):
                 after = self._measure(self._trainer, range(self._count))
             self._play_model_alone(self._trainer, "model_after")
+            self._play_warm_start()
             if not self._has_played("before"):
                 self._play_start_last()
             self._write_verdict(step, after, trained)
@@ -267,6 +268,13 @@ class Judge:
         if any(episode.status != "failed" for episode in played):
             keys = ("model_before", key) if trainer.has_frozen_model() else (key,)
             self._write(**dict.fromkeys(keys, self._tabulate(played)))
+
+    def _play_warm_start(self) -> None:
+        if getattr(self._settings, "warm_start", None):
+            with self._progress.phase("evaluating the warm start alone", 0, self._count):
+                played = self._trainer.play_warm_start(range(self._count))
+            _check_some_whole(played)
+            self._stored["warm_start"] = self._tabulate(played)
 
     def _probe_lists(self) -> None:
         """Play one turn, so that warnings know whether the game lists its commands."""

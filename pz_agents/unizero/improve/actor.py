@@ -34,6 +34,7 @@ class ImprovingActor(Actor):
 
     def begin(self, position: Position, turns: int, stream: np.random.Generator) -> None:
         """Draw whether a training episode follows the prior."""
+        super().begin(position, turns, stream)
         self._is_guided[position.slot] = stream.random() >= self._heads.unguided_share
 
     def ask_prior(

@@ -22,6 +22,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from pz_agents.acting.returns import lead_z
 from pz_agents.search.tree import Floats
 from pz_agents.training._run_files import read_tensors, write_tensors
 from pz_agents.unizero.improve.features import Features
@@ -32,7 +33,6 @@ from pz_agents.unizero.improve.regression import (
     feature_scales,
     fit_ridge,
     gae,
-    lead_z,
     trusted_slope,
 )
 from pz_agents.unizero.root import RootInput, SearchOutput, Selection, Trust
@@ -46,7 +46,7 @@ CERTAIN = 0.99
 """A command that was drawn with this probability says nothing about the others."""
 MAX_UNGUIDED_SHARE = 0.5
 
-_HEAD_FILE, _WINDOW_FILE = "head.pt", "head_window.pt"
+HEAD_FILE, WINDOW_FILE = "head.pt", "head_window.pt"
 
 
 class RootTurn(NamedTuple):
@@ -179,19 +179,18 @@ class Heads:
         """Write the head and the trust into a checkpoint's policy, and the window beside it."""
         (folder / "policy").mkdir(exist_ok=True)
         head = {"weights": torch.from_numpy(self._weights), "trust": list(self.trust)}
-        write_tensors(folder / "policy" / _HEAD_FILE, head)
+        write_tensors(folder / "policy" / HEAD_FILE, head)
         columns = list(map(torch.from_numpy, self._window or ()))
-        write_tensors(folder / _WINDOW_FILE, {"columns": columns, "share": self.unguided_share})
+        write_tensors(folder / WINDOW_FILE, {"columns": columns, "share": self.unguided_share})
 
     def load_policy(self, policy: Path) -> None:
         """Read the head and the trust."""
-        stored = read_tensors(policy / _HEAD_FILE)
+        stored = read_tensors(policy / HEAD_FILE)
         self._weights, self.trust = stored["weights"].numpy(), Trust(*stored["trust"])
 
-    def load(self, folder: Path) -> None:
-        """Resume from ``save``."""
-        self.load_policy(folder / "policy")
-        stored = read_tensors(folder / _WINDOW_FILE)
+    def load_window(self, folder: Path) -> None:
+        """Read the window of a checkpoint."""
+        stored = read_tensors(folder / WINDOW_FILE)
         self.unguided_share = stored["share"]
         if stored["columns"]:
             self._window = Window(*(column.numpy() for column in stored["columns"]))

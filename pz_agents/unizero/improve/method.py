@@ -9,9 +9,11 @@ from pathlib import Path
 from typing import Any
 
 from pz_agents.acting.collector import Played
+from pz_agents.acting.policy_files import read_settings
 from pz_agents.search.tree import Floats
+from pz_agents.training import checkpoint
 from pz_agents.unizero.improve.actor import ImprovingActor
-from pz_agents.unizero.improve.heads import Heads, RootTurn
+from pz_agents.unizero.improve.heads import HEAD_FILE, WINDOW_FILE, Heads, RootTurn
 from pz_agents.unizero.method import UniZero
 from pz_agents.unizero.root import ImprovedRoot, make_root_policy
 from pz_agents.unizero.settings import LatentSettings
@@ -43,7 +45,9 @@ class Improvement(UniZero):
 
     def actor(self, model: WorldModel, texts: Texts, **kwargs: Any) -> ImprovingActor:
         """Build an actor that follows the heads."""
-        return ImprovingActor(model, texts, self.settings, heads=self.heads, **kwargs)
+        return ImprovingActor(
+            model, texts, self.settings, heads=self.heads, loop_trial=self.loop_trial, **kwargs
+        )
 
     def add_targets(self, segments: list[Segment], episodes: Sequence[Played]) -> list[Segment]:
         """Fit the heads, and give the segments the new improved policy and their advantages."""
@@ -77,7 +81,7 @@ class Improvement(UniZero):
         self, episodes: Sequence[Played], learner: WorldModelLearner
     ) -> dict[str, float]:
         """Return the trust in the root's parts."""
-        return self.heads.metrics()
+        return super().after_collection(episodes, learner) | self.heads.metrics()
 
     def after_step(self, replay: Replay) -> None:
         """With new tasks in every episode, texts and commands would pile up: drop the old ones."""
@@ -89,13 +93,29 @@ class Improvement(UniZero):
     def save(self, folder: Path, texts: Texts, count: int) -> dict[str, Any]:
         """Write the heads."""
         self.heads.save(folder)
-        return {}
+        return super().save(folder, texts, count)
 
     def load(self, folder: Path, state: Mapping[str, Any], texts: Texts) -> None:
         """Restore the texts and the heads."""
         super().load(folder, state, texts)
-        self.heads.load(folder)
+        self.heads.load_window(folder)
 
     def load_policy(self, policy: Path) -> None:
         """Read the advantage head and the trust."""
+        super().load_policy(policy)
         self.heads.load_policy(policy)
+
+    def start_from(self, policy: Path) -> None:
+        """With `inherit_heads`, take over the heads of a run that read the same features."""
+        super().start_from(policy)
+        if not (self.settings.inherit_heads and (policy / HEAD_FILE).is_file()):
+            return
+        if read_settings(policy).encoder != self.settings.encoder:
+            _logger.warning("the heads start anew: those in %s read other features", policy)
+            return
+        self.heads.load_policy(policy)
+        beside = checkpoint.newest(policy.parent / "checkpoints") or policy.parent
+        if (beside / WINDOW_FILE).is_file():
+            self.heads.load_window(beside)
+        else:
+            _logger.warning("%s has no checkpoint, so step 1 fits its heads anew", policy)

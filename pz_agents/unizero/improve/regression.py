@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import math
-
 import numpy as np
 import torch
 
@@ -83,9 +81,3 @@ def trusted_slope(forecasts: Floats, observed: Floats, episodes: Integers) -> fl
         return 0.0
     slope = float(covariances.sum() / (forecasts @ forecasts))
     return min(slope, 1.0) * confidence(float(covariances.sum() / np.linalg.norm(covariances)))
-
-
-def lead_z(first: Floats, second: Floats) -> float:
-    """Return the difference of two means in standard errors, with the pooled variance."""
-    variance = np.concatenate([first, second]).var() * (1 / len(first) + 1 / len(second))
-    return float(first.mean() - second.mean()) / math.sqrt(variance + 1e-18)

@@ -331,6 +331,8 @@ def _variants(
 
     def name_of(cell: CellResult) -> str:
         name = cell.spec.run_method or with_folders(cell, cell.spec.method, cell.spec.algorithm)
+        if cell.identity.get("spec", {}).get("train", {}).get("warm_start"):
+            name += " + warm start"
         return f"{name} (expert reflector)" if canonical(cell.spec.train) in helped else name
 
     for name, group in group_cells(cells, name_of).items():

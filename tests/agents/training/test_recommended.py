@@ -72,12 +72,15 @@ def table(monkeypatch):
 def test_method_stays(method, env):
     values = build(method, env).resolved()
     assert method_name(values) == method
-    assert has_prior(values) == method.startswith("priorzero")
+    is_warm = env == LINE and method in ("unizero", "priorzero")
+    assert bool(values.get("warm_start")) == is_warm
+    assert has_prior(values) == (method.startswith("priorzero") and not is_warm)
 
 
 @pytest.mark.parametrize("method", SEVEN)
 def test_steps_change_only_the_length(method):
-    assert differences(build(method), build(method, steps=4)) - {"auto_chosen"} == {"steps"}
+    of_length = {"auto_chosen", "warm_start.steps", "stop_early"}
+    assert differences(build(method), build(method, steps=4)) - of_length == {"steps"}
 
 
 @pytest.mark.parametrize(
@@ -112,7 +115,7 @@ def test_adventure_keeps_the_values_of_its_preset(method):
 @pytest.mark.parametrize("varies", ["", "task", "dice"])
 def test_probe_tells_a_fixed_game(door, varies):
     settings = build("priorzero", door, env_kwargs={"varies": varies})
-    assert (settings.exploring is None) == bool(varies)
+    assert (getattr(settings, "exploring", None) is None) == bool(varies)
 
 
 def test_short_lists_only_where_they_can_win():
