@@ -132,6 +132,12 @@ def write_runs(release):
         runs["learn"] |= {"steps": 2, "episodes_per_step": 3, "verdict_episodes": 0}
     if FORMAT_VERSION >= 8:
         runs["recommended"] = RECOMMENDED | {"model": runs["priorzero"]["language"]["model"]}
+    if FORMAT_VERSION >= 9:
+        runs["warm-latent"] = RECOMMENDED | {"warm_start": {"steps": 3}}
+        runs["warm-text"] = {
+            key: RECOMMENDED[key] for key in RECOMMENDED if key not in ("network", "max_updates")
+        }
+        runs["warm-text"] |= {"episodes_per_step": 5, "width": 8, "layers": 1, "updates": 2}
     for name, values in runs.items():
         shutil.rmtree(name, ignore_errors=True)
         train(settings_of(values, name), Path(name))

@@ -18,7 +18,7 @@ from stored_samples import list_formats
 
 from pz_agents.acting import policy_files
 from pz_agents.acting.actor import BaseActor
-from pz_agents.algorithms import load_trainer
+from pz_agents.algorithms import find_trainer, load_trainer
 from pz_agents.training import checkpoint
 from pz_agents.training.configure.loading import read_settings
 from pz_agents.training.configure.origins import DEFAULT
@@ -41,8 +41,9 @@ STORED = [
     *itertools.product(("85e0d64", "bd5dc47"), RUNS),
     *itertools.product(("707f390", "0f67a45", *FORMATS), LATER_RUNS),
     *itertools.product(("0f67a45", *FORMATS), ["tasks"]),
-    *itertools.product(("format-6", "format-7", "format-8"), ["exploring"]),
+    *itertools.product(("format-6", "format-7", "format-8", "format-9"), ["exploring"]),
     ("format-8", "recommended"),
+    *itertools.product(["format-9"], ["recommended", "warm-latent", "warm-text"]),
 ]
 LAST = Path("checkpoints/step_000002")
 
@@ -95,7 +96,7 @@ def test_a_stored_run_resumes_with_its_weights_and_optimizer(unpack, release, na
     run = unpack(release, name)
     settings, before = longer(run), read_metrics(run / "metrics.jsonl")
     Path("again").mkdir()
-    with closing(load_trainer(settings.algorithm)(settings, run, run / LAST)) as trainer:
+    with closing(find_trainer(settings)(settings, run, run / LAST)) as trainer:
         trainer.save(Path("again"))
     assert learned(Path("again")) == learned(run / LAST)
 
@@ -111,7 +112,7 @@ def test_a_stored_run_resumes_with_its_weights_and_optimizer(unpack, release, na
     assert type(settings)(**states[-2]).resolved() == settings.resolved()
 
 
-@pytest.mark.parametrize("release", ["format-7", "format-8"])
+@pytest.mark.parametrize("release", ["format-7", "format-8", "format-9"])
 def test_a_stored_learning_agent_goes_on_with_what_it_saved(unpack, release):
     run = unpack(release, "learn")
     policy = train(longer(run), run, resume="must")
