@@ -104,7 +104,7 @@ ROWS: dict[str, dict[str, Any]] = {
     "shuffled": {},
     "long": {"steps": 64},
     "priorzero-ppo": {"algorithm": "priorzero-ppo"},
-    "unizero": {"algorithm": "unizero"},
+    "unizero": {"algorithm": "unizero", "warm_start": "none"},
     "grpo": {},
 }
 
