@@ -12,6 +12,7 @@ from typing import Any
 
 from pz_agents._legacy.run_settings import LEGACY_OPTIONS, merge_schedule_settings
 from pz_agents.algorithms import TRAINERS, load_algorithm
+from pz_agents.methods import trainer_name
 from pz_agents.training.configure.origins import USER, Origin, SettingPath, merge_sources
 from pz_agents.training.configure.presets import AUTO, list_preset_sources, split_names
 from pz_envs._formats import FORMAT_KEY
@@ -23,7 +24,7 @@ def upgrade_run(saved: Mapping[str, Any]) -> dict[str, Any]:
     """Return a run's stored settings, which have their format version, as today's are."""
     values = merge_schedule_settings(upgrade_rooms(saved))
     values.pop(FORMAT_KEY, None)
-    algorithm = str(values.get("algorithm"))
+    algorithm = trainer_name(values)
     if isinstance(values.get("datasets"), list):
         values["datasets"] = upgrade_datasets(saved)
     if algorithm in ("priorzero", "priorzero-ppo"):
@@ -73,7 +74,7 @@ def _find_earlier_options(algorithm: str, stored: Mapping[str, Any]) -> dict[str
 
 def guess_origins(values: Mapping[str, Any]) -> dict[SettingPath, Origin]:
     """Return what a run without ``origins.json`` has from its presets; `steps` are the user's."""
-    algorithm = str(values.get("algorithm"))
+    algorithm = trainer_name(values)
     own = algorithm if algorithm in TRAINERS else ""
     presets = list_preset_sources(split_names(values.get("preset"), own), own, values)
     chosen = {(name,): Origin("preset", AUTO) for name in values.get("auto_chosen", ())}

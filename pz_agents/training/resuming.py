@@ -162,6 +162,7 @@ def _keep_world_model(stored: StoredRun, settings: SomeSettings) -> SomeSettings
         for path, value in flatten_settings(settings.resolved())
         if settings.origin_of(*path).kind == "user"
     }
+    _logger.warning("the run goes on with the world model and the values that it began with")
     return change_values(kept, given, {path: settings.origin_of(*path) for path in given})
 
 
