@@ -13,7 +13,7 @@ from pz_agents.acting.actor import BaseActor, Choice, Position
 from pz_agents.acting.choice_notes import describe_parts
 from pz_agents.acting.root_prior import ActionScores, PriorInput
 from pz_agents.acting.settings import PlaySettings
-from pz_agents.acting.warm_start.features import EpisodeReader, TurnFeatures
+from pz_agents.acting.warm_start.features import LOOP_NATS, EpisodeReader, TurnFeatures
 from pz_agents.acting.warm_start.instruction import Instruction
 from pz_agents.acting.warm_start.learner import SampledTurn
 from pz_agents.acting.warm_start.policy import WarmPolicy
@@ -42,7 +42,11 @@ class WarmPrior:
     def predict(self, state: PriorInput) -> Floats:
         """Return the probabilities [A] of a state's commands."""
         _, features = self.read(state)
-        return self._policy.predict(features, penalizes=self._policy.loop_trial.penalizes)
+        if self._policy.loop_trial.penalizes:
+            return self._policy.predict(features, penalizes=True)
+        # Sampling leaves a loop after about 1 / p turns. This lets greedy play do the same.
+        probs = self._policy.predict(features, penalizes=False) / (1 + features.penalty / LOOP_NATS)
+        return probs / float(probs.sum())
 
     def read(self, state: PriorInput) -> tuple[EpisodeReader, TurnFeatures]:
         """Return a state's reader and features. Turns that nobody asked about are read first."""
