@@ -24,6 +24,8 @@ def run_values(name: str) -> dict[str, Any]:
         return {}
     folder = full_path(name)
     values = {"algorithm": folder, "run_method": short_name(method_name(settings))}
+    if settings.get("warm_start"):
+        values["run_method"] += " + warm start"
     if settings["algorithm"] in TRAINERS:
         return values
     run_agent(name)  # refuses a run that names a user's code

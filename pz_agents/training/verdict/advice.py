@@ -107,6 +107,8 @@ class Advice:
     def _planner_command(self) -> list[str]:
         algorithm = getattr(self._settings, "own_algorithm", "")
         is_planner = algorithm == "planner" or (self._is_auto and algorithm)
+        if getattr(self._settings, "warm_start", None):
+            is_planner = self._settings.world_model == "text"
         if self.lists_commands is False or is_planner or algorithm == LEARN:
             return []
         tasks = self._select_tasks()
