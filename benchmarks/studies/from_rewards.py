@@ -18,8 +18,9 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any, NamedTuple
 
-from pz_agents import load_agent, play_held_out
+from pz_agents import play_held_out
 from pz_agents.algorithms import find_trainer
+from pz_agents.priorzero.agent import PriorZeroAgent
 from pz_agents.rollout import Limits
 from pz_agents.training.metrics import read_metrics
 from pz_agents.training.run import draws_plots, settings_of, train
@@ -65,7 +66,7 @@ def score(run: Path, settings: Any, split: str, episodes: int, mode: str) -> flo
     """Return the percent won of held-out episodes."""
     turns = settings.max_turns
     played = play_held_out(
-        load_agent(str(run), mode=mode),
+        PriorZeroAgent(folder=str(run), mode=mode),
         settings.env,
         episodes,
         env_kwargs=settings.env_kwargs | ({"split": split} if split else {}),
