@@ -20,6 +20,7 @@ from pz_agents.errors import EngineFailureError, EngineStartError, WrongModelErr
 from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.learner.workload import find_workload
 from pz_agents.models import model_folder
+from pz_agents.training.configure.gpu_fit import make_room_for_reader
 from pz_agents.training.configure.origins import DEFAULT, MACHINE
 from pz_agents.training.settings import RunSettings, SomeSettings, TrainSettings
 from pz_envs.errors import PzError
@@ -44,10 +45,10 @@ def add_default_engine(settings: SomeSettings, machine: Machine | None = None) -
     """Return ``settings`` with one engine that shares the learner's GPU, where that can work.
 
     vLLM's build for GPUs must be installed, and engine and learner must fit the memory plan of
-    ``machine`` (None: this one). Otherwise, and with ``engines=0`` given, nothing changes.
+    ``machine`` (None: this one). Otherwise, and with ``engines=0`` given, none is added.
     """
     if any(settings.origin_of(name) != DEFAULT for name in _PLACEMENT):
-        return settings
+        return cast(SomeSettings, make_room_for_reader(settings, machine))
     workload = find_workload(settings)
     # A prior of the user's may need the network in its own process.
     has_own_prior = ":" in getattr(getattr(settings, "language", None), "kind", "")

@@ -313,7 +313,8 @@ class Spec(CellSettings):
     def slot(self) -> tuple[str, ...]:
         """The place in a table that this cell fills; a newer cell of the same slot replaces it."""
         source = [self.source.env, self.source.env_kwargs] if self.trained_on else []
-        settings = [self.agent_kwargs, self.env_kwargs, self.train, *source]
+        train = {name: value for name, value in self.train.items() if name != "preset_gpus"}
+        settings = [self.agent_kwargs, self.env_kwargs, train, *source]
         settings += [self.sft] if self.sft else []
         settings += [self._task_keys] if self._task_keys else []
         kwargs = json.dumps(settings, sort_keys=True)

@@ -13,6 +13,7 @@ from contextlib import closing
 from typing import Any
 
 from pz_agents.algorithms import TRAINERS, is_algorithm
+from pz_agents.sdk.calling import CallableAgent
 from pz_agents.sdk.loading import complete_name, load_object
 from pz_agents.training.configure.presets import merge_settings
 from pz_bench.cell import CellSpec, check_algorithm, uses_model
@@ -152,7 +153,9 @@ def _drop_foreign_kwargs(spec: CellSpec) -> CellSpec:
     if (spec.is_trained or spec.run_method) and spec.model is not None:
         return spec
     target = None if spec.is_trained or spec.run_method else load_object(spec.algorithm)
-    takes = inspect.signature(target).parameters if callable(target) else {}
+    takes = {}
+    if callable(target) and not isinstance(target, CallableAgent):
+        takes = dict(inspect.signature(target).parameters)
     if any(item.kind is item.VAR_KEYWORD for item in takes.values()):
         return spec
     kept = {name: value for name, value in spec.agent_kwargs.items() if name in takes}

@@ -64,6 +64,24 @@ def spread_over_gpus(settings: Any) -> Any:
     return max(fitting, key=lambda pair: pair[0])[1] if fitting else settings
 
 
+def make_room_for_reader(settings: Any, machine: Machine | None) -> Any:
+    """Lower a hardware preset's `engine_memory` if the model for hidden states does not fit.
+
+    ``machine`` is this one if None.
+    """
+    path = ("engine_memory",)
+    if not getattr(settings, "reads_hidden_states", False):
+        return settings
+    if settings.origin_of(*path).name not in layers()["hardware"]:
+        return settings
+    machine, origin = machine or Machine.here(), settings.origin_of(*path)
+    for share in (settings.engine_memory, *_ENGINE_SHARES):
+        changed = change_values(settings, {path: share}, {path: origin})
+        if (plan := _plan(changed, machine)) and plan.fits:
+            return changed
+    return settings
+
+
 def remove_layout(settings: Any) -> Any:
     """Undo ``spread_over_gpus``, for two commands on one folder, which cannot take turns."""
     names = (*_PLACEMENT, "engine_memory", "offload")
@@ -165,11 +183,11 @@ def _apply(settings: Any, *sources: Source) -> Any:
     return change_values(settings, values, {path: merged.origins[path] for path in values})
 
 
-def _plan(settings: Any) -> Any:
+def _plan(settings: Any, machine: Machine | None = None) -> Any:
     """Return the memory plan; None for a model that has none."""
     plan_memory = load_object("pz_agents.learner.memory:plan_memory")  # it builds on this package
     try:
-        return plan_memory(settings, Machine.parse(settings.preset_gpus))
+        return plan_memory(settings, machine or Machine.parse(settings.preset_gpus))
     except WrongModelError:
         return None
 

@@ -120,6 +120,10 @@ def test_plan_counts_the_reader_beside_ranks():
     ).fits
 
 
+def test_hardware_preset_makes_room_for_the_reader():
+    assert plan(build("priorzero", MATH, preset="recommended,8x80gb-7b")).fits
+
+
 def test_users_layout_stays_and_idle_cards_are_named():
     settings = build("grpo", size="1.5B", engines=2)
     assert (settings.engines, settings.learner_ranks, settings.colocate_all) == (2, 1, False)
