@@ -169,7 +169,7 @@ def test_an_agent_is_refused_without_a_run(tmp_path, capsys):
 
 
 def test_replay_has_seed_0_and_equal_episodes_once(tmp_path, capsys):
-    game, run = "tests.agents.unizero.test_exploring_rules:Road", str(tmp_path / "run")
+    game, run = "tests.agents.go_explore.test_exploring_rules:Road", str(tmp_path / "run")
     values = {"algorithm": "go-explore", "env": game, "seed": 4711, "max_turns": 3, "steps": 1}
     train(settings_of(values | {"turns_per_step": 6, "verdict_episodes": 0}), tmp_path / "run")
     assert cli.main(["view", run, "-e", game, "-n", "3"]) == 0

@@ -26,6 +26,7 @@ from pz_agents.prompting import ZeroShot
 from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.sdk import load_agent
 from pz_agents.sdk.changes import CHANGED, STATE_CHANGED, describe_change, watch_changes
+from pz_agents.sdk.dry_run import _has_writable_mapping
 from tests.support.learning_agents import AGENTS
 from tests.support.strict_server import Refused, StrictServer
 
@@ -33,6 +34,13 @@ from tests.support.strict_server import Refused, StrictServer
 @pytest.fixture(autouse=True)
 def few_repetitions(monkeypatch):
     monkeypatch.setattr("pz_agents.sdk.changes._REPETITIONS", 3)
+
+
+@pytest.fixture(autouse=True)
+def no_mapped_files():
+    """A database that an earlier test left to the collector would rule out every repetition."""
+    if _has_writable_mapping():
+        gc.collect()
 
 
 def check(agent, model=None, concurrency=8, episodes=24, before_check=lambda: None):
