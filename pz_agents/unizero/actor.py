@@ -232,7 +232,7 @@ def _allow_repeats(root: RootInput) -> RootInput:
     """
     if root.scores is None or root.trust.prior < 1:
         return replace(root, repeats=0 * root.repeats)
-    return replace(root, repeats=root.repeats * (root.scores < np.max(root.scores)))
+    return replace(root, repeats=np.where(root.scores < np.max(root.scores), root.repeats, 0.0))
 
 
 def _record_search(answer: ActionScores, root: RootInput, search: SearchOutput) -> SearchRecord:
