@@ -105,7 +105,7 @@ class Progress:
     def __init__(self, steps: int, max_turns: int) -> None:
         self._steps, self._max_turns = steps, max_turns
         self._plan = StepPlan()
-        self._stage = Stage("run", steps)
+        self.stage = Stage("run", steps)
         self._phase: _Phase | None = None
         self._last_seconds: dict[str, float] = {}
         self._step_seconds: tuple[float, ...] = ()
@@ -121,9 +121,9 @@ class Progress:
         """Note the stage of the next step, which does not keep the pace of another stage."""
         if stage is None:
             stage = Stage("run", self._steps)
-        if stage.name != self._stage.name:
+        if stage.name != self.stage.name:
             self._step_seconds, self._last_seconds = (), {}
-        self._stage = stage
+        self.stage = stage
 
     @contextlib.contextmanager
     def shown(self) -> Iterator[Progress]:
@@ -206,13 +206,13 @@ class Progress:
 
     def seconds_left(self) -> float:
         """Return the time of the stage's steps that have not ended, at the recent steps' pace."""
-        return statistics.fmean(self._step_seconds or [0.0]) * (self._stage.last_step - self._done)
+        return statistics.fmean(self._step_seconds or [0.0]) * (self.stage.last_step - self._done)
 
     def describe_time_left(self) -> str:
         """Return the end of a step's line; empty under a minute."""
         if (left := self.seconds_left()) < 60:
             return ""
-        scope = f" of the {self._stage.name}" if self._stage.then else ""
+        scope = f" of the {self.stage.name}" if self.stage.then else ""
         return f" | {format_seconds(left)} left{scope}"
 
     def _is_new_pace(self, play_seconds: float) -> bool:
@@ -232,7 +232,7 @@ class Progress:
 
     def _describe_run(self, phase: _Phase, expected: float) -> str:
         """Return the run's time left, given the ``expected`` seconds of its current phase."""
-        began, steps = self._step_began, self._stage.last_step - self._done
+        began, steps = self._step_began, self.stage.last_step - self._done
         spent = 0.0 if began is None else working_time() - began
         if phase.name == PLAYING:
             play = expected
@@ -246,9 +246,9 @@ class Progress:
             left, rest = play * steps - min(spent, play), ", plus learning"
         else:
             left, rest = self.seconds_left() - spent, ""
-        if self._stage.then:
-            rest += f", then {self._stage.then}"
-        return f"{self._stage.name}: about {format_seconds(left)} left{rest}" if left >= 1 else ""
+        if self.stage.then:
+            rest += f", then {self.stage.then}"
+        return f"{self.stage.name}: about {format_seconds(left)} left{rest}" if left >= 1 else ""
 
     def _describe_rewards(self) -> str:
         if self._has_reward is None or not self._plan.has_rewards or self._step_began is None:
@@ -272,6 +272,12 @@ def describe_time_left() -> str:
     """Return the end of a step's line for the run in this thread; empty under a minute."""
     run = _current.get()
     return run.describe_time_left() if run else ""
+
+
+def current_stage() -> Stage | None:
+    """Return the stage of the latest step of the run in this thread."""
+    run = _current.get()
+    return run.stage if run else None
 
 
 def announce(text: str) -> None:

@@ -81,6 +81,7 @@ _STEPS = "steps.json"
 _ALONE = {"engines": 1, "colocate_all": False}
 _MODEL_CONCURRENCY = 32
 _CONCURRENCY = 8
+_TURN_TOKENS = 64
 _LOCK_SECONDS = 3.0
 
 _logger = logging.getLogger(__name__)
@@ -90,7 +91,8 @@ class Progress:
     """Tells the parent how far the cell is, through a small file, a few times a second.
 
     Beside ``done`` of ``total`` it says where the phase began (``from``) and its ``seconds`` so
-    far, from which a reader can tell what is left.
+    far, from which a reader can tell what is left. A phase ``is_stage`` if steps of another cost
+    may follow it.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -100,15 +102,17 @@ class Progress:
         self._began = 0.0
         self._from = 0
 
-    def __call__(self, phase: str, done: int, total: int) -> None:
+    def __call__(self, phase: str, done: int, total: int, *, is_stage: bool = False) -> None:
         """Report ``done`` of ``total`` in ``phase``; the first and last report are always seen."""
         now = time.monotonic()
         if phase != self._phase:
             self._phase, self._began, self._from = phase, now, done
-        if 0 < done < total and now - self._last < 0.5:
+        elif 0 < done < total and now - self._last < 0.5:
             return
         self._last = now
         values = {"phase": phase, "done": done, "total": total, "from": self._from}
+        if is_stage:
+            values["is_stage"] = True
         temporary = self._path.with_suffix(".new")  # not synced: it is of no use after a crash
         temporary.write_text(json.dumps(values | {"seconds": round(now - self._began, 3)}), "ascii")
         temporary.replace(self._path)
@@ -241,10 +245,14 @@ def _train(spec: CellSpec, folder: Path, progress: Progress) -> None:
     from pz_agents.algorithms import find_trainer
     from pz_agents.llm_rl.default_engine import add_default_engine
     from pz_agents.llm_rl.modes import train_both
+    from pz_agents.training.progress import current_stage
     from pz_agents.training.run import draws_plots
 
     def on_step(step: int, steps: int, metrics: Mapping[str, float]) -> None:
-        progress("train", step, steps)
+        if (stage := current_stage()) and stage.then:
+            progress(stage.name, step, stage.last_step, is_stage=True)
+        else:
+            progress("train", step, stage.last_step if stage else steps)
 
     settings, run = training_settings(spec), folder / store.TRAIN
     if spec.sft:
@@ -365,6 +373,20 @@ def _store_play(spec: CellSpec, agent: Agent, folder: Path) -> None:
         store.write_cell(folder, replace(store.read_cell(folder), play=play))
 
 
+def choose_concurrency(spec: CellSpec, model: LanguageModel | None) -> int:
+    """Return how many episodes are evaluated at once."""
+    concurrency = _CONCURRENCY if spec.model is None else _MODEL_CONCURRENCY
+    if tokens := getattr(model, "cpu_cache_tokens", 0):
+        # An episode that loses its KV cache is read again in every turn.
+        fitting = tokens // (spec.max_turns * _TURN_TOKENS)
+        concurrency = min(concurrency, max(fitting, _CONCURRENCY))
+    if spec.algorithm == LEARN:
+        concurrency = training_settings(spec).concurrency
+    if "openai:" in (spec.model or ""):
+        concurrency = max(concurrency, getattr(model, "concurrent_requests", 0))
+    return concurrency
+
+
 def _evaluate(
     spec: CellSpec,
     agent: Agent,
@@ -385,11 +407,6 @@ def _evaluate(
         invalid_streak=spec.max_invalid_streak,
         repeats=spec.max_repeats,
     )
-    concurrency = _CONCURRENCY if spec.model is None else _MODEL_CONCURRENCY
-    if spec.algorithm == LEARN:
-        concurrency = training_settings(spec).concurrency
-    if "openai:" in (spec.model or ""):
-        concurrency = max(concurrency, getattr(model, "concurrent_requests", 0))
     make = None
     if spec.tasks or spec.protocol:
         wants_commands = getattr(agent, "needs_admissible_commands", False)
@@ -405,7 +422,7 @@ def _evaluate(
             make=make,
             limits=limits,
             seed=spec.seed,
-            concurrency=concurrency,
+            concurrency=choose_concurrency(spec, model),
         )
         with contextlib.closing(trajectories):  # type: ignore[type-var]
             for trajectory in trajectories:

@@ -32,7 +32,8 @@ class TimeLeft:
             return None
         known = {job.id: 0.0 for job in jobs if job.state == "done"}
         for job in running:
-            if (seconds := phase_seconds_left(job.progress)) is not None:
+            seconds = phase_seconds_left(job.progress)
+            if seconds is not None and "is_stage" not in job.progress:
                 known[job.id] = seconds
         if not known or not (running or pending):
             return None

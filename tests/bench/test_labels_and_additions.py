@@ -14,6 +14,7 @@ from pz_bench.commands import notes, status
 from pz_bench.matrix import expand, label_cells, load_matrix
 from pz_bench.matrix.selection import Selection, read_options
 from pz_bench.matrix.suites import update_suite
+from pz_bench.runner.cell_process import Progress
 from pz_bench.runner.time_left import TimeLeft
 from pz_envs.errors import ConfigError
 
@@ -204,3 +205,14 @@ def test_the_plan_of_a_large_protocol_has_a_line_for_each_family(tmp_path, capsy
     assert main(["plan", "--matrix", str(tmp_path / "mine.json"), "--runs", str(tmp_path)]) == 0
     lines = [line.split() for line in capsys.readouterr().out.splitlines()[1:3]]
     assert [(line[0], line[-1]) for line in lines] == [("16", "gymcards"), ("8", "countdown")]
+
+
+def test_a_stage_gives_no_total_time(tmp_path):
+    [job] = runner.plan(tmp_path, expand(load_matrix({"rows": TRAINED})))
+    progress = Progress(tmp_path)
+    progress("warm start", 1, 44, is_stage=True)
+    progress("teaching", 53, 68, is_stage=True)
+    job.state = "running"
+    job.progress = {**store.read_progress(tmp_path), "done": 54, "seconds": 60.0}
+    assert status.describe_phase(job) == "teaching 54/68, 14:00 left"
+    assert TimeLeft()([job]) is None

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import torch
 from safetensors.numpy import load_file
 
 from pz_agents.learner.memory import Machine
-from pz_agents.models import merge_adapter, tiny_folder
+from pz_agents.models import load_model, merge_adapter, tiny_folder
 from pz_agents.training import checkpoint
 from pz_agents.training.metrics import read_metrics
 from pz_bench import cli, report, runner, store
-from pz_bench.cell import training_settings
+from pz_bench.cell import CellSpec, training_settings
 from pz_bench.matrix import expand, load_matrix, parse_matrix, select
 from pz_bench.runner import cell_process
 from pz_bench.runner.node import Node, Schedule
@@ -174,3 +175,16 @@ def test_rl_goes_on_from_the_weights_of_sft_and_is_compared_with_it(tmp_path, mo
     assert abs(grpo - sft).max() < 1e-6 < abs(sft - tiny).max()
     assert store.verify(tmp_path) == []
     assert len(report.build(store.load(tmp_path), "m").comparisons) == 1
+
+
+@pytest.mark.parametrize(("turns", "episodes"), [(1, 32), (50, 15), (400, 8)])
+def test_evaluated_episodes_fit_the_kv_cache(turns, episodes):
+    spec = CellSpec(algorithm="zeroshot", env="pz/Countdown-v0", model="mini", max_turns=turns)
+    model = SimpleNamespace(cpu_cache_tokens=48_000)
+    assert cell_process.choose_concurrency(spec, model) == episodes
+
+
+def test_small_models_keep_their_concurrency():
+    spec = CellSpec(algorithm="zeroshot", env="pz/Countdown-v0", model="mini")
+    assert load_model("tiny").cpu_cache_tokens == 0
+    assert cell_process.choose_concurrency(spec, load_model("mini")) == 32

@@ -100,6 +100,14 @@ def context_of(config: Any, tokenizer: Any) -> int:
     return min([*limits, int(tokenizer.model_max_length), _UNLIMITED])
 
 
+def kv_bytes_per_token(config: Any) -> int:
+    """Return what one token takes in a float32 KV cache."""
+    heads = getattr(config, "num_attention_heads", 1)
+    size = getattr(config, "head_dim", None) or config.hidden_size // heads
+    width = size * (getattr(config, "num_key_value_heads", None) or heads)
+    return int(2 * 4 * width * config.num_hidden_layers)
+
+
 def vocabulary_of(network: Any) -> int:
     """Return how many tokens a network has embeddings for, also under an adapter."""
     embedding = network.get_input_embeddings()

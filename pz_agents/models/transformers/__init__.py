@@ -40,6 +40,7 @@ from pz_agents.models.network.architecture import (
     CACHE,
     context_of,
     continues_right,
+    kv_bytes_per_token,
     position_switch,
     reads_ahead,
     takes_batches,
@@ -200,6 +201,13 @@ class TransformersModel(ConstrainingModel):
     def is_mapped(self) -> bool:
         """Whether it plays from its 16-bit files; reading ``network`` would make them float32."""
         return self._mapped is not None and "network" not in vars(self)
+
+    @property
+    def cpu_cache_tokens(self) -> int:
+        """How many tokens the KV cache of pz's CPU sampler holds; 0 if that does not sample."""
+        if not (self._may_compile and _cpu.is_supported(self._player, any_type=True)):
+            return 0
+        return PREFIX_BYTES // kv_bytes_per_token(self._player.config)
 
     @property
     def _player(self) -> Any:

@@ -40,7 +40,7 @@ from pz_agents.models import load_model, merge_adapter, model_folder, name_model
 from pz_agents.models._scoring import ScoreRequest
 from pz_agents.models.chat.template_arguments import split_arguments
 from pz_agents.models.files.folders import folder_label
-from pz_agents.models.network.architecture import context_of
+from pz_agents.models.network.architecture import context_of, kv_bytes_per_token
 from pz_agents.models.protocol import (
     Completion,
     ConstrainingModel,
@@ -503,11 +503,7 @@ def _platform_options(
 
 def _cpu_cache_bytes(config: Any, context: int) -> int:
     """Return the size of a float32 cache; vLLM refuses one that a whole context does not fit."""
-    heads = getattr(config, "num_attention_heads", 1)
-    size = getattr(config, "head_dim", None) or config.hidden_size // heads
-    width = size * (getattr(config, "num_key_value_heads", None) or heads)
-    token = int(2 * 4 * width * config.num_hidden_layers)
-    return max(_CPU_CACHE_BYTES, token * (context + 2 * _CPU_BLOCK))
+    return max(_CPU_CACHE_BYTES, kv_bytes_per_token(config) * (context + 2 * _CPU_BLOCK))
 
 
 def _ends(folder: Path) -> list[int]:
