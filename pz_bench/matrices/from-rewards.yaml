@@ -52,7 +52,7 @@ tables:
     note: >-
       SmolLM2-135M-Instruct plays alone, and sees no list of commands. "With list", and in GRPO, its
       reply is restricted to the list. Its teacher is priorzero without a language model, in the
-      same run. Five invalid or repeated commands in a row end an episode. WebShop has 100 goals here.
+      same run. Five invalid or repeated commands in a row end an episode. WebShop has 50 goals here.
 published:
   - system: GiGPO, Qwen2.5-1.5B
     source: &gigpo >-
@@ -147,7 +147,7 @@ rows:
         max_repeats: 5
         max_invalid_streak: 5
       - *alfworld
-  - {<<: [*smol, *shop], episodes: 100, seeds: [31]}
+  - {<<: [*smol, *shop], episodes: 50, seeds: [31]}
   - {<<: [*smol, *alfworld], label: SmolLM2 untaught, seeds: [31]}
   - {<<: [*smol, *alfworld], label: random weights taught, seeds: [31]}
   - {<<: [*smol, *alfworld], label: SmolLM2 by GRPO, algorithms: [grpo], seeds: [31]}
