@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 import gc
 import importlib.util
-import json
 import logging
 from collections.abc import Callable
 from pathlib import Path
@@ -19,17 +18,18 @@ from pz_agents.algorithms import imitates
 from pz_agents.errors import EngineFailureError, EngineStartError, WrongModelError
 from pz_agents.learner.memory import Machine, plan_memory
 from pz_agents.learner.workload import find_workload
-from pz_agents.models import model_folder
-from pz_agents.training.configure.gpu_fit import make_room_for_reader
+from pz_agents.training.configure.gpu_fit import (
+    fits_vllm,
+    make_room_for_reader,
+    remove_layout,
+)
 from pz_agents.training.configure.origins import DEFAULT, MACHINE
+from pz_agents.training.configure.presets import RECOMMENDED
 from pz_agents.training.settings import RunSettings, SomeSettings, TrainSettings
 from pz_envs.errors import PzError
 
 LEAST_PARAMETERS = 5e7
 """A smaller model has sampled its episodes before vLLM has started."""
-
-_MODEL_TYPES = ("llama", "mistral", "qwen2", "qwen3")
-"""Architectures whose weights have the same names in transformers and in vLLM's loader."""
 
 _PLACEMENT = frozenset({"engines", "workers", "runtime", "colocate_all"})
 
@@ -89,7 +89,7 @@ def survive_default_engine(train: _Train) -> _Train:
         except PzError as error:
             # Where memory ran out, the engine's error is the cause of one with advice.
             failure = _engine_failure(error) or _engine_failure(error.__cause__)
-            if not (failure and settings.origin_of("engines") == MACHINE):
+            if not (failure and (alone := _remove_added_engines(settings))):
                 raise
         _logger.warning(
             "the vLLM engine that pz added has failed, so transformers samples, which is slower. "
@@ -97,10 +97,21 @@ def survive_default_engine(train: _Train) -> _Train:
             failure,
         )
         gc.collect()  # the first attempt's model
-        alone = settings.model_copy(update={"engines": 0, "colocate_all": False}, origin=MACHINE)
         return train(alone, folder, **{**options, "resume": "auto"})
 
     return cast(_Train, run)
+
+
+def _remove_added_engines(settings: RunSettings) -> RunSettings | None:
+    """Return the run on one card without engines; None if the user chose them, or it needs them."""
+    origin = settings.origin_of("engines")
+    if origin.name == RECOMMENDED:
+        settings = remove_layout(settings)
+        if not plan_memory(settings, Machine.here()).fits:
+            return None
+    elif origin != MACHINE:
+        return None
+    return settings.model_copy(update={"engines": 0, "colocate_all": False}, origin=MACHINE)
 
 
 def _engine_failure(error: BaseException | None) -> str:
@@ -110,20 +121,11 @@ def _engine_failure(error: BaseException | None) -> str:
 def _suits_vllm(settings: TrainSettings, is_described: bool) -> bool:
     """Return whether vLLM can sample. A machine that ``is_described`` has it, and the model."""
     scores_commands = settings.choose in (True, "whole")
-    if settings.learner_ranks != 1 or scores_commands or settings.precision == "float32":
-        return False
-    if imitates(settings.algorithm):
+    if settings.learner_ranks != 1 or scores_commands or imitates(settings.algorithm):
         return False
     if not (is_described or _has_vllm_for_gpus()):
         return False
-    try:
-        folder = model_folder(settings.model, weights=False)
-        config = json.loads((folder / "config.json").read_text("utf-8"))
-    except WrongModelError:
-        return is_described  # the models that are planned without their files are Qwen2s
-    except (OSError, ValueError):
-        return False
-    return config.get("model_type") in _MODEL_TYPES and "quantization_config" not in config
+    return fits_vllm(settings.model, settings.precision, if_absent=is_described)
 
 
 def _has_vllm_for_gpus() -> bool:

@@ -7,10 +7,12 @@ changes what the user or a named preset has set.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from typing import Any
 
 from pz_agents.errors import WrongModelError
+from pz_agents.models import model_folder
 from pz_agents.runtime._gpus import Machine
 from pz_agents.training.configure.default_rate import count_parameters
 from pz_agents.training.configure.origins import (
@@ -42,6 +44,9 @@ _ENGINE_SHARES = (0.5, 0.35, 0.25)
 """The values of `engine_memory` that are tried after the hardware preset's."""
 
 _FEWEST_SLOTS = 4
+
+_MODEL_TYPES = ("llama", "mistral", "qwen2", "qwen3")
+"""Architectures whose weights have the same names in transformers and in vLLM's loader."""
 
 
 def fit_memory(settings: Any) -> Any:
@@ -83,10 +88,23 @@ def make_room_for_reader(settings: Any, machine: Machine | None) -> Any:
 
 
 def remove_layout(settings: Any) -> Any:
-    """Undo ``spread_over_gpus``, for two commands on one folder, which cannot take turns."""
+    """Undo ``spread_over_gpus``, so that the run takes one card."""
     names = (*_PLACEMENT, "engine_memory", "offload")
     paths = [(name,) for name in names if settings.origin_of(name).name == RECOMMENDED]
     return change_values(settings, dict.fromkeys(paths, ABSENT), dict.fromkeys(paths, DEFAULT))
+
+
+def fits_vllm(model: str, precision: str, *, if_absent: bool) -> bool:
+    """Return whether vLLM may sample this model unasked; ``if_absent`` without its files."""
+    if precision == "float32":
+        return False
+    try:
+        config = json.loads((model_folder(model, weights=False) / "config.json").read_text("utf-8"))
+    except WrongModelError:
+        return if_absent  # the models that are planned without their files are Qwen2s
+    except (OSError, ValueError):
+        return False
+    return config.get("model_type") in _MODEL_TYPES and "quantization_config" not in config
 
 
 def _choose_weights(settings: Any) -> Any:
@@ -142,6 +160,9 @@ def _list_layouts(settings: Any) -> Iterator[list[Source]]:
         yield [depart(reason, {"engines": 0, "learner_ranks": machine.gpus})]
         return
     if machine.gpus == 1:  # `train` adds an engine that the run can do without
+        return
+    training = settings if isinstance(settings, TrainSettings) else settings.training()
+    if not fits_vllm(training.model, training.precision, if_absent=True):
         return
     name = _name_hardware(settings, machine)
     method = settings.model_dump(include={"algorithm", "rl_algorithm"})

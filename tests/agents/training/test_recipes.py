@@ -8,9 +8,10 @@ from typer.testing import CliRunner
 
 from pz_agents.cli import app
 from pz_agents.commands.train_options import parse_assignments
+from pz_agents.errors import EngineStartError
 from pz_agents.learner.memory import Machine, check_plan, plan_memory, plan_text
 from pz_agents.learner.training_time import estimate_run
-from pz_agents.llm_rl.default_engine import add_default_engine
+from pz_agents.llm_rl.default_engine import add_default_engine, survive_default_engine
 from pz_agents.priorzero.phases import plan_updates
 from pz_agents.training.configure.loading import build_settings
 from pz_agents.training.resuming import compare_values, write_settings
@@ -193,3 +194,21 @@ def test_matrix_is_planned_for_the_described_cards(tmp_path):
 def test_wrong_cards_are_refused():
     with pytest.raises(ConfigError, match="COUNTxGIGABYTES"):
         build("grpo", gpus="eight")
+
+
+def test_float32_gets_no_engines():
+    assert build("grpo", size="1.5B", precision="float32").engines == 0
+
+
+def test_run_survives_the_presets_engines(tmp_path, monkeypatch):
+    @survive_default_engine
+    def train(settings, folder, **_):
+        if settings.engines:
+            raise EngineStartError("no engine")
+        return settings
+
+    monkeypatch.setattr(Machine, "here", lambda: Machine.parse("8x80"))
+    assert train(build("grpo", size="1.5B"), tmp_path).learner_ranks == 1
+    for needs_them in build("grpo", size="7B"), build("grpo", size="1.5B", engines=2):
+        with pytest.raises(EngineStartError):
+            train(needs_them, tmp_path)
