@@ -32,6 +32,7 @@ from pz_bench.scores.instances import (
 from pz_bench.scores.listing import Listing, how_listed
 from pz_bench.scores.returns import ReturnRange
 from pz_bench.store import CellResult, EpisodeRecord
+from pz_envs._legacy.added_fields import added_from
 from pz_envs.families import EnvRow
 from pz_envs.twx.repeats import first_equal_task
 
@@ -47,6 +48,7 @@ _SEARCHED = ("evaluator_step/searched", "collector_iter/searched_mean")
 _Method = Literal["wilson", "bootstrap", "constant", "seeds"]
 
 
+@added_from("training_cpu_seconds")
 @dataclass(frozen=True, slots=True)
 class Score:
     """What one row reached on one environment.

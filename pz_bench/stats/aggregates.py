@@ -124,7 +124,8 @@ def interquartile_mean(scores: ArrayLike) -> float:
 def _middle_half(values: Floats) -> Floats:
     """Trim the last axis as ``scipy.stats.trim_mean`` does, whose import takes over a second."""
     count = values.shape[-1]
-    return np.sort(values)[..., count // 4 : count - count // 4]
+    middle = np.sort(values)[..., count // 4 : count - count // 4]
+    return np.where(np.isnan(values).any(axis=-1, keepdims=True), np.nan, middle)
 
 
 def aggregate(tasks: Mapping[str, ArrayLike], resamples: int = 2_000) -> Aggregate:

@@ -33,6 +33,7 @@ from pz_bench.store.files import (
     parse_versioned,
 )
 from pz_bench.store.progress import RATE_LIMITED, is_rate_limited
+from pz_envs._legacy.added_fields import added_from
 from pz_envs._version import PACKAGES, VERSION
 from pz_envs.errors import ConfigError, DataError
 from pz_envs.files import is_taken, sha256_file, take_lock, write_atomic
@@ -46,6 +47,7 @@ _OF_SUITE = (
 _OPTIONAL = ("misplayed", "metric", "changes", "agent_changed", "no_update", "training_cpu_seconds")
 
 
+@added_from("training_cpu_seconds")
 @dataclass(frozen=True, slots=True)
 class CellResult:
     """A cell and what is known of it: ``cell.json``, and its episodes where they were read too.

@@ -24,12 +24,14 @@ from pz_bench.store.files import (
     parse_lines,
     parse_versioned,
 )
+from pz_envs._legacy.added_fields import added_from
 from pz_envs.errors import DataError
 
 COMMANDS = "admissible_commands"
 PROMPT = "prompt"
 
 
+@added_from("imagined_steps")
 @dataclass(frozen=True, slots=True)
 class EpisodeRecord:
     """One evaluated episode, as a line of ``episodes.jsonl``.

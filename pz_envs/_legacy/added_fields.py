@@ -31,4 +31,8 @@ def added_from(*names: str) -> Callable[[_Class], _Class]:
 
 def _set_state(self: Any, state: list[Any]) -> None:
     for place, field in enumerate(dataclasses.fields(self)):
-        object.__setattr__(self, field.name, state[place] if place < len(state) else field.default)
+        if place < len(state):
+            value = state[place]
+        else:
+            value = field.default_factory() if callable(field.default_factory) else field.default
+        object.__setattr__(self, field.name, value)

@@ -65,6 +65,8 @@ def explain_no_warm_start(given: Mapping[str, Any], trainer: str) -> str:
         return "`warm_start` is off" if given["warm_start"] in (None, "none") else ""
     if names_size(given, trainer) or given.keys() & {"exploring", "frontier", "tasks", "overlap"}:
         return "a preset or a setting names the search"
+    if "pure" in split_names(given.get("preset")):
+        return "the preset `pure` has no prior"
     if given.get("max_env_steps"):
         return "a warm start could use up `max_env_steps`"
     root = dict(given.get("root") or {})

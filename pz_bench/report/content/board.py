@@ -17,6 +17,7 @@ from pz_bench.scores.returns import ReturnRange
 from pz_bench.stats import Aggregate, Standing
 from pz_bench.store import CellResult
 from pz_envs._editions import OTHER_DATA
+from pz_envs._legacy.added_fields import added_from
 
 THRESHOLDS = tuple(round(0.02 * step, 2) for step in range(51))
 """Scores at which a performance profile is taken."""
@@ -461,6 +462,7 @@ class Standings:
     notes: tuple[str, ...]
 
 
+@added_from("simulation_curves")
 @dataclass(frozen=True, slots=True)
 class Leaderboard:
     """Everything a report shows; made of plain values, but for ``origin``.
