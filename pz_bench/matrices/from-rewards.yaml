@@ -147,17 +147,17 @@ rows:
         max_repeats: 5
         max_invalid_streak: 5
       - *alfworld
-  - {<<: [*smol, *shop], episodes: 50, seeds: [31]}
-  - {<<: [*smol, *alfworld], label: SmolLM2 untaught, seeds: [31]}
-  - {<<: [*smol, *alfworld], label: random weights taught, seeds: [31]}
-  - {<<: [*smol, *alfworld], label: SmolLM2 by GRPO, algorithms: [grpo], seeds: [31]}
-adjust:
-  - row_label: SmolLM2 taught
-    agent_kwargs: {mode: zeroshot}
+    seeds: [32, 33]
     players: [&teacher {agent_kwargs: {mode: teacher}, label: "SmolLM2's teacher"}]
-  - row_label: SmolLM2 taught
-    env: pz/ALFWorld-v0
+  - {<<: [&short {episodes: 50, seeds: [31]}, *smol, *shop], players: [*teacher]}
+  - {<<: [*short, *smol, *alfworld], label: SmolLM2 untaught}
+  - {<<: [*short, *smol, *alfworld], label: random weights taught}
+  - {<<: [*short, *smol, *alfworld], label: SmolLM2 by GRPO, algorithms: [grpo]}
+  - <<: [*smol, *alfworld]
+    seeds: [31]
     players: [*teacher, {agent_kwargs: {choose: true}, label: "SmolLM2 taught, with list"}]
+adjust:
+  - {row_label: SmolLM2 taught, agent_kwargs: {mode: zeroshot}}
   # The model is frozen, so the run's one step changes nothing that plays.
   - row_label: SmolLM2 untaught
     agent_kwargs: {mode: zeroshot, template: brief, max_new_tokens: 48, temperature: 0}
