@@ -14,6 +14,8 @@ from pz_bench.report import leaderboard, plots
 from pz_bench.report.content import tables
 from pz_bench.report.content.curves import average_curves
 from pz_bench.report.plots import canvas, curves
+from pz_bench.report.prose import protocol
+from pz_bench.report.prose.lists import shorten_lists
 from pz_envs.errors import DataError
 
 COUNTDOWN, ZORK, DETECTIVE = "pz/Countdown-v0", "pz/Zork1-v0", "pz/Detective-v0"
@@ -210,3 +212,15 @@ def test_page_reuses_the_file_of_a_curve(make_cell):
     assert "From the file" in svg
     assert "#ffffff" not in svg
     assert set(re.findall(r'(?:url\(|href=")#(\w+)', svg)) == set(re.findall(r'id="(\w+)', svg))
+
+
+def test_protocol_has_the_mean_of_the_episodes(make_cell):
+    cells = [make_cell("unizero", COUNTDOWN, [1], seed=seed) for seed in (0, 1)]
+    steps = [{"step": n, "success": 0.5, "episodes": 10 * n} for n in (1, 2, 3)]
+    board = report.build(cells, "suite", training={cells[0].id: steps, cells[1].id: steps[:2]})
+    assert "Episodes of training: 25." in protocol.paragraph(board)
+
+
+def test_long_lists_of_tasks_are_shortened():
+    arguments = f"sizes=[4, 5], tasks={list(range(60))}"
+    assert shorten_lists(arguments) == "sizes=[4, 5], tasks=[0, 1, 2, … 60 in all]"

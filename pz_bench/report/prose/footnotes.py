@@ -18,7 +18,7 @@ from pz_bench.report.content.game_tables import points_notes
 from pz_bench.report.content.headline import HIGHEST, is_pairwise, shows_success
 from pz_bench.report.content.names import EARLIER_MARK
 from pz_bench.report.prose.findings import list_doubted, opening, seeds_note
-from pz_bench.report.prose.lists import MOST_NAMES, Place, listed, name_places
+from pz_bench.report.prose.lists import MOST_NAMES, Place, listed, name_places, shorten_lists
 from pz_bench.report.prose.protocol import how_played
 from pz_bench.report.prose.sample_size import describe_ties
 from pz_bench.report.prose.standings import describe_measure
@@ -218,7 +218,7 @@ def _hidden_arguments(columns: Sequence[Environment]) -> Iterator[str]:
     for column in columns:
         is_generated = column.family == "math" and not column.data and not column.stand_in
         is_shown = all(part in column.short for part in column.arguments.split(", "))
-        arguments = "" if is_shown else column.arguments
+        arguments = "" if is_shown else shorten_lists(column.arguments)
         facts = filter(None, ("questions that pz generates" if is_generated else "", arguments))
         if text := ", ".join(facts):
             places.setdefault(text, []).append(column.short)

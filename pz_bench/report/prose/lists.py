@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 
 from pz_bench.report.content.board import Leaderboard
@@ -18,6 +19,12 @@ def listed(names: Sequence[str], plural: str, most: int = MOST_NAMES) -> str:
         return f"{len(names)} {plural}"
     comma = "; " if any(", " in name for name in names) else ", "
     return " and ".join(filter(None, (comma.join(names[:-1]), names[-1])))
+
+
+def shorten_lists(arguments: str) -> str:
+    """Return a column's arguments with only the beginning of each long list of numbers."""
+    long_list = r"\[((?:\d+, ){3})(?:\d+, ){9,}\d+\]"
+    return re.sub(long_list, lambda m: f"[{m[1]}… {m[0].count(',') + 1} in all]", arguments)
 
 
 def name_places(

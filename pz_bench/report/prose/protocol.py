@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 from pz_bench.report.content.board import Environment, Leaderboard
 from pz_bench.report.prose.findings import list_doubted
-from pz_bench.report.prose.lists import listed, name_values
+from pz_bench.report.prose.lists import listed, name_values, shorten_lists
 from pz_bench.report.prose.standings import describe_games, describe_measure
 from pz_bench.scores import MAX_FAILURES, Score
 from pz_bench.texttable import number_range
@@ -128,7 +128,7 @@ def _column(board: Leaderboard, column: Environment) -> str:
     results = [score for _, score in board.results(column) if score.episodes]
     if not results:
         return ""
-    facts = [column.id if column.id != column.short else "", column.arguments]
+    facts = [column.id if column.id != column.short else "", shorten_lists(column.arguments)]
     facts.append(f"{number_range([score.planned for score in results])} episodes a seed")
     return f"{column.short} ({', '.join(filter(None, facts))})"
 
@@ -142,10 +142,9 @@ def _training(board: Leaderboard) -> Iterator[str]:
         for curve in board.held_out_curves
     }
     unit = "Environment steps" if budgets else "Episodes"
-    budgets = budgets or {
-        (curve.row, curve.environment): f"{curve.episodes[-1]:,.0f}"
-        for curve in board.curves
-        if curve.episodes
-    }
+    # A curve ends with its shortest seed, so the scores give the episodes.
+    means = {(r.label, s.environment): s.training_episodes for r in board.rows for s in r.scores}
+    ends = {(c.row, c.environment): c.episodes[-1] for c in board.curves if c.episodes}
+    budgets = budgets or {place: f"{means.get(place) or end:,.0f}" for place, end in ends.items()}
     if budgets:
         yield f"{unit} of training: {name_values(board, budgets)}."
