@@ -83,8 +83,15 @@ questions:
     game: ALFWorld's unseen games
     row: priorzero
     column: ALFWorld unseen
-    not_controls: [no search]
+    not_controls: [no search, "SmolLM2's teacher"]
     answer: Yes. Its warm start earns the whole score.
+  - suite: from-rewards
+    question: Can PriorZero teach SmolLM2-135M without demonstrations?
+    game: ALFWorld's unseen games
+    row: SmolLM2 taught
+    column: ALFWorld unseen
+    not_controls: [no search, warm start alone]
+    answer: Yes, in half a CPU-hour. It writes its own commands, and won no game before. It stays far below its teacher.
   - suite: from-rewards
     question: Does MCTS earn points?
     game: Sokoban in new rooms

@@ -1,6 +1,6 @@
 # Learning from rewards alone: no row has seen a demonstration. About four CPU-hours. One column:
 #   pz-bench run --matrix from-rewards -a priorzero,random -e pz/BabyAI-v0 --seeds 31
-# The rows of SmolLM2 download it (270 MB), and add about eight CPU-hours. To leave them out:
+# The rows of SmolLM2 download it (270 MB), and add about five CPU-hours. To leave them out:
 #   --set 'exclude=[{row_label: "SmolLM2*"}, {row_label: "*taught"}]'
 # It needs minigrid, ScienceWorld with Java, and: pz-envs data get alfworld webshop
 name: from-rewards
@@ -52,7 +52,10 @@ tables:
     note: >-
       SmolLM2-135M-Instruct plays alone, and sees no list of commands. "With list", and in GRPO, its
       reply is restricted to the list. Its teacher is priorzero without a language model, in the
-      same run. Five invalid or repeated commands in a row end an episode. WebShop has 50 goals here.
+      same run. Five invalid or repeated commands in a row end an episode. In ALFWorld the taught
+      model and its teacher have three seeds; all else has one. WebShop and the rows untaught, random
+      weights and GRPO play the first 50 tasks. Random weights are all trained, and pretrained ones
+      through LoRA. In WebShop the model copies its teacher's listed search for the whole instruction.
 published:
   - system: GiGPO, Qwen2.5-1.5B
     source: &gigpo >-
@@ -65,8 +68,8 @@ published:
       DRRN from arXiv:2203.07540 (second-hand; full lists of commands, and 100 turns)
     scores: {ScienceWorld: 17}
 seeds: [31, 32, 33]
-controls: ["SmolLM2's teacher", SmolLM2 untaught, "SmolLM2 untaught, with list",
-           random weights taught, SmolLM2 by GRPO,
+controls: ["SmolLM2's teacher", "SmolLM2 taught, with list", SmolLM2 untaught,
+           "SmolLM2 untaught, with list", random weights taught, SmolLM2 by GRPO,
            no search, warm start alone, word-overlap rule, "WebShop's rule", "MCTS, 4", "MCTS, 16",
            "MCTS, 64", "MCTS, 256", one-step lookahead, "blind, 4", "blind, 16", "blind, 64",
            "blind, 256", best-first, latent model]

@@ -428,7 +428,8 @@ def _searched(cells: Sequence[CellResult]) -> float | None:
         is_warm_alone = "warm_start/plays_alone" in last and (
             last["warm_start/plays_alone"] or settings.get("mode") == "prior"
         )
-        if settings.get("search") != "none" and not is_warm_alone:
+        is_off = settings.get("search") == "none" or settings.get("mode") == "zeroshot"
+        if not (is_off or is_warm_alone):
             shares += [last[name] for name in _SEARCHED if last.get(name) is not None][:1]
     return rounded(sum(shares) / len(shares)) if shares else None
 
