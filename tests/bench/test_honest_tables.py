@@ -142,6 +142,14 @@ def test_a_claim_on_rows_of_different_code_is_marked(play, code, is_marked):
     assert any("0.3.0, 0.4.0" in text for text in footnotes.warnings(board)) == is_marked
 
 
+def test_a_model_alone_shows_no_search(make_cell):
+    metrics = {"last": {"collector_iter/searched_mean": 0.5}}
+    cell = make_cell("priorzero", LINE, [1, 0], agent_kwargs={"mode": "zeroshot"})
+    assert (
+        report.build([replace(cell, train_metrics=metrics)], "s").rows[0].scores[0].searched is None
+    )
+
+
 def test_a_planner_shows_how_often_it_searched(play):
     def searching(env, share):
         metrics = {"last": {"collector_iter/searched_mean": share}}
