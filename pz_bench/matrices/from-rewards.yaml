@@ -169,7 +169,7 @@ adjust:
   - row_label: random weights taught
     agent_kwargs: {mode: zeroshot}
     train: {teaching: {random_weights: true, guided_steps: 0}}
-  # About the CPU time of a taught run.
+  # Without a reward it makes no update, and takes 60 % of a taught run's CPU time.
   - row_label: SmolLM2 by GRPO
     agent_kwargs: {temperature: 0}
     train: {template: brief, choose: true, steps: 12, groups_per_step: 2, group_size: 4}
