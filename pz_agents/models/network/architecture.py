@@ -101,7 +101,7 @@ def context_of(config: Any, tokenizer: Any) -> int:
 
 
 def kv_bytes_per_token(config: Any) -> int:
-    """Return what one token takes in a float32 KV cache."""
+    """Return the bytes of one token in a float32 KV cache."""
     heads = getattr(config, "num_attention_heads", 1)
     size = getattr(config, "head_dim", None) or config.hidden_size // heads
     width = size * (getattr(config, "num_key_value_heads", None) or heads)
