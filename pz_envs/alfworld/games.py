@@ -45,7 +45,6 @@ GENERATED = "generated"
 _FILE = "game.tw-pddl"
 _SPLIT_FOLDERS = (*get_args(Split), "valid_train")  # the last is in ALFWorld's archive, unused
 _PROBLEM_KEY = b'"pddl_problem": "'
-_PLAIN = bytes(range(32, 127)).translate(None, b"\\;")  # without JSON's escapes and PDDL's comments
 _GENERATED_A_TYPE = {"train": 600, "valid_seen": 25, "valid_unseen": 25}
 # RuntimeError: what zipfile raises for a member that is encrypted or packed in an unknown way.
 _UNREADABLE = (
@@ -178,7 +177,12 @@ def _load(path: Path, split: Split, cached: Path) -> Games:
     games = tuple(Game(name, name.partition("-")[0]) for name in index)
 
     def record(game: Game) -> Record:
-        domain, grammar, task, problem, walkthrough = _read(cached, index[game.name])
+        piece = _read_piece(cached, index[game.name])
+        try:
+            domain, grammar, task, problem, walkthrough = json.loads(piece)
+        except ValueError as error:
+            raise DataError(f"{path}: {game.name} is no ALFWorld game file ({error})") from error
+        problem = " ".join(re.sub(r";[^\n]*", "", problem).split())
         grammar = texts[grammar].replace("\0", task)
         return Record(texts[domain], problem, grammar, tuple(walkthrough))
 
@@ -200,7 +204,7 @@ def _is_usable(cached: Path, path: Path, split: Split) -> bool:
             return True
     except NewerFormatError:
         raise
-    except DataError:  # absent or damaged
+    except (DataError, ValueError):  # absent or damaged
         return False
     # Earlier releases wrote no number, and mixed `valid_train` in where a source has all splits.
     return path.name in (split, f"games_{split}.tar.xz")
@@ -342,6 +346,8 @@ def _encode_record(path: Path, member: str, content: bytes, texts: dict[str, int
         task = task_line(grammar)
         if not domain.strip():
             raise ValueError("its pddl_domain is empty")
+        if not isinstance(problem, str):
+            raise TypeError("its pddl_problem is no text")
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise DataError(f"{path}: {member} is no ALFWorld game file ({error!r})") from error
     if not solvable:
@@ -350,21 +356,20 @@ def _encode_record(path: Path, member: str, content: bytes, texts: dict[str, int
     for text in (domain, common):
         texts.setdefault(text, len(texts))
     if problem != "":
-        encoded_problem = _encode(" ".join(re.sub(r";[^\n]*", "", problem).split()))
+        encoded_problem = _encode(problem)
     fields = texts[domain], texts[common], _encode(task), encoded_problem, _encode(walkthrough)
     return b"[%d,%d,%b,%b,%b]" % fields
 
 
 def _cut_problem(content: bytes) -> tuple[bytes, bytes]:
-    """Return a game file with its problem emptied, and the problem as a JSON string of one line.
+    """Return a game file with its problem emptied, and the problem as a JSON string.
 
-    The problem is most of the file, and slow to decode and encode. One with a comment or an
-    unusual character stays in the file, and the returned string is empty.
+    The problem is most of the file, and is decoded only when its game is opened. One with a
+    quotation mark stays in the file, and the returned string is empty.
     """
     head, key, tail = content.partition(_PROBLEM_KEY)
     problem, quote, rest = tail.partition(b'"')
-    problem = b" ".join(filter(None, map(bytes.strip, problem.split(rb"\n"))))
-    if problem.translate(None, _PLAIN):
+    if problem.endswith(b"\\"):
         return content, b'""'
     return head + key + quote + rest, b'"%b"' % problem
 
@@ -408,7 +413,11 @@ def _compress(encoded: bytes) -> bytes:
 
 
 def _read(cached: Path, position: int) -> Any:
-    """Return the data of a piece of the cache file; a negative position counts from its end.
+    return json.loads(_read_piece(cached, position))
+
+
+def _read_piece(cached: Path, position: int) -> bytes:
+    """Return the JSON of a piece of the cache file; a negative position counts from its end.
 
     The piece at 0 holds the texts that games share, and the position of each game by name. The
     next one holds the format version.
@@ -420,7 +429,7 @@ def _read(cached: Path, position: int) -> Any:
         with open(cached, "rb") as file:
             file.seek(position, os.SEEK_SET if position >= 0 else os.SEEK_END)
             length = int.from_bytes(file.read(4), "little")
-            return json.loads(zlib.decompress(file.read(length)))
+            return zlib.decompress(file.read(length))
     except (OSError, ValueError, zlib.error) as error:
         raise DataError(
             f"the cached ALFWorld games in {cached} cannot be read ({error}). "

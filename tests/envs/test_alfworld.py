@@ -380,13 +380,20 @@ _SMALL_GAME = {"pddl_domain": "x", "grammar": "Your task is to: rest.", "pddl_pr
         (r"(a\n)", r"(a\n)"),
     ],
 )
-def test_a_problem_is_cached_as_one_line(
+def test_a_problem_is_read_as_one_line(
     tmp_path: Path, problem: str, expected: str, separators: tuple[str, str]
 ) -> None:
     content = json.dumps(_SMALL_GAME | {"pddl_problem": problem}, separators=separators)
     (tmp_path / "game.tw-pddl").write_text(content)
     games = load_games("train", str(tmp_path))
     assert games.record(games.games[0]).problem == expected
+
+
+def test_a_broken_problem_names_its_source(tmp_path):
+    (tmp_path / "game.tw-pddl").write_text(json.dumps(_SMALL_GAME).replace("(a)", r"(\a)"))
+    games = load_games("train", str(tmp_path))
+    with pytest.raises(DataError, match=f"{tmp_path}.* is no ALFWorld game file"):
+        games.record(games.games[0])
 
 
 def test_other_splits_of_a_zip_stay_packed(tmp_path: Path) -> None:
