@@ -38,6 +38,7 @@ _Caller = Literal["user", "library", "pz_for_user", "pz", "inspection"]
 
 _LISTINGS = ("os.listdir", "os.scandir")
 _PROGRAMS = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn", "ctypes.dlopen")
+_OF_ONE_PATH = frozenset({"open", *_LISTINGS})
 _EVENTS = frozenset(
     {"open", "exec", "import", "os.rename", "sqlite3.connect", *_LISTINGS, *_PROGRAMS}
 )
@@ -326,8 +327,15 @@ def _point_hook_at(function: Callable[[str, tuple[Any, ...]], object]) -> None:
     _install_hook().__setstate__((function, (), None, None))
 
 
+def _is_installed(name: object) -> bool:
+    """Return whether a path plainly lies in an installed package; imports open thousands."""
+    return isinstance(name, str) and "/site-packages/" in name and ".." not in name
+
+
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
     if event not in _EVENTS or (recorder := _recorder) is None or getattr(_thread, "busy", False):
+        return
+    if event in _OF_ONE_PATH and _is_installed(arguments[0]):
         return
     with pause_journal(), contextlib.suppress(Exception):  # it would reach the user's own call
         recorder.handle(event, arguments, sys._getframe(1))
