@@ -6,10 +6,10 @@ import ctypes
 import gc
 import platform
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 
-_KEPT_BYTES = 2**29
+_KEPT_BYTES = 2**30
 """Freed memory that the process keeps for its next tensors."""
 
 _HEAP_BYTES = 2**25
@@ -25,9 +25,14 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # of glibc's malloc.h
 def keep_freed_memory() -> None:
     """Ask glibc to keep freed memory: fresh memory costs a page fault every 4 kB."""
     if platform.libc_ver()[0] == "glibc":
+        import numpy as np
+
         library = ctypes.CDLL(None)
         library.mallopt(_M_MMAP_THRESHOLD, _HEAP_BYTES)
         library.mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
+        # NumPy asks for huge pages for these untouched arrays. Tensors later take their place.
+        with suppress(MemoryError):
+            [np.empty(_HEAP_BYTES // 2, np.uint8) for _ in range(_KEPT_BYTES // _HEAP_BYTES)]
 
 
 @contextmanager

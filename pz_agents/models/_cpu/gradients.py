@@ -228,7 +228,8 @@ def normalize_gradient(
 ) -> tuple[Singles, Singles]:
     """Return the gradients of the rows [M, N] and of the weight [N] of ``kernels.normalize``."""
     count, width = rows.shape
-    out, weight_errors = np.empty((count, width), np.float32), np.zeros(width, np.float32)
+    out, weight_errors = np.empty((count, width), np.float32), np.empty(width, np.float32)
+    weight_errors[:] = 0
     for row in range(count):
         squares = product = np.float32(0)
         for column in range(width):
