@@ -1,7 +1,8 @@
 """Time a new user's first commands with this checkout and with another, in CPU seconds.
 
-A training is timed until its first step has ended, and `add` until it returns. Each runs twice:
-with an empty cache and store, and again with full ones. The trainings need ALFWorld's data.
+A training is timed until its first step has ended, and `add` until it returns. `add-tests` ends once
+the row's tests are printed. Each runs with an empty cache and store, and again with full ones.
+The trainings need ALFWorld's data.
 
     git worktree add ../pz-0.8.0 4be7ee3
     python benchmarks/speed/first_answer.py ../pz-0.8.0 grpo priorzero add
@@ -18,24 +19,27 @@ import tempfile
 from pathlib import Path
 
 TRAIN = "pz_agents.cli train --preset recommended --env pz/ALFWorld-v0 --resume never --algorithm"
+ADD = "pz_bench.cli add ./mine.py -e Countdown --seeds 0"
 COMMANDS = {
     "grpo": f"{TRAIN} grpo --model mini",
     "priorzero": f"{TRAIN} priorzero",
-    "add": "pz_bench.cli add ./mine.py -e Countdown --seeds 0",
+    "add": ADD,
+    "add-tests": ADD,
 }
 
 
 def time_command(checkout: Path, folder: str, name: str) -> float:
-    """Return a command's CPU seconds, and print the line of its first step."""
+    """Return a command's CPU seconds, and print the line at which it was stopped."""
     Path(folder, "mine.py").write_text("def mine(observation, info):\n    return '1'\n", "utf-8")
     caches = {"PZ_CACHE": f"{folder}/cache", "NUMBA_CACHE_DIR": f"{folder}/cache/kernels"}
     variables = os.environ | caches | {"PYTHONPATH": str(checkout.resolve())}
     command = [sys.executable, "-m", *COMMANDS[name].split()]
     streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    last_line = "Paired tests" if name == "add-tests" else r"step 1/.* reward -?\d"
     began, line = os.times(), ""
     with subprocess.Popen(command, cwd=folder, env=variables, **streams) as process:
         for line in process.stdout:
-            if re.match(r"step 1/.* reward -?\d", line):
+            if re.match(last_line, line):
                 process.kill()
                 print(line, end="")
                 break
@@ -50,10 +54,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("other", type=Path, help="a checkout of another release")
     parser.add_argument("names", nargs="+", choices=COMMANDS)
+    parser.add_argument("--empty", action="store_true", help="leave out the full cache")
     options = parser.parse_args()
     for name in options.names:
         with tempfile.TemporaryDirectory() as there, tempfile.TemporaryDirectory() as here:
-            for cache in ("empty", "full"):
+            for cache in ["empty"] if options.empty else ["empty", "full"]:
                 before = time_command(options.other, there, name)
                 now = time_command(Path(__file__).parents[2], here, name)
                 times = f"{before:.1f} s there, {now:.1f} s here"
