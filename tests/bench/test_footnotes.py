@@ -169,6 +169,12 @@ def test_a_warning_has_its_own_row_seed_and_numbers_and_stays_out_of_latex(cell)
     assert not re.search("had no group|add 1 seed", report.to_latex(board))
 
 
+def test_markdown_leaves_out_advice(cell):
+    board = report.build([cell("grpo", 20, known={"warnings": ("no group. Take more.",)})], "s")
+    assert "Take more" in footnotes.warnings(board)[0]
+    assert "- grpo on Countdown: no group.\n" in report.to_markdown(board)
+
+
 def test_the_same_weights_and_no_update_are_called_so(cell):
     def trained(name, weights):
         return cell(name, 20, known={"weights": weights, "start_weights": "start"})

@@ -32,6 +32,7 @@ MANY_CUT = 0.05
 _HARDLY_SEARCHED = 0.03
 _MOST_ALIKE = 5
 
+_SENTENCE_END = re.compile(r"\. (?=[A-Z])")
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 _REFERENCES = {"random": "random acts at random", "expert": "expert plays the known solution"}
 
@@ -266,10 +267,10 @@ def _by_environment(board: Leaderboard, count: Callable[[Score], int]) -> str:
 def warnings(board: Leaderboard, *, by_seed: bool = True) -> list[str]:
     """Return what may explain a score: the cells' warnings, equal weights, no reward, limits.
 
-    Without ``by_seed``, each kind of warning stands once, and names no seed.
+    Without ``by_seed``, each kind of warning stands once, without its seeds and its advice.
     """
     remarks = _remarks(board) if by_seed else _join_remarks(board)
-    sentences = [*list_doubted(board), *_mixed_code(board), *remarks]
+    sentences = [*list_doubted(board), *_mixed_code(board, advises=by_seed), *remarks]
     if board.answer_problem:
         sentences.insert(0, f"The matrix's answer is not shown. {board.answer_problem}")
     groups: dict[tuple[str, ...], list[str]] = {}
@@ -291,7 +292,7 @@ def warnings(board: Leaderboard, *, by_seed: bool = True) -> list[str]:
     return [*sentences, *_cut_short(board)]
 
 
-def _mixed_code(board: Leaderboard) -> Iterator[str]:
+def _mixed_code(board: Leaderboard, *, advises: bool) -> Iterator[str]:
     if not board.mixed_code:
         return
     names = listed([board.short_names[name] for name, _ in board.mixed_code], "environments")
@@ -299,8 +300,9 @@ def _mixed_code(board: Leaderboard) -> Iterator[str]:
     versions = f" (release{'s' * (len(releases) > 1)} {', '.join(releases)})" if releases else ""
     yield (
         f"The rows of {names} were measured with different code of pz{versions}. A difference "
-        "between two such rows may come from the code. To measure a row again, add --fresh "
-        "ALGORITHM to pz-bench run."
+        "between two such rows may come from the code."
+        + " To measure a row again, add --fresh ALGORITHM to pz-bench run."
+        * advises
     )
 
 
@@ -327,7 +329,7 @@ def _remarks(board: Leaderboard) -> Iterator[str]:
 
 
 def _join_remarks(board: Leaderboard) -> Iterator[str]:
-    """Yield each kind of warning once, with all its places."""
+    """Yield the first sentence of each kind of warning once, with all its places."""
     kinds: dict[str, list[Remark]] = {}
     for remark in board.warnings:
         if not remark.text.startswith("Stand-in:"):
@@ -348,7 +350,8 @@ def _join_remarks(board: Leaderboard) -> Iterator[str]:
         }
         some = ", in some seeds" * bool(warned and played - warned)
         example = ", for example" * any(remark.text != alike[0].text for remark in alike)
-        yield f"{name_places(board, places)}{some}{example}: {alike[0].text.rstrip('.')}."
+        sentence = _SENTENCE_END.split(alike[0].text)[0].rstrip(".")
+        yield f"{name_places(board, places)}{some}{example}: {sentence}."
 
 
 def _cut_short(board: Leaderboard) -> list[str]:
