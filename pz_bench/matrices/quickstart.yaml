@@ -1,12 +1,13 @@
 # Each kind of method on a small game, with its controls. It needs no data; Zork I joins where its
 # story is here or can be fetched. `make bench` runs all but the planner, whose world model
-# PriorZero learns in the same game. The page's words must fit either of the two.
+# PriorZero learns in the same game.
 name: quickstart
 title: Quickstart
 question: What do one or two minutes of training on a CPU change?
 answer: >-
-  In Sokoban, an agent learns from rewards alone, and plays with its search on and off. In the
-  households, the small language model mini wins {zeroshot @ Generated households} % of the tasks.
+  From rewards alone, PriorZero learns to win {priorzero @ Sokoban 6×6} % of Sokoban levels in new
+  rooms, and {no search @ Sokoban 6×6} % with its search off. In the households, the small language
+  model mini wins {zeroshot @ Generated households} % of the tasks.
   After training, PriorZero wins {priorzero @ Generated households} % with it, and GRPO {grpo @
   Generated households} %. This is a demonstration with one seed: games and steps were chosen after
   trials on the scored tasks.
@@ -17,9 +18,9 @@ tables:
     columns: [Sokoban 6×6]
     training: true
     note: >-
-      The agent has no demonstration and no language model. It learns a model of the game's text,
-      and searches it. A control plays the same run with less search, or none. No room of these
-      levels was in the training.
+      PriorZero has no demonstration and no language model here. It learns a model of the game's
+      text, and searches it with 64 simulations a move. A control plays the same run with less
+      search, or none. No room of these levels was in the training.
   - title: PriorZero, GRPO and their initial model
     columns: [Generated households]
     training: true
