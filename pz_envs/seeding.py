@@ -39,6 +39,11 @@ class _PhiloxKey(ISeedSequence):
 
 def generator(*parts: int | str) -> np.random.Generator:
     """Return the counter-based generator of the stream named by ``parts``."""
+    return np.random.Generator(np.random.Philox(key=derive_seed(*parts)))
+
+
+def quick_generator(*parts: int | str) -> np.random.Generator:
+    """Return ``generator(*parts)`` sooner. Its pickle differs, so no user's object may hold it."""
     key: Any = _PhiloxKey(derive_seed(*parts))
     return np.random.Generator(np.random.Philox(key, _FIRST_COUNTER))
 

@@ -31,7 +31,7 @@ from pz_agents.rollout.evaluate import play_held_out
 from pz_agents.types import Trajectory
 from pz_envs import catalog
 from pz_envs.errors import ConfigError, DataError, InfraError
-from pz_envs.seeding import derive_seed, generator
+from pz_envs.seeding import derive_seed, generator, quick_generator
 from pz_envs.textenv import has_partial_list
 
 HUNG_SECONDS = 600.0
@@ -259,7 +259,8 @@ class Collector:
             ready = [episode for _, episode in sorted(live.items())]
             positions = [episode.position for episode in ready if episode.position is not None]
             streams = [
-                generator(settings.seed, episode.key, len(episode.choices)) for episode in ready
+                quick_generator(settings.seed, episode.key, len(episode.choices))
+                for episode in ready
             ]
             choices = actor.choose(positions, streams)
             for episode, position, choice in zip(ready, positions, choices, strict=True):

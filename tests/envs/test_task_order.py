@@ -15,7 +15,7 @@ from gymnasium.vector import SyncVectorEnv
 
 from pz_envs import ConfigError, TextEnv, make_env
 from pz_envs.catalog import count_tasks
-from pz_envs.seeding import derive_seed, evaluation_seed, generator
+from pz_envs.seeding import derive_seed, evaluation_seed, generator, quick_generator
 
 
 def countdown(folder: Path) -> dict[str, Any]:
@@ -124,4 +124,5 @@ def test_a_set_without_end_has_no_number_of_tasks():
 def test_stream_is_keyed_philox():
     for turn in range(3):
         plain = np.random.Generator(np.random.Philox(key=derive_seed("play", turn)))
-        assert generator("play", turn).random(9).tolist() == plain.random(9).tolist()
+        assert quick_generator("play", turn).random(9).tolist() == plain.random(9).tolist()
+        assert generator("play", turn).bit_generator.seed_seq is None  # part of objects' hashes
