@@ -1,7 +1,7 @@
 """Time a new user's first commands with this checkout and with another, in CPU seconds.
 
-A training is timed until its first step has ended, and `add` until it returns. `add-tests` ends once
-the row's tests are printed. Each runs with an empty cache and store, and again with full ones.
+A training is timed until its first step has ended, and `add` until it returns. `add-tests` ends
+once the row's tests are printed. Each runs with an empty cache and store, and again with full ones.
 The trainings need ALFWorld's data.
 
     git worktree add ../pz-0.8.0 4be7ee3

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import gc
 import platform
+import resource
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
@@ -25,14 +26,19 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # of glibc's malloc.h
 def keep_freed_memory() -> None:
     """Ask glibc to keep freed memory: fresh memory costs a page fault every 4 kB."""
     if platform.libc_ver()[0] == "glibc":
-        import numpy as np
-
         library = ctypes.CDLL(None)
         library.mallopt(_M_MMAP_THRESHOLD, _HEAP_BYTES)
         library.mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
-        # NumPy asks for huge pages for these untouched arrays. Tensors later take their place.
-        with suppress(MemoryError):
-            [np.empty(_HEAP_BYTES // 2, np.uint8) for _ in range(_KEPT_BYTES // _HEAP_BYTES)]
+        if resource.getrlimit(resource.RLIMIT_AS)[0] == resource.RLIM_INFINITY:
+            _reserve_huge_pages()
+
+
+def _reserve_huge_pages() -> None:
+    """Make and drop untouched arrays, for which NumPy asks for huge pages. Tensors reuse them."""
+    import numpy as np
+
+    with suppress(MemoryError):
+        [np.empty(_HEAP_BYTES // 2, np.uint8) for _ in range(_KEPT_BYTES // _HEAP_BYTES)]
 
 
 @contextmanager
