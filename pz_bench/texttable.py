@@ -167,6 +167,11 @@ def amount(value: float | None, decimals: int = 1) -> str:
     return text.replace(",", "\u202f")
 
 
+def split_sentences(text: str) -> list[str]:
+    """Return the sentences of a line; each but the first begins with a capital."""
+    return re.split(r"(?<=\.) (?=[A-Z])", text)
+
+
 def count(number: int, noun: str) -> str:
     """Return "1 seed" or "2 seeds"."""
     return f"{number} {noun}{'' if number == 1 else 's'}"

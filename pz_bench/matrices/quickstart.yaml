@@ -5,8 +5,8 @@ name: quickstart
 title: Quickstart
 question: What do one or two minutes of training on a CPU change?
 answer: >-
-  From rewards alone, PriorZero learns to win {priorzero @ Sokoban 6×6} % of Sokoban levels in new
-  rooms, and {no search @ Sokoban 6×6} % with its search off. In the households, the small language
+  From rewards alone, PriorZero learns to win {? priorzero @ Sokoban 6×6} % of Sokoban levels in new
+  rooms, and {? no search @ Sokoban 6×6} % with its search off. In the households, the small language
   model mini wins {zeroshot @ Generated households} % of the tasks.
   After training, PriorZero wins {priorzero @ Generated households} % with it, and GRPO {grpo @
   Generated households} %. This is a demonstration with one seed: games and steps were chosen after

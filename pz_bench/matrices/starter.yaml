@@ -4,8 +4,8 @@ name: starter
 title: Starter
 question: What does a short training change?
 answer: >-
-  From rewards alone, PriorZero learns to win {priorzero @ Sokoban 5×5} % of 5×5 Sokoban levels,
-  and UniZero {unizero @ Sokoban 5×5} %. The planner wins {planner @ Sokoban 6×6} % of 6×6 levels,
+  From rewards alone, PriorZero learns to win {? priorzero @ Sokoban 5×5} % of 5×5 Sokoban levels,
+  and UniZero {? unizero @ Sokoban 5×5} %. The planner wins {planner @ Sokoban 6×6} % of 6×6 levels,
   and {planner without search @ Sokoban 6×6} % without its search.
   GRPO takes the small language model mini from {zeroshot @ Generated
   households} to {grpo @ Generated households} % of the household tasks; with shuffled rewards it

@@ -447,6 +447,11 @@ def test_a_game_beside_other_environments_is_in_points_and_each_column_names_its
     assert "Detective: points of 360" in plots.score_panel(board, board.environments[1]).svg
 
 
+def test_missing_optional_figure_removes_its_sentence(cells):
+    answer = "Mine has {? mine @ Detective} %. Chance has {? random @ Detective} %."
+    assert report.build(cells, "s", answer=answer).answer == "Chance has 15.0 %."
+
+
 def test_a_game_stays_in_percent_where_an_answer_or_a_quoted_figure_is(cells):
     answer = "{random @ Detective} % are {random points @ Detective} points"
     assert report.build(cells, "s", answer=answer).answer == "15.0 % are 54.0 points"

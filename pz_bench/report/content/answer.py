@@ -9,7 +9,8 @@ A figure stands in braces and names rows, then a column, one of the matrix's `ta
     {a - baselines @ X}, {a > baselines @ X}    over the best of start, random play and shuffled
 
 So the figures follow when cells are added. An answer that the results no longer bear out is not
-shown at all. A figure that compares rows of different code says so.
+shown at all. Only if `{? a @ X}` has no result, just its sentence is left out. A figure that
+compares rows of different code says so.
 """
 
 from __future__ import annotations
@@ -27,11 +28,12 @@ from pz_bench.report.content.names import cells_by_row, find_rows
 from pz_bench.report.content.pairs import name_baseline
 from pz_bench.report.content.replication import why_no_row
 from pz_bench.scores import Comparison
-from pz_bench.texttable import count, percent
+from pz_bench.texttable import count, percent, split_sentences
 from pz_envs.errors import ConfigError, did_you_mean
 
 FIGURE = re.compile(r"\{([^{}]*)\}")
 
+_OPTIONAL = re.compile(r"\{\? ([^{}]*)\}")
 _SIGNS = (">", "~", "|", "-")
 _MEAN = "mean"
 _WON = " won"
@@ -44,6 +46,9 @@ def add_answer(
 ) -> Leaderboard:
     """Return the leaderboard with its question, and with the answer or why there is none."""
     board, answer = replace(board, question=" ".join(question.split())), " ".join(answer.split())
+    is_known = _Figures(board, lines, verdicts=1).can_write
+    sentences = (s for s in split_sentences(answer) if all(map(is_known, _OPTIONAL.findall(s))))
+    answer = _OPTIONAL.sub(r"{\1}", " ".join(sentences))
     figures = _Figures(board, lines, verdicts=answer.count(" > "))
 
     def fill(match: re.Match[str]) -> str:
@@ -74,6 +79,13 @@ class _Figures:
         self._board, self._lines, self._verdicts = board, lines, verdicts
         self._cells = cells_by_row(lines)
         self._listed = Listed((*board.rank_comparisons, *board.comparisons, *board.against_random))
+
+    def can_write(self, figure: str) -> bool:
+        try:
+            self.write(figure)
+        except ConfigError:
+            return False
+        return True
 
     def write(self, figure: str) -> str:
         """Return the text of what stands between two braces; raises ConfigError without one."""

@@ -24,7 +24,7 @@ from pz_bench.report.prose.sample_size import describe_ties
 from pz_bench.report.prose.standings import describe_measure
 from pz_bench.scores import Score
 from pz_bench.scores.comparisons import OTHER_CODE_MARK
-from pz_bench.texttable import ABSENT, number_range, percent
+from pz_bench.texttable import ABSENT, number_range, percent, split_sentences
 
 MANY_CUT = 0.05
 """Share of cut replies or episodes from which a table warns."""
@@ -32,7 +32,6 @@ MANY_CUT = 0.05
 _HARDLY_SEARCHED = 0.03
 _MOST_ALIKE = 5
 
-_SENTENCE_END = re.compile(r"\. (?=[A-Z])")
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 _REFERENCES = {"random": "random acts at random", "expert": "expert plays the known solution"}
 
@@ -350,7 +349,7 @@ def _join_remarks(board: Leaderboard) -> Iterator[str]:
         }
         some = ", in some seeds" * bool(warned and played - warned)
         example = ", for example" * any(remark.text != alike[0].text for remark in alike)
-        sentence = _SENTENCE_END.split(alike[0].text)[0].rstrip(".")
+        sentence = split_sentences(alike[0].text)[0].rstrip(".")
         yield f"{name_places(board, places)}{some}{example}: {sentence}."
 
 
