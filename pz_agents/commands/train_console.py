@@ -88,11 +88,11 @@ class StepConsole:
             line += f" ({self._settings.eval_episodes} {kind})"
         if "usd" in metrics:
             line += f" | ${metrics['usd']:,.4f} so far"
-        line += describe_time_left()
         epoch = epoch_text(metrics, step, total)
         self._step_line = epoch + line
+        line += describe_time_left()
         self._bar.live.transient = False
-        self._bar.update(self._task, completed=step, line=self._step_line)
+        self._bar.update(self._task, completed=step, line=epoch + line, refresh=True)
         is_idle = metrics.get("usable_groups") == 0 and not metrics.get("rows")
         idle = self._idle_steps = self._idle_steps + 1 if is_idle else 0
         if idle <= _IDLE_STEPS:

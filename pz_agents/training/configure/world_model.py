@@ -49,7 +49,7 @@ def _choose(given: Mapping[str, Any]) -> tuple[str, str]:
         text -= {*FleetSettings.model_fields, *RankSettings.model_fields}
     for name, own in ("latent", latent - text), ("text", text - latent):
         if keys := own & given.keys():
-            return name, f"only it has the setting `{min(keys)}`"
+            return name, f"only this world model has the setting `{min(keys)}`"
     before = read_run_settings(str(given["start_from"])) if given.get("start_from") else None
     reason = explain_no_teaching(given) if model and "warm_start" not in given else ""
     reason = reason or explain_no_warm_start(given, TEXT_PRIORZERO if model else _LATENT_PRIORZERO)

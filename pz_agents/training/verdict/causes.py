@@ -56,7 +56,8 @@ def find_cause(
     if thirds and thirds[2].exceeds(thirds[1]):
         rising = Cause(f"The training reward was still rising, {_span(*thirds[1:])}.", more)
     if not failed:
-        return rising
+        has_converged = getattr(settings, "stop_early", False) and verdict.step < settings.steps
+        return None if has_converged else rising
     if all(comparison.has_too_few_tasks for comparison in failed):
         return Cause(
             f"A difference can be clear only over {FEWEST_SAMPLES} or more held-out tasks. Give "

@@ -126,7 +126,7 @@ def marks(board: Leaderboard, columns: Sequence[Environment]) -> list[str]:
             f"Tie: {describe_ties(board) or 'not clearly apart'}.",
             any(row.ties for row in _shown_rows(board)),
         ),
-        (f"{NO_RESULT.capitalize()}: no episode has finished.", any(map(_has_no_result, shown))),
+        (f'"{NO_RESULT}" marks a score without episodes.', any(map(_has_no_result, shown))),
         (trained_on, is_trained_on),
         (
             f"{CHANGED.capitalize()}: it did so while it was scored; its warning has the remedy.",

@@ -275,6 +275,15 @@ def test_more_steps_are_advised_while_an_unsolved_game_improves(won, slope, is_g
     assert (cause is not None and cause.command[-2:] == ("--steps", "60")) == is_given
 
 
+@pytest.mark.parametrize("steps", [30, 80])
+def test_converged_run_is_advised_no_more_steps(steps):
+    lines = [{"step": step, "reward": 0.02 * step, "reward_std": 0.1} for step in range(1, 31)]
+    values = {"env": LINE, "algorithm": "planner", "steps": steps, "stop_early": True}
+    settings = settings_of(values)
+    verdict = Verdict(30, (compare(LINE, wins(2), wins(25), wins(2)),))
+    assert (find_cause(verdict, settings, Advice(settings), lines, []) is None) == (steps > 30)
+
+
 def test_more_steps_are_advised_where_only_the_retries_win():
     lines = [{"step": step, "reward": 0.0, "improve": 0.1} for step in range(1, 5)]
     settings = settings_of({"env": LINE, "algorithm": "r3l"})
