@@ -41,11 +41,11 @@ summaries:
 
         Means of three seeds, with controls in italics: percent of held-out tasks won, ScienceWorld's score (random play: {random @ ScienceWorld}), and points of 350 in the Zork trained on.
         The language models have about a million weights and, except in Zork, first imitated a teacher. Here MCTS adds nothing, and no method clearly beats a hand rule.
-        [Budgets differ](leaderboards/grid.md): in Countdown and Math, PriorZero samples nine replies, and RL gets 24 times the episodes. PriorZero-PPO's row lacks PriorZero's bonus for wins.
+        [Budgets differ](leaderboards/grid.md): in Countdown and Math, PriorZero samples nine replies, and RL gets 24 times the episodes.
       zh: |
         {table}
 
-        三个随机种子的均值，斜体为对照：留出任务的胜率、ScienceWorld 的得分（随机策略为 {random @ ScienceWorld}），以及训练所用 Zork 中的分数（满分 350）。语言模型约有一百万个参数；除 Zork 外，均先模仿过教师。在此表中 MCTS 没有贡献，也没有方法明显优于手写规则。[各行预算不同](leaderboards/grid.md)：在 Countdown 和 Math 中，PriorZero 采样九个回答，RL 的训练局数是它的 24 倍。PriorZero-PPO 一行没有 PriorZero 的获胜奖励。
+        三个随机种子的均值，斜体为对照：留出任务的胜率、ScienceWorld 的得分（随机策略为 {random @ ScienceWorld}），以及训练所用 Zork 中的分数（满分 350）。语言模型约有一百万个参数；除 Zork 外，均先模仿过教师。在此表中 MCTS 没有贡献，也没有方法明显优于手写规则。[各行预算不同](leaderboards/grid.md)：在 Countdown 和 Math 中，PriorZero 采样九个回答，RL 的训练局数是它的 24 倍。
   - suite: from-rewards
     columns:
       ALFWorld unseen: ALFWorld unseen
