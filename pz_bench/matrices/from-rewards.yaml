@@ -34,8 +34,8 @@ tables:
       language model; its warm start and its world model of text are pz's additions to the paper.
       "no search" and "warm start alone" play the same run. The word-overlap rule is the warm start
       before it learns. Its features were designed on ALFWorld and WebShop, and the world model on
-      Sokoban and other small games. ScienceWorld gets fewer episodes. The matrix also has DRRN and
-      the paper's UniZero in a size for CPUs, with smaller budgets. Ranks ignore the budgets.
+      Sokoban and other small games. ScienceWorld gets fewer episodes. So do DRRN and the paper's
+      UniZero, in a size for CPUs; they were not tuned for these games. Ranks ignore the budgets.
   - title: The search in Sokoban
     columns: [Sokoban 6×6]
     rows: [no search, "MCTS, 4", "MCTS, 16", "MCTS, 64", "MCTS, 256", one-step lookahead, "blind, 4",
